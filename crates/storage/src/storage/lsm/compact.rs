@@ -2,8 +2,8 @@
 //! the work and decides what may run concurrently, and `compaction::job` performs the merge.
 //!
 //! Unlike RocksDB snapshots, views pin their own memtables and tables
-//! ([`Tree`](super::tree::Tree)), so a compaction does not retain old versions for them. It only
-//! preserves the latest state, as of the clock of the last flushed write.
+//! ([`Tree`](super::tree::Tree)), so a compaction does not retain old versions for them. A
+//! compaction only preserves the latest state, as of the clock of the last flushed write.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -66,8 +66,8 @@ impl Engine {
             Err(error) => return self.note_outcome(Err(self.poison_if_fatal(error))),
         };
         // Let another thread look for a compaction that can run concurrently. Skip this after a
-        // failure, because it would cause an endless retry loop. The next flush or a stalled writer
-        // triggers the retry instead.
+        // failure, because the threads would otherwise retry the failing compaction endlessly. The
+        // next flush or a stalled writer triggers the retry instead.
         if self.shared.options.threads > 0 && self.background_error.lock().is_none() {
             self.shared.queue.compaction_due(self.id());
         }

@@ -11,7 +11,7 @@
 //! key is put into it, because shadowed entries stay shadowed and expired entries stay expired.
 //!
 //! * A writer announces each batch before it becomes visible to readers ([`DeletedRanges::begin`]).
-//!   This splits every deleted range that the batch puts a key into.
+//!   If the batch puts a key into a deleted range, the range is split around that key.
 //! * If no write was announced after a scan's read point, the range that the scan records is valid
 //!   immediately.
 //! * Otherwise, one of those writes may have put a key into the range, so the range is only
@@ -53,7 +53,8 @@ struct State {
 struct DeletedRange {
     start: Vec<u8>,
     end: Vec<u8>,
-    /// Puts after this seqno have been excluded from the range.
+    /// The last announced seqno when the range was recorded. Keys put after this seqno are not in
+    /// the range, because each such put splits the range.
     watched: Seqno,
     /// The first seqno at which the range is known to be empty; `None` while it is only watched.
     since: Option<Seqno>,
@@ -158,7 +159,8 @@ impl State {
             let says_more = other.since.is_some() && deleted.since.is_none();
             let stays = says_more || !other.is_within(&deleted);
             if !stays && other.since.is_some() {
-                // The scan skipped that range, so the new count does not include its keys yet.
+                // The scan skipped `other` instead of stepping over its keys, so `deleted.keys`
+                // does not include them yet.
                 deleted.keys += other.keys;
             }
             stays

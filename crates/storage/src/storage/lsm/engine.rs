@@ -146,8 +146,8 @@ impl Engine {
         self.tree.load()
     }
 
-    /// Returns the current tree and read point, for short-lived use. The tree must be loaded first,
-    /// see [`Tree`].
+    /// Returns the current tree and read point, for short-lived use. The tree must be loaded before
+    /// the read point, see [`Tree`].
     #[inline]
     pub(super) fn pin(&self) -> (arc_swap::Guard<Arc<Tree>>, ReadPoint) {
         let tree = self.tree();
@@ -178,10 +178,10 @@ impl Engine {
         Ok(())
     }
 
-    /// Replaces the tree and reports its load to the pacer.
+    /// Replaces the tree and reports its load (the flush and compaction backlog) to the pacer.
     ///
     /// Both happen under one lock. Otherwise the report for an older tree could arrive last and
-    /// stop writes for good, because no flush or compaction would be left to report again.
+    /// stall writes forever, because no flush or compaction would be left to send a newer report.
     fn replace_tree(&self, next: impl FnOnce(&Tree) -> Tree) {
         let _switch = self.switch.lock();
         self.tree.store(Arc::new(next(&self.tree.load())));
@@ -197,7 +197,8 @@ impl Engine {
     fn report_load(&self) {
         let tree = self.tree();
         let mut load = Load { sealed: tree.sealed.len(), ..Load::default() };
-        // Without automatic compaction, a stall would block the only caller that could end it.
+        // Do not throttle on the compaction backlog if automatic compaction is off, because the
+        // stalled writer may be the only thread that would run a manual compaction.
         if self.shared.options.compaction {
             load.l0_tables = tree.version.level(0).tables().len();
             load.debt_bytes = debt_bytes(&tree.version, &self.shared.options.picker);

@@ -15,8 +15,8 @@
 //! files afterwards.
 //!
 //! A corrupt engine stays closed while the other engines open normally. The environment itself
-//! fails to open only if the log contains writes of the corrupt engine, because replay would lose
-//! them.
+//! fails to open only if the log contains writes of the corrupt engine, because those writes cannot
+//! be replayed and would be lost.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -141,14 +141,15 @@ impl LsmEnvironment {
         let log = self.node.shared.log();
         let driven = log.is_some_and(crate::wal::Wal::drive);
         let maintained = log.map(crate::wal::Wal::maintain);
-        // The next append reports a failure, so the outcome is not needed here.
+        // Ignore the result, because the next append to the log reports any failure.
         drop(maintained);
         self.node.shared.queue.drive() || driven
     }
 }
 
 impl EnvironmentState {
-    /// Returns the engine `name`, creating it if necessary. The caller must have claimed the name.
+    /// Returns the engine `name`, creating it if necessary. The caller must have marked the name as
+    /// in use, so that nothing else opens the same engine.
     fn engine(&self, name: &str) -> Result<Arc<Engine>> {
         let mut catalogue = self.catalogue.lock();
         if let Some(&id) = catalogue.engines().get(name) {
@@ -308,8 +309,8 @@ impl Environment for LsmEnvironment {
     }
 }
 
-/// Keeps a name in use and the environment open. The name is released first, while the environment
-/// is still open, so that the engine can be opened again.
+/// Marks an engine's name as in use, and keeps the environment open. On drop, the name is released
+/// first, while the environment is still open, so that the engine can be opened again.
 struct OpenGuard {
     damage: Arc<FirstCorruption>,
     _name: NameGuard,

@@ -141,8 +141,9 @@ impl TableDirectory {
         *self.orphans.lock() = names;
     }
 
-    /// Deletes the orphans. The caller must have established that the manifest is not stale,
-    /// because otherwise the orphans may be needed for a repair.
+    /// Deletes the orphans, which are the files that the manifest does not reference. The caller
+    /// must have checked that the manifest is not an outdated copy, because the orphans could then
+    /// be live tables that a repair needs.
     pub(super) fn remove_orphans(&self) -> Result<()> {
         let orphans = std::mem::take(&mut *self.orphans.lock());
         orphans.iter().try_for_each(|name| self.remove(name))
@@ -224,7 +225,8 @@ impl TableFile {
             .open(&path)
             .map_err(|error| Error::io(Operation::Open, &path, error))?;
         let table = Table::open_file(file, &path, &directory.cache, uid)?;
-        // Two threads that open at the same time both read the file; one result is kept.
+        // If two threads open the table concurrently, both read the file, but only one result is
+        // kept.
         Ok(self.table.get_or_init(|| Arc::new(table)))
     }
 

@@ -4,7 +4,7 @@
 //! memory. A lock, which leaves nothing on disk, keeps other processes from opening the directory
 //! in the meantime.
 //!
-//! If the environment has no log of its own, the caller keeps one, and applies the unflushed
+//! If the environment's log is disabled, the caller has its own log, and applies the unflushed
 //! records to [`Inspection::engines`] in memory.
 
 mod engine;
@@ -297,7 +297,8 @@ impl Inspection {
                         *seqno = logged.last;
                     }
                 }
-                // The newest write is unknown, so only the record itself can be checked.
+                // The engine's last seqno is unknown, so only check that the record decodes, and
+                // not that its seqno follows without a gap.
                 Some(None) => drop(LoggedBatch::read(path, &record)?),
                 None => {}
             }
@@ -321,7 +322,8 @@ impl Verification {
         result.map_err(|error| self.damage.push(error)).ok()
     }
 
-    /// Counts the log files in `directory` after the log has been read completely.
+    /// Adds the log files in `directory` to the file and byte totals. Call this after reading the
+    /// entire log.
     pub fn count_log(&mut self, fs: &dyn FileSystem, directory: &Path, torn: Option<&TornTail>) {
         if let Some(TornTail { file, offset, reason }) = torn {
             let remark = format!(

@@ -10,8 +10,8 @@ use super::files::TableFile;
 use super::table::UpperBound;
 use crate::storage::KeyRange;
 
-/// A range of user keys. Unlike `KeyRange`, its end may be inclusive, as a table's is. The end may
-/// also be unbounded.
+/// A range of user keys. Unlike in `KeyRange`, the end may be inclusive, like the largest key of a
+/// table. The end may also be unbounded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Span<'a> {
     /// First key.
@@ -89,7 +89,7 @@ impl Level {
         Ok(Self { tables, size_bytes, deletes_ranges, prefix, heads })
     }
 
-    /// All tables in their order.
+    /// Returns all tables: newest first in level 0, and in key order otherwise.
     pub(crate) fn tables(&self) -> &[Arc<TableFile>] {
         &self.tables
     }

@@ -248,7 +248,7 @@ impl Merge {
     }
 
     /// Advances past all entries of the current key. Memtable cursors must yield only one entry per
-    /// key ([`MemtableCursor::seen_at`]).
+    /// key ([`MemtableCursor::visible_at`]).
     #[inline]
     pub(super) fn skip_key(&mut self) -> Result<()> {
         debug_assert_eq!(self.direction, Direction::Forward);
@@ -272,7 +272,8 @@ impl Merge {
         self.sources[a.source].user_key().cmp(&self.sources[b.source].user_key())
     }
 
-    /// True if the entry of `a` is newer than that of `b`. Both have the same key.
+    /// True if source `a` is on a newer entry than source `b`. Both entries must have the same user
+    /// key.
     fn is_newer(&self, a: PositionedSource, b: PositionedSource) -> bool {
         let ordinal =
             |standing: PositionedSource| self.sources[standing.source].key().map(|(_, it)| it);

@@ -17,8 +17,8 @@
 //!   which readers keep alive. Block checksums cover the table's uid, so they detect a different
 //!   file at the same path.
 //!
-//! Reading from an open handle takes no lock. The ring's lock is a leaf lock, and no file is opened
-//! or read while it is held.
+//! Reading from an open handle takes no lock. While the ring's lock is held, no other lock is
+//! acquired and no file is opened or read.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -66,7 +66,7 @@ struct TableHandle {
 struct OpenFile(Arc<dyn File>);
 
 impl OpenFiles {
-    /// Keeps at most `limit` files of `fs` open, or one if that is zero.
+    /// Creates a cache that keeps at most `limit` files open. A limit of zero is treated as one.
     pub(crate) fn new(fs: Arc<dyn FileSystem>, limit: usize) -> Arc<Self> {
         let (ring, opened) = (Mutex::default(), AtomicU64::new(0));
         Arc::new(Self { fs, limit: limit.max(1), ring, opened })

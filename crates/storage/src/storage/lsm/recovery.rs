@@ -7,8 +7,8 @@
 //!    engine with a corrupt manifest or a missing table is left closed and unmodified.
 //! 3. Replay the log into memtables. Flushed records are skipped, and the rest must have contiguous
 //!    seqnos. A full memtable is sealed, and flushed in the background after recovery. To bound
-//!    memory, replay first flushes any previously sealed memtable, and it flushes the largest
-//!    memtable when the total exceeds the budget.
+//!    memory, replay first flushes any previously sealed memtable, and also flushes the largest
+//!    memtable whenever all memtables together exceed their budget.
 //! 4. Before accepting new records, the log syncs the replayed records and durably records where
 //!    they end (`wal/recovery.rs`). Replayed records therefore need not be flushed: they survive a
 //!    second crash.
@@ -39,7 +39,8 @@ use crate::wal::{RecordRef, Wal};
 /// Name of the directory of the log.
 pub(super) const LOG_DIRECTORY: &str = "wal";
 
-/// Replay checks the memtable budget this many times per budget's worth of records.
+/// Replay checks the memtable budget whenever it has replayed the budget divided by this number, in
+/// bytes.
 const BUDGET_CHECKS: usize = 64;
 
 type Engines = BTreeMap<EngineId, Arc<Engine>>;
@@ -172,8 +173,9 @@ fn replay(
         if engines.values().map(bytes).sum::<usize>() > budget
             && let Some(largest) = engines.values().max_by_key(|engine| bytes(engine))
         {
-            // Using this record's own position retains one extra record, which the next replay
-            // skips.
+            // Use the current record's position as the memtable's log end. The log then retains
+            // this record even if it is flushed, which is harmless because the next replay skips
+            // it.
             largest.seal(&mut largest.writer.lock(), record.position);
             largest.flush_for_replay()?;
         }

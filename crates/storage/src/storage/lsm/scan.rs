@@ -7,7 +7,7 @@
 //! thousands, yields only one ([`MemtableCursor::visible_at`]).
 //!
 //! Ranges known to be empty ([`DeletedRanges`](super::deleted_ranges)) are skipped: a scan reads
-//! only the **pieces** between them.
+//! only the subranges between them, called **pieces**.
 
 use std::sync::Arc;
 
@@ -43,23 +43,25 @@ impl Deletions {
 
 /// A scan in progress. The guard `G` keeps the engine open.
 pub(super) struct TreeScan<G> {
-    /// The merge of the current piece.
+    /// The merge iterator over the current piece (the subrange up to the next known deleted range).
     merge: Option<Merge>,
     deletions: Vec<Deletions>,
-    /// The start and optional end of the range that remains after the current piece.
+    /// The start key and optional end key of the range that is left to scan after the current
+    /// piece.
     left: Option<(Vec<u8>, Option<Vec<u8>>)>,
     moment: ReadPoint,
     direction: Direction,
     /// Forward scans: true if the merge's current entry has already been returned.
     current_returned: bool,
-    /// Reverse scans: the key whose versions are being examined. Forward scans: a recent key in a
-    /// long run of dead keys.
+    /// In a reverse scan, the key whose versions are being examined. In a forward scan, a recent
+    /// key in a long run of deleted or expired keys, used as the end of the deleted range to
+    /// record.
     key: Vec<u8>,
     /// Reverse scans: the value of the newest version of `key` so far.
     value: Vec<u8>,
     expires_at: Option<Timestamp>,
-    /// Forward scans: the number of consecutive dead keys, and the start key of the deleted range
-    /// to record.
+    /// In a forward scan, `passed` counts the consecutive deleted or expired keys that were
+    /// skipped, and `passed_from` is the start key of the deleted range to record for them.
     passed: usize,
     passed_from: Vec<u8>,
     tree: Arc<Tree>,
@@ -94,7 +96,8 @@ impl<G> TreeScan<G> {
         Ok(scan)
     }
 
-    /// Starts with the first piece of `range`.
+    /// Starts scanning `range` up to the first known deleted range, and saves the part beyond that
+    /// deleted range in `left`.
     fn start(&mut self, range: KeyRange<'_>) -> Result<()> {
         let deleted = self.tree.deleted_ranges.first_in(range, self.direction, self.moment.seqno);
         let (piece, left) = match &deleted {
@@ -134,8 +137,9 @@ impl<G> TreeScan<G> {
             }
             if !self.next_piece()? {
                 if self.passed >= KEYS_MIN {
-                    // Nothing is known beyond the last recorded dead key, so the range ends
-                    // immediately after it.
+                    // The scan found no live key after the dead keys, so end the deleted range just
+                    // after the last dead key that was saved. Appending a zero byte gives that
+                    // exclusive bound.
                     self.key.push(0);
                     let Self { key, passed_from, passed, moment, .. } = self;
                     self.tree.deleted_ranges.note(passed_from, key, moment.seqno, *passed);

@@ -10,7 +10,7 @@ use super::table::ChecksumPass;
 use super::version::Version;
 use crate::storage::{Result, Scrub};
 
-/// Bytes after which a step ends.
+/// A step ends once it has verified this many bytes.
 const STEP_BYTES: u64 = 1 << 20;
 
 /// A scrub of one version's tables. The guard `G` keeps the engine open.

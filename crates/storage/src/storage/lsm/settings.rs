@@ -18,9 +18,9 @@ pub struct LsmOptions {
     /// A memtable is flushed when it reaches this size. Default 100 MiB, and at most 1 GiB because
     /// it must fit into one table.
     pub memtable_bytes: usize,
-    /// Limit on the memtables of all engines combined. Above it, the largest memtable is flushed.
-    /// Overwritten entries and entries of reserved keys may use a twelfth of the limit. Default
-    /// four times `memtable_bytes`.
+    /// Limit on the memtables of all engines combined. Above this limit, the largest memtable is
+    /// flushed. A flush is also triggered when overwritten entries and reserved keys (the caller's
+    /// metadata) together exceed a twelfth of the limit. Default four times `memtable_bytes`.
     pub memtables_bytes_max: usize,
     /// Size of the block cache. Default 256 MiB.
     pub cache_bytes: usize,
@@ -36,11 +36,11 @@ pub struct LsmOptions {
     /// Enables the write-ahead log. Without it, only a flush makes writes durable, and the caller
     /// must replay unflushed writes after a restart. Default true.
     pub log: bool,
-    /// Largest size of a segment of the log. Segments grow with the log, from an eighth of this
-    /// size. Default 16 MiB: an empty log has two segments of 2 MiB.
+    /// Maximum size of a log segment. Segments start at an eighth of this size, and get larger as
+    /// the log grows. Default 16 MiB, with which an empty log has two segments of 2 MiB.
     pub log_segment_bytes: u32,
-    /// Above this size of the log, the engine that needs its oldest segment is flushed. Default 512
-    /// MiB.
+    /// When the log exceeds this size, the engine with unflushed records in the oldest segment is
+    /// flushed, so that the segment can be released. Default 512 MiB.
     pub log_bytes_max: u64,
     /// Enables automatic compaction. Default true.
     pub compaction: bool,

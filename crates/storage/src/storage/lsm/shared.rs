@@ -35,7 +35,7 @@ pub(super) struct Shared {
     pub(super) options: LsmOptions,
     pub(super) cache: Arc<BlockCache>,
     pub(super) files: Arc<OpenFiles>,
-    /// Set once, after its records have been replayed. Never set without `options.log`.
+    /// The write-ahead log. Set once, after replay, and only if `options.log` is enabled.
     pub(super) log: OnceLock<Wal>,
     // Internally synchronised.
     pub(super) disk_space: DiskSpaceGuard,
@@ -82,7 +82,7 @@ impl Shared {
         self.log.get()
     }
 
-    /// Converts an error of the log for a batch that was not applied.
+    /// Converts a log error that occurred before the batch was applied, so the write had no effect.
     pub(super) fn refused(&self, error: wal::Error) -> Error {
         if let wal::Error::Poisoned { .. } = &error {
             let cause = error.to_string();
@@ -92,7 +92,8 @@ impl Shared {
         from_log(error)
     }
 
-    /// Converts an error of the log for a batch that was applied. The batch may or may not survive.
+    /// Converts a log error that occurred after the batch was applied, so the write may or may not
+    /// survive a crash.
     pub(super) fn in_doubt(&self, error: wal::Error) -> Error {
         if let wal::Error::Poisoned { operation, path, source } = error {
             let cause = Error::Io { operation, path, source };

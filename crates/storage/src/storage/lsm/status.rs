@@ -1,10 +1,11 @@
 //! Status and statistics of an engine and of an environment.
 //!
 //! `keys` and `bytes` are estimates summed over memtables and tables, because exact counts would
-//! need a read for every write. Each value is assumed to add a key and each tombstone to remove
-//! one, unless the same memtable or table, or the absence of older data, shows otherwise. The sums
-//! are exact until an already flushed key is overwritten, expires or is covered by a range
-//! deletion, and become exact again once compaction has merged the entries involved.
+//! need a read for every write. Each value is assumed to add a key, and each tombstone to remove a
+//! key. Versions of a key within one memtable or table count only once, and a tombstone is ignored
+//! if there is no older data that it could shadow. The sums are exact until an already flushed key
+//! is overwritten, expires or is covered by a range deletion, and become exact again once
+//! compaction has merged the entries involved.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -167,7 +168,7 @@ pub(super) fn space_amplification(version: &Version) -> Option<f64> {
     Some(bytes as f64 / deepest.size_bytes().max(1) as f64)
 }
 
-/// Sums over a tree.
+/// Estimated key and byte totals over all memtables and tables of a tree.
 #[derive(Default)]
 pub(super) struct Totals {
     pub(super) keys: u64,
@@ -293,7 +294,7 @@ fn report_lookups(counts: LookupCounts, into: &mut BTreeMap<&'static str, f64>) 
         ("cache_hits", cached as f64),
         ("cache_misses", read as f64),
     ]);
-    // Of the lookups in tables without the key, the fraction that the filter rejected.
+    // The fraction of lookups for absent keys that the Bloom filter ruled out.
     if filtered + missed > 0 {
         into.insert("filter_hit_ratio", filtered as f64 / (filtered + missed) as f64);
     }

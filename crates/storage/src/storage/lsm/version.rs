@@ -33,7 +33,7 @@ pub(crate) const LAST_LEVEL: usize = LEVELS - 1;
 /// How far an engine has flushed. Never moves backwards.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct FlushPoint {
-    /// Every write up to this one is in tables, and none after it.
+    /// All writes up to and including this seqno are in tables, and no later writes are.
     pub(crate) seqno: Seqno,
     /// The clock after that write. Compaction must not expire entries by a later clock, because a
     /// crash may lose the tail of the log and set the clock back. Entries dropped as expired would

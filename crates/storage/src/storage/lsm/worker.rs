@@ -3,8 +3,8 @@
 //!
 //! | thread | work |
 //! |---|---|
-//! | `lsm-flush` | flushes, which stall writers first |
-//! | `lsm-level-0` | level 0 compactions, which stall writers next |
+//! | `lsm-flush` | flushes, whose backlog is the first to stall writers |
+//! | `lsm-level-0` | level 0 compactions, whose backlog is the next to stall writers |
 //! | `lsm-work-N` | the most urgent job of any kind |
 //! | `lsm-space` | periodically schedules space-reclaiming compactions, and retries of failed jobs |
 //!

@@ -12,7 +12,8 @@ use crate::storage::limits::check_batch;
 use crate::storage::{Durability, Error, Result, Seqno, WriteBatch};
 use crate::wal::{Level, Position};
 
-/// Cold entries may use up to 1/`COLD_PARTS_MIN` of the total memtable budget.
+/// Cold entries (overwritten versions and reserved keys) may use up to 1/`COLD_PARTS_MIN` of the
+/// total memtable budget.
 const COLD_PARTS_MIN: usize = 12;
 
 impl Engine {
@@ -72,7 +73,8 @@ impl Engine {
         tree.deleted_ranges.begin(batch, batch.last_seqno(first));
         let last = tree.active.apply(first, batch).seqno;
         (writer.last, writer.position) = (last, position.or(writer.position));
-        // Memtables allocate in large chunks, so this check rarely runs.
+        // Check the budgets only when the memtable has allocated memory. This is rare, because
+        // memtables allocate in large chunks.
         if tree.active.memory_bytes() > memory_bytes {
             self.enforce_budgets();
         }
@@ -170,11 +172,11 @@ impl Engine {
 
     /// Keeps total memtable memory and the log size within their limits.
     ///
-    /// * Above the memory limit, flushes the engine with the largest active memtable, unless active
-    ///   memtables use at most half of the limit. The rest is then sealed and about to be freed
-    ///   anyway.
-    /// * If cold entries exceed their share of that limit, flushes the engine that has the most.
-    ///   Cold entries are overwritten entries and entries of reserved keys.
+    /// * Above the memory limit, flushes the engine with the largest active memtable. This is
+    ///   skipped if active memtables use at most half of the limit, because the remaining memory
+    ///   belongs to sealed memtables that are about to be flushed anyway.
+    /// * If cold entries exceed their share of the memory limit, flushes the engine with the most
+    ///   cold bytes. Cold entries are overwritten versions and entries of reserved keys.
     /// * Above the log limit, flushes the engine that pins the oldest segment.
     fn enforce_budgets(&self) {
         let options = &self.shared.options;

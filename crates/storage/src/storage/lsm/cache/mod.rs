@@ -14,14 +14,15 @@
 //! paper, we need no ghost queue, because the empty slot records when the block was evicted.
 //!
 //! **Admission**: every block is admitted while there is free capacity. A full cache only admits a
-//! block that missed recently, meaning within as many evictions as the cache has blocks. When the
-//! database exceeds the cache, most blocks are read once and then not again for a long time, so
-//! admitting them would touch memory that is cold in the CPU caches and evict other blocks for
-//! nothing. The second read of a hot block is served by the OS page cache.
+//! block that was evicted or rejected within the last N evictions, where N is the number of cached
+//! blocks. When the database exceeds the cache, most blocks are read once and then not again for a
+//! long time, so admitting them would touch memory that is cold in the CPU caches and evict other
+//! blocks for nothing. A hot block is thus read from its file twice, but the OS page cache serves
+//! the second read.
 //!
 //! **Concurrent misses** on the same block share one read ([`Slots::get_or_read`]).
 //!
-//! **Accounting**: the cache charges each cached block with its overhead, and the memory that open
+//! **Accounting**: the budget covers the cached blocks, their overhead, and the memory that open
 //! tables hold ([`BlockCache::pin`]). Pinned bytes reduce the budget for blocks, but not below a
 //! quarter, because reads would grind to a halt. The owner of too many open tables must close some.
 //! A block larger than a quarter of the budget is not cached.
@@ -47,7 +48,7 @@ use super::table::Lookups;
 /// A block larger than the budget divided by this number is not cached.
 const BLOCK_PARTS_MIN: usize = 4;
 
-/// Blocks keep at least the budget divided by this number, however much is pinned.
+/// Pinned bytes never reduce the capacity for blocks below the budget divided by this number.
 const FLOOR_PARTS: usize = 4;
 
 /// An S3-FIFO cache for the blocks of all open tables.
@@ -91,14 +92,14 @@ impl BlockCache {
         })
     }
 
-    /// Charges `bytes` for as long as the guard lives.
+    /// Counts `bytes` against the cache's budget until the returned guard is dropped.
     pub(crate) fn pin(self: &Arc<Self>, bytes: usize) -> PinnedCharge {
         self.pinned_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.queues.lock().shrink(self.block_budget_bytes());
         PinnedCharge { cache: Arc::clone(self), bytes }
     }
 
-    /// The counts of point reads in all tables of the cache.
+    /// Returns the point read statistics of all tables that use this cache.
     pub(crate) const fn lookups(&self) -> &Arc<Lookups> {
         &self.lookups
     }

@@ -7,12 +7,13 @@ use std::sync::Weak;
 /// Eviction starts with the small queue if it exceeds the budget divided by this number.
 const SMALL_PARTS: usize = 10;
 
-/// Items of closed tables are purged once they exceed both this count and half of all items.
+/// Queue items of closed tables are purged once there are more than this many, and they make up
+/// more than half of all queue items.
 const STALE_MIN: usize = 1024;
 
 /// The queues' interface to the slots of one table. Called with the queue lock held.
 pub(super) trait Owner: fmt::Debug + Send + Sync {
-    /// True if the table was closed: its blocks are not charged.
+    /// True if the table was closed, so that its blocks no longer count against the budget.
     fn is_closed(&self) -> bool;
 
     /// Returns the saturating access count of block `index`, and decrements it if `spend` is set.
@@ -74,16 +75,16 @@ impl Queues {
         u32::try_from(self.evictions & 0x7fff_ffff).expect("31 bits") | 1 << 31
     }
 
-    /// True if eviction number `then` was recent, meaning no more evictions ago than there are
+    /// True if eviction number `then` is among the last N evictions, where N is the number of
     /// blocks in the main queue. This replaces S3-FIFO's ghost queue.
     pub(super) fn evicted_recently(&self, then: u32) -> bool {
         self.is_within(then, self.main.len())
     }
 
     /// Decides whether to admit a block of size `bytes` that was last evicted or rejected at
-    /// eviction number `then`. It is admitted if it fits, or if `then` was no more evictions ago
-    /// than there are cached blocks. A rejection counts as an eviction, whose number is returned as
-    /// the error.
+    /// eviction number `then`. The block is admitted if it fits, or if `then` is among the last N
+    /// evictions, where N is the number of cached blocks. A rejection counts as an eviction, and
+    /// its eviction number is returned as the error.
     pub(super) fn admit(
         &mut self,
         then: u32,

@@ -114,7 +114,8 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
     }
 
     /// Returns block `index` if it is cached. Takes no lock and allocates nothing. The guard must
-    /// be short-lived, because each thread has only a few fast guards.
+    /// be short-lived, because `arc_swap` can give each thread only a few guards before it falls
+    /// back to slower reference counting.
     #[inline]
     pub(crate) fn get(&self, index: u32) -> Option<PinnedBlock<T>> {
         let guard = self.inner.slots[index as usize].block.load();
@@ -158,7 +159,7 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
     pub(super) fn waiting(&self, index: u32) -> usize {
         let reads = self.reads.lock();
         let read = reads.iter().find(|(number, _)| *number == index);
-        // One reference is the list's.
+        // Do not count the reference that the in-flight list holds.
         read.map_or(0, |(_, shared)| Arc::strong_count(shared) - 1)
     }
 
@@ -209,7 +210,7 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
         // Evict before inserting, because the new block has no accesses yet and could be evicted
         // itself.
         queues.shrink(self.cache.block_budget_bytes().saturating_sub(bytes));
-        // One read at a time fills a slot, so the slot is empty here.
+        // The slot is empty here, because there is at most one in-flight read per block.
         slot.block.store(Some(Arc::clone(&block)));
         self.inner.bytes_in(queue).fetch_add(bytes, Ordering::Relaxed);
         self.inner.blocks.fetch_add(1, Ordering::Relaxed);
@@ -222,9 +223,9 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
 impl<T: std::fmt::Debug + Send + Sync + 'static> Drop for Slots<T> {
     fn drop(&mut self) {
         let mut queues = self.cache.queues.lock();
-        // The queues hold weak references, so the blocks are freed with the last strong one: here,
-        // or at the end of an eviction that is under way. `Inner` must not lock anything when it is
-        // dropped.
+        // The queues hold only weak references to `Inner`, so the blocks are freed when its last
+        // strong reference is dropped: either here, or at the end of a concurrent eviction.
+        // Dropping `Inner` must not take any lock, because an eviction holds the queue lock.
         self.inner.closed.store(true, Ordering::Relaxed);
         let take = |counter: &AtomicUsize| counter.swap(0, Ordering::Relaxed);
         let small_bytes = take(&self.inner.small_bytes);

@@ -6,8 +6,8 @@
 //! bytes) and the sealed memtable count. Each grows linearly from its soft to its hard limit. The
 //! admitted write rate falls exponentially with the pressure, from
 //! [`rate_max`](PacerOptions::rate_max) to [`rate_min`](PacerOptions::rate_min), so there is no
-//! sudden drop. Delays are spread over all writes: each write waits for the bytes admitted before
-//! it.
+//! sudden drop. Delays are spread over all writes: each write waits for as long as the bytes
+//! admitted before it take at the current rate.
 //!
 //! The engine reports the load whenever its tree changes, and requests admission before each write,
 //! with no lock held. The caller supplies the time.
@@ -114,7 +114,8 @@ pub(crate) struct Pacer {
 #[derive(Debug, Default)]
 struct State {
     cause: Option<Cause>,
-    /// The time at which all bytes admitted so far are paid for at the limited rate.
+    /// The time until which the next write must wait, so that the bytes admitted so far do not
+    /// exceed the rate limit.
     passed_at: Duration,
     stalls: [Stalls; 3],
 }

@@ -1,11 +1,11 @@
 //! MVCC garbage collection rules: decide which versions of a user key a compaction may drop, using
 //! snapshot stripes as in RocksDB.
 //!
-//! Every reader has a [`ReadPoint`]. An open view has its own, and all other readers use the
-//! present, which sees every write. The read points divide a key's versions into **stripes**: the
-//! writes between one read point and the next. A stripe is identified by the first read point that
-//! sees it. Only the newest write in each stripe matters, because any reader that sees an older
-//! write of the stripe sees the newest too.
+//! Every reader has a [`ReadPoint`]. Each open view (snapshot) has its own read point. All other
+//! readers use the latest read point, called the **present**, which sees every write. The read
+//! points divide a key's versions into **stripes**: the writes between one read point and the next.
+//! A stripe is identified by the first read point that sees it. Only the newest write in each
+//! stripe matters, because any reader that sees an older write of the stripe sees the newest too.
 //!
 //! | entry | result |
 //! |---|---|
@@ -52,10 +52,10 @@ impl Stripe {
 }
 
 impl Readers {
-    /// Combines the read points of open views, in any order, with the present at `clock`. This must
-    /// be the clock of the flushed writes, see
+    /// Combines the read points of open views, in any order, with the latest read point, whose
+    /// clock is `clock`. `clock` must be the clock of the flushed writes, see
     /// [`FlushPoint::clock`](crate::storage::lsm::version::FlushPoint). An older view never has a
-    /// later clock.
+    /// later clock than a newer view.
     pub(crate) fn new(views: &[ReadPoint], clock: Timestamp) -> Self {
         // Clamp to the flushed clock, because a view's clock may come from log records that a crash
         // can lose.
@@ -92,8 +92,9 @@ impl Readers {
         entry.expires_at.is_some_and(|expires_at| expires_at <= self.moments[stripe.0].clock)
     }
 
-    /// Returns the range deletions to keep, given the `seqnos` of all that cover one range, newest
-    /// first. `is_last` is true if no deeper level overlaps the range.
+    /// Returns the seqnos of the range deletions to keep for one key range. `seqnos` lists all
+    /// deletions that cover the range, newest first. `is_last` is true if no deeper level overlaps
+    /// the range.
     pub(crate) fn keep_deletions(&self, seqnos: &[Seqno], is_last: bool) -> Vec<Seqno> {
         let mut newer = None;
         let mut kept = seqnos.to_vec();
@@ -132,8 +133,8 @@ impl<'a> KeyRules<'a> {
         let has_newer = self.newer.replace(stripe) == Some(stripe);
         let newer_deletions = self.covering.partition_point(|&deletion| deletion > entry.seqno);
         let (newer, older) = self.covering.split_at(newer_deletions);
-        // Of the newer range deletions, only the oldest needs checking: it is the closest to this
-        // version's stripe.
+        // Among the range deletions that are newer than this version, only the oldest needs
+        // checking: if any of them is in this version's stripe, the oldest is too.
         if has_newer || newer.last().is_some_and(|&seqno| self.readers.stripe(seqno) == stripe) {
             return None;
         }
@@ -204,8 +205,8 @@ mod tests {
 
     #[test]
     fn rules_decide_which_versions_of_a_key_are_left() {
-        // Views (seqno, clock), clock, versions, range deletions, deeper levels, and the versions
-        // that are left.
+        // Columns: views as (seqno, clock), the current clock, input versions, range deletion
+        // seqnos, whether this is the last level with the key, and the expected output versions.
         type Row = (&'static [(u64, u64)], u64, &'static str, &'static [u64], bool, &'static str);
         const DEEPER: bool = false;
         const LAST: bool = true;
@@ -234,9 +235,9 @@ mod tests {
             (&[(9, 40)], 60, "9=@50 7=", &[], LAST, "0=@50"),
             (&[(9, 50)], 60, "9=@50 7=", &[], LAST, ""),
             (&[(8, 40)], 60, "9=@50 7=@50", &[], LAST, "9- 0=@50"),
-            // If two views see the same writes, the older clock counts.
+            // If two views have the same seqno, the earlier clock decides what has expired.
             (&[(9, 55), (9, 40)], 60, "9=@50", &[], LAST, "0=@50"),
-            // A view whose clock is ahead of what is flushed.
+            // A view's clock is clamped to the flushed clock.
             (&[(9, 70)], 40, "9=@50", &[], DEEPER, "9=@50"),
             // Range deletions shadow older versions, unless a view lies between them.
             (&[], 0, "9= 7=", &[8], DEEPER, "9="),
@@ -245,7 +246,8 @@ mod tests {
             (&[(8, 0)], 0, "7= 5=", &[8], DEEPER, ""),
             (&[(7, 0)], 0, "6= 5=", &[9, 6], DEEPER, "6="),
             (&[(6, 0)], 0, "5= 4=", &[9, 6], DEEPER, ""),
-            // With seqno zero, the older range deletion would hide what is newer than it.
+            // The value keeps its seqno, because with seqno zero the older range deletion would
+            // hide it.
             (&[], 0, "9=", &[8], LAST, "9="),
             (&[(7, 0)], 0, "7=", &[9], LAST, "0="),
         ];
@@ -306,8 +308,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(4000))]
 
-        /// Every view, and every read at the present with any later clock, sees what it saw before.
-        /// This holds also for an older write in a deeper level, if there is one.
+        /// Compaction must not change what any view reads, or what a read of the latest state
+        /// returns at any later clock. This must also hold when a deeper level has an older write
+        /// to the key.
         #[test]
         fn every_reader_sees_the_same_as_before(
             writes in proptest::collection::vec((write(), 1..3u64), 0..12),
@@ -364,7 +367,7 @@ mod tests {
             for moment in moments.chain(present) {
                 prop_assert_eq!(read(&left, moment), read(&history, moment), "{:?}, {:?}", moment, left);
             }
-            // At most one entry stays for each reader: no rule keeps more.
+            // The rules keep at most one version per reader.
             prop_assert!(after.len() <= views.len() + 1);
             if views.is_empty() && is_last {
                 let live = read(&history, moment(SEQNO_MAX.0, clock)).is_some();

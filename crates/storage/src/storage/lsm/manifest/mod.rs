@@ -23,8 +23,9 @@
 //!   is replaced. The new snapshot includes the edit being committed, so this is atomic too.
 //! * **Opening**: the edits that were read are rewritten and synced before anything relies on them,
 //!   because a killed process may have left an edit only in the page cache. If files were deleted
-//!   because of that edit and a power loss then undid it, their data would be lost. Orphans are
-//!   kept until log replay has confirmed that the manifest is not stale.
+//!   because of that edit and a power loss then undid it, their data would be lost. Orphans
+//!   (unreferenced files) are kept until log replay has confirmed that the manifest is not an
+//!   outdated copy.
 //!
 //! # Failures
 //!
@@ -158,7 +159,8 @@ impl Manifest {
         if self.is_large() {
             let next = CurrentFile::create(&self.directory, version);
             match next.and_then(|next| self.switch(next)) {
-                // The edit may still fit into the old manifest.
+                // The rollover failed without side effects, so try appending the edit to the old
+                // manifest.
                 Err(error) if is_safe_to_retry(&error) => {}
                 switched => return switched,
             }
@@ -249,7 +251,8 @@ impl CurrentFile {
         Ok(())
     }
 
-    /// Writes a mark, which states that everything before it is synced.
+    /// Writes a sync mark, an empty record which shows recovery that all earlier records were
+    /// synced.
     fn mark(&mut self, path: &Path) -> Result<()> {
         let mut bytes = Vec::new();
         put(&mut bytes, self.number, self.end, &[]);

@@ -27,8 +27,8 @@
 //! * Any other invalid record is a **torn tail**: the edit or mark that was being written when
 //!   power was lost.
 //!
-//! The file is never shorter than its initial size, or than the space for its records, which is
-//! preallocated in steps of 64 KiB. A shorter file was truncated, and may have lost edits together
+//! Space for records is preallocated in steps of 64 KiB, and the file is never shorter than this
+//! space or than its initial size. A shorter file was truncated, and may have lost edits together
 //! with their marks.
 //!
 //! The checksum seed keeps data from other manifests, and keys that look like records, from being
@@ -76,7 +76,7 @@ pub(super) struct Header {
     pub(super) snapshot_end: u64,
 }
 
-/// The header of the file `number`.
+/// Encodes the header of manifest file `number`.
 pub(super) fn encode_header(number: FileNumber, header: Header) -> [u8; HEADER_BYTES] {
     let mut bytes = [0; HEADER_BYTES];
     bytes[..8].copy_from_slice(&MAGIC);
@@ -90,7 +90,7 @@ pub(super) fn encode_header(number: FileNumber, header: Header) -> [u8; HEADER_B
     bytes
 }
 
-/// Checks the header of the file `number`.
+/// Decodes and validates the header of manifest file `number`.
 fn decode_header(bytes: &[u8], number: FileNumber) -> Result<Header, RecordCorruption> {
     let cut = || (bytes.len(), "the header is truncated".to_owned());
     let bytes = bytes.first_chunk::<HEADER_BYTES>().ok_or_else(cut)?;
@@ -222,7 +222,8 @@ mod tests {
         Header { engine: ENGINE, initial_steps: 0, snapshot_end: snapshot_end as u64 }
     }
 
-    /// A file whose snapshot is the first body, each other body followed by a mark.
+    /// Builds a manifest file. The first body is the snapshot, and each later body is an edit
+    /// followed by a sync mark.
     fn file(bodies: &[&[u8]]) -> Vec<u8> {
         let mut bytes = vec![0; HEADER_BYTES];
         for (index, body) in bodies.iter().enumerate() {

@@ -183,8 +183,8 @@ fn note_orphans(
     let is_orphan = |name: &String| {
         let table = FileNumber::parse(name, TABLE);
         let manifest = FileNumber::parse(name, MANIFEST);
-        // Skip the numbers of orphans too, because a crash may undo their deletion, and they must
-        // not collide with new files.
+        // Never reuse an orphan's file number, because a crash may undo the orphan's deletion, and
+        // it would then collide with the new file.
         table.into_iter().chain(manifest).for_each(|number| directory.skip(number));
         table.is_some_and(|number| !tables.contains(&number))
             || manifest.is_some_and(|number| number != current)

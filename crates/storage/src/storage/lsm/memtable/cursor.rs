@@ -103,8 +103,8 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
         self.find_visible_backward(Some(place))
     }
 
-    /// Moves to the first visible entry at or after the current position, skipping versions of the
-    /// key of the entry `passed`.
+    /// Moves to the first visible entry at or after the current position. `passed` is the entry
+    /// that the cursor is leaving, if any. Entries with the same user key are skipped.
     #[inline]
     fn find_visible_forward(&mut self, passed: Option<ArenaOffset>) -> bool {
         self.place = self.after();
@@ -143,8 +143,8 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
         }
     }
 
-    /// Moves to the last visible entry before the current position, skipping versions of the key of
-    /// the entry `passed`.
+    /// Moves to the last visible entry before the current position. `passed` is the entry that the
+    /// cursor is leaving, if any. Entries with the same user key are skipped.
     fn find_visible_backward(&mut self, mut passed: Option<ArenaOffset>) -> bool {
         self.place = self.before();
         let mut steps = 0;
@@ -179,13 +179,13 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
         }
     }
 
-    /// True if the given entry has the same user key as the entry `passed`.
+    /// True if the entries at `place` and `passed` have the same user key.
     #[inline]
     fn is_passed(&self, place: ArenaOffset, passed: Option<ArenaOffset>) -> bool {
         passed.is_some_and(|passed| self.node(passed).key() == self.node(place).key())
     }
 
-    /// Seeks to `ordinal` among the versions of the given entry's key.
+    /// Seeks to the internal key made of `ordinal` and the user key of the entry at `place`.
     fn seek(&mut self, place: ArenaOffset, ordinal: Ordinal) {
         let Self { memtable, run, .. } = self;
         self.position = memtable.list.seek(run, memtable.list.node(place).key(), ordinal);

@@ -2,9 +2,9 @@
 //!
 //! Deletions are grouped into **runs** that merge like the digits of a binary counter. Each run is
 //! fragmented into non-overlapping ranges, as in an SSTable, and is at least twice as long as the
-//! next run. A new deletion starts as a run of length one and absorbs every run that is no longer
-//! than itself. A reader therefore searches only O(log n) runs, and each deletion is refragmented
-//! only O(log n) times.
+//! next run. A new deletion starts as a run of length one and merges with every run of equal or
+//! smaller length. A reader therefore searches only O(log n) runs, and each deletion is
+//! refragmented only O(log n) times.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

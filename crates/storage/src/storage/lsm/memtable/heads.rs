@@ -1,10 +1,10 @@
 //! Key heads (abbreviated keys): 64-bit integers that decide most comparisons without loading the
 //! key. If two heads differ, they are ordered like their keys.
 //!
-//! The top bit of a head distinguishes reserved keys from ordinary keys. Most keys of each kind
-//! share a prefix, which is estimated from the previous memtable. The remaining 63 bits are the key
-//! bits that follow this prefix. A key without the prefix gets the minimum or maximum head of its
-//! kind.
+//! The top bit of a head distinguishes reserved keys (the caller's metadata, which starts with a
+//! zero byte) from ordinary keys. Most keys of each kind share a prefix, which is estimated from
+//! the previous memtable. The remaining 63 bits are the key bits that follow this prefix. A key
+//! without the prefix gets the minimum or maximum head of its kind.
 
 use crate::storage::RESERVED_PREFIX;
 use crate::storage::lsm::key::common_prefix;

@@ -7,9 +7,10 @@
 //! the older entry's offset.
 //!
 //! The table starts small, because a server has many engines and most may be idle. When the table
-//! is full, a larger **generation** replaces it. The final key count, and thus the size of the last
-//! generation, is extrapolated from the fraction of the memtable used so far. Each generation has
-//! about four times the slots of its predecessor, and the last has as many as are needed.
+//! is full, a larger table replaces it. Each of these tables is called a **generation**. The final
+//! key count, and thus the size of the last generation, is extrapolated from the fraction of the
+//! memtable used so far. Each generation has about four times the slots of its predecessor, and the
+//! last has as many as are needed.
 //!
 //! Rehashing is incremental, so that no write stalls: each write migrates a few keys, and migration
 //! ends long before the new generation is full. Until then, a key that is not in the new generation
@@ -20,8 +21,9 @@
 //!
 //! The writer links a node into the skiplist, stores its offset here (release), and then publishes
 //! the entry. If an entry is visible to a reader, the reader has loaded a read point that was
-//! published after that store, so it finds that entry or a newer version here. The switch to a new
-//! generation happens before any entry that exists only in that generation is published.
+//! published after that store, so the reader finds that entry or a newer version in this index. The
+//! switch to a new generation happens before any entry that exists only in that generation is
+//! published.
 //!
 //! A reader that checks the new generation and then the old generation misses nothing. A key that
 //! migrates between the two checks is still in the old generation, with its entry as of the
@@ -59,12 +61,12 @@ const PROBES_MAX: usize = if cfg!(test) { 8 } else { 1024 };
 /// offsets outgrow them.
 const OFFSET_BITS_MIN: u32 = if cfg!(test) { 8 } else { 24 };
 
-/// The table does not grow if fewer than 1/SPARSE of its slots are occupied.
+/// A probe limit overflow does not grow the table if fewer than 1/SPARSE of its slots are occupied.
 const SPARSE: usize = 16;
 
-/// Number of old slots that each write migrates. Two would be enough, because filling a new
-/// generation takes at least as many writes as the old generation has keys. Small in tests, to
-/// prolong migration.
+/// Number of old slots that each write migrates. Two slots per write would already finish the
+/// migration in time, because filling a new generation takes at least as many writes as the old
+/// generation has keys. Small in tests, to prolong migration.
 const MIGRATION_BATCH_SLOTS: usize = if cfg!(test) { 4 } else { 64 };
 
 /// An arena offset and a hash tag, or zero if the slot is free.
@@ -206,8 +208,8 @@ impl Index {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns the current generation, growing first if it is full or has too few bits for the
-    /// given offset.
+    /// Returns the current generation. Grows the table first if it is full, or if its slots have
+    /// too few offset bits to store `place`.
     fn ensure_capacity(
         &self,
         place: ArenaOffset,
@@ -224,8 +226,8 @@ impl Index {
         }
     }
 
-    /// Switches to the next generation and starts migrating keys into it. The given offset is that
-    /// of the newest entry.
+    /// Switches to the next generation and starts migrating keys into it. `place` is the arena
+    /// offset of the newest entry.
     fn grow(&self, place: ArenaOffset, hash_of: impl Fn(ArenaOffset) -> KeyHash) -> &Generation {
         while self.migrate_batch(&hash_of).is_some() {}
         let current = self.state.load(Ordering::Relaxed) / 2;
@@ -269,9 +271,9 @@ impl Index {
         None
     }
 
-    /// Returns the size of the next generation, at least twice `slots`. The last generation has
-    /// seven slots for every five keys of a full memtable, assuming that future entries resemble
-    /// those inserted so far.
+    /// Returns the slot count of the next generation, at least twice `slots`. The final key count
+    /// is extrapolated from the entries so far, and the last generation is sized for a load factor
+    /// of 5/7 at that count.
     fn next_slots(&self, slots: usize, place: ArenaOffset) -> usize {
         let keys = self.keys.load(Ordering::Relaxed) as u64 + 1;
         let full = keys * self.last_place / u64::from(place.number());

@@ -10,13 +10,12 @@
 //! | leaf field | bytes | content |
 //! |---|---|---|
 //! | slots | 8 | pointer to the leaf's entries |
-//! | fence | 16 | head and arena offset of the first entry |
-//! | tower | 16 x height | per level, the next leaf and the head of that leaf's fence |
+//! | fence | 16 | key head (see below) and arena offset of the first entry |
+//! | tower | 16 x height | per level, a pointer to the next leaf and the key head of its fence |
 //!
 //! A **head** is eight bytes of a key as an integer, and decides most comparisons. Heads skip the
 //! prefix that most keys share (see [`Heads`]). Each link stores the next fence's head alongside
-//! the pointer, so a search loads the next leaf only to advance to it, and not to decide to descend
-//! a level.
+//! the pointer, so a search can usually decide to descend a level without loading the next leaf.
 //!
 //! # Concurrent readers
 //!
@@ -26,8 +25,8 @@
 //! lower half.
 //!
 //! A reader loads a leaf's slots first and the next fence second, and discards entries at or after
-//! that fence. It therefore finds every entry that existed when it arrived exactly once, in this
-//! leaf or a later leaf:
+//! that fence. Every entry that existed when the reader reached the leaf is therefore found exactly
+//! once, in this leaf or a later leaf:
 //!
 //! | slots loaded | next leaf loaded | result |
 //! |---|---|---|
@@ -64,7 +63,7 @@ const HEIGHT_MAX: usize = 10;
 /// A leaf is promoted to the next level with probability 1/BRANCHING. Must be a power of two.
 const BRANCHING: u64 = 4;
 
-/// Number of fences to sample when estimating common key prefixes.
+/// Number of fences (first entries of leaves) to sample when estimating common key prefixes.
 const SAMPLE_FENCES: usize = 64;
 
 #[repr(C)]
@@ -73,15 +72,16 @@ struct Header {
     fence: Entry,
 }
 
-/// One level of a tower.
+/// A leaf's forward link on one skiplist level.
 ///
 /// The writer stores `next` and then `head`, and readers load them in the opposite order. A reader
-/// may therefore pair an old head with a newer leaf, which sorts before that head's fence, but
-/// never a newer head with an older leaf.
+/// may therefore see a new `next` with an outdated `head`, but never the reverse. An outdated
+/// `head` is never too small, because a newly linked leaf sorts before the previous successor.
 #[repr(C)]
 struct Link {
     next: AtomicPtr<Header>,
-    /// The head of the fence of `next`, or `u64::MAX` if there is no next leaf.
+    /// The abbreviated key (see `Heads`) of the first entry in the leaf `next`, or `u64::MAX` if
+    /// there is no next leaf.
     head: AtomicU64,
 }
 
@@ -110,9 +110,10 @@ unsafe impl Sync for Leaf {}
 /// The skiplist, together with its arena and the hash index for point reads.
 pub(super) struct List {
     heads: Heads,
-    /// The slots of the first leaf, which has no fence; null while the list is empty.
+    /// The entry array of the first leaf, which has no fence (lower bound). Null while the list is
+    /// empty.
     first: AtomicPtr<Slots>,
-    /// The tower of the first leaf.
+    /// The first leaf's forward links, one per level.
     start: [Link; HEIGHT_MAX],
     /// Number of threads currently reading slots. Retired slots are reused only when this is zero.
     readers: AtomicUsize,
@@ -122,13 +123,14 @@ pub(super) struct List {
 }
 
 struct Writer {
-    /// For each level, the last leaf whose fence precedes the most recently inserted entry (`None`
-    /// is the first leaf). The next insertion starts there, so sequential inserts cost one
-    /// comparison.
+    /// The cached search path of the last insertion, called a splice as in RocksDB's
+    /// `InlineSkipList`. For each level, it holds the last leaf that starts before the inserted
+    /// entry (`None` is the first leaf). The next insertion starts its search there, so sequential
+    /// inserts cost one comparison.
     splice: [Option<Leaf>; HEIGHT_MAX],
-    /// The first key byte of the most recent insertion. `other_splice` is the splice of the last
-    /// key with a different first byte, which keeps sequential inserts cheap when they are
-    /// interleaved with another kind of key.
+    /// The first byte of the most recently inserted key. When that byte changes, the previous
+    /// search path is saved in `other_splice`, so that sequential inserts stay cheap when they are
+    /// interleaved with keys from another range.
     first_byte: Option<u8>,
     other_splice: [Option<Leaf>; HEIGHT_MAX],
     random: u64,
@@ -186,8 +188,8 @@ impl Run {
         self.entries.len()
     }
 
-    /// True if the heads alone prove that the entry at `position` has a different key than the
-    /// previous entry.
+    /// True if comparing the abbreviated keys is enough to show that the entry at `position` has a
+    /// different user key than the previous entry.
     #[inline]
     pub(super) fn starts_new_key(&self, position: usize) -> bool {
         position > 0 && self.entries[position - 1].head != self.entries[position].head
@@ -245,8 +247,8 @@ impl List {
         }
     }
 
-    /// Adds an entry to the splice's level-0 leaf. If that leaf is full, splits it or starts a new
-    /// leaf after it.
+    /// Adds an entry to the leaf that the search ended at, `writer.splice[0]`. If that leaf is
+    /// full, splits it or starts a new leaf after it.
     fn put(&self, writer: &mut Writer, entry: Entry, target: &Target<'_>) {
         let leaf = writer.splice[0];
         let Some(slots) = self.slots(leaf) else {
@@ -280,11 +282,11 @@ impl List {
         unsafe { &*if is_upper { upper } else { lower } }.push(entry);
     }
 
-    /// Links a new leaf containing `entries` after the splice's level-0 leaf. If `follow` is set,
-    /// advances the splice to the new leaf.
+    /// Links a new leaf containing `entries` after the leaf `writer.splice[0]`. If `follow` is set,
+    /// advances the cached search path (the splice) to the new leaf.
     fn link_leaf(&self, writer: &mut Writer, entries: &[Entry], follow: bool) -> *mut Slots {
         let fence = entries[0];
-        // Reset the other splice, because the new leaf may fall between its leaves.
+        // Discard the other cached search path, because the new leaf may have made it outdated.
         writer.other_splice = [None; HEIGHT_MAX];
         let slots = writer.take_slots(self, entries);
         let height = writer.random_height();
@@ -371,7 +373,8 @@ impl List {
         true
     }
 
-    /// Samples this list's keys to choose the head prefixes for the next memtable.
+    /// Samples this list's keys to choose the common prefixes that the next memtable omits from its
+    /// abbreviated keys.
     pub(super) fn sample_heads(&self) -> Heads {
         let mut sample = Vec::new();
         for level in (0..HEIGHT_MAX).rev() {
@@ -408,8 +411,8 @@ impl List {
         self.read(run, leaf, |fence| fence.is_before(target, &self.arena));
     }
 
-    /// Loads a leaf into `run`, advancing to the next leaf while `skips` returns true for that
-    /// leaf's fence.
+    /// Loads the entries of `leaf` into `run`. While `skips` returns true for the next leaf's fence
+    /// (its first entry), loads that next leaf instead.
     fn read(&self, run: &mut Run, leaf: Option<Leaf>, skips: impl Fn(&Entry) -> bool) {
         let Run { entries, leaf: at, next } = run;
         *at = leaf;
@@ -508,9 +511,10 @@ impl List {
         before
     }
 
-    /// Updates the splice to bracket the target at every level. If one level brackets the target,
-    /// so do all higher levels, because the splice's leaves ascend from the top level down while
-    /// their successors descend.
+    /// Updates the cached search path `splice`, so that on every level the target lies between the
+    /// recorded leaf and its successor. If this already holds on one level, it also holds on all
+    /// higher levels, because their links span wider key ranges. Only the lower levels are then
+    /// searched again.
     fn find_splice(&self, splice: &mut [Option<Leaf>; HEIGHT_MAX], target: &Target<'_>) {
         let brackets = |level: usize, before: Option<Leaf>| {
             before.is_none_or(|leaf| self.fence(leaf).is_before(target, &self.arena))

@@ -3,8 +3,9 @@
 //! It supports one writer at a time (under the engine's write lock) and any number of lock-free
 //! readers. Readers see entries up to the current **read point**: the seqno and clock of the newest
 //! **published** batch, read atomically as a pair. This read point belongs to the memtable rather
-//! than the engine, so a reader of a concurrently sealed memtable gets the read point of its last
-//! batch, and never a clock from a batch in the next memtable.
+//! than the engine. If a memtable is sealed (made immutable) during a read, the reader thus gets
+//! the read point of that memtable's last batch, and never a clock from a batch in the next
+//! memtable.
 //!
 //! Invariants:
 //! * No two entries have the same key and seqno.
@@ -65,7 +66,8 @@ pub(super) struct Memtable {
     used_bytes: AtomicUsize,
     cold_bytes: AtomicUsize,
     counts: [AtomicU64; 5],
-    /// Earliest expiry, and the latest plus one; `u64::MAX` and 0 when nothing expires.
+    /// The earliest expiry time, and the latest expiry time plus one. They are `u64::MAX` and 0 if
+    /// no entry expires.
     earliest_expiry: AtomicU64,
     latest_expiry: AtomicU64,
     /// Seqlock counter, odd while `seqno` and `clock` are being updated.
@@ -195,8 +197,9 @@ impl Memtable {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
-    /// Estimates the size of cold entries: overwritten versions, and reserved keys in a memtable
-    /// that also has ordinary keys. Reads gain little from keeping cold entries in memory.
+    /// Estimates the size of cold entries, which reads gain little from keeping in memory.
+    /// Overwritten versions are cold. So are reserved keys (the caller's metadata), if the memtable
+    /// also has ordinary keys.
     pub(super) fn cold_bytes(&self) -> usize {
         self.cold_bytes.load(Ordering::Relaxed)
     }

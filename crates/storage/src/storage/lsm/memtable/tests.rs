@@ -178,7 +178,8 @@ proptest! {
         }
         let memtable = empty();
         memtable.apply(Seqno(0), &before);
-        // If enough keys were inserted, the successor expects the common prefix `aa`.
+        // If enough keys were inserted, the next memtable abbreviates keys assuming the common
+        // prefix `aa`.
         let memtable = memtable.next();
         let mut model = BTreeMap::new();
         for (seqno, key) in (1u64..).zip(&keys) {

@@ -15,14 +15,16 @@
 //! at seqno 6 consists of values `x`, keys `k` `1` `2`, ordinals (base `0x501`) `0000` `0201`, key
 //! ends 1 2 3, value ends 1 1, and the trailer.
 //!
-//! Keys are prefix-compressed against their bundle rather than the previous key, so any key can be
-//! read as two slices. Keys are stored separately from values, so a search reads no values.
-//! Everything a search needs is contiguous at the end of the block, usually in one page, which
-//! matters because in a large block cache each page touched costs a TLB miss.
+//! A **bundle** is a fixed-size group of consecutive entries. Keys are prefix-compressed against
+//! their bundle rather than the previous key, so any key can be read as two slices. Keys are stored
+//! separately from values, so a search reads no values. Everything a search needs is contiguous at
+//! the end of the block, usually in one page, which matters because in a large block cache each
+//! page touched costs a TLB miss.
 //!
-//! A **fingerprint** identifies a single entry, and eight fingerprints are compared at a time. By
-//! contrast, RocksDB's data block hash index maps a key to a group of 16 entries. With 1.25 slots
-//! per key, more than half of its keys collide with another group and fall back to binary search.
+//! A **fingerprint** is one byte of a key's hash. A point lookup compares eight fingerprints at a
+//! time, and each match points to a single entry. By contrast, RocksDB's data block hash index maps
+//! a key to a group of 16 entries. With 1.25 slots per key, more than half of the keys in that
+//! index collide with another group and fall back to binary search.
 //!
 //! [`DataBlock::parse`] validates the structure once, so that later accesses stay in bounds for any
 //! input. It does not check key order, which is left to [`Table::verify`](super::Table::verify).

@@ -226,8 +226,9 @@ impl TableBuilder {
             return Err(self.too_large());
         }
         let (separator, ordinal) = match self.last_key() {
-            // The first separator is never needed for searching. Use the full key, because an empty
-            // key would eliminate the separators' common prefix.
+            // A search never needs the first block's separator, so it could be empty. Use the full
+            // key instead, because an empty separator would leave the separators with no common
+            // prefix to strip.
             None => (entry.key, Ordinal::FIRST),
             Some(last) if last == entry.key => (entry.key, entry.ordinal()),
             Some(last) => (shortest_separator(last, entry.key), Ordinal::FIRST),

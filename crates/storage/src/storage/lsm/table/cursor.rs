@@ -6,7 +6,8 @@
 //! borrowed from the block.
 //!
 //! A cursor pins one block in memory even if the cache evicts it, and holds up to 1 MiB of
-//! readahead. Callers that hand out cursors must therefore keep count of them.
+//! readahead. Code that creates cursors on behalf of clients must therefore track how many are
+//! open, to bound memory use.
 
 use std::ops::{Deref, Range};
 use std::sync::Arc;

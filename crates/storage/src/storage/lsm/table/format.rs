@@ -26,7 +26,7 @@
 //! |---|---|---|
 //! | payload | * | kinds 1 and 2 start with the uncompressed size (4 bytes) |
 //! | kind | 1 | 0: uncompressed, 1: LZ4 block, 2: Zstandard frame |
-//! | checksum | 8 | xxh3-64 over payload and kind, seeded with [`seed`] of uid and offset |
+//! | checksum | 8 | xxh3-64 over payload and kind, seeded from the uid and the block's offset ([`seed`]) |
 //!
 //! Integers are little-endian. Offsets have 32 bits, so a table is smaller than 4 GiB. The uid is
 //! independent of the file number, so that a file can be hard-linked or transferred under another

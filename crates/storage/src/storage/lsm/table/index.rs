@@ -142,7 +142,7 @@ impl IndexBlock {
         self.first
     }
 
-    /// Returns the number of the first block after those that this index covers.
+    /// Returns the table-wide number of the last block that this index covers, plus one.
     pub(crate) fn after(&self) -> u32 {
         self.first + self.len_u32()
     }
@@ -172,7 +172,7 @@ impl IndexBlock {
     }
 
     /// Returns the block in which to search for the first entry at or after (`key`, `ordinal`). If
-    /// that block has no such entry, the result is the first entry of the next block. For a key
+    /// that block has no such entry, the wanted entry is the first in the next block. For a key
     /// before the first separator, returns the first block.
     #[inline]
     pub(crate) fn find(&self, key: &[u8], ordinal: Ordinal) -> usize {

@@ -36,8 +36,9 @@ impl Table {
         Err(wrong(format!("incorrect properties: stored {stated:?}, computed {seen:?}")))
     }
 
-    /// Verifies the checksums of everything except the data blocks, and returns a pass over those.
-    /// Unlike [`Self::verify`], the pass is incremental and does not inspect entries.
+    /// Verifies the checksums of everything except the data blocks, and returns a `ChecksumPass`
+    /// that verifies the data blocks. Unlike [`Self::verify`], the pass is incremental and does not
+    /// inspect entries.
     pub(crate) fn start_checksum_pass(&self) -> Result<ChecksumPass> {
         let (source, footer) = (self.source(), self.source().footer());
         source.check_footer()?;
@@ -132,7 +133,8 @@ impl Table {
 
 /// An incremental verification of the checksums of a table's data blocks.
 pub(crate) struct ChecksumPass {
-    /// Size of the sections after the data blocks, until a step has reported them.
+    /// Size of the already verified sections after the data blocks. The first step adds it to its
+    /// byte count and resets it to zero.
     metadata_bytes: u64,
     blocks: std::vec::IntoIter<BlockHandle>,
     readahead: Readahead,

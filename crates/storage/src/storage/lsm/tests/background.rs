@@ -44,8 +44,8 @@ fn level_zero_does_not_wait_for_a_merge_of_deeper_levels() {
     let engines = NAMES.map(|name| environment.open(name).expect("opens"));
     let deep = &engines[0];
 
-    // Half of this table in the last level expires. It is to be rewritten as soon as that has
-    // happened.
+    // Half of the entries in this last-level table will expire, which should trigger a rewrite of
+    // the table.
     let mut batch = WriteBatch::new();
     for key in 0..100 {
         batch.put(&[&[key]], &[b"value"], (key % 2 == 0).then(|| Timestamp::from_millis(10)));

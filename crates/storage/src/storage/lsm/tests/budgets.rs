@@ -151,8 +151,8 @@ fn a_disk_that_is_nearly_full_takes_deletes_only() {
     let engine = environment.open("main").expect("opens");
     fs.set_capacity(u64::MAX);
     engine.write(&put(b"l", b"1"), Durability::Sync).expect("there is room again");
-    // Another process fills the disk while the engine still has credit. The engine must notice in
-    // time.
+    // Another process fills the disk after the engine's last free-space query. The engine must
+    // notice before the disk is completely full.
     fs.set_capacity(fs.used() + reserve / 2);
     let fills = |number: u32| put(&number.to_be_bytes(), &[7; 1000]);
     let refused = (0..2000).find(|&number| {

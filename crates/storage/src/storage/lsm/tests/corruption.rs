@@ -32,10 +32,11 @@ use crate::util::fs::{FileSystem, read_file};
 /// piece.
 const ALLOCATION_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes that are flipped in each run of zeros.
+/// Only this many bytes at the start of each run of zeros are sampled at the normal rate.
 const ZEROS: usize = 4;
 
-/// One in this many of the other bytes is flipped. `KVSTORE_TEST_SEED` shifts the choice.
+/// One byte in this many is flipped, except in long runs of zeros. `KVSTORE_TEST_SEED` shifts which
+/// bytes are chosen.
 const STEP: usize = 5;
 
 /// Rows of both engines.
@@ -46,8 +47,8 @@ struct Sample {
     fs: SimFileSystem,
     /// The same disk, some writes ago.
     older: SimFileSystem,
-    /// The content after each of the last writes, the newest last. The first is synced. The others
-    /// are in the log, unsynced.
+    /// The expected content after each of the last few writes, oldest first. Only the first of
+    /// these writes is synced. The later writes are in the log, but unsynced.
     contents: Vec<Content>,
 }
 
@@ -163,7 +164,7 @@ impl Sample {
     }
 }
 
-/// The contents that may be read without an error.
+/// Which states of the database a read may return without reporting an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Extent {
     /// Only the newest content.
@@ -290,7 +291,7 @@ fn every_flipped_byte_is_reported_with_its_file_or_harmless() {
             let what = format!("{} at {at} of {}, mask {mask:#x}", path.display(), bytes.len());
             let errors = sample.check_reads(&fs, extent, &what);
             assert_names(&errors, &[&path], &what);
-            // Most zeros are reserved space.
+            // Leave zeros out of the statistics, because most are unused preallocated space.
             if bytes[at] != 0 {
                 refused += usize::from(!errors.is_empty());
                 flipped += 1;

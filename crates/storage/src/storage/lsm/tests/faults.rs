@@ -50,8 +50,8 @@ fn workloads_flush_merge_copy_and_switch_manifests() {
     assert!(switches > copies, "{switches} manifests, {copies} of them of copies");
 }
 
-/// Checks that the rows of each engine are those of the newest state, or of the one before if its
-/// write failed.
+/// Checks that each engine's rows match the newest state in its history, or the previous state in
+/// case the last write failed.
 fn check_reads(workload: &Workload, what: &str) {
     for (engine, history) in workload.engines.iter().zip(&workload.histories) {
         let found = rows(&**engine);
@@ -193,7 +193,7 @@ fn writes_continue_without_file_handles_until_memtables_are_full() {
         for _ in 0..3 {
             (0..2000).for_each(|_| write().expect("nothing fails"));
             engine.compact(KeyRange::ALL).expect("nothing fails");
-            // This opens its tables.
+            // Scanning opens the engine's tables while file handles are still available.
             let before = rows(&*engine).len();
             fs.set_handles(false);
             let refused = (0..100_000).find_map(|_| write().err()).expect("memory is bounded");
@@ -206,7 +206,8 @@ fn writes_continue_without_file_handles_until_memtables_are_full() {
         }
         (0..2000).for_each(|_| write().expect("nothing fails"));
         assert_eq!(rows(&*engine), expected);
-        // With a log, the call that failed was the creation of a segment.
+        // Without a log, a background job must have failed. With a log, creating a log segment may
+        // have failed first.
         assert!(log || engine.status().figures["background_failures"] > 0.0);
         engine.flush().expect("nothing fails");
         let environment = open(&fs.restart(1));

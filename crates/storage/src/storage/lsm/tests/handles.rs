@@ -187,7 +187,8 @@ fn engines_and_readers_share_a_few_descriptors() {
     const ROUNDS: u8 = 6;
     const READERS: usize = 4;
     const READS: usize = 400;
-    // Each reader may hold one more. The compaction holds one that it reads and one that it writes.
+    // Each reader may hold one handle beyond the limit. The compaction holds two more: one input
+    // and one output.
     const MOST: usize = LIMIT as usize + READERS + 2;
     let home = tempfile::tempdir().expect("made");
     let home = home.path().canonicalize().expect("it is there");

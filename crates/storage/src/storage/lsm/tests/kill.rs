@@ -36,10 +36,11 @@ const WRITERS: [(usize, Durability); 6] = [
     (1, Durability::Buffered),
 ];
 
-/// Keys of one batch, which must all be there together.
+/// Number of keys in each batch. They must survive together or not at all.
 const PARTS: u64 = 4;
 
-/// Batches of one writer that are kept.
+/// Number of recent batches per writer that remain stored. Later batches overwrite the keys of
+/// older batches.
 const KEPT: u64 = 40;
 
 /// The number of a batch for each writer.
@@ -75,7 +76,8 @@ fn batch_of(writer: usize, number: u64, before: Numbers) -> WriteBatch {
     batch
 }
 
-/// Returns the newest batch of a writer, and the batches of the others that it names.
+/// Returns the number of a writer's newest stored batch, and the batch numbers of the other writers
+/// that were visible when it was written.
 fn newest(engines: &[Arc<dyn StorageEngine>; 2], writer: usize) -> (u64, Numbers) {
     let Some(stored) = value(&*engines[WRITERS[writer].0], &newest_key(writer)) else {
         return (0, Numbers::default());
@@ -220,7 +222,7 @@ fn killed_process_keeps_acknowledged_writes_without_holes() {
     println!("{rounds} kills, {total} acknowledged batches, none lost");
 }
 
-/// Checks that the batches of a writer up to the newest are there, each of them complete.
+/// Checks that all of a writer's retained batches up to `newest` are present and complete.
 fn check_batches(engine: &dyn StorageEngine, writer: usize, newest: u64, what: &str) {
     for number in newest.saturating_sub(KEPT - 1).max(1)..=newest {
         for part in 0..PARTS {

@@ -69,8 +69,8 @@ impl History {
         self.safe = self.states.len() - 1;
     }
 
-    /// Returns a batch of random changes, and the history after it. Each state holds the number of
-    /// its write.
+    /// Returns a batch of random changes, and the history after applying it. Each batch also stores
+    /// its write number under the key `number`, so that all states differ.
     fn next(&self, random: &mut StdRng) -> (WriteBatch, Self) {
         let (mut batch, mut after) = (WriteBatch::new(), self.clone());
         if random.random_ratio(1, 3) {
@@ -113,7 +113,7 @@ impl History {
     }
 }
 
-/// Writes, flushes, compactions and copies of two engines, chosen by a seed.
+/// A seeded random workload of writes, flushes, compactions and checkpoints on two engines.
 struct Workload {
     environment: LsmEnvironment,
     engines: Vec<Arc<dyn StorageEngine>>,
@@ -141,8 +141,8 @@ impl Workload {
         Self::open(fs, seed, vec![History::new(); NAMES.len()])
     }
 
-    /// Performs one step. After a [shortage](is_shortage), nothing has changed and the workload may
-    /// continue. After any other error it must stop.
+    /// Performs one step. After a [resource exhaustion error](is_shortage), nothing has changed and
+    /// the workload may continue. After any other error it must stop.
     fn step(&mut self) -> Result<()> {
         let which = self.random.random_range(0..NAMES.len());
         match self.random.random_range(0..40) {
@@ -192,7 +192,7 @@ impl Workload {
         self.copies += 1;
         let directory = format!("/node/copy-{}-{}", self.seed, self.copies);
         self.engines[which].checkpoint(Path::new(&directory))?;
-        // The checkpoint holds what the flush before it made durable.
+        // Taking a checkpoint flushes the engine, so all earlier writes are now durable.
         self.histories[which].all_safe();
         let engine = self.engines.remove(which);
         drop(engine);

@@ -38,8 +38,8 @@ impl<'a> Run<'a> {
         Ok(self.cursor.next()? || self.next_table()?)
     }
 
-    /// Moves to the first entry of the tables that follow. A table with only range deletions has
-    /// none.
+    /// Moves to the first entry of the remaining tables, skipping tables that contain only range
+    /// deletions.
     fn next_table(&mut self) -> Result<bool> {
         for table in self.rest.by_ref() {
             self.cursor = cursor(table)?;
@@ -61,7 +61,8 @@ fn cursor(table: &Arc<TableFile>) -> Result<TableCursor<&Table>> {
     Ok(Table::cursor(&**table.table()?, Access::Sequential, KeyRange::ALL))
 }
 
-/// All entries, merged. Every table of level 0 is a run of its own.
+/// A merged iterator over the entries of all input tables. Each level 0 table is a separate sorted
+/// run, because level 0 tables may overlap.
 pub(super) struct Inputs<'a> {
     /// A binary min-heap, ordered by each run's current entry.
     #[expect(clippy::vec_box, reason = "runs are large and are swapped often")]
@@ -117,7 +118,8 @@ impl<'a> Inputs<'a> {
 
 /// Checks whether keys, given in ascending order, may exist below the output level.
 pub(super) struct LowerLevels<'a> {
-    /// Each level, with the index of its first table that is not entirely before the previous key.
+    /// Each deeper level, with the index of its first table that does not end before the last key
+    /// checked.
     levels: Vec<(&'a Level, usize)>,
 }
 

@@ -28,7 +28,7 @@ use crate::storage::{KeyRange, Result};
 pub(crate) struct Job<'a> {
     /// The directory of the tables.
     pub(crate) directory: &'a TableDirectory,
-    /// The version it was picked from.
+    /// The version that the compaction was picked from.
     pub(crate) version: &'a Version,
     /// The input tables, newest data first.
     pub(crate) inputs: &'a [Input],

@@ -23,7 +23,8 @@ use crate::storage::lsm::level::Span;
 use crate::storage::lsm::table::{Fragment, TableBuilder};
 use crate::storage::lsm::version::AddedTable;
 
-/// An output table ends once it overlaps this many tables' worth of grandparent bytes.
+/// Limit on the grandparent bytes that one output table overlaps, as a multiple of the target table
+/// size.
 const GRANDPARENT_TABLES_MAX: u64 = 10;
 
 /// Splits the merged entries and range deletions into output tables.
@@ -31,7 +32,7 @@ pub(super) struct Outputs<'a> {
     // Immutable.
     job: &'a Job<'a>,
     grandparents: &'a [Arc<TableFile>],
-    // The tables.
+    // Output tables.
     /// The file numbers of all output tables, including an unfinished one.
     numbers: Vec<FileNumber>,
     finished: Vec<AddedTable>,
@@ -39,9 +40,10 @@ pub(super) struct Outputs<'a> {
     // Progress through the key space.
     /// Range deletions that have not been written yet.
     deletions: Peekable<vec::IntoIter<Fragment>>,
-    /// Index of the first grandparent that is not entirely before the previous key.
+    /// Index of the first grandparent that does not end before the last key written.
     ahead: usize,
-    /// Grandparent bytes passed since the current table was started.
+    /// Total size of the grandparents whose end the merge has crossed since it started the current
+    /// output table.
     passed_bytes: u64,
 }
 
@@ -69,7 +71,8 @@ impl<'a> Outputs<'a> {
     pub(super) fn begin_key(&mut self, entry: &InternalEntry<'_>) -> Result<()> {
         let passed = self.pass_grandparents(entry.key);
         let Some(builder) = &self.builder else {
-            // The grandparents that were passed lie before the next table.
+            // No output table is open, so the grandparents crossed so far do not overlap the next
+            // output table.
             self.passed_bytes = 0;
             return Ok(());
         };
@@ -88,7 +91,8 @@ impl<'a> Outputs<'a> {
         self.builder()?.add(entry, hash)
     }
 
-    /// Ends the table before `key`. `None` ends the last table.
+    /// Finishes the current output table, including the range deletions before `key`. If `key` is
+    /// `None`, this is the last table and gets all remaining range deletions.
     pub(super) fn cut(&mut self, key: Option<&[u8]>) -> Result<()> {
         while let Some(fragment) = self.next_deletion(key) {
             let builder = self.builder()?;
@@ -148,7 +152,8 @@ impl<'a> Outputs<'a> {
         self.finished
     }
 
-    /// Removes the tables that were written. A table that cannot be removed is an orphan.
+    /// Deletes the output tables. A file that cannot be deleted is left as an orphan, which the
+    /// next open removes.
     pub(super) fn remove(self) {
         for number in self.numbers {
             let _ = self.job.directory.remove(&number.table_name());

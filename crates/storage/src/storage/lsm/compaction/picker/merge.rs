@@ -10,11 +10,13 @@ use crate::storage::lsm::files::TableFile;
 use crate::storage::lsm::level::Span;
 use crate::storage::lsm::version::LAST_LEVEL;
 
-/// A table that would overlap more than this many tables' worth of grandparent bytes is split by a
-/// merge instead of being moved, because its next compaction would be too expensive.
+/// Limit on the overlap of a moved table with its grandparents (the tables one level below the
+/// output level), as a multiple of the target table size. A table with more overlap is rewritten
+/// and split instead of moved, because its next compaction would be too expensive.
 const GRANDPARENT_TABLES_MAX: u64 = 10;
 
-/// Limit, in tables' worth of bytes, for expanding a merge's inputs in its source level.
+/// Limit on the size of a merge's source-level inputs after expansion, as a multiple of the target
+/// table size.
 const GROWN_TABLES_MAX: u64 = 25;
 
 impl Picker<'_> {
@@ -62,9 +64,9 @@ impl Picker<'_> {
             && !self.hints.running.has_output_overlapping(to, span)
     }
 
-    /// Plans a compaction from `level` to the next level. Moves about `excess` bytes of tables that
-    /// overlap nothing there. If there are none, merges the table with the smallest overlap ratio,
-    /// like RocksDB's `kMinOverlappingRatio`.
+    /// Plans a compaction from `level` to the next level. Prefers a trivial move of tables that do
+    /// not overlap the next level, up to about `excess` bytes. If there are no such tables, merges
+    /// the table with the smallest overlap ratio, like RocksDB's `kMinOverlappingRatio`.
     pub(super) fn shrink(self, level: usize, excess: u64) -> Option<CompactionPlan> {
         let tables = self.version.level(level).tables();
         let idle = |table: &&Arc<TableFile>| !self.hints.running.has_input(table);
@@ -120,15 +122,16 @@ impl Picker<'_> {
         self.allowed(merge(level, tables, level + 1, into))
     }
 
-    /// Expands the inputs with tables of `level` that lie within the merge's key range, and thus
-    /// add no inputs from the next level.
+    /// Expands the inputs `taken` with other tables of `level` that lie entirely within the merge's
+    /// key range. Such tables are cheap to include, because they need no further inputs from the
+    /// next level.
     fn expand_inputs(self, level: usize, taken: Range<usize>, into: &Range<usize>) -> Range<usize> {
         let (from, to) = (self.version.level(level), self.version.level(level + 1));
         let both = from.tables()[taken.clone()].iter().chain(&to.tables()[into.clone()]);
         let Some(hull) = Span::hull(both) else { return taken };
         let Range { mut start, mut end } = from.range(hull);
-        // The first and last table may extend beyond the hull. The original inputs do not, so the
-        // range stays non-empty.
+        // Exclude the first and last overlapping table if they extend beyond the merge's key range.
+        // The result is never empty, because the original inputs lie within that range.
         start += usize::from(Span::of(&from.tables()[start]).start < hull.start);
         end -= usize::from(Span::of(&from.tables()[end - 1]).end > hull.end);
         let tables = &from.tables()[start..end];

@@ -45,19 +45,19 @@
 //!   overlap nothing older there. The levels between level 0 and the base level are empty and stay
 //!   empty, because only another level 0 compaction could fill them. While J runs, tables below
 //!   `to` can only move further down or be deleted.
-//! * **No newer entries of J's keys get below its output.** They would have to pass through `to`,
-//!   because a compaction moves data down one level, or from level 0 to the base level. The base
-//!   level is no deeper than any input of J, because J's inputs stay in the tree until its edit is
-//!   committed. Rule 2 keeps newer entries out of `to`.
+//! * **No newer entries of J's keys get below its output.** Such entries would have to pass through
+//!   `to`, because a compaction moves data down one level, or from level 0 to the base level. The
+//!   base level is no deeper than any input of J, because J's inputs stay in the tree until its
+//!   edit is committed. Rule 2 keeps newer entries out of `to`.
 //! * It follows that **J may drop entries, or zero their seqnos,** when V has nothing for their key
 //!   below `to`, because no older entries can appear there later.
-//! * **Dropping a dead table** (`space.rs`) is safe in both cases. In the first case, the table is
-//!   shadowed by a newer range deletion in a higher level or in level 0. A merge of that deletion
-//!   has the table in its version, so either the table is an input and cannot be dropped
-//!   concurrently, or it lies below and the merge keeps the deletion. If the deletion's own table
-//!   is dead because of an even newer deletion, that deletion shadows the table too. In the second
-//!   case, the table has no live entries and shadows nothing: any older entries would still be in
-//!   the tree below it.
+//! * **Dropping a dead table** (`space.rs`) is safe for both kinds of dead table. In the first
+//!   case, the table is shadowed by a newer range deletion in a higher level or in level 0. Any
+//!   merge that includes that deletion also sees the dead table in its version. So either the dead
+//!   table is an input and cannot be dropped concurrently, or it lies below the output level and
+//!   the merge keeps the deletion. If the deletion's own table is dead because of an even newer
+//!   deletion, that deletion shadows the table too. In the second case, the table has no live
+//!   entries and shadows nothing: any older entries would still be in the tree below it.
 //! * **J uses the clock of V.** Another compaction with a later clock can only find more expired
 //!   entries, and an entry that is invisible to all readers at one clock stays invisible at later
 //!   clocks.
@@ -104,8 +104,8 @@ pub struct PickerOptions {
     pub dense_percent: u64,
     /// Estimated percentage of expired entries at which a table is rewritten for them. Default 10.
     pub expired_percent: u64,
-    /// Time after its first expiry at which a table is rewritten in any case, because the estimate
-    /// may be wrong. Default one day.
+    /// A table is always rewritten once its earliest expiry is this far in the past, because the
+    /// estimate for `expired_percent` may be wrong. Default one day.
     pub expired_for: Duration,
 }
 
@@ -145,7 +145,7 @@ pub(crate) enum CompactionReason {
 pub(crate) struct Input {
     /// The level of the tables.
     pub(crate) level: usize,
-    /// In the order of the level; not empty.
+    /// The tables, in the same order as in their level. Never empty.
     pub(crate) tables: Vec<Arc<TableFile>>,
 }
 
@@ -154,18 +154,18 @@ pub(crate) struct Input {
 pub(crate) enum CompactionPlan {
     /// A trivial move: the tables go to a deeper level without being rewritten.
     Move {
-        /// The tables, and the level that they leave.
+        /// The tables to move, and their current level.
         input: Input,
-        /// The level that they go to.
+        /// The destination level.
         to: usize,
     },
     /// The tables are dropped.
     Delete(Vec<Input>),
     /// The tables are merged into new ones.
     Merge {
-        /// From the newest data to the oldest.
+        /// The input tables, newest data first.
         inputs: Vec<Input>,
-        /// Level of the new tables: that of the last input, or a deeper one.
+        /// The output level, which is the level of the last input or deeper.
         to: usize,
     },
 }

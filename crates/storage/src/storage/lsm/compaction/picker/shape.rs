@@ -37,7 +37,8 @@ impl Shape {
         self.base
     }
 
-    /// Returns the target size of a level, which is 0 above the ideal base level.
+    /// Returns the target size of a level. The target is 0 for levels that should be empty, which
+    /// are those above the first level whose target is at most `base_bytes`.
     pub(super) const fn target_bytes(&self, level: usize) -> u64 {
         self.targets[level]
     }
@@ -64,7 +65,8 @@ pub(crate) fn debt_bytes(version: &Version, options: &PickerOptions) -> u64 {
         let bytes = version.level(level).size_bytes() + arriving;
         let next = version.level(level + 1).size_bytes();
         arriving = bytes.saturating_sub(shape.target_bytes(level));
-        // Tables that go down are merged with their share of the next level.
+        // Compacting the excess bytes also rewrites the data that they overlap in the next level.
+        // Estimate that overlap from the size ratio of the two levels.
         let share = next.checked_div(bytes).unwrap_or(0).min(options.growth);
         debt += arriving.saturating_mul(1 + share);
     }

@@ -47,9 +47,9 @@ impl Picker<'_> {
         !among_level_zero && self.is_bottommost(level, Span::of(table))
     }
 
-    /// True if newer range deletions shadow the entire table for every reader that can see any of
-    /// its entries. They then also shadow everything that the table's own tombstones shadow in
-    /// deeper levels.
+    /// True if newer range deletions shadow the entire table for every reader that could otherwise
+    /// see any of its entries. The table's own tombstones are then redundant too, because those
+    /// range deletions shadow the same entries in deeper levels.
     fn is_deleted(self, table: &TableFile, run: &[Fragment]) -> bool {
         let (span, properties) = (Span::of(table), table.properties());
         let readers = self.hints.readers;

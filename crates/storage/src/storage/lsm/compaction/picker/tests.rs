@@ -84,7 +84,7 @@ enum Command {
     },
     DropViews,
     Clock(u64),
-    /// Begins the last choice.
+    /// Starts the compaction that the picker chose last.
     Begin,
     /// Finishes the compaction that has this table as an input.
     End(u64),
@@ -134,7 +134,8 @@ impl Default for Runner {
         let fs = Arc::new(SimFileSystem::new(1));
         let directory =
             TableDirectory::new(OpenFiles::new(fs, 8), "/engine".into(), BlockCache::new(0), 1);
-        // The numbers of new tables differ from those of the script.
+        // Number merge outputs from 100, so that they do not collide with table numbers in the
+        // script.
         directory.skip(FileNumber(99));
         let flushed = Some(FlushPoint { seqno: Seqno(1_000_000), ..FlushPoint::default() });
         let edit = VersionEdit { flushed, ..VersionEdit::default() };

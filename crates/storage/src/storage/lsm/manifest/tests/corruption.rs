@@ -9,7 +9,7 @@ fn finished() -> (SimFileSystem, VersionEdit) {
     let fs = new_disk(1);
     let mut engine = Engine::create(&fs).expect("created");
     let mut outcome = ScenarioOutcome::default();
-    // Keeps the commits in this manifest as edits.
+    // Prevent a rollover, so that the commits stay in this manifest as separate edits.
     engine.manifest.rewrite_bytes_min = REWRITE_BYTES_MIN;
     for number in 0..4 {
         engine.step(number, &mut outcome).expect("committed");
@@ -75,7 +75,8 @@ fn truncated_manifest_is_rejected_and_left_unmodified() {
         let before = contents(&fs);
         let error = open(&fs).expect_err("cut");
         let named = matches!(&error, Error::Corruption { file, .. } if *file == name);
-        // A table that a lost edit removed is reported as missing, which is also corruption.
+        // If the truncation lost an edit that removed a table, the error reports that table as
+        // missing instead of naming the manifest.
         assert!(named || error.to_string().contains("missing"), "cut at {length}: {error}");
         assert_eq!(contents(&fs), before, "cut at {length}");
     }

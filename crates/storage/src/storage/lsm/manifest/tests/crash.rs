@@ -6,8 +6,8 @@ use super::*;
 /// Number of random post-crash disk states tested per crash.
 const SURVIVALS: u64 = 6;
 
-/// Opens a disk after a crash. Its state must be that of the last commit, or of the commit that was
-/// under way.
+/// Opens a disk after a crash. The recovered state must match either the last successful commit or
+/// the commit that was in progress.
 fn check(disk: &SimFileSystem, outcome: &ScenarioOutcome, what: &str) -> Option<Engine> {
     let Some(expected) = &outcome.state else {
         // The creation of the engine had not returned yet, so it may be missing.
@@ -57,7 +57,7 @@ fn power_loss_at_any_step_keeps_the_last_commit_or_the_next() {
             let what = format!("crash at step {step}, survival {survival}");
             let disk = fs.restart(step * 100 + survival);
             crash_while_opening(&disk, &outcome, &what);
-            // The engine takes further commits.
+            // The recovered engine must accept further commits.
             let Some(mut engine) = check(&disk, &outcome, &what) else { continue };
             let mut outcome = ScenarioOutcome::default();
             for number in COMMITS..COMMITS + 2 {
@@ -88,7 +88,8 @@ fn state_shown_after_a_kill_survives_a_power_loss() {
         for survival in 0..SURVIVALS {
             check(&disk.restart(survival), &shown, &what);
         }
-        // The opening may crash as well. Then either state is right, but the disk must open.
+        // Crash during recovery too. The disk must still open, with the state from either before or
+        // after the interrupted commit.
         let opening = fs.restart_killed();
         let opened_at = opening.steps();
         drop(Engine::open(&opening).expect("opened"));

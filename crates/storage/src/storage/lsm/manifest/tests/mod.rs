@@ -75,7 +75,7 @@ struct Engine {
 struct ScenarioOutcome {
     /// The tree after the last commit that succeeded; `None` if the engine was not made yet.
     state: Option<VersionEdit>,
-    /// The tree after the commit that failed.
+    /// The tree that the failed commit would have produced.
     pending: Option<VersionEdit>,
     error: Option<Error>,
 }
@@ -142,7 +142,7 @@ impl Engine {
         }
     }
 
-    /// Merges a table of level 0 and one of level 6 into one of level 6.
+    /// Merges one level 0 table and one level 6 table into a new level 6 table.
     fn merge(&self, flush: u64) -> Result<VersionEdit> {
         let first = |level: usize| {
             let tables = self.manifest.version().level(level).tables();

@@ -16,7 +16,8 @@ struct Subject {
     /// The seqnos that are guaranteed to survive a power loss and a process kill, respectively.
     synced: Seqno,
     buffered: Seqno,
-    /// The models after each write since the synced one, which is the first.
+    /// The expected content after the last synced write, followed by the content after each later
+    /// write.
     states: VecDeque<(Seqno, Model)>,
     views: Vec<(Box<dyn Reader>, Model)>,
 }
@@ -323,7 +324,7 @@ impl Run {
         }
     }
 
-    /// Replaces an engine by a copy of itself, or of the other one.
+    /// Replaces an engine with a checkpoint of itself or of the other engine.
     fn copy(&mut self, which: usize) {
         let from = self.subject();
         self.copies += 1;

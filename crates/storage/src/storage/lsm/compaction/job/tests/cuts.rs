@@ -96,7 +96,8 @@ fn table_overlaps_at_most_ten_tables_of_the_level_below() {
     for table in version.level(5).tables() {
         let overlapped = below.overlapping(Span::of(table)).iter().map(|t| t.size_bytes());
         let overlapped: u64 = overlapped.sum();
-        // The bound includes the table that went beyond the limit.
+        // Allow some slack, because an output table is only split after its overlap has exceeded
+        // the limit.
         assert!(overlapped < 10 * 3_000 + 3 * 4_500, "{overlapped}");
     }
     assert!(engine.tables(5) >= 3);

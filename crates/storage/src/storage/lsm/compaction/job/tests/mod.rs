@@ -43,7 +43,8 @@ enum Write {
 /// Value and expiry.
 type Value = (Vec<u8>, Option<u64>);
 
-/// An engine without a log, whose memtable is the tail of its history.
+/// A minimal engine without a log. The unflushed writes at the end of `history` serve as its
+/// memtable.
 struct Engine {
     fs: SimFileSystem,
     directory: Arc<TableDirectory>,
@@ -225,8 +226,8 @@ impl Engine {
         self.running.end(number);
     }
 
-    /// Begins all compactions that may run at the same time. Ends them in that order or in reverse,
-    /// and returns their number.
+    /// Starts as many compactions as may run concurrently, then commits them in start order, or in
+    /// reverse if `reversed` is set. Returns the number of compactions.
     fn run_together(&mut self, space: bool, reversed: bool) -> usize {
         while self.begin(space) {}
         let count = self.begun.len();
@@ -268,7 +269,7 @@ impl Engine {
         panic!("a manual compaction does not come to an end");
     }
 
-    /// Returns the flushed data, as the model has it at `moment`.
+    /// Returns the flushed data that the reference model expects at the read point `moment`.
     fn expected(&self, moment: ReadPoint) -> BTreeMap<Vec<u8>, Value> {
         let flushed = self.version().flushed().seqno.min(moment.seqno);
         let mut model = BTreeMap::new();
@@ -298,8 +299,8 @@ impl Engine {
         let mut deletions: Vec<Fragment> = Vec::new();
         for (_, table) in version.tables() {
             let table = table.table().expect("opened");
-            // The range deletions of a table hide its own entries, too. In a level they do not
-            // reach into other tables.
+            // A table's range deletions also hide entries in that same table, but never overlap
+            // other tables of the same level.
             deletions.extend_from_slice(table.range_deletions().fragments());
             let mut cursor = Table::cursor(&**table, Access::Scan, KeyRange::ALL);
             let mut found = cursor.seek_to_first().expect("read");

@@ -13,11 +13,11 @@ enum Step {
     View,
     DropView(usize),
     Flush,
-    /// Runs the picker's choice, if it has one.
+    /// Runs the compaction that the picker chooses, if any.
     Compact {
         space: bool,
     },
-    /// Begins the picker's choice, which ends later.
+    /// Starts the compaction that the picker chooses, without committing it yet.
     Begin {
         space: bool,
     },
@@ -157,7 +157,8 @@ fn long_history_reaches_every_reason_to_compact() {
     assert!(deepest.len() >= 3, "{deepest:?}");
 }
 
-/// Writes come in bursts to parts of a wider range, so that there is work in many places at once.
+/// Writes bursts to different parts of a wide key range, so that several compactions are needed at
+/// the same time.
 #[test]
 #[ignore = "long"]
 fn compactions_that_run_together_do_not_conflict() {
