@@ -18,7 +18,8 @@ fn number(value: Option<Vec<u8>>) -> u8 {
 
 fn write(engine: &dyn StorageEngine, number: u8) {
     let mut batch = put(b"live", &[number]);
-    // The filler makes each call produce a new table, which is then merged with the previous table.
+    // Every call writes the same keys, so each flushed table overlaps the previous table and is
+    // merged with it.
     batch.put(&[b"filler"], &[&[number; 300]], None);
     batch.delete_range(b"gone", b"gonf");
     engine.write(&batch, Durability::None).expect("writes");
