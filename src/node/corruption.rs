@@ -284,7 +284,7 @@ impl Node {
             }
             match self.meta.change(|state| state.renew_replica(shard, damage.replica)).await {
                 Ok(()) => {
-                    tracing::info!("{shard}: the cluster will create a new replica on this node")
+                    tracing::info!("{shard}: the cluster will create a new replica on this node");
                 }
                 Err(error) if error.reason() == Reason::FailedPrecondition => {
                     let refused = format!("{}: {RESTORE}", error.message());

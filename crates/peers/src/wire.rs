@@ -143,7 +143,7 @@ impl Reader {
                 }
                 _ if !self.is_trusted => return Poll::Ready(Some(Err(malformed().into()))),
                 KEEPALIVE if body.len() >= 8 => {
-                    (self.on_clock)(Timestamp::from_millis(body.get_u64()))
+                    (self.on_clock)(Timestamp::from_millis(body.get_u64()));
                 }
                 _ => {}
             }

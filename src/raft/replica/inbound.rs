@@ -100,23 +100,7 @@ impl Replica {
                 );
                 Reply::Refused(Rejection::NotHere(why))
             }
-            Request::ReadIndex(vote) => {
-                let confirmed = match vote {
-                    Some(vote) => self.confirm_by_votes(Some((envelope.from, vote))).await,
-                    None => None,
-                };
-                let confirmed = match confirmed {
-                    Some(committed) => Ok(Some(committed)),
-                    None => self.reads.confirm().await,
-                };
-                match confirmed {
-                    Ok(index) => {
-                        self.commit_wanted.notify_waiters();
-                        Reply::ReadIndex(index)
-                    }
-                    Err(error) => Reply::Refused(Rejection::NoQuorum(error.message().to_owned())),
-                }
-            }
+            Request::ReadIndex(vote) => self.serve_read_index(envelope, vote).await,
             Request::MoveLeader(node) => match self.hand_over_to(&node).await {
                 Ok(()) => Reply::Transferred(true),
                 Err(error) => Reply::Refused(rejection_for(&error)),
@@ -132,6 +116,26 @@ impl Replica {
                 );
                 Reply::Refused(Rejection::NotHere(why))
             }
+        }
+    }
+
+    /// Confirms this replica's leadership and returns the index that the sender must apply before
+    /// it serves a read. The sender's `vote`, if present, counts toward the quorum.
+    async fn serve_read_index(&self, envelope: &Envelope, vote: Option<Vote>) -> Reply {
+        let confirmed = match vote {
+            Some(vote) => self.confirm_by_votes(Some((envelope.from, vote))).await,
+            None => None,
+        };
+        let confirmed = match confirmed {
+            Some(committed) => Ok(Some(committed)),
+            None => self.reads.confirm().await,
+        };
+        match confirmed {
+            Ok(index) => {
+                self.commit_wanted.notify_waiters();
+                Reply::ReadIndex(index)
+            }
+            Err(error) => Reply::Refused(Rejection::NoQuorum(error.message().to_owned())),
         }
     }
 

@@ -164,7 +164,7 @@ fn alarm_thresholds_have_hysteresis() {
     let (mut alarms, start) = (Alarms::default(), Instant::now());
     let free = |mebibytes: u64| {
         healthy_except(|it| {
-            it.disk = Some(Space { total: 1_000 << 20, available: mebibytes << 20 })
+            it.disk = Some(Space { total: 1_000 << 20, available: mebibytes << 20 });
         })
     };
     let mut look =

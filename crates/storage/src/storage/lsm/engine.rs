@@ -152,7 +152,7 @@ impl Engine {
     pub(super) fn pin(&self) -> (arc_swap::Guard<Arc<Tree>>, ReadPoint) {
         let tree = self.tree();
         interleave::at("tree");
-        let moment = tree.moment();
+        let moment = tree.read_point();
         interleave::at("tree");
         (tree, moment)
     }

@@ -135,7 +135,7 @@ impl Engine {
     /// between the two, a key may expire at any time.
     pub(super) fn next_expiry(&self) -> Option<Timestamp> {
         let tree = self.tree_owned();
-        let clock = tree.moment().clock;
+        let clock = tree.read_point().clock;
         let memtables = tree.memtables().filter_map(|memtable| memtable.expiries());
         let tables = tree.version.tables().filter_map(|(_, table)| {
             Some((table.properties().earliest_expiry?, table.properties().latest_expiry?))

@@ -49,7 +49,7 @@ impl Tree {
 
     /// Returns the current read point: the last published seqno and the clock.
     #[inline]
-    pub(super) fn moment(&self) -> ReadPoint {
+    pub(super) fn read_point(&self) -> ReadPoint {
         self.active.read_point()
     }
 
@@ -74,7 +74,7 @@ impl Tree {
 
     /// Returns the seqno of the last write in the tree.
     pub(super) fn seqno(&self) -> Seqno {
-        self.moment().seqno
+        self.read_point().seqno
     }
 
     pub(super) fn memtable_bytes(&self) -> usize {

@@ -189,19 +189,19 @@ impl ClosedEngine {
 
 impl Reader for ClosedEngine {
     fn get_with(&self, key: &[u8], visit: &mut dyn FnMut(EntryRef<'_>)) -> Result<bool> {
-        read::get(&self.tree, self.tree.moment(), key, visit)
+        read::get(&self.tree, self.tree.read_point(), key, visit)
     }
 
     fn get_many(&self, keys: &[&[u8]], visit: &mut dyn FnMut(usize, EntryRef<'_>)) -> Result<()> {
-        get_many(&self.tree, self.tree.moment(), keys, visit)
+        get_many(&self.tree, self.tree.read_point(), keys, visit)
     }
 
     fn scan<'a>(&'a self, range: KeyRange<'_>, direction: Direction) -> Result<Box<dyn Scan + 'a>> {
         let tree = Arc::clone(&self.tree);
-        Ok(Box::new(TreeScan::new(tree, self.tree.moment(), range, direction, ())?))
+        Ok(Box::new(TreeScan::new(tree, self.tree.read_point(), range, direction, ())?))
     }
 
     fn clock(&self) -> Timestamp {
-        self.tree.moment().clock
+        self.tree.read_point().clock
     }
 }

@@ -308,7 +308,7 @@ fn published_seqno_and_clock_are_seen_as_one_pair() {
                 shuttle::thread::spawn(move || {
                     let mut last = 0;
                     for _ in 0..4 {
-                        let ReadPoint { seqno, clock } = memtable.moment();
+                        let ReadPoint { seqno, clock } = memtable.read_point();
                         assert_eq!(clock.as_millis(), seqno.0 * 10, "a pair");
                         assert!(seqno.0 >= last && seqno.0 % 2 == 0, "whole batches, in order");
                         last = seqno.0;
@@ -350,7 +350,7 @@ fn keys_are_found_at_every_step_of_a_rehash() {
             let memtable = Arc::clone(&memtable);
             shuttle::thread::spawn(move || {
                 for _ in 0..8 {
-                    let last = memtable.moment().seqno.0;
+                    let last = memtable.read_point().seqno.0;
                     for (key, number) in newest(last) {
                         let found = value(&memtable, &key, last);
                         assert_eq!(found.as_deref(), Some(&number.to_le_bytes()[..]), "at {last}");
