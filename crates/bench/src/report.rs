@@ -283,7 +283,7 @@ fn write_failures(out: &mut String, name: &str, side: &Side) {
     if side.unsent > 0 {
         let _ = writeln!(
             out,
-            "\n{name}: {} operations were due and not sent by the end of their round; their wait until then is in the latencies",
+            "\n{name}: {} scheduled operations were never sent; the time that they waited is counted as latency",
             side.unsent
         );
     }

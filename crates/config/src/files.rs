@@ -286,7 +286,8 @@ impl Layers {
         if is_properties { properties::parse(&decoded.text) } else { yaml::parse(&decoded.text) }
     }
 
-    /// Adds the entries of the active documents and follows their imports.
+    /// Collects the settings of the documents whose profile and platform conditions hold, and loads
+    /// the files that they import.
     fn add_documents(
         &mut self,
         choice: &FileSelection<'_>,

@@ -98,7 +98,7 @@ impl Ordinal {
         Seqno(self.packed() >> 8)
     }
 
-    /// Returns the kind of the write, or `None` for a synthetic ordinal such as [`Self::seek`].
+    /// Returns the kind of the write, or `None` for a seek target, which belongs to no write.
     pub(crate) const fn kind(self) -> Option<Kind> {
         Kind::from_byte(self.packed().to_le_bytes()[0])
     }

@@ -116,7 +116,7 @@ pub(crate) struct KeyRules<'a> {
     covering: &'a [Seqno],
     /// True if no deeper level can contain the key.
     is_last: bool,
-    /// The stripe of the previous (newer) version.
+    /// The snapshot stripe of the key's last visited version. Versions are visited newest first.
     newer: Option<Stripe>,
 }
 

@@ -79,7 +79,7 @@ pub fn index_block(data: &[u8]) {
     let mut builder = IndexBuilder::default();
     for number in 0..index.len() {
         let (key, ordinal) = index.separator(number);
-        assert_eq!(index.find(&key, ordinal), number, "a separator finds its block");
+        assert_eq!(index.find(&key, ordinal), number, "index key leads to the wrong block");
         builder.add(&key, ordinal, index.handle(number).offset);
     }
     index.find(&[], Ordinal::FIRST);
