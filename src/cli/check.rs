@@ -108,7 +108,7 @@ fn print_table(groups: &[GroupCheck], output: &mut Output) -> Result<()> {
 
 fn describe(replica: &ReplicaCheck) -> String {
     let ReplicaCheck { node, result, detail, hash, keys, replacing, .. } = replica;
-    let action = if *replacing { "; it is being replaced" } else { "" };
+    let action = if *replacing { "; the cluster is replacing this replica" } else { "" };
     if detail.is_empty() {
         format!("{node}: {result}: hash {hash}, {}{action}", count(*keys, "key", "keys"))
     } else {

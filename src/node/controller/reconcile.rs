@@ -23,8 +23,8 @@ const REACHED_TIMEOUTS: u32 = 3;
 /// removal, erase its data and finish pending requests.
 const PARTING_TIMEOUTS: u32 = 3;
 
-/// A node that has been unreachable for this many election timeouts may be renewed, that is, rejoin
-/// with an empty data directory.
+/// A node that has been unreachable for this many election timeouts is marked as absent, which
+/// allows it to rejoin with an empty data directory.
 const ABSENT_TIMEOUTS: u32 = 30;
 
 /// Replica moves to a node are cancelled once it has been unreachable for this many election

@@ -57,8 +57,8 @@ fn batch_and_wal_record_of_a_put_have_the_documented_bytes() {
     let mut fields = Vec::new();
     fields.extend_from_slice(&64u32.to_le_bytes());
     fields.extend_from_slice(&1u32.to_le_bytes());
-    // This field records how much of the log had been synced. It is copied from the actual record,
-    // because the test does not control when syncs happen.
+    // This field says how much of the segment was on disk when the record was appended. That depends
+    // on the log's syncs, not on the encoding, so it is copied from the actual record.
     fields.extend_from_slice(&record[12..16]);
     fields.extend_from_slice(&1u64.to_le_bytes());
     fields.push(0x10);
