@@ -57,7 +57,7 @@ pub(super) enum NodeCommand {
     Replace {
         /// Id of the node to remove
         id: String,
-        /// Id of the replacement node, which must be added first
+        /// Id of the replacement node, which may join later
         by: String,
         #[command(flatten)]
         look: InspectArgs,

@@ -3127,8 +3127,8 @@ func (*StatsRequest) Descriptor() ([]byte, []int) {
 	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{35}
 }
 
-// One node's statistics, in total and per shard. Counts are doubles (exact up to 2^53), so that
-// they are JSON numbers in REST.
+// Key counts and sizes for the whole cluster, in total and per shard, and the responding node's own
+// statistics. Counts are doubles (exact up to 2^53), so that they are JSON numbers in REST.
 type StatsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The number of keys. May include expired keys that have not been reclaimed yet.
@@ -3142,7 +3142,7 @@ type StatsResponse struct {
 	// Operations since the node started, by kind: put, get, delete, batch_put, batch_get, range,
 	// scan.
 	Operations map[string]float64 `protobuf:"bytes,5,rep,name=operations,proto3" json:"operations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"fixed64,2,opt,name=value"`
-	// Statistics for each shard on this node, ordered by shard number.
+	// Statistics for each shard that responded in time, ordered by shard number.
 	Shards []*ShardStats `protobuf:"bytes,6,rep,name=shards,proto3" json:"shards,omitempty"`
 	// The id of the responding node.
 	Node string `protobuf:"bytes,7,opt,name=node,proto3" json:"node,omitempty"`

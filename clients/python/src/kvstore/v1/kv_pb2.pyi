@@ -1339,8 +1339,8 @@ global___StatsRequest = StatsRequest
 
 @typing.final
 class StatsResponse(google.protobuf.message.Message):
-    """One node's statistics, in total and per shard. Counts are doubles (exact up to 2^53), so that
-    they are JSON numbers in REST.
+    """Key counts and sizes for the whole cluster, in total and per shard, and the responding node's own
+    statistics. Counts are doubles (exact up to 2^53), so that they are JSON numbers in REST.
     """
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
@@ -1389,7 +1389,7 @@ class StatsResponse(google.protobuf.message.Message):
 
     @property
     def shards(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ShardStats]:
-        """Statistics for each shard on this node, ordered by shard number."""
+        """Statistics for each shard that responded in time, ordered by shard number."""
 
     def __init__(
         self,

@@ -1566,8 +1566,8 @@ export const StatsRequestSchema: GenMessage<StatsRequest> = /*@__PURE__*/
   messageDesc(file_kvstore_v1_kv, 35);
 
 /**
- * One node's statistics, in total and per shard. Counts are doubles (exact up to 2^53), so that
- * they are JSON numbers in REST.
+ * Key counts and sizes for the whole cluster, in total and per shard, and the responding node's own
+ * statistics. Counts are doubles (exact up to 2^53), so that they are JSON numbers in REST.
  *
  * @generated from message kvstore.v1.StatsResponse
  */
@@ -1609,7 +1609,7 @@ export type StatsResponse = Message<"kvstore.v1.StatsResponse"> & {
   operations: { [key: string]: number };
 
   /**
-   * Statistics for each shard on this node, ordered by shard number.
+   * Statistics for each shard that responded in time, ordered by shard number.
    *
    * @generated from field: repeated kvstore.v1.ShardStats shards = 6;
    */
