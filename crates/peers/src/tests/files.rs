@@ -318,8 +318,9 @@ async fn number_of_transfers_is_limited() {
     let world = World::new();
     let a = content(1_000);
     let mut first = world.by_hand("one", vec![info("a", &a)]).await.expect("let in");
-    let mut second = world.by_hand("two", vec![info("a", &a)]).await.expect("let in");
+    // The test's receiver has one staging directory, so concurrent starts would race to create `a`.
     first.wanted().await.expect("the transfer starts");
+    let mut second = world.by_hand("two", vec![info("a", &a)]).await.expect("let in");
     second.wanted().await.expect("the transfer starts");
     let mut third = world.by_hand("three", vec![info("a", &a)]).await.expect("let in");
     let refused = third.wanted().await.expect_err("two transfers are in progress");
