@@ -126,7 +126,7 @@ fn records_that_are_missing_from_the_log_are_corruption() {
     fs.remove(&log.join(oldest)).expect("removes");
     let error = LsmEnvironment::open(Arc::new(fs), DIRECTORY, options()).expect_err("a gap");
     assert!(matches!(&error, Error::Corruption { .. }), "{error}");
-    assert!(error.to_string().contains("missing"), "{error}");
+    assert!(error.to_string().contains("gap in the log"), "{error}");
 }
 
 #[test]
