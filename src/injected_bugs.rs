@@ -68,6 +68,8 @@ pub(crate) enum Bug {
     SkippedLocks,
     /// A transaction is aborted in some participants although its primary shard may commit it.
     BlindAbort,
+    /// A coordinator returns the values that the primary shard read again for a resent Commit.
+    RereadAfterCommit,
     /// Locks expire after a timeout, regardless of the primary shard's decision.
     ExpiredLocks,
     /// A participant applies a decision whose prepare sequence number differs from that of its

@@ -186,11 +186,7 @@ impl Router {
         }
         let operations = keys.iter().map(|key| Operation::Get { key: key.clone() }).collect();
         let txn = Txn { operations, found_bytes_max: bytes_max as u64, ..Txn::default() };
-        let outcome = self.txn(txn, None, deadline)?.await.map_err(|error| match error.kind() {
-            Kind::Unknown => Error::new(Reason::DeadlineExceeded, error.message()),
-            _ => error,
-        });
-        let TxnOutcome::Done { results, .. } = outcome? else {
+        let TxnOutcome::Done { results, .. } = self.read_only_txn(&txn, deadline).await? else {
             let message =
                 format!("the answer has more than {bytes_max} bytes (kvstore.limits.page-size)");
             return Err(Error::new(Reason::LimitExceeded, message).with("max", bytes_max));
@@ -200,6 +196,21 @@ impl Router {
             _ => None,
         });
         Ok(items.collect())
+    }
+
+    /// Runs a transaction that only reads. An unknown outcome is retried, because it has no effect.
+    async fn read_only_txn(&self, txn: &Txn, deadline: Instant) -> Result<TxnOutcome> {
+        loop {
+            match self.txn(txn.clone(), None, deadline)?.await {
+                Err(error) if error.kind() == Kind::Unknown => {
+                    if Instant::now() + FIRST_PAUSE >= deadline {
+                        return Err(Error::new(Reason::DeadlineExceeded, error.message()));
+                    }
+                    sleep(FIRST_PAUSE).await;
+                }
+                outcome => return outcome,
+            }
+        }
     }
 
     /// Asks all nodes, in the background, to release a snapshot once it has been idle for `after`.

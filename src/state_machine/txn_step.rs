@@ -189,6 +189,12 @@ impl CommandBatch<'_> {
                 None => answered(TxnStepResult::Over),
             });
         }
+        // This also applies to the retry of a request id. After the deadline, the participants may
+        // have unlocked, so their reads could be older than the reads of the primary shard.
+        let latest = self.now.saturating_add(AHEAD_MAX);
+        if !(self.now..=latest).contains(&commit.not_after) && !injected_bugs::is(Bug::LateCommit) {
+            return Ok(answered(TxnStepResult::Late { clock: self.now }));
+        }
         if let Some(id) = &command.request_id
             && let Some(earlier) = self.recorded_outcome(id)?
         {
@@ -205,10 +211,6 @@ impl CommandBatch<'_> {
                 Outcome::Txn(outcome) => self.repeat_commit(commit, false, *outcome)?,
                 other => other,
             });
-        }
-        let latest = self.now.saturating_add(AHEAD_MAX);
-        if !(self.now..=latest).contains(&commit.not_after) && !injected_bugs::is(Bug::LateCommit) {
-            return Ok(answered(TxnStepResult::Late { clock: self.now }));
         }
         if self.is_locked(&command.change)? {
             return Ok(Outcome::Locked);

@@ -11,8 +11,8 @@ use super::harness::{always, put_text};
 use super::nodes::{Nodes, wide, within};
 use super::*;
 use crate::command::{
-    Commit, CommitDecision, Condition, ParticipantResults, Predicate, Prepare, PrepareNumber, Txn,
-    TxnId, TxnStep, TxnStepResult,
+    Commit, CommitDecision, Condition, Operation, ParticipantResults, Predicate, Prepare,
+    PrepareNumber, Txn, TxnId, TxnStep, TxnStepResult,
 };
 use crate::injected_bugs::{self, Bug};
 use crate::node::sim::{PATIENCE, Shape, Weather, simulate};
@@ -93,6 +93,33 @@ impl Scenario {
         self.nodes.router(self.nodes.leader(self.other)).end_left_transactions().await;
     }
 
+    /// Runs `request` on a third node, which receives no response to its Commit until a second
+    /// transaction has changed both keys from `1` to `2`.
+    async fn with_lost_commit_response<T>(&self, request: impl AsyncFnOnce(Router) -> T) -> T {
+        let store = async |value: &str| {
+            let entries = self.keys().map(|key| (key, json(value))).to_vec();
+            let stored = self.router.put_all(entries, None, None, within(PATIENCE));
+            stored.expect("there is room").await.expect("stored");
+        };
+        store("1").await;
+        let (home, other) = (self.nodes.leader(HOME), self.nodes.leader(self.other));
+        let third = self.nodes.all().find(|it| ![home, other].contains(it)).expect("three nodes");
+        let network = &self.nodes.cluster.network;
+        network.cut(home, third);
+        let overtake = async {
+            sleep(Duration::from_secs(6)).await;
+            self.settle().await;
+            store("2").await;
+            network.heal();
+        };
+        let request = Box::pin(request(self.nodes.router(third)));
+        futures::future::join(request, Box::pin(overtake)).await.0
+    }
+
+    fn keys(&self) -> [Key; 2] {
+        [self.at_home.clone(), self.elsewhere.clone()]
+    }
+
     async fn is_atomic(&self) -> bool {
         self.get(&self.at_home).await == self.get(&self.elsewhere).await
     }
@@ -122,6 +149,28 @@ fn steps_that_arrive_again_change_nothing() {
         scenario.prepare(Vec::new()).await;
         scenario.finish(vote).await;
         scenario.get(&scenario.elsewhere).await.as_deref() == Some("2")
+    });
+}
+
+#[test]
+fn snapshot_batch_get_is_atomic_when_the_commit_response_is_lost() {
+    holds_unless(Bug::RereadAfterCommit, async |scenario| {
+        let read = async |router: Router| {
+            router.get_all(scenario.keys().to_vec(), 1_000, within(PATIENCE)).await
+        };
+        let items = scenario.with_lost_commit_response(read).await.expect("it reads");
+        items[0].value == items[1].value
+    });
+}
+
+#[test]
+fn transaction_never_returns_values_from_after_its_commit() {
+    holds_unless(Bug::RereadAfterCommit, async |scenario| {
+        let get = Operation::Get { key: scenario.at_home.clone() };
+        let txn = always(vec![get, put_text(scenario.elsewhere.clone(), "3")]);
+        let run = async |router: Router| router.txn(txn, None, within(PATIENCE))?.await;
+        let outcome = scenario.with_lost_commit_response(run).await;
+        outcome.is_err_and(|error| error.reason() == Reason::OutcomeUnknown)
     });
 }
 

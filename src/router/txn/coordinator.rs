@@ -20,6 +20,7 @@
 //! | a key is locked, or a Prepare gets no response | the attempt aborts and retries under a new id. It keeps its age (wait-die), so it cannot starve |
 //! | Commit was not sent | the transaction is definitely not applied |
 //! | Commit gets no response | Commit is resent, and the primary applies it only once. The coordinator aborts only after the primary has confirmed that it will never commit |
+//! | a resent Commit has gets on the primary | the client gets OUTCOME_UNKNOWN. The decision does not store what was read, so the primary could only return later values than the participants did |
 //! | the coordinator dies | the participants' leaders query the primary (`orphans.rs`) |
 //!
 //! `not_after` bounds how long the primary must remember an aborted attempt. It is a time on the
@@ -37,8 +38,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::super::{Router, rejection_error, wait};
 use super::sub_txns::{PreparedSubTxn, SubTxn, participant_results, split_by_shard, with_found};
 use crate::command::{
-    Change, Command, Commit, CommitDecision, Outcome, Prepare, PrepareNumbers, Txn, TxnId,
-    TxnOutcome, TxnStep, TxnStepResult,
+    Change, Command, Commit, CommitDecision, Operation, Outcome, Prepare, PrepareNumbers, Txn,
+    TxnId, TxnOutcome, TxnStep, TxnStepResult,
 };
 use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
@@ -127,13 +128,20 @@ struct Attempt {
     not_after: Timestamp,
 }
 
+/// The primary shard's response to Commit.
+struct CommitResponse {
+    answer: TxnStepResult,
+    /// True if an earlier Commit of this attempt got no response, and may have been applied.
+    was_resent: bool,
+}
+
 impl Coordinator {
     /// Runs the transaction to completion.
     ///
     /// # Errors
     ///
-    /// OUTCOME_UNKNOWN if the primary shard does not respond in time. Any other error means that
-    /// the transaction was not applied.
+    /// OUTCOME_UNKNOWN if the primary shard does not respond in time, or if the values that it read
+    /// were lost. Any other error means that the transaction was not applied.
     pub(super) async fn run(mut self) -> Result<TxnOutcome> {
         match (self.run_attempts().await, self.request.batch_fingerprint) {
             (Err(error), Some(fingerprint)) if error.reason() == Reason::InvalidRequestId => {
@@ -192,6 +200,8 @@ impl Coordinator {
                 return Err(error);
             }
         };
+        let primary_reads = [&part.txn.operations, &part.txn.otherwise]
+            .map(|branch| branch.iter().any(|it| matches!(it, Operation::Get { .. })));
         let votes: PrepareNumbers = others.iter().map(|other| (other.shard, other.vote)).collect();
         let commit = Commit {
             id: this.id,
@@ -202,8 +212,8 @@ impl Coordinator {
             rest: participant_results(&self.request.txn, &part, &others),
             part: part.txn,
         };
-        let answer = match self.commit(this, commit).await {
-            Ok(answer) => answer,
+        let CommitResponse { answer, was_resent } = match self.commit(this, commit).await {
+            Ok(response) => response,
             Err(error) => {
                 // If the outcome is unknown, keep the locks: the participants will query the
                 // primary.
@@ -215,6 +225,11 @@ impl Coordinator {
         };
         if let TxnStepResult::Answered { committed: true, outcome } = answer {
             self.broadcast_commit(this, &outcome, votes);
+            let reads_are_lost = was_resent && primary_reads[usize::from(!outcome.succeeded())];
+            if reads_are_lost && !injected_bugs::is(Bug::RereadAfterCommit) {
+                let message = "the transaction was applied, but the values that it read were lost with a response between nodes";
+                return Err(Error::new(Reason::OutcomeUnknown, message));
+            }
             return Ok(Some(with_found(outcome, others)));
         }
         if let TxnStepResult::Answered { outcome, .. } = answer {
@@ -277,7 +292,7 @@ impl Coordinator {
 
     /// Sends Commit to the primary shard, which records the decision. Any result other than
     /// "committed" is final: the primary will never commit this attempt.
-    async fn commit(&self, this: Attempt, commit: Commit) -> Result<TxnStepResult> {
+    async fn commit(&self, this: Attempt, commit: Commit) -> Result<CommitResponse> {
         let Attempt { id, home, not_after, .. } = this;
         let step = TxnStep::Commit(commit);
         let mut doubt = None;
@@ -308,7 +323,10 @@ impl Coordinator {
                 answer,
                 Ok(TxnStepResult::Answered { committed: true, .. } | TxnStepResult::Over)
             );
-            if is_final || doubt.is_none() && !is_unknown(&answer) {
+            let is_final = is_final || doubt.is_none() && !is_unknown(&answer);
+            let answer =
+                answer.map(|answer| CommitResponse { answer, was_resent: doubt.is_some() });
+            if is_final {
                 return answer;
             }
             if let Err(error) = &answer

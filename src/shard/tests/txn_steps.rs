@@ -257,6 +257,21 @@ fn primary_rejects_commit_outside_its_time_window() {
 }
 
 #[test]
+fn retry_of_a_request_id_must_also_arrive_within_its_time_window() {
+    let bench = Bench::new();
+    let with_id = |id| Command {
+        request_id: Some(crate::types::RequestId::new("once").expect("an id")),
+        ..step(TxnStep::Commit(commit(id, "a", "2")))
+    };
+    bench.run(with_id(ID));
+    bench.clock.advance(Duration::from_millis(10_001));
+    assert!(matches!(
+        bench.run(with_id(TxnId(8))),
+        Outcome::TxnStep(answer) if matches!(*answer, TxnStepResult::Late { .. })
+    ));
+}
+
+#[test]
 fn primary_picks_the_branch_by_the_conditions_of_all_shards() {
     let bench = Bench::new();
     let missing = bench.run(step(TxnStep::Commit(commit(ID, "a", "2"))));

@@ -1,14 +1,14 @@
-//! Transfers between accounts with `add`. The balances sum to zero in every SNAPSHOT BatchGet,
-//! snapshot and backup.
+//! Transfers between accounts with `add`. The balances sum to zero in the gets of every
+//! transfer, and in every SNAPSHOT BatchGet, snapshot and backup.
 
 use futures::future::try_join_all;
 
 use super::super::Check;
 use super::super::client::Client;
 use super::super::world::{Entry, Snapshot, World};
-use super::requests::{add, keys, txn};
+use super::requests::{add, get, keys, txn};
 use super::{Profile, Step, Workload};
-use crate::proto::v1::Consistency;
+use crate::proto::v1::{Consistency, item, operation_result};
 
 const PREFIX: &str = "bank/";
 const ACCOUNTS: usize = 5;
@@ -18,8 +18,8 @@ const WRITERS: u32 = 2;
 
 pub(super) struct Bank;
 
-fn check_sum<'a>(accounts: impl Iterator<Item = &'a Entry>) -> Check {
-    let balances: Vec<_> = accounts.map(Entry::number).collect();
+fn check_sum(balances: impl Iterator<Item = i64>) -> Check {
+    let balances: Vec<_> = balances.collect();
     match balances.iter().sum::<i64>() {
         0 => Ok(()),
         sum => Err(format!("a transfer is torn: the balances {balances:?} sum to {sum}")),
@@ -27,14 +27,25 @@ fn check_sum<'a>(accounts: impl Iterator<Item = &'a Entry>) -> Check {
 }
 
 /// Moves money between all accounts, so that any torn read shows in the sum.
-async fn transfer(client: &Client<'_>) {
+async fn transfer(client: &Client<'_>) -> Check {
     let (world, mut accounts) = (client.world, keys(PREFIX, ACCOUNTS));
     let (payer, amount) = (accounts.remove(world.random(0..ACCOUNTS)), world.random(1..100));
     let credits = accounts.iter().map(|account| add(account, amount));
     let total: i64 = accounts.iter().map(|_| amount).sum();
-    if client.send(txn(credits.chain([add(&payer, -total)]))).await.is_ok() {
-        world.count("txn: add");
-    }
+    let gets = accounts.iter().chain([&payer]).map(|account| get(account));
+    let Ok(response) = client.send(txn(credits.chain([add(&payer, -total)]).chain(gets))).await
+    else {
+        return Ok(());
+    };
+    world.count("txn: add");
+    let balances = response.results.into_iter().filter_map(|result| match result.kind? {
+        operation_result::Kind::Get(found) => match found.item?.content? {
+            item::Content::Value(text) => text.parse().ok(),
+            item::Content::Raw(_) => None,
+        },
+        _ => None,
+    });
+    check_sum(balances).map_err(|torn| format!("in the gets of a Txn, {torn}"))
 }
 
 async fn audit(client: &Client<'_>) -> Check {
@@ -47,7 +58,7 @@ async fn audit(client: &Client<'_>) -> Check {
         return Ok(());
     };
     client.world.count("batch get: snapshot");
-    check_sum(found.values()).map_err(|torn| format!("in a BatchGet, {torn}"))
+    check_sum(found.values().map(Entry::number)).map_err(|torn| format!("in a BatchGet, {torn}"))
 }
 
 impl Workload for Bank {
@@ -62,19 +73,19 @@ impl Workload for Bank {
                 let audits = 0..if world.is_splitting() { 3 } else { 1 };
                 return try_join_all(audits.map(|_| audit(client))).await.map(drop);
             }
-            transfer(client).await;
+            transfer(client).await?;
             // Keep transferring while nodes learn that the split has ended, so that a stale read of
             // the source shard has newer writes to miss.
             let has_ended = || deployment.cluster.state().is_some_and(|it| it.whole.is_none());
             while client.number == 0 && world.is_splitting() && has_ended() {
                 world.sleep_ms(1..3).await;
-                transfer(client).await;
+                transfer(client).await?;
             }
             Ok(())
         })
     }
 
     fn check_snapshot(&self, _: &World, snapshot: &Snapshot) -> Check {
-        check_sum(snapshot.under(PREFIX))
+        check_sum(snapshot.under(PREFIX).map(Entry::number))
     }
 }

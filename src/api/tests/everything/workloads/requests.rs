@@ -1,8 +1,8 @@
 //! Constructors for the protobuf requests that several workloads send.
 
 use crate::proto::v1::{
-    AddOperation, BatchPutRequest, Condition, Operation, PutOperation, PutRequest, TxnRequest,
-    condition, operation, put_operation, put_request,
+    AddOperation, BatchPutRequest, Condition, GetOperation, Operation, PutOperation, PutRequest,
+    TxnRequest, condition, operation, put_operation, put_request,
 };
 
 /// Returns `count` keys under `prefix`. After the split they usually fall into several shards.
@@ -27,6 +27,10 @@ pub(super) fn txn(operations: impl IntoIterator<Item = Operation>) -> TxnRequest
 
 pub(super) fn add(key: &str, by: i64) -> Operation {
     Operation { kind: Some(operation::Kind::Add(AddOperation { key: key.to_owned(), by })) }
+}
+
+pub(super) fn get(key: &str) -> Operation {
+    Operation { kind: Some(operation::Kind::Get(GetOperation { key: key.to_owned() })) }
 }
 
 pub(super) fn store(key: &str, value: String) -> Operation {
