@@ -333,7 +333,7 @@ impl Agent {
         };
         blocking(|| engine.checkpoint_at(&directory, taken))?;
         if !in_time {
-            let message = "writes resumed before the shard's checkpoint was taken";
+            let message = "the backup's write pause ended before the shard's checkpoint was taken";
             return Err(Error::new(Reason::NoQuorum, message));
         }
         if !self.0.runs.lock().contains_key(&run) {

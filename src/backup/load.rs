@@ -177,7 +177,7 @@ impl Agent {
         let mut attempt = run;
         if give_up {
             if self.restore_states(&shards).await?.iter().any(|looked| looked.parts.is_none()) {
-                let message = "the restore has ended, or is ending, and cannot be aborted; run it again to complete it";
+                let message = "the restore cannot be aborted, because it has finished or is in its final step; run the restore again to complete it";
                 return Err(Error::new(Reason::FailedPrecondition, message));
             }
             // Abort by starting a new, empty attempt, with the highest attempt number that is

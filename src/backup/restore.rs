@@ -303,7 +303,7 @@ async fn ensure_newer_versions(client: &Client, prepared: &VerifiedBackup) -> Re
         return Ok(());
     }
     if newest > 0.0 {
-        return Err("this cluster has had other writes and its key versions are behind the backup"
+        return Err("this cluster already had writes and its key versions are behind the backup's"
             .to_owned());
     }
     let raise = async {

@@ -260,7 +260,7 @@ async fn list_roles(look: &InspectArgs, output: &mut Output) -> Result<()> {
     }
     let mut rows = vec![
         row(["ROLE", "READS", "WRITES", "OBSERVES"]),
-        row([ADMIN, "all keys", "all keys", "yes, and does everything else"]),
+        row([ADMIN, "all keys", "all keys", "yes, plus all admin operations"]),
         row([OBSERVER, "", "", "yes"]),
         row([READER, "all keys", "", ""]),
     ];

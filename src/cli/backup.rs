@@ -237,7 +237,7 @@ impl Command {
             }
             Self::Verify { place, form, .. } if backup::is_copy(Path::new(&place)) => {
                 let manifest = backup::verify(Path::new(&place))?;
-                let said = format!("the backup in {place} is whole: {}", summary(&manifest));
+                let said = format!("the backup in {place} is intact: {}", summary(&manifest));
                 form.done(output, &said, &object(&manifest))
             }
             Self::Verify { place, name, deep, key, form } => super::block_on(async {
@@ -424,7 +424,7 @@ async fn verify(
             count(*files, "file", "files"),
             size(*bytes)
         );
-        let how = if deep { "every byte is right" } else { "all files are there" };
+        let how = if deep { "contents verified" } else { "all files are present" };
         let verdict = if damage.is_empty() { how } else { "damaged" };
         output.line(&format!("{checked}: {verdict}"))?;
         output.finish()?;

@@ -164,7 +164,7 @@ impl Create {
         let secret = match read(&out.join(SECRET))? {
             Some(secret) => secret,
             None if existing.iter().any(|it| matches!(it, Subject::Node(..))) => {
-                let why = "is missing, but nodes already exist; copy it from a node's directory";
+                let why = "is missing, but node directories exist; copy the file from one of them";
                 return Err(file_error(&out.join(SECRET), why));
             }
             None => new_secret(),
@@ -199,10 +199,10 @@ impl Create {
             }
         }
         if is_new {
-            lines.push(format!("{}  keep it off the nodes", out.join(CA_KEY).display()));
+            lines.push(format!("{}  CA private key; do not copy to nodes", out.join(CA_KEY).display()));
         }
         if lines.is_empty() {
-            lines.push(format!("nothing was missing in {}", out.display()));
+            lines.push(format!("all files already exist in {}", out.display()));
         }
         Ok(lines)
     }

@@ -370,7 +370,7 @@ fn format_upgrade_status(version: u32, nodes: &[Node]) -> String {
             "the cluster has version {version}, and moves to {least} once all nodes have been up for an hour; to upgrade now, run: kvstore cluster upgrade --now"
         )
     } else if most > version {
-        format!("the cluster has version {version}, until every node supports {most}")
+        format!("the cluster stays at version {version} until every node supports {most}")
     } else {
         format!("the cluster has version {version}, the newest that its nodes support")
     }
@@ -418,7 +418,7 @@ mod tests {
         let node = |newest_version| Node { newest_version, ..Node::default() };
         for (nodes, words) in [
             ([node(1), node(1)], "version 1, the newest that its nodes support"),
-            ([node(2), node(1)], "version 1, until every node supports 2"),
+            ([node(2), node(1)], "version 1 until every node supports 2"),
             ([node(2), node(2)], "to upgrade now, run: kvstore cluster upgrade --now"),
         ] {
             let text = format_upgrade_status(1, &nodes);

@@ -59,7 +59,7 @@ impl Put {
         } else {
             let no_text = |(at, wrong)| {
                 let place = format!("INVALID_JSON: the value is not valid text at byte {at}");
-                Error::Failed(format!("{place}: {wrong}; other bytes need --raw"))
+                Error::Failed(format!("{place}: {wrong}; arbitrary bytes need --raw"))
             };
             put_request::Content::Value(text::decode(bytes).map_err(no_text)?)
         };

@@ -55,7 +55,7 @@ pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<()> {
             line.reject(&["name"], "the option applies to the nodes that are listed as NODE=HOST")?;
         }
         ["backup", "verify"] if line.is_node_copy() => {
-            let why = "a single-node copy is a single unencrypted backup";
+            let why = "a single-node copy holds only one backup and is not encrypted";
             line.reject(&["name", "key-file"], why)?;
         }
         ["backup", "restore"] => restore(&line)?,
@@ -66,7 +66,7 @@ pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<()> {
 }
 
 fn delete(line: &Invocation<'_>) -> Result<()> {
-    let advice = "omit the option for an open-ended range; to delete every key, --all does so";
+    let advice = "omit the option for an open-ended range; to delete every key, use --all";
     ["prefix", "start", "end"].into_iter().try_for_each(|bound| line.reject_empty(bound, advice))
 }
 
@@ -118,7 +118,7 @@ fn restore(line: &Invocation<'_>) -> Result<()> {
 
 fn schedule(line: &Invocation<'_>) -> Result<()> {
     let why = match line.values::<u32>("every").next() {
-        None => "a schedule can only be replaced in full; add --every",
+        None => "retention options can only be set together with the interval; add --every",
         Some(0) => "--every 0 removes the schedule; `kvstore backup prune` removes old backups",
         Some(_) => return Ok(()),
     };
@@ -133,7 +133,7 @@ fn bench(line: &Invocation<'_>) -> Result<()> {
     }
     let mut keys = line.values::<String>("set").filter_map(|set| Some(set.split_once('=')?.0));
     if let Some(key) = keys.find(|key| BENCH_SETTINGS.contains(key)) {
-        let why = "the benchmark reads the log of its server, and sets this itself";
+        let why = "the benchmark overrides this setting because it reads its server's log";
         return Err(Error::Usage(format!("--set {key} would have no effect: {why}")));
     }
     // Accept `--endpoint` together with `--http-endpoint`, because a script may pass both addresses

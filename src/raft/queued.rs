@@ -195,7 +195,7 @@ impl QueuedCommands {
         match self.origin {
             Origin::Caller { caller, maybe_applied, .. } => {
                 let answer = match outcomes.next() {
-                    None => Err(unknown("fewer outcomes than commands were returned")),
+                    None => Err(unknown("the shard returned fewer results than commands")),
                     Some(Outcome::Closed) if maybe_applied => Err(unknown(CLOSED)),
                     Some(Outcome::Closed) => Err(Error::new(Reason::NoLeader, CLOSED)),
                     Some(Outcome::TooLarge) if maybe_applied => {

@@ -251,7 +251,7 @@ fn outcome(answers: Vec<(Keys, Result<Outcome>)>, id: Option<&RequestId>) -> Res
 /// Builds the error for a batch that was, or may have been, only partially stored.
 fn partial_write_error(stored: u32, unknown: &Keys, not_applied: &Keys, error: &Error) -> Error {
     let message = format!(
-        "the batch was partially applied, because not all shards stored their keys: {stored} keys are stored, {} may be, {} are not: {}",
+        "the batch was partially applied, because not all shards stored their keys: {stored} keys are stored, {} may or may not be stored, {} are not stored: {}",
         unknown.count,
         not_applied.count,
         error.message()

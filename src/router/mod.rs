@@ -295,7 +295,7 @@ fn rejection_error(outcome: Outcome, id: Option<&RequestId>) -> Error {
         Outcome::RequestIdReused => {
             let id = id.map(RequestId::as_str).unwrap_or_default();
             let message = format!(
-                "the request id {id:?} belongs to another write of the last 10 minutes; use a unique id for each write"
+                "the request id {id:?} was used for a different write in the last 10 minutes; use a unique id for each write"
             );
             Error::new(Reason::InvalidRequestId, message)
         }

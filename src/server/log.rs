@@ -38,7 +38,7 @@ pub(super) fn open(
     fs.rename(&path, &aside).map_err(|source| Error::file("rename", &path, source))?;
     fs.sync_dir(data).map_err(|source| Error::file("sync", data, source))?;
     tracing::error!(
-        "the log of this node is corrupt and was set aside as {}; all local replicas will be rebuilt from the other nodes: {damage}",
+        "this node's write-ahead log is corrupt and was moved to {}; all local replicas will be rebuilt from the other nodes: {damage}",
         aside.display()
     );
     open().map_err(storage)

@@ -290,7 +290,7 @@ impl Membership {
                         continue;
                     }
                     Err(refusal) => {
-                        return tracing::error!("the cluster rejected this node's announcement: {refusal}");
+                        return tracing::error!("the cluster rejected this node's request to register its address, weight, zone and release: {refusal}");
                     }
                 },
                 () = is_led_here(meta) => {}

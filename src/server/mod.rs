@@ -118,7 +118,7 @@ pub enum Error {
     #[error("{0}")]
     Unsupported(String),
     /// The log cannot be written.
-    #[error("cannot open the log: {0}")]
+    #[error("cannot open the log file: {0}")]
     Log(io::Error),
     /// A thread or signal handler cannot be created.
     #[error("cannot create a thread or signal handler: {0}")]

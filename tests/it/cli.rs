@@ -144,7 +144,7 @@ async fn delete_takes_keys_or_a_range_and_counts() {
     let deleted = cli(&["delete", "--start", "b", "--end", "d", "--yes", "-o", "json"]);
     assert_eq!((deleted.json()["count"].clone(), cli(&["ls"]).done()), (2.into(), "d\ne\n".into()));
     let refused = cli(&["delete", "--prefix", "", "--yes"]).failed(2);
-    assert!(refused.contains("--all does so"), "{refused}");
+    assert!(refused.contains("to delete every key, use --all"), "{refused}");
     let refused = cli(&["delete", "--start", "e", "--end", "d", "--yes"]).failed(1);
     assert!(refused.contains("INVALID_RANGE"), "{refused}");
     assert_eq!(cli(&["delete", "--all", "--yes"]).done(), "deleted 2 keys\n");
@@ -239,7 +239,7 @@ fn backup_works_without_any_setting() {
     let path = backup(&["-o", "json"]).json()["path"].as_str().expect("a path").to_owned();
     let name = path.strip_prefix(&format!("{}/backups/20", directory.path().display()));
     assert!(name.is_some_and(|name| name.len() == "26-12-20T15-04-05Z".len()), "{path}");
-    assert!(run(program().args(["backup", "verify", &path]), b"").done().contains("is whole"));
+    assert!(run(program().args(["backup", "verify", &path]), b"").done().contains("is intact"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -466,7 +466,7 @@ async fn backup_is_created_verified_and_restored() {
     let again = kvstore(&node, &["backup", "create", "--name", "one"], b"").failed(1);
     assert!(again.contains("FAILED_PRECONDITION"), "{again}");
     let offline = |args: &[&str]| run(program().args(args).current_dir(directory.path()), b"");
-    assert!(offline(&["backup", "verify", &path]).done().contains("is whole: "));
+    assert!(offline(&["backup", "verify", &path]).done().contains("is intact: "));
     let restore = ["backup", "restore", &path, "--set", "kvstore.storage.data-dir=restored"];
     assert!(offline(&restore).done().starts_with("restored into restored: "));
     assert!(offline(&restore).failed(1).contains("is not empty"));

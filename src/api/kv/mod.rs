@@ -385,7 +385,7 @@ impl Api {
             let wants_snapshot = validate::is_snapshot(consistency);
             if wants_snapshot && !is_first && begun.snapshot().is_none() {
                 let message =
-                    "page_token belongs to a range without SNAPSHOT; restart from the first page";
+                    "page_token is from a range read that did not use consistency SNAPSHOT; restart from the first page";
                 return Err(Error::new(Reason::InvalidPageToken, message));
             }
             let router = self.router(allow(&call.caller, Permission::ReadRange(begun.range()))?);

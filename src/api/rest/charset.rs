@@ -36,7 +36,7 @@ pub(in crate::api) fn utf8(headers: &HeaderMap, body: Bytes) -> Result<Bytes> {
     if is_latin_1 && !body.iter().any(|byte| (0x80..0xa0).contains(byte)) {
         return Ok(body.iter().copied().map(char::from).collect::<String>().into());
     }
-    let message = format!("the body cannot be read at byte {at}: {wrong}");
+    let message = format!("the body is not valid text at byte {at}: {wrong}");
     Err(Error::new(Reason::InvalidJson, message))
 }
 

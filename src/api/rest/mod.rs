@@ -177,7 +177,7 @@ impl Rest {
             return Ok(match own.filter(|&version| !conditions.hold(version)) {
                 Some(_) => {
                     let message =
-                        "If-Match or If-None-Match does not allow the version in ifVersion";
+                        "the version in ifVersion contradicts the If-Match or If-None-Match header";
                     precondition_failed(&Error::new(Reason::VersionMismatch, message))
                 }
                 None => self.require(asked, &asked.query).await,

@@ -103,7 +103,7 @@ fn second_run_adds_missing_files_and_replaces_nothing() {
     assert!(before.iter().all(|(name, file)| after[name] == *file));
     assert_eq!(after["n4/cluster-secret"], before["n1/cluster-secret"]);
     let nothing = create(&place, "n1=10.0.0.1").expect("nothing to do");
-    assert!(nothing[0].starts_with("nothing was missing in "), "{nothing:?}");
+    assert!(nothing[0].starts_with("all files already exist in "), "{nothing:?}");
 
     fs::remove_file(place.path().join("security/n1/cluster-secret")).expect("it was there");
     create(&place, "n1=10.0.0.1").expect("added");

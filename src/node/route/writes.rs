@@ -275,7 +275,7 @@ impl ActiveRoute {
         let expected: usize = commands.iter().map(|queued| queued.commands().len()).sum();
         if expected != outcomes.len() {
             return self
-                .lose(commands, "the number of outcomes does not match the number of commands");
+                .lose(commands, "the shard did not return exactly one result per command");
         }
         let had_no_effect =
             |outcome| matches!(outcome, &(Outcome::Closed | Outcome::Locked | Outcome::Deferred));
@@ -305,7 +305,7 @@ impl ActiveRoute {
             let message = "the shard is busy with very large writes; the write was not applied";
             Error::overloaded(message, RETRY_AFTER)
         } else {
-            let message = "a cross-shard transaction holds the key; the write was not applied";
+            let message = "a cross-shard transaction has locked the key; the write was not applied";
             Error::overloaded(message, RETRY_AFTER)
         };
         let mut outcomes = outcomes.into_iter().peekable();

@@ -152,7 +152,7 @@ impl Replica {
             }
         };
         timeout(self.settings.election_timeout * 2, moved).await.map_err(|_| {
-            let message = format!("{}: {node} did not take over in time", self.group);
+            let message = format!("{}: leadership transfer to {node} timed out", self.group);
             Error::new(Reason::NoLeader, message)
         })
     }

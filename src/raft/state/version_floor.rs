@@ -52,7 +52,7 @@ pub(crate) fn version_floor(last: Version, now: Timestamp) -> Version {
         clock_micros = micros,
         restored_version = last.0,
         version_floor = floor.0,
-        "the wall clock is implausible or behind the restored versions, so new versions start at a random offset; check the clock of this machine"
+        "the wall clock is implausible or behind the restored key versions (read as microseconds since 1970), so new key versions start at a random offset; check the clock of this machine"
     );
     floor
 }

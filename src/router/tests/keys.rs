@@ -106,7 +106,7 @@ async fn stored_with_one_id(bench: &Bench, prefix: &str) -> usize {
             }
             Err(error) => {
                 assert_eq!(error.reason(), Reason::InvalidRequestId);
-                let message = "the request id \"r\" belongs to another write of the last 10 minutes; use a unique id for each write";
+                let message = "the request id \"r\" was used for a different write in the last 10 minutes; use a unique id for each write";
                 assert_eq!(error.message(), message);
                 assert_eq!(bench.text(&name).await, None, "{name}");
             }

@@ -222,7 +222,7 @@ impl RecentChanges {
 pub(super) fn decode(changes: &Changes) -> Vec<Change> {
     let decode = |row: &bytes::Bytes| {
         let events = decode_events(row).unwrap_or_else(|| {
-            tracing::error!("corrupt change log record; watchers will reset");
+            tracing::error!("corrupt change log record; watchers must read their keys again");
             Vec::new()
         });
         Change { events, bytes: row.len() }
