@@ -259,7 +259,7 @@ impl Args {
         }
         let rest = self.transport == Transport::Rest;
         if rest && self.echo {
-            let message = "--echo: there is no echo over REST; compare with --transport unary";
+            let message = "--echo is not supported over REST; use it with --transport unary";
             return Err(Error::Usage(message.to_owned()));
         }
         if rest && self.secure {
@@ -392,7 +392,7 @@ mod tests {
             (&["--keys", "0"], "--keys"),
             (&["--connections", "65"], "--in-flight 64"),
             (&["--threads", "2"], "1 connections"),
-            (&["--transport", "rest", "--echo"], "no echo over REST"),
+            (&["--transport", "rest", "--echo"], "not supported over REST"),
             (&["--transport", "rest", "--self", "--secure"], "over --transport unary"),
             (&["--secure"], "--self"),
             (&["--rate", "NaN"], "--rate"),

@@ -237,7 +237,7 @@ impl Report {
         );
         let kind = match rate {
             None => format!("closed loop, {in_flight} in flight"),
-            Some(rate) => format!("open loop, {rate} in a second, at most {in_flight} in flight"),
+            Some(rate) => format!("open loop, {rate} operations/s, at most {in_flight} in flight"),
         };
         let _ = writeln!(
             out,
@@ -278,7 +278,7 @@ fn write_failures(out: &mut String, name: &str, side: &Side) {
         let _ = writeln!(out, "\n{name}: {count} failed with {failure}, for example: {example}");
     }
     if side.conflicts > 0 {
-        let _ = writeln!(out, "\n{name}: {} conditions on a version did not hold", side.conflicts);
+        let _ = writeln!(out, "\n{name}: {} writes failed their version check", side.conflicts);
     }
     if side.unsent > 0 {
         let _ = writeln!(

@@ -68,7 +68,7 @@ const RULES: &[Rule] = &[
     (
         &["kvstore.raft.enabled", "kvstore.cluster.join", "kvstore.cluster.members"],
         |c| !c.raft.enabled && c.cluster.is_set(),
-        "is false, but kvstore.cluster names other nodes",
+        "is false, but kvstore.cluster.members or kvstore.cluster.join is set",
     ),
     (
         &["kvstore.grpc.enabled", "kvstore.cluster.join", "kvstore.cluster.members"],
@@ -81,7 +81,7 @@ const RULES: &[Rule] = &[
             let members = &c.cluster.members;
             !members.is_empty() && members.iter().all(|member| member.node != c.node.id)
         },
-        "does not name this node, see kvstore.node.id",
+        "does not include this node's id (kvstore.node.id)",
     ),
     (
         &["kvstore.cluster.members"],

@@ -151,7 +151,7 @@ impl Layers {
             && unquoted(value) != "grpc"
         {
             self.warnings
-                .push(format!("environment {name} has no effect: traces are sent by gRPC"));
+                .push(format!("environment {name} has no effect: trace export always uses gRPC"));
         } else if upper == "MANAGEMENT_SERVER_PORT" {
             self.warnings.push(format!(
                 "environment {name} has no effect: /actuator is served on server.port"

@@ -262,7 +262,7 @@ impl Layers {
         if !own.is_empty() {
             let own = own.into_iter().collect::<Vec<_>>().join(", ");
             self.warnings
-                .push(format!("{name}: ignored, as kvstore has no such keys: {}", shown(&own)));
+                .push(format!("{name}: ignored the following unknown settings: {}", shown(&own)));
         }
     }
 

@@ -279,7 +279,7 @@ fn normalize_value(
         let (origin, path) =
             (&item.origin, path.unwrap_or_else(|_| "the intended path".to_owned()));
         warnings.push(format!(
-            "{origin}: {} uses {literal} literally, because that path exists; move it to {path}",
+            "{origin}: {} uses the path {literal} without expanding it, because that literal path exists; move its contents to {path}",
             key.path
         ));
         return Ok(literal.to_owned());

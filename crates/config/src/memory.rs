@@ -109,7 +109,7 @@ pub(super) fn warn(config: &Config, found: Option<DetectedMemory>) -> Option<Str
     }
     (budgets > bytes).then(|| {
         format!(
-            "memtables ({MEMTABLE}, times four) and the block cache ({CACHE}) may use up to {}, but only {} of memory is available",
+            "memtables (4 times {MEMTABLE}) and the block cache ({CACHE}) may use up to {}, but only {} of memory is available",
             show_size(budgets),
             show_size(bytes / MIB * MIB)
         )

@@ -668,7 +668,7 @@ pub(super) static FOREIGN: &[(&str, &str)] = &[
     ("logging.register-shutdown-hook", "Java only"),
     ("logging.log4j2", "Java only"),
     ("logging.charset", "always UTF-8"),
-    ("logging.group", "name the loggers in logging.level"),
+    ("logging.group", "no logger groups; set each logger in logging.level"),
 ];
 
 /// Legacy keys that prevent startup, because silently ignoring them would be surprising.

@@ -360,7 +360,7 @@ fn combinations_that_cannot_work_are_refused() {
         ),
         (
             "kvstore.cluster: { members: [node2=a:1] }",
-            "application.yml:1: kvstore.cluster.members: does not name this node, see kvstore.node.id",
+            "application.yml:1: kvstore.cluster.members: does not include this node's id (kvstore.node.id)",
         ),
         (
             "kvstore.cluster: { members: [node1=a:1, node1=b:1] }",
@@ -380,7 +380,7 @@ fn combinations_that_cannot_work_are_refused() {
         ),
         (
             "kvstore: { raft.enabled: no, node.host: b, cluster: { join: 'a:1' } }",
-            "application.yml:1: kvstore.raft.enabled: is false, but kvstore.cluster names other nodes",
+            "application.yml:1: kvstore.raft.enabled: is false, but kvstore.cluster.members or kvstore.cluster.join is set",
         ),
     ] {
         assert_eq!(World::with(yaml).refusal(), refusal, "{yaml}");

@@ -153,7 +153,7 @@ impl Secret {
             return secrets_differ();
         }
         let message = format!(
-            "the cluster secrets differ, or a proxy between the two nodes terminates TLS; all nodes must share a line of {} in kvstore.security.dir, and must connect to each other directly",
+            "the cluster secrets differ, or a proxy between the two nodes terminates TLS; the file {} in kvstore.security.dir must have at least one secret (line) in common on all nodes, and nodes must connect to each other directly",
             crate::net::tls::SECRET
         );
         PeerRejection::new(Reason::SecretsDiffer, message)
@@ -506,7 +506,7 @@ fn secrets_differ() -> PeerRejection {
 
 fn another_node(reached: &NodeName, meant: &NodeName) -> PeerRejection {
     let message = format!(
-        "this is node {reached}, not {meant}; correct the address of {meant} in kvstore.cluster.members"
+        "the address belongs to node {reached}, not {meant}; correct the address of {meant} in kvstore.cluster.members"
     );
     PeerRejection::new(Reason::AnotherNode, message)
 }

@@ -83,7 +83,7 @@ fn nodes_and_clients_accept_their_directories() {
         assert!(!checked.is_guessable());
     }
     let why = check(&place, "n1", "10.0.0.2").expect_err("another host");
-    assert!(why.starts_with("does not name kvstore.node.host, 10.0.0.2; it has URI:"), "{why}");
+    assert!(why.starts_with("does not match kvstore.node.host 10.0.0.2; it has URI:"), "{why}");
     let why = check(&place, "ada", "localhost").expect_err("no node");
     assert!(why.starts_with("is the certificate of user ada; a node needs"), "{why}");
     for caller in ["ada", "admin", "n1"] {

@@ -188,7 +188,7 @@ fn keys_of_other_applications_are_ignored_with_one_warning() {
         loaded.warnings,
         [
             "application.yml:7: grpc.port is ignored; did you mean kvstore.grpc.port?",
-            "application.yml: ignored, as kvstore has no such keys: debug, grpc, jwt, service, shop",
+            "application.yml: ignored the following unknown settings: debug, grpc, jwt, service, shop",
         ]
     );
     assert!(!format!("{loaded:?}").contains("hunter2"));

@@ -20,7 +20,7 @@ fn variables_of_opentelemetry_set_the_traces() {
     assert_eq!(world.load().config.traces.endpoint.as_deref(), Some("own:4317"));
     assert!(world.load().warnings.is_empty());
     let other = World::new().env("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf").load();
-    assert!(other.warnings[0].contains("traces are sent by gRPC"), "{:?}", other.warnings);
+    assert!(other.warnings[0].contains("trace export always uses gRPC"), "{:?}", other.warnings);
     for (name, value) in [
         ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://all:4318/v1/traces"),
         ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://all"),

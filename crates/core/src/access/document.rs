@@ -399,7 +399,7 @@ fn refuse<T>(why: String) -> Result<T> {
 
 fn refuse_last_admin<T>(name: &str) -> Result<T> {
     refuse(format!(
-        "{name} is the last user with role {ADMIN}; without it, only operators can change permissions; use --force to proceed"
+        "{name} is the last user with role {ADMIN}; without that user, only holders of the cluster secret can change permissions; use --force to proceed"
     ))
 }
 

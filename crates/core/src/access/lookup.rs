@@ -273,7 +273,7 @@ impl Table {
     #[cold]
     fn unknown(&self) -> Error {
         if self.people.is_none() {
-            let message = "this node does not know the cluster's users yet; until then it serves only operators";
+            let message = "this node does not know the cluster's users yet; until it does, it serves only operators (clients that hold the cluster secret)";
             return Error::new(Reason::NotServing, message);
         }
         let message = "the credential is unknown, revoked or expired; create a new token with kvstore token create";
@@ -407,7 +407,7 @@ impl Access {
                 Ok(self.operator.clone())
             }
             _ => {
-                let message = "the proof of the cluster secret is not valid for this node and connection; it requires the node's secret and a direct TLS connection";
+                let message = "authentication with the cluster secret failed; use the same secret as this node, and connect directly over TLS, not through a proxy that terminates TLS";
                 Err(Error::new(Reason::BadCredential, message))
             }
         }

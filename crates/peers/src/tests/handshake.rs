@@ -64,7 +64,7 @@ async fn rejected_peer_gets_the_reason_and_instructions() {
 
     assert_eq!(
         refusal(member("n1", 1), member("n3", 3)).await,
-        "this is node n3, not n2; correct the address of n2 in kvstore.cluster.members"
+        "the address belongs to node n3, not n2; correct the address of n2 in kvstore.cluster.members"
     );
 
     let forming = MembershipState::Forming(names(&["n1", "n2", "n3"]));

@@ -22,7 +22,7 @@ const MARK_BYTES_MAX: usize = 4;
 pub enum DecodeError {
     /// An invalid UTF-8 byte.
     #[error(
-        "byte 0x{0:02X} is not UTF-8; save text in an older code page, such as Windows-1252, as UTF-8"
+        "byte 0x{0:02X} is not UTF-8; if the text uses a legacy encoding such as Windows-1252, convert it to UTF-8"
     )]
     Byte(u8),
     /// An unpaired UTF-16 surrogate.

@@ -41,7 +41,7 @@ impl ClusterState {
         let whole = shard.intact_voters().filter(|other| *other != replica).count();
         if shard.voters.contains_key(&replica) && 2 * whole <= shard.voters.len() {
             return refuse(format!(
-                "{id} has {} voting replicas; {whole} of them are intact without replica {replica}, which is not a quorum, so that replica cannot be replaced",
+                "cannot replace replica {replica}: {id} has {} voting replicas, and the {whole} other intact ones are not a quorum",
                 shard.voters.len()
             ));
         }

@@ -148,7 +148,7 @@ impl ClusterState {
         let shards = if stuck == 1 { "1 shard".to_owned() } else { format!("{stuck} shards") };
         refuse(if missing.is_empty() {
             format!(
-                "node {name} cannot be renewed: {shards} had too few replicas elsewhere for a quorum without it; start it with its own data directory, or, if that is lost, see kvstore cluster recover"
+                "node {name} cannot be renewed: {shards} would have too few replicas on other nodes to form a quorum; start the node with its original data directory, or, if that is lost, see kvstore cluster recover"
             )
         } else {
             format!(
@@ -279,7 +279,7 @@ mod tests {
         let mut two = founded(&["n1", "n2"]);
         silence(&mut two, &["n2"]);
         let TransitionError(why) = two.renew(&"n2".into()).expect_err("one of two is no majority");
-        assert!(why.contains("had too few replicas elsewhere"), "{why}");
+        assert!(why.contains("too few replicas on other nodes"), "{why}");
     }
 
     #[test]

@@ -184,7 +184,7 @@ fn system_authorities() -> Result<Arc<RootCertStore>, String> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if roots.is_empty() {
-        return Err("is missing, and this system has no list of CAs".to_owned());
+        return Err("is missing, and the system trust store has no CAs".to_owned());
     }
     Ok(Arc::new(roots))
 }

@@ -96,7 +96,7 @@ impl NodeFiles {
         let certificate = certificate.map_err(|error| files.file_error(CERTIFICATE, error))?;
         if !host.is_ok_and(|host| verify_server_name(&certificate, &host).is_ok()) {
             let why = format!(
-                "does not name kvstore.node.host, {}; it has {}",
+                "does not match kvstore.node.host {}; it has {}",
                 expected.host,
                 facts.names.join(", ")
             );
@@ -110,7 +110,7 @@ impl NodeFiles {
             }
             if !is_of_node(&facts.names, &expected.node) {
                 let why = format!(
-                    "has no name URI:kvstore:node:{}; kvstore.security.peer-certificates needs it",
+                    "lacks the subject alternative name URI:kvstore:node:{}, which kvstore.security.peer-certificates requires",
                     expected.node
                 );
                 return Err(files.file_error(CERTIFICATE, why));

@@ -200,7 +200,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<VersionEdit, String> {
     }
     let tree = decode_edit(tree)?;
     if tree.flushed.is_none() || !tree.removed.is_empty() {
-        return Err("the checkpoint does not describe a complete tree".to_owned());
+        return Err("the checkpoint does not describe a complete LSM tree".to_owned());
     }
     Ok(tree)
 }

@@ -160,7 +160,7 @@ fn replay(
                 return Ok(());
             }
             let why =
-                format!("the catalogue is stale: the log has writes of unknown engine {}", id.0);
+                format!("the catalogue is stale: the log has writes for unlisted engine {}", id.0);
             return Err(Catalogue::corruption_error(&shared.directory, &why));
         };
         engine.replay(path, &record)?;

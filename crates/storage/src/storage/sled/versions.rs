@@ -102,7 +102,7 @@ impl Versions {
             return Ok(());
         }
         Err(Error::Invalid(format!(
-            "the read view was invalidated: records overwritten since the view was created exceed the {} bytes that the sled engine keeps for views",
+            "the read view was invalidated: the sled engine keeps at most {} bytes of overwritten records for open views (snapshots), and that limit was exceeded",
             self.bytes_max
         )))
     }

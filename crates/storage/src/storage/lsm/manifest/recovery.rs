@@ -163,7 +163,7 @@ fn check_tables(directory: &TableDirectory, version: &Version, names: &[String])
     for (level, table) in version.tables() {
         if !names.contains(table.number().table_name().as_str()) {
             let path = directory.table_path(table.number());
-            let why = format!("the table is missing, it belongs to level {level}");
+            let why = format!("the table is missing from level {level}");
             return Err(Error::corruption(path, 0, why));
         }
     }
