@@ -199,7 +199,10 @@ impl Create {
             }
         }
         if is_new {
-            lines.push(format!("{}  CA private key; do not copy to nodes", out.join(CA_KEY).display()));
+            lines.push(format!(
+                "{}  CA private key; do not copy to nodes",
+                out.join(CA_KEY).display()
+            ));
         }
         if lines.is_empty() {
             lines.push(format!("all files already exist in {}", out.display()));

@@ -104,7 +104,8 @@ impl Node {
     /// group is an error, because the node cannot run without that group.
     async fn open_unless_corrupt(&self, id: GroupId, replica: ReplicaId) -> Result<()> {
         let opened = if self.table.lock().is_lost(id) {
-            let message = "this node's write-ahead log was corrupt, so the replica's Raft vote is lost";
+            let message =
+                "this node's write-ahead log was corrupt, so the replica's Raft vote is lost";
             Err(Error::new(Reason::Corruption, message))
         } else {
             self.open(id, replica).await

@@ -160,7 +160,9 @@ impl Node {
     ) {
         let result = match proposal_error {
             None => self.poll_until_finished(check, replica).await,
-            Some(error) => Err(format!("the check's Raft entry was not committed: {}", error.message())),
+            Some(error) => {
+                Err(format!("the check's Raft entry was not committed: {}", error.message()))
+            }
         };
         set_result(replica, result);
         // Ignore errors, because the replica also drops the job when the job's lease expires.

@@ -274,8 +274,7 @@ impl ActiveRoute {
     ) {
         let expected: usize = commands.iter().map(|queued| queued.commands().len()).sum();
         if expected != outcomes.len() {
-            return self
-                .lose(commands, "the shard did not return exactly one result per command");
+            return self.lose(commands, "the shard did not return exactly one result per command");
         }
         let had_no_effect =
             |outcome| matches!(outcome, &(Outcome::Closed | Outcome::Locked | Outcome::Deferred));

@@ -405,7 +405,8 @@ impl Replica {
         match &self.consensus {
             Consensus::Raft(raft) => Ok(raft),
             Consensus::Alone(_) => {
-                let message = format!("{}: the replica has not started Raft yet; try again", self.group);
+                let message =
+                    format!("{}: the replica has not started Raft yet; try again", self.group);
                 Err(Error::new(Reason::FailedPrecondition, message))
             }
         }

@@ -80,7 +80,10 @@ pub(super) fn handle(log: Option<LogFile>) -> io::Result<watch::Receiver<bool>> 
 /// Reopens the log file. SIGHUP may come from logrotate or from a closed terminal.
 async fn hung_up(log: Option<LogFile>) {
     let Some(log) = log else {
-        tracing::info!(signal = "SIGHUP", "no log file to reopen; the node keeps running (send SIGTERM to stop it)");
+        tracing::info!(
+            signal = "SIGHUP",
+            "no log file to reopen; the node keeps running (send SIGTERM to stop it)"
+        );
         return;
     };
     let opened = tokio::task::spawn_blocking(move || log.reopen().map(|()| log)).await;
