@@ -277,7 +277,7 @@ fn queue_parts(
     Ok(keys)
 }
 
-/// Aborts an interrupted restore of this backup and opens the cluster empty.
+/// Aborts an interrupted restore of this backup and lets the cluster serve without any keys.
 ///
 /// # Errors
 ///

@@ -218,7 +218,7 @@ impl GroupLog {
         self.state().hard.purged
     }
 
-    /// Returns the total size of the group's entries records, or `None` if any entry was purged.
+    /// Returns the total size of the WAL records with the group's entries, or `None` if any entry was purged.
     pub fn bytes_from_the_beginning(&self) -> Option<u64> {
         let state = self.state();
         state.hard.purged.is_none().then(|| state.index.bytes())

@@ -1,4 +1,4 @@
-//! Tests of Spring Boot compatibility, and of values as shells and containers pass them.
+//! Tests of Spring Boot compatibility, and of the value formats used in shells and containers.
 
 use super::*;
 

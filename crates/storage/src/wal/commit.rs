@@ -82,7 +82,7 @@ impl CommitTurn {
     /// position yet, so threads that arrive meanwhile wait in the next group, which this leader
     /// serves once it calls `take`.
     fn reserve(&mut self) {
-        debug_assert!(self.target.is_none(), "one leader at a time");
+        debug_assert!(self.target.is_none(), "only one thread leads a group commit at a time");
         self.target = Some(Position::BEGINNING);
     }
 
