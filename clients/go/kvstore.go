@@ -82,11 +82,13 @@ type Client struct {
 	sleep  func(context.Context, time.Duration)
 	// A watch reconnects after receiving nothing for this long.
 	silence time.Duration
+	// A connection for streams closes after being unused for this long.
+	streamIdleTimeout time.Duration
 }
 
 type endpoint struct {
-	connection *grpc.ClientConn
-	service    pb.KvServiceClient
+	connections *connectionPool
+	service     pb.KvServiceClient
 }
 
 // New creates a client. It does not connect until the first call, so it fails only if config is invalid.
@@ -94,7 +96,7 @@ func New(config Config) (*Client, error) {
 	if config.Timeout < 0 {
 		return nil, invalid(reasonInvalidOption, "the timeout is %v; it must be positive, or 0 for the default of %v", config.Timeout, defaultTimeout)
 	}
-	client := &Client{timeout: config.Timeout, random: random, sleep: sleep, silence: watchSilence}
+	client := &Client{timeout: config.Timeout, random: random, sleep: sleep, silence: watchSilence, streamIdleTimeout: streamIdleTimeout}
 	client.life, client.end = context.WithCancel(context.Background())
 	if client.timeout == 0 {
 		client.timeout = defaultTimeout
@@ -117,7 +119,11 @@ func New(config Config) (*Client, error) {
 			_ = client.Close()
 			return nil, err
 		}
-		client.endpoints = append(client.endpoints, endpoint{connection, pb.NewKvServiceClient(connection)})
+		pool := &connectionPool{unary: connection, dial: func() (*grpc.ClientConn, error) {
+			idle := []grpc.DialOption{grpc.WithIdleTimeout(client.streamIdleTimeout)}
+			return dial(address, client.security, append(idle, config.DialOptions...))
+		}}
+		client.endpoints = append(client.endpoints, endpoint{pool, pb.NewKvServiceClient(pool)})
 	}
 	client.router = newRouter(client, config, addresses)
 	return client, nil
@@ -130,9 +136,7 @@ func (c *Client) Close() error {
 	c.router.close()
 	var failures []error
 	for _, endpoint := range c.endpoints {
-		if err := endpoint.connection.Close(); err != nil && !errors.Is(err, grpc.ErrClientConnClosing) {
-			failures = append(failures, err)
-		}
+		failures = append(failures, endpoint.connections.close())
 	}
 	return errors.Join(failures...)
 }

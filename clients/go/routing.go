@@ -270,8 +270,8 @@ func (r *router) open(address string) *leader {
 	}
 	opened := &leader{}
 	for _, endpoint := range r.client.endpoints {
-		if endpoint.connection.Target() == targetOf(address) {
-			opened.connection, opened.shared = endpoint.connection, true
+		if endpoint.connections.unary.Target() == targetOf(address) {
+			opened.connection, opened.shared = endpoint.connections.unary, true
 		}
 	}
 	if !opened.shared {

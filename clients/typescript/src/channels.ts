@@ -10,6 +10,7 @@ import { createGrpcTransport, createGrpcWebTransport } from "@connectrpc/connect
 import type { Channel } from "./calls.js";
 import { Connection } from "./connection.js";
 import { login, mayGo, type Token } from "./login.js";
+import { ConnectionPool } from "./pool.js";
 import type { Certificates } from "./security.js";
 
 const KEEP_ALIVE_MS = 20_000;
@@ -31,21 +32,21 @@ export interface Access {
 
 const OPEN: Access = { token: undefined, certificates: () => ({}) };
 
-/** One HTTP/2 connection, opened at first use. It does not keep the process running while it is idle. */
+/** gRPC over HTTP/2. Connections open at first use, and do not keep the process running while they are idle. */
 export function grpc(endpoint: string, access = OPEN): Channel {
-  const connection = new Connection(endpoint, (url) => createConnection(url, access));
+  const pool = new ConnectionPool(() => new Connection(endpoint, (url) => createConnection(url, access)));
   const interceptors = login(endpoint, access.token);
   return {
-    transport: createGrpcTransport({ baseUrl: endpoint, sessionManager: connection, interceptors }),
+    transport: createGrpcTransport({ baseUrl: endpoint, sessionManager: pool, interceptors }),
     // A leader is unusable if the token cannot be sent to it safely.
-    serves: async () => mayGo(access.token, endpoint) && serves(connection),
-    close: () => connection.abort(),
+    serves: async () => mayGo(access.token, endpoint) && serves(pool),
+    close: () => pool.abort(),
   };
 }
 
 /** Runs a grpc.health.v1 check. It is encoded by hand, because the messages are only a few bytes. */
-async function serves(connection: Connection): Promise<boolean> {
-  const stream = await connection.request("POST", "/grpc.health.v1.Health/Check", HEALTH_HEADERS, {});
+async function serves(pool: ConnectionPool): Promise<boolean> {
+  const stream = await pool.request("POST", "/grpc.health.v1.Health/Check", HEALTH_HEADERS, {});
   const timer = setTimeout(() => stream.close(), CONNECT_TIMEOUT_MS);
   const received: Buffer[] = [];
   stream.on("error", () => undefined); // The loop reports errors; a later one must not crash the process.
@@ -53,7 +54,6 @@ async function serves(connection: Connection): Promise<boolean> {
     stream.end(new Uint8Array(FRAME_HEAD_BYTES)); // An empty request checks all services.
     for await (const data of stream) {
       received.push(data as Buffer);
-      connection.notifyResponseByteRead(stream);
     }
   } finally {
     clearTimeout(timer);

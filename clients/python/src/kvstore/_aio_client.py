@@ -21,6 +21,7 @@ from kvstore._operations import Consistency, Entry, Operation, Stats, Walk
 from kvstore._retry import Attempts
 from kvstore._routing import LoopRouter
 from kvstore._security import security_of
+from kvstore._streams import Slot, StreamPool
 from kvstore._transact import AsyncTransaction, Runs
 from kvstore._txn import TxnResult, txn
 from kvstore._watch import SILENCE_SECONDS, Change, Watching
@@ -79,6 +80,7 @@ class AsyncClient:
             headers=arguments.headers(headers),
             security=directory,
         )
+        self._streams = StreamPool(connect.for_streams, _stub)
         if root_certificates is not None and not self._endpoints.secure:
             raise ValueError("root_certificates is for https endpoints, and there is none")
 
@@ -92,7 +94,7 @@ class AsyncClient:
 
     async def close(self) -> None:
         """Closes all connections. Calls in flight fail."""
-        for channel in self._endpoints.close():
+        for channel in self._endpoints.close() + self._streams.close():
             await channel.close()
             FORKS.left(channel)
 
@@ -324,10 +326,11 @@ class AsyncClient:
         wait = self._timeout if timeout is None else timeout
         attempts = Attempts(wait, endpoints=len(self._endpoints), renewed=timeout is None)
         while True:
-            number, stub = self._endpoints.current()
+            number, slot = self._stream_slot()
             operation = walk.stream()
             whole = None if timeout is None else attempts.time_left()
-            call = stub.Scan(cast(ScanRequest, operation.request), timeout=whole, metadata=self._endpoints.headers)
+            request = cast(ScanRequest, operation.request)
+            call = slot.stub.Scan(request, timeout=whole, metadata=self._endpoints.headers)
             answers = aiter(call)
             with LoopWatchdog(wait, call.cancel, first=attempts.time_left()) as watchdog:
                 try:
@@ -356,6 +359,7 @@ class AsyncClient:
                         watchdog.waiting(attempts.time_left())
                 finally:
                     call.cancel()
+                    slot.release()
             self._endpoints.failed(number, error)
             if self._endpoints.closed:
                 raise error
@@ -390,8 +394,8 @@ class AsyncClient:
     async def _watch(self, watching: Watching) -> AsyncGenerator[Change, None]:
         watching.begins(len(self._endpoints))
         while True:
-            number, stub = self._endpoints.current()
-            call = stub.Watch(watching.request(), metadata=self._endpoints.headers)
+            number, slot = self._stream_slot()
+            call = slot.stub.Watch(watching.request(), metadata=self._endpoints.headers)
             answers = aiter(call)
             with LoopWatchdog(SILENCE_SECONDS, call.cancel, first=SILENCE_SECONDS) as watchdog:
                 try:
@@ -421,6 +425,7 @@ class AsyncClient:
                         watchdog.waiting(SILENCE_SECONDS)
                 finally:
                     call.cancel()
+                    slot.release()
             self._endpoints.failed(number, error)
             if self._endpoints.closed:
                 raise error
@@ -433,8 +438,19 @@ class AsyncClient:
     def session(self, *, window: int = 512) -> AsyncSession:
         """Opens a stream for pipelined operations, at most `window` of them in flight."""
         checked = arguments.window(window)
-        number, stub = self._endpoints.current()
-        return AsyncSession(stub, checked, lambda error: self._endpoints.failed(number, error), self._endpoints.headers)
+        number, slot = self._stream_slot()
+        return AsyncSession(
+            slot.stub,
+            checked,
+            lambda error: self._endpoints.failed(number, error),
+            self._endpoints.headers,
+            slot.release,
+        )
+
+    def _stream_slot(self) -> tuple[int, Slot[KvServiceAsyncStub]]:
+        """Reserves a stream at the preferred endpoint. Returns the endpoint's index and the slot."""
+        number, address = self._endpoints.current_address()
+        return number, self._streams.acquire(address)
 
     async def _run(self, operation: Operation[T], timeout: float | None) -> T:
         attempts = Attempts(self._timeout if timeout is None else timeout, endpoints=len(self._endpoints))

@@ -32,9 +32,15 @@ class AsyncSession:
     """
 
     def __init__(
-        self, stub: KvServiceAsyncStub, window: int, on_broken: Callable[[KvError], None], headers: Headers = ()
+        self,
+        stub: KvServiceAsyncStub,
+        window: int,
+        on_broken: Callable[[KvError], None],
+        headers: Headers = (),
+        on_ended: Callable[[], None] = lambda: None,
     ) -> None:
         self._on_broken = on_broken
+        self._on_ended = on_ended
         self._window = asyncio.Semaphore(window)
         self._outgoing: asyncio.Queue[SessionRequest | None] = asyncio.Queue()
         self._in_flight: dict[int, tuple[Operation[Any], asyncio.Future[Any]]] = {}
@@ -162,6 +168,7 @@ class AsyncSession:
             failure = error
         except asyncio.CancelledError:
             failure = "the session was cancelled"
+        self._on_ended()
         left = list(self._in_flight.values())
         self._in_flight.clear()
         if isinstance(failure, grpc.RpcError) or left or not self._closed:

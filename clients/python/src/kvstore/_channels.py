@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import ipaddress
+import json
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
@@ -11,10 +13,15 @@ import grpc
 import grpc.aio
 
 from kvstore import _arguments as arguments
+from kvstore._drain import DrainingInterceptor
 from kvstore._fork import FORKS, GRPC_FORK_SUPPORT
 from kvstore._security import Security
+from kvstore._streams import STREAMS_PER_CHANNEL
 
-OPTIONS: list[tuple[str, int]] = [
+#: A gRPC channel argument.
+Option = tuple[str, int | str]
+
+OPTIONS: list[Option] = [
     ("grpc.keepalive_time_ms", 20_000),
     ("grpc.keepalive_timeout_ms", 20_000),
     ("grpc.keepalive_permit_without_calls", 1),
@@ -36,6 +43,8 @@ OPTIONS: list[tuple[str, int]] = [
 SCAN_IN_ONE_THREAD = ("SingleThreadedUnaryStream", 1)
 #: gRPC takes a proxy from the environment (`http_proxy`) for every address. A proxy cannot reach this machine's loopback.
 NO_PROXY = ("grpc.enable_http_proxy", 0)
+#: gRPC closes the connection of a channel that has carried no stream for this long, or for up to twice as long.
+STREAM_IDLE_MS = 30_000
 
 THREAD_INTERCEPTORS: tuple[type, ...] = (
     grpc.UnaryUnaryClientInterceptor,
@@ -68,22 +77,32 @@ class ThreadConnector(Connector):
 
     def __call__(self, address: str, secure: bool) -> grpc.Channel:
         """The channel to `address`."""
-        options = _options(address) if GRPC_FORK_SUPPORT else [*_options(address), SCAN_IN_ONE_THREAD]
+        return self._open(address, secure, [], self.interceptors)
+
+    def for_streams(self, address: str, secure: bool) -> grpc.Channel:
+        """Returns a channel to `address` for watches, scans and sessions."""
+        if GRPC_FORK_SUPPORT:
+            return self._open(address, secure, _stream_options(), self.interceptors)
+        options = [*_stream_options(), SCAN_IN_ONE_THREAD]
+        return self._open(address, secure, options, (*self.interceptors, DrainingInterceptor()))
+
+    def _open(self, address: str, secure: bool, extra: list[Option], interceptors: tuple[Any, ...]) -> grpc.Channel:
+        options = [*_options(address), *extra]
         channel: grpc.Channel
         if secure:
             channel = grpc.secure_channel(address, self._credentials(), options)
         else:
             channel = grpc.insecure_channel(address, options)
         FORKS.register()
-        return grpc.intercept_channel(channel, *self.interceptors) if self.interceptors else channel
+        return grpc.intercept_channel(channel, *interceptors) if interceptors else channel
 
 
 class LoopConnector(Connector):
     """Opens channels for asyncio."""
 
-    def __call__(self, address: str, secure: bool) -> grpc.aio.Channel:
+    def __call__(self, address: str, secure: bool, extra: Sequence[Option] = ()) -> grpc.aio.Channel:
         """The channel to `address`."""
-        options, interceptors = _options(address), self.interceptors
+        options, interceptors = [*_options(address), *extra], self.interceptors
         if secure:
             channel = grpc.aio.secure_channel(address, self._credentials(), options, interceptors=interceptors)
         else:
@@ -92,6 +111,10 @@ class LoopConnector(Connector):
         # A gRPC thread stays active as long as the channel is open.
         FORKS.stays(channel)
         return channel
+
+    def for_streams(self, address: str, secure: bool) -> grpc.aio.Channel:
+        """Returns a channel to `address` for watches, scans and sessions."""
+        return self(address, secure, _stream_options())
 
 
 def certificates(given: object) -> bytes | None:
@@ -104,7 +127,24 @@ def certificates(given: object) -> bytes | None:
     return pem
 
 
-def _options(address: str) -> list[tuple[str, int]]:
+def _stream_options() -> list[Option]:
+    return [
+        # By default, channels with the same address and options share one connection.
+        ("grpc.use_local_subchannel_pool", 1),
+        ("grpc.client_idle_timeout_ms", STREAM_IDLE_MS),
+        # Connection scaling makes gRPC open more connections if the server allows fewer streams than a channel carries.
+        # Versions without that feature ignore these options.
+        (
+            "grpc.service_config",
+            json.dumps({"connectionScaling": {"maxConnectionsPerSubchannel": STREAMS_PER_CHANNEL}}),
+        ),
+        ("grpc.max_connections_per_subchannel_cap", STREAMS_PER_CHANNEL),
+        # A service config from DNS would replace the one above.
+        ("grpc.service_config_disable_resolution", 1),
+    ]
+
+
+def _options(address: str) -> list[Option]:
     return [*OPTIONS, NO_PROXY] if is_loopback(address) else OPTIONS
 
 

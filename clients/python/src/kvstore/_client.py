@@ -19,6 +19,7 @@ from kvstore._retry import Attempts
 from kvstore._routing import ThreadRouter
 from kvstore._security import security_of
 from kvstore._session import Session
+from kvstore._streams import Slot, StreamPool
 from kvstore._transact import Runs, Transaction
 from kvstore._txn import TxnResult, txn
 from kvstore._watch import SILENCE_SECONDS, Change, Watching
@@ -79,6 +80,7 @@ class Client:
             headers=arguments.headers(headers),
             security=directory,
         )
+        self._streams = StreamPool(connect.for_streams, KvServiceStub)
         if root_certificates is not None and not self._endpoints.secure:
             raise ValueError("root_certificates is for https endpoints, and there is none")
 
@@ -92,7 +94,7 @@ class Client:
 
     def close(self) -> None:
         """Closes all connections. Calls in flight fail."""
-        for channel in self._endpoints.close():
+        for channel in self._endpoints.close() + self._streams.close():
             channel.close()
 
     def put(
@@ -312,10 +314,11 @@ class Client:
         while True:
             with FORKS:
                 forks = FORKS.count
-                number, stub = self._endpoints.current()
+                number, slot = self._stream_slot()
                 operation = walk.stream()
                 whole = None if timeout is None else attempts.time_left()
-                call = stub.Scan(cast(ScanRequest, operation.request), timeout=whole, metadata=self._endpoints.headers)
+                request = cast(ScanRequest, operation.request)
+                call = slot.stub.Scan(request, timeout=whole, metadata=self._endpoints.headers)
                 answers = iter(call)
                 # Interceptors such as OpenTelemetry's may return a plain generator, which only the reading thread can
                 # close.
@@ -343,6 +346,7 @@ class Client:
                     error = watchdog.error() if watchdog.barked else from_rpc(failure, write=False)
                 finally:
                     (cancel or cast(Any, call).close)()
+                    slot.release()
             if FORKS.count != forks and not watchdog.barked:
                 continue  # A fork has ended the stream.
             self._endpoints.failed(number, error)
@@ -381,8 +385,8 @@ class Client:
         while True:
             with FORKS:
                 forks = FORKS.count
-                number, stub = self._endpoints.current()
-                call = stub.Watch(watching.request(), metadata=self._endpoints.headers)
+                number, slot = self._stream_slot()
+                call = slot.stub.Watch(watching.request(), metadata=self._endpoints.headers)
                 answers = iter(call)
                 # As in a scan, interceptors may return a plain generator.
                 cancel = getattr(call, "cancel", None)
@@ -405,6 +409,7 @@ class Client:
                     error = watchdog.error() if watchdog.barked else from_rpc(failure, write=False)
                 finally:
                     (cancel or cast(Any, call).close)()
+                    slot.release()
             if FORKS.count != forks and not watchdog.barked:
                 continue  # A fork has ended the stream.
             self._endpoints.failed(number, error)
@@ -419,8 +424,19 @@ class Client:
     def session(self, *, window: int = 512) -> Session:
         """Opens a stream for pipelined operations, at most `window` of them in flight."""
         checked = arguments.window(window)
-        number, stub = self._endpoints.current()
-        return Session(stub, checked, lambda error: self._endpoints.failed(number, error), self._endpoints.headers)
+        number, slot = self._stream_slot()
+        return Session(
+            slot.stub,
+            checked,
+            lambda error: self._endpoints.failed(number, error),
+            self._endpoints.headers,
+            slot.release,
+        )
+
+    def _stream_slot(self) -> tuple[int, Slot[KvServiceStub]]:
+        """Reserves a stream at the preferred endpoint. Returns the endpoint's index and the slot."""
+        number, address = self._endpoints.current_address()
+        return number, self._streams.acquire(address)
 
     def _run(self, operation: Operation[T], timeout: float | None) -> T:
         attempts = Attempts(self._timeout if timeout is None else timeout, endpoints=len(self._endpoints))

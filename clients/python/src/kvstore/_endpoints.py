@@ -94,6 +94,13 @@ class Endpoints(Generic[C, S]):
             self.check()
             return self._next, self._at(self._addresses[self._next])[1]
 
+    def current_address(self) -> tuple[int, tuple[str, bool]]:
+        """Returns the index and address of the preferred endpoint, without opening its channel."""
+        FORKS.check()
+        with self._lock:
+            self.check()
+            return self._next, self._addresses[self._next]
+
     def check(self) -> None:
         """Raises when the client was closed."""
         if self.closed:

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import os
 import threading
+from collections.abc import Callable
 from functools import partial
 from types import TracebackType
 from typing import Any, Protocol
@@ -73,6 +74,17 @@ class Forks:
             if self._forking:
                 self._changed.notify_all()
 
+    def run_unless_forking(self, action: Callable[[], None]) -> None:
+        """Runs `action` as if in `with FORKS:`, but skips it during a fork, because a finalizer must not wait."""
+        with self._lock:
+            if self._forking:
+                return
+            self._calls += 1
+        try:
+            action()
+        finally:
+            self.__exit__(None, None, None)
+
     def follow(self, follower: Follower) -> None:
         """Registers `follower` to be reset in a forked child."""
         self._followers.add(follower)
@@ -97,7 +109,8 @@ class Forks:
 
     def _ended(self, stream: ref[Any]) -> None:
         with self._changed:
-            self._streams.discard(stream())
+            if (alive := stream()) is not None:
+                self._streams.discard(alive)
             self._changed.notify_all()
 
     def check(self) -> None:

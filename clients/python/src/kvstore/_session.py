@@ -34,10 +34,16 @@ class Session:
     """
 
     def __init__(
-        self, stub: KvServiceStub, window: int, on_broken: Callable[[KvError], None], headers: Headers = ()
+        self,
+        stub: KvServiceStub,
+        window: int,
+        on_broken: Callable[[KvError], None],
+        headers: Headers = (),
+        on_ended: Callable[[], None] = lambda: None,
     ) -> None:
         self._window = window
         self._on_broken = on_broken
+        self._on_ended = on_ended
         self._outgoing: SimpleQueue[SessionRequest | None] = SimpleQueue()
         # Guards the following fields, and the order of the queue.
         self._changed = threading.Condition()
@@ -184,6 +190,7 @@ class Session:
         except grpc.RpcError as error:
             failure = error
         FORKS.left(self)
+        self._on_ended()
         with self._changed:
             left = list(self._in_flight.values())
             self._in_flight.clear()
