@@ -5,6 +5,7 @@ mod closing;
 mod delete_range;
 mod everything;
 mod rights;
+mod write_barriers;
 
 use std::sync::Arc;
 
@@ -46,7 +47,9 @@ const SHARDS: u32 = 4;
 
 /// A fake two-node cluster that records requests and applies only changes to users.
 struct FakeCluster {
-    users: Mutex<Arc<Document>>,
+    users: Arc<Mutex<Arc<Document>>>,
+    /// A test holds this lock to stall the meta group.
+    meta_group: Arc<tokio::sync::Mutex<()>>,
     access: Arc<Access>,
     ring: Mutex<Arc<GetRingResponse>>,
     asked: Mutex<Vec<String>>,
@@ -70,8 +73,9 @@ impl FakeCluster {
             nodes: vec![node(1), node(2)],
             placements: (0..shards).map(placement).collect(),
         };
-        let (users, access) = (Mutex::default(), Arc::default());
-        Arc::new(Self { users, access, ring: Mutex::new(Arc::new(ring)), asked: Mutex::default() })
+        let (users, meta_group, access) = (Arc::default(), Arc::default(), Arc::default());
+        let ring = Mutex::new(Arc::new(ring));
+        Arc::new(Self { users, meta_group, access, ring, asked: Mutex::default() })
     }
 
     fn change(&self, change: impl FnOnce(&mut GetRingResponse)) {
@@ -161,17 +165,25 @@ impl ClusterAdmin for FakeCluster {
         Ok(Arc::clone(&self.users.lock()))
     }
 
+    fn confirm_users(&self) -> ClusterFuture<()> {
+        let meta_group = Arc::clone(&self.meta_group);
+        Box::pin(async move {
+            drop(meta_group.lock().await);
+            Ok(())
+        })
+    }
+
     fn change_users(&self, mut change: UserMutation) -> ClusterFuture<UserChangeResult> {
-        let mut users = self.users.lock();
-        let changed = change(Arc::make_mut(&mut users));
-        self.access.follow(Some(&users));
-        match changed {
-            Ok(done) => {
-                let changed = UserChangeResult { done, pending: Vec::new() };
-                Box::pin(std::future::ready(Ok(changed)))
-            }
-            Err(error) => refused(error.0),
-        }
+        let (users, access) = (Arc::clone(&self.users), Arc::clone(&self.access));
+        let confirmed = self.confirm_users();
+        Box::pin(async move {
+            confirmed.await?;
+            let mut users = users.lock();
+            let changed = change(Arc::make_mut(&mut users));
+            access.follow(Some(&users));
+            let done = changed.map_err(|error| Error::new(Reason::FailedPrecondition, error.0))?;
+            Ok(UserChangeResult { done, pending: Vec::new() })
+        })
     }
 }
 

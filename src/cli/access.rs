@@ -16,7 +16,7 @@ use super::args::ttl;
 use super::cert::share_a_certificate;
 use super::error::{Error, Result};
 use super::output::{Output, print_message};
-use crate::access::{ADMIN, OBSERVER, READER, TOKEN, TokenHash, make_token};
+use crate::access::{ADMIN, ANONYMOUS, OBSERVER, READER, TOKEN, TokenHash, make_token};
 use crate::net::tls::CA;
 use crate::proto::admin::{
     AddTokenRequest, DeleteRoleRequest, DeleteTokenRequest, DeleteUserRequest, GetAccessRequest,
@@ -119,8 +119,7 @@ impl UserCommand {
             Self::Delete { name, force, look } => {
                 let request = DeleteUserRequest { name: name.clone(), force };
                 let answer = look.connection.client().delete_user(request).await?;
-                warn_pending_nodes(&answer.pending);
-                done(&look, output, "user", &name, answer.deleted)
+                done(&look, output, ("user", &name), answer.deleted, &answer.pending)
             }
         }
     }
@@ -133,34 +132,53 @@ async fn set_user(
     output: &mut Output,
 ) -> Result<()> {
     let name = request.name.clone();
-    warn_pending_nodes(&look.connection.client().set_user(request).await?.pending);
-    look.form.done(output, &format!("user {name} {done}"), &json!({ "user": name }))
+    let client = look.connection.client();
+    // An unknown name is not an error, because the subject of a JWT need not exist as a user.
+    let revokes = request.disabled == Some(true) || request.new_certificates;
+    let is_unknown = revokes
+        && name != ANONYMOUS
+        && !client.get_access(GetAccessRequest {}).await?.users.iter().any(|it| it.name == name);
+    let pending = client.set_user(request).await?.pending;
+    if is_unknown {
+        print_message(&format!(
+            "there was no user {name}, so it was created; unless it is the subject of a JWT, check the name with `kvstore user list`"
+        ));
+    }
+    warn_pending_nodes(&pending);
+    let object = json!({ "user": name, "pending": pending });
+    look.form.done(output, &format!("user {name} {done}"), &object)
 }
 
-/// Warns about nodes that have not yet applied a permission change.
+/// Warns about nodes that have not confirmed a permission change.
 fn warn_pending_nodes(pending: &[String]) {
     if !pending.is_empty() {
         print_message(&format!(
-            "the change is committed, but not yet applied on these nodes: {}",
+            "the change is committed, but these nodes have not confirmed it: {}; a node that is running but cut off may use the old permissions for up to kvstore.raft.stale-max",
             pending.join(", ")
         ));
     }
 }
 
-/// Prints the result of a deletion.
+/// Prints the result of a deletion. Fails if there was nothing to delete, because a mistyped name
+/// must not look like a successful revocation.
 fn done(
     look: &InspectArgs,
     output: &mut Output,
-    what: &str,
-    name: &str,
+    (what, name): (&str, &str),
     deleted: bool,
+    pending: &[String],
 ) -> Result<()> {
-    let said = if deleted {
-        format!("deleted {what} {name}")
-    } else {
-        format!("there is no {what} {name}")
-    };
-    look.form.done(output, &said, &json!({ what: name, "deleted": deleted }))
+    let object = json!({ what: name, "deleted": deleted, "pending": pending });
+    if deleted {
+        warn_pending_nodes(pending);
+        return look.form.done(output, &format!("deleted {what} {name}"), &object);
+    }
+    if look.form.is_json() {
+        output.json(&object)?;
+    }
+    Err(Error::Failed(format!(
+        "there is no {what} {name}, so nothing was deleted; see `kvstore {what} list`"
+    )))
 }
 
 async fn list_users(look: &InspectArgs, output: &mut Output) -> Result<()> {
@@ -239,8 +257,7 @@ impl RoleCommand {
             Self::Delete { name, look } => {
                 let request = DeleteRoleRequest { name: name.clone() };
                 let answer = look.connection.client().delete_role(request).await?;
-                warn_pending_nodes(&answer.pending);
-                done(&look, output, "role", &name, answer.deleted)
+                done(&look, output, ("role", &name), answer.deleted, &answer.pending)
             }
         }
     }
@@ -296,7 +313,7 @@ pub(super) enum TokenCommand {
     },
     /// Revoke a token immediately
     Revoke {
-        /// Token id, as shown by `kvstore token list`
+        /// The token itself, or its id as shown by `kvstore token list`
         id: String,
         #[command(flatten)]
         look: InspectArgs,
@@ -342,13 +359,28 @@ impl TokenCommand {
                 }
             }
             Self::Revoke { id, look } => {
+                let id = token_id(&id)?;
                 let request = DeleteTokenRequest { id: id.clone() };
                 let answer = look.connection.client().delete_token(request).await?;
-                warn_pending_nodes(&answer.pending);
-                done(&look, output, "token", &id, answer.deleted)
+                done(&look, output, ("token", &id), answer.deleted, &answer.pending)
             }
         }
     }
+}
+
+/// Returns the id of the token that `text` names. A token is hashed here, so that it is neither
+/// sent nor printed.
+fn token_id(text: &str) -> Result<String> {
+    let text = text.trim();
+    if text.starts_with(TOKEN) {
+        return Ok(TokenHash::of(text).id());
+    }
+    if text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Ok(text.to_ascii_lowercase());
+    }
+    Err(Error::Failed(format!(
+        "nothing was revoked, because the argument is neither a token ({TOKEN}...) nor an id from `kvstore token list`; to reject a JWT or a certificate, run `kvstore user disable`"
+    )))
 }
 
 /// Rejects an output directory in which `token create` would replace a file of another program.

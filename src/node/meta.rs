@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use crate::access::{Access, Document};
+use crate::access::{Access, Document, Freshness};
 use crate::cluster::{ClusterState, TransitionError};
 use crate::command::{Change, Command, Outcome};
 use crate::error::{Error, Reason, Result};
@@ -119,6 +119,8 @@ impl Meta {
         access: Arc<Access>,
         patience: Duration,
     ) -> Self {
+        // The users may have changed while this node was down.
+        access.freshness.trust_until(Some(Duration::ZERO));
         let (known, users) = (watch::Sender::new(None), Mutex::default());
         Self { route, shards, known, users, access, change_timeout: patience }
     }
@@ -203,8 +205,29 @@ impl Meta {
         self.users.lock().as_ref().map_or(0, |known| known.version.0)
     }
 
-    /// Applies `transition` to the users and commits the result. The change is in effect on this
-    /// node when the call returns, and on other nodes a few milliseconds later.
+    /// Reads the users linearizably. When the call returns, this node authorizes requests with
+    /// every change that was committed before the call, or rejects all credentials because it
+    /// cannot parse the document.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::confirmed`].
+    pub(crate) async fn confirm_users(&self) -> Result<()> {
+        let confirmed = tokio::time::timeout(self.change_timeout, self.confirmed()).await;
+        confirmed.map_err(|_| late())??;
+        match self.reload_users(true) {
+            Err(error) if error.reason() != Reason::Corruption => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// How long this node's copy of the users is trusted.
+    pub(super) fn freshness(&self) -> &Freshness {
+        &self.access.freshness
+    }
+
+    /// Applies `transition` to the users and commits the result. The change takes effect on each
+    /// node, including this one, when the node's replica applies it.
     ///
     /// # Errors
     ///
@@ -217,10 +240,7 @@ impl Meta {
             let value = transition(users)?;
             users.check_size().map(|()| value)
         });
-        let value = changed.await?;
-        // The change is committed even if this node fails to read it back.
-        let _ = tokio::time::timeout(self.change_timeout, self.confirm::<Document>()).await;
-        Ok(value)
+        changed.await
     }
 
     async fn change_document<D: MetaDocument, T>(

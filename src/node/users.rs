@@ -5,17 +5,25 @@
 //! byte [`QUESTION`] and the version of the users document as a varint. The peer echoes these bytes
 //! once it has applied that version. A release without user support responds with something else,
 //! or not at all.
+//!
+//! A node that is down or partitioned misses the change. Each node therefore confirms its copy of
+//! the users with a linearizable read at intervals, and trusts the copy only for
+//! `kvstore.raft.stale-max` after the last confirmation. After a restart it does not trust the copy
+//! before the first confirmation, because it cannot know how long it was down.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
+use super::meta::CHANGE_TIMEOUTS;
 use super::{Meta, Node};
 use crate::access::Document;
 use crate::cluster::{NodeName, TransitionError, list};
 use crate::error::{Error, Reason, Result};
+use crate::raft::types::GroupId;
 use crate::util::coding::{Cursor, put_varint};
 
 /// First byte of the request. The router's requests begin with 1.
@@ -29,6 +37,9 @@ const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
 /// Interval for polling the version of the local users document.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// How often the users are confirmed within the time for which one confirmation is trusted.
+const CONFIRMATIONS: u32 = 60;
 
 /// A peer's response to the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,8 +77,8 @@ pub(super) fn is_request(question: &Bytes) -> bool {
 }
 
 impl Node {
-    /// Applies `transition` to the users and commits the result. Also returns the reachable nodes
-    /// that did not apply the change within [`FOLLOWED_WITHIN`].
+    /// Applies `transition` to the users and commits the result. Also returns the nodes that did
+    /// not confirm the change within [`FOLLOWED_WITHIN`], including nodes that are down.
     ///
     /// # Errors
     ///
@@ -77,6 +88,15 @@ impl Node {
         &self,
         transition: impl FnMut(&mut Document) -> std::result::Result<T, TransitionError>,
     ) -> Result<(T, Vec<NodeName>)> {
+        let value = self.commit_users(transition).await?;
+        Ok((value, self.propagate_users().await))
+    }
+
+    /// The first half of [`Self::change_users`], which commits the change.
+    pub(crate) async fn commit_users<T>(
+        &self,
+        transition: impl FnMut(&mut Document) -> std::result::Result<T, TransitionError>,
+    ) -> Result<T> {
         let said = self.ask_about_users(0, KNOWN_WITHIN).await;
         let earlier: Vec<_> = said
             .iter()
@@ -90,12 +110,55 @@ impl Node {
             );
             return Err(Error::new(Reason::FailedPrecondition, message));
         }
-        let value = self.meta.change_users(transition).await?;
-        let said = self.ask_about_users(self.meta.users_version(), FOLLOWED_WITHIN).await;
-        let late = said.into_iter().filter(|(node, said)| {
-            *said != PeerAcknowledgement::Follows && self.settings.transport.reaches(node)
-        });
-        Ok((value, late.map(|(node, _)| node).collect()))
+        self.meta.change_users(transition).await
+    }
+
+    /// Waits until all reachable nodes have applied the committed changes to the users. Returns the
+    /// members that did not confirm them.
+    pub(crate) async fn propagate_users(&self) -> Vec<NodeName> {
+        let mut confirmed = Vec::new();
+        // If the read fails, the committed version is unknown, so no node can confirm it.
+        if self.meta.confirm_users().await.is_ok() {
+            let said = self.ask_about_users(self.meta.users_version(), FOLLOWED_WITHIN).await;
+            let follow = said.into_iter().filter(|(_, said)| *said == PeerAcknowledgement::Follows);
+            confirmed.extend(follow.map(|(node, _)| node).chain([self.name().clone()]));
+        }
+        let state = self.meta.state();
+        let members = state.iter().flat_map(|state| state.members.keys());
+        members.filter(|node| !confirmed.contains(node)).cloned().collect()
+    }
+
+    /// True if this node has confirmed its copy of the users recently enough to trust it.
+    pub(crate) fn trusts_users(&self) -> bool {
+        self.meta.freshness().is_fresh(|| self.settings.clock.steady())
+    }
+
+    /// Confirms the users at intervals, and extends the time for which they are trusted.
+    pub(super) async fn keep_users_confirmed(self: Arc<Self>) {
+        let settings = &self.settings;
+        // With a shorter limit, an ordinary election in the meta group would reject all clients.
+        let shortest = settings.election_timeout * CHANGE_TIMEOUTS;
+        let limit = settings.stale_max.map(|limit| limit.max(shortest));
+        let interval = (limit.unwrap_or_default() / CONFIRMATIONS).max(settings.election_timeout);
+        self.meta.changed(0).await;
+        let mut confirmed_at = None;
+        loop {
+            let began = settings.clock.steady();
+            let is_confirmed = self.meta.confirm_users().await.is_ok();
+            if is_confirmed {
+                confirmed_at = Some(began);
+            }
+            if let Some(at) = confirmed_at {
+                // A standalone node cannot miss a change.
+                let is_alone = self.replica(GroupId::META).is_some_and(|meta| meta.is_alone());
+                let deadline = limit.filter(|_| !is_alone).map(|limit| at + limit);
+                self.meta.freshness().trust_until(deadline);
+            }
+            if is_confirmed && limit.is_none() {
+                return;
+            }
+            sleep(if is_confirmed { interval } else { settings.heartbeat_interval }).await;
+        }
     }
 
     /// Asks all reachable peers to acknowledge `version` of the users document.

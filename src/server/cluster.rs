@@ -78,6 +78,7 @@ const RESTORING: &str = "a backup is being restored into this cluster";
 /// Reasons why a node is not serving yet.
 const NOT_JOINED: &str = "this node has not reached all members of its cluster yet";
 const NO_METADATA: &str = "this node has not received the cluster metadata yet";
+const USERS_UNCONFIRMED: &str = "this node has not confirmed the cluster's users with a quorum";
 
 /// A member of a cluster.
 pub(super) struct Cluster {
@@ -152,6 +153,7 @@ impl Cluster {
         let routes: Vec<_> = (0..=slices).map(|id| ShardRoute::new(GroupId(id))).collect();
         let shard = |route: &Arc<ShardRoute>| Shard::new(ShardId(route.id().0), Arc::clone(route));
         let router = Router::with_slices(routes.iter().map(shard).collect(), slices);
+        router.limit_watch_cache(|usual| config.memory.share(usual));
         Ok(Self {
             config: config.clone(),
             fs,
@@ -424,7 +426,9 @@ impl Cluster {
         if state.serving().any(waits) {
             return Some(RESTORING.to_owned());
         }
-        readiness::leader_counts(node, &state).why_not_ready(&self.serves)
+        let rejects_clients = self.config.security.dir.is_some() && !node.trusts_users();
+        let why = readiness::leader_counts(node, &state).why_not_ready(&self.serves);
+        why.or_else(|| rejects_clients.then(|| USERS_UNCONFIRMED.to_owned()))
     }
 
     /// Returns why the node has not joined its cluster yet.

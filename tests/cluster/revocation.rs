@@ -1,5 +1,5 @@
 //! Measures how long each of three nodes still accepts a revoked token: for new requests, in a
-//! session, in an idle watch, and in a scan.
+//! session, in an idle watch, and in a scan. Also tests a node that is down during the revocation.
 //!
 //! Times are measured from when the revocation is requested. The scan is read last, so that it
 //! cannot finish before the revocation. For meaningful numbers, use a release build on an idle
@@ -11,6 +11,7 @@
 //! ```
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -23,7 +24,8 @@ use kvstore::proto::admin::{
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
 use kvstore::proto::v1::session_request::Operation;
 use kvstore::proto::v1::{
-    BatchPutRequest, GetRequest, ScanRequest, SessionRequest, WatchRequest, session_response,
+    BatchPutRequest, Consistency, GetRequest, ScanRequest, SessionRequest, WatchRequest,
+    session_response,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -32,7 +34,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
 use crate::cluster::{Cluster, Setup};
-use crate::process::admin;
+use crate::process::{admin, channel};
 use crate::scenario::TURN;
 use crate::{WAIT_TIMEOUT, rounds};
 
@@ -51,12 +53,9 @@ const VALUE_BYTES: usize = 8 << 10;
 /// Time until a node rejected a new request, a session operation, a watch, and the rest of a scan.
 type Took = [Duration; 4];
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
-async fn revoked_token_is_rejected_on_every_node() {
-    let _turn = TURN.lock().await;
-    let place = tempfile::tempdir().expect("a directory");
-    let out = place.path().display().to_string();
+/// Starts three nodes with a security directory in `place`.
+async fn secured_cluster(place: &Path) -> Cluster {
+    let out = place.display().to_string();
     let mut create = Command::new(env!("CARGO_BIN_EXE_kvstore"));
     let create = create.args(["cert", "create", "n1=127.0.0.1", "--out", &out]).env_clear();
     assert!(create.output().expect("the program is built").status.success());
@@ -65,7 +64,64 @@ async fn revoked_token_is_rejected_on_every_node() {
     // Make authentication optional, so that the test harness needs no token. Nodes still validate
     // any token that a client sends.
     let settings = [("KVSTORE_SECURITY_DIR", directory), ("KVSTORE_SECURITY_REQUIRED", "false")];
-    let cluster = Cluster::start(&Setup::of(3).with(&settings)).await;
+    Cluster::start(&Setup::of(3).with(&settings)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn node_that_missed_a_revocation_is_named_and_rejects_the_token_after_a_restart() {
+    let _turn = TURN.lock().await;
+    let place = tempfile::tempdir().expect("a directory");
+    let mut cluster = secured_cluster(place.path()).await;
+    let token = add_token(&cluster).await;
+    let grpc = cluster.nodes[2].grpc;
+    let authorization = format!("Bearer {token}").parse().expect("a header");
+    // Returns the error for a STALE read of a missing key on the third node.
+    let read = async || {
+        let consistency = Consistency::Stale.into();
+        let get = GetRequest { key: "k".to_owned(), consistency };
+        let mut client = KvServiceClient::new(channel(grpc).await?);
+        client.get(with(&authorization, get)).await.err()
+    };
+    assert_eq!(read().await.map(|status| status.code()), Some(Code::NotFound));
+
+    // A graceful stop transfers leadership and stores the users on disk.
+    cluster.stop_node(2).await;
+    let revoke = DeleteTokenRequest { id: TokenHash::of(&token).id() };
+    let mut operator = admin(cluster.nodes[0].grpc).await.expect("it listens");
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let revoked = loop {
+        match operator.delete_token(revoke.clone()).await {
+            Ok(revoked) => break revoked.into_inner(),
+            Err(status) => assert!(Instant::now() < deadline, "{status}"),
+        }
+        tokio::time::sleep(ASK_EVERY).await;
+    };
+    assert_eq!(revoked.pending, ["n3"]);
+
+    cluster.kill_node(0);
+    cluster.kill_node(1);
+    cluster.start_node(2);
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    loop {
+        let status = read().await;
+        assert!(status.as_ref().is_none_or(|it| it.code() != Code::NotFound), "it was served");
+        if status.as_ref().is_some_and(|it| it.message().contains("missed a revocation")) {
+            break;
+        }
+        assert!(Instant::now() < deadline, "{status:?}");
+        tokio::time::sleep(20 * ASK_EVERY).await;
+    }
+    cluster.heal().await;
+    assert_eq!(read().await.map(|status| status.code()), Some(Code::Unauthenticated));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn revoked_token_is_rejected_on_every_node() {
+    let _turn = TURN.lock().await;
+    let place = tempfile::tempdir().expect("a directory");
+    let cluster = secured_cluster(place.path()).await;
     fill(&cluster).await;
 
     let mut slowest = Took::default();
@@ -98,8 +154,8 @@ async fn fill(cluster: &Cluster) {
     }
 }
 
-/// Gives a user a token, uses it on all nodes, and revokes it.
-async fn revoke(cluster: &Cluster) -> Vec<Took> {
+/// Gives a reader a new token, and returns the token.
+async fn add_token(cluster: &Cluster) -> String {
     let mut operator = admin(cluster.nodes[0].grpc).await.expect("it listens");
     let roles = Some(Names { names: vec!["reader".to_owned()] });
     let ada = SetUserRequest { name: "ada".to_owned(), roles, ..SetUserRequest::default() };
@@ -113,10 +169,16 @@ async fn revoke(cluster: &Cluster) -> Vec<Took> {
     };
     let added = operator.add_token(add).await.expect("ada exists").into_inner();
     assert!(added.pending.is_empty(), "every node knows the token: {added:?}");
+    token
+}
 
+/// Gives a user a token, uses it on all nodes, and revokes it.
+async fn revoke(cluster: &Cluster) -> Vec<Took> {
+    let token = add_token(cluster).await;
+    let mut operator = admin(cluster.nodes[0].grpc).await.expect("it listens");
     let users = cluster.nodes.iter().map(|node| User::begin(node.grpc, &token));
     let mut users = join_all(users).await;
-    let revoke = DeleteTokenRequest { id: hash.id() };
+    let revoke = DeleteTokenRequest { id: TokenHash::of(&token).id() };
     let begun = Instant::now();
     let ends = join_all(users.iter_mut().map(|user| user.ends(begun)));
     let (revoked, took) = join(operator.delete_token(revoke), ends).await;

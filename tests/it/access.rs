@@ -54,7 +54,25 @@ async fn users_roles_and_tokens_outlive_a_restart() {
     let tokens = cli(&["token", "list", "-o", "json"]).json();
     let id = tokens["id"].as_str().expect("an id");
     assert!(cli(&["token", "revoke", id]).done().contains("deleted token"));
-    assert!(cli(&["token", "revoke", id]).done().contains("there is no token"));
+    assert!(cli(&["token", "revoke", id]).failed(1).contains("there is no token"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn token_is_revoked_by_its_text_and_unknown_names_are_reported() {
+    let node = TestNode::start().await;
+    let cli = |args: &[&str]| kvstore(&node, args, b"");
+    let token = cli(&["token", "create", "admin"]).done();
+    let id = TokenHash::of(token.trim()).id();
+    assert_eq!(cli(&["token", "revoke", &token]).done().trim(), format!("deleted token {id}"));
+    assert!(!cli(&["token", "list"]).done().contains(&id));
+    for secret in [token.trim(), "header.claims.signature"] {
+        let message = cli(&["token", "revoke", secret]).failed(1);
+        assert!(message.contains("nothing was") && !message.contains(secret), "{message}");
+    }
+    assert!(cli(&["user", "delete", "adda"]).failed(1).contains("there is no user adda"));
+    assert!(cli(&["role", "delete", "none"]).failed(1).contains("there is no role none"));
+    let disabled = cli(&["user", "disable", "adda"]);
+    assert!(disabled.code == 0 && disabled.err.contains("no user adda"), "{}", disabled.err);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -36,7 +36,7 @@ pub type UserMutation =
 pub struct UserChangeResult {
     /// False if there was nothing to change.
     pub done: bool,
-    /// Live nodes that have not applied the change yet.
+    /// The nodes that have not confirmed the change, including nodes that are down.
     pub pending: Vec<String>,
 }
 
@@ -159,8 +159,16 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     /// NOT_SERVING if they are not known yet.
     fn users(&self) -> Result<Arc<Document>>;
 
+    /// Resolves once this node authorizes requests with all changes to the users that were
+    /// committed before the call.
+    #[doc(hidden)]
+    fn confirm_users(&self) -> ClusterFuture<()> {
+        ready(Ok(())).boxed()
+    }
+
     /// Changes roles, users and tokens. Resolves once all live nodes have applied the change, or
-    /// after a timeout.
+    /// after a timeout. Whenever `change` runs, this node already authorizes requests with the
+    /// document that `change` receives, or with a newer one.
     fn change_users(&self, change: UserMutation) -> ClusterFuture<UserChangeResult>;
 }
 

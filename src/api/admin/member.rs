@@ -16,6 +16,7 @@ use crate::access::Document;
 use crate::api::admin::cluster::{
     ClusterAdmin, ClusterFuture, UserChangeResult, UserMutation, refused,
 };
+use crate::api::middleware::admin_call::change_committed;
 use crate::cluster::{
     BackupPlan, ClusterState, Feature, NodeLifecycle, ReplicaChange, RetentionPolicy, Shard,
     TransitionError, list,
@@ -470,13 +471,20 @@ impl ClusterAdmin for Member {
         self.node()?.meta().users().ok_or_else(not_joined)
     }
 
+    fn confirm_users(&self) -> ClusterFuture<()> {
+        let meta = self.node().map(|node| Arc::clone(node.meta()));
+        async move { meta?.confirm_users().await }.boxed()
+    }
+
     fn change_users(&self, change: UserMutation) -> ClusterFuture<UserChangeResult> {
         let node = match self.node() {
             Ok(node) => Arc::clone(node),
             Err(error) => return ready(Err(error)).boxed(),
         };
         async move {
-            let (done, pending) = node.change_users(change).await?;
+            let done = node.commit_users(change).await?;
+            change_committed();
+            let pending = node.propagate_users().await;
             Ok(UserChangeResult { done, pending: pending.into_iter().map(|node| node.0).collect() })
         }
         .boxed()

@@ -4,6 +4,8 @@
 //!
 //! This file validates requests and dispatches them to the submodules:
 //!
+//! * `authorize`: checks the caller when a call is about to run.
+//! * `changes`: describes changes for the audit log.
 //! * `cluster`: the [`ClusterAdmin`] trait, through which all cluster operations go.
 //! * `member`: the implementation of that trait for a node.
 //! * `backups`: cluster-wide backup and restore.
@@ -11,7 +13,9 @@
 //! * `slow`: the slow request log.
 //! * `users`: users, roles and tokens.
 
+mod authorize;
 pub(super) mod backups;
+mod changes;
 pub(super) mod cluster;
 pub(super) mod member;
 pub(super) mod observe;
@@ -20,16 +24,19 @@ pub(super) mod users;
 
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::pin::Pin;
 use std::sync::Arc;
 
-use futures::{Stream, StreamExt as _};
+use futures::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::cluster::ClusterAdmin;
 use super::kv::validate;
+use super::middleware::admin_call::describe_change;
 use super::{Api, Observer, call, status};
-use crate::access::{Caller, Grant, Permission, allow};
+use crate::access::Permission::{Admin, Known, Observe};
+use crate::access::{Caller, Grant};
+use crate::api::grpc::STREAM_BUFFER_BYTES;
+use crate::api::grpc::buffers::{RequestStream, ResponseStream, streaming};
 use crate::backup::{self, Agent};
 use crate::cluster::Feature;
 use crate::error::{Error, Reason, Result};
@@ -56,6 +63,9 @@ use crate::telemetry::Health;
 use crate::telemetry::Status::Up;
 use crate::types::ShardId;
 use crate::util::time::{Clock as _, SystemClock};
+
+/// The audit log's target for changes that affect the whole cluster.
+const CLUSTER: &str = "cluster";
 
 /// Dependencies of the admin service in addition to the [`Api`].
 pub struct Operations {
@@ -186,11 +196,6 @@ impl AdminApi {
     }
 }
 
-/// Authorizes a call that accesses the router.
-fn granted<T>(request: &Request<T>, need: Permission<'_>) -> Result<Grant, Status> {
-    allow(&call::caller(request.extensions()), need).map_err(|error| status::to_tonic(&error))
-}
-
 /// Splits a request into its message and its caller.
 fn split_caller<T>(request: Request<T>) -> (T, Caller) {
     let caller = call::caller(request.extensions());
@@ -198,7 +203,16 @@ fn split_caller<T>(request: Request<T>) -> (T, Caller) {
 }
 
 fn answer<T>(result: Result<T>) -> Result<Response<T>, Status> {
-    result.map(Response::new).map_err(|error| status::to_tonic(&error))
+    result.map(Response::new).map_err(reject)
+}
+
+fn reject(error: Error) -> Status {
+    status::to_tonic(&error)
+}
+
+/// Returns the audit log's target for a call that affects one shard, or else all of `whole`.
+fn shard_or(shard: Option<u32>, whole: &str) -> String {
+    shard.map_or_else(|| whole.to_owned(), |shard| ShardId(shard).to_string())
 }
 
 #[tonic::async_trait]
@@ -207,21 +221,23 @@ impl AdminService for AdminApi {
         &self,
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
-        let granted = granted(&request, Permission::Observe)?;
+        let granted = self.granted(&request, Observe)?;
         self.blocking(|admin| Ok(admin.describe(granted))).await
     }
 
     async fn observe(
         &self,
-        _: Request<ObserveRequest>,
+        request: Request<ObserveRequest>,
     ) -> Result<Response<ObserveResponse>, Status> {
+        self.check(&request, Observe)?;
         Ok(Response::new(self.operations.observer.observe().await))
     }
 
     async fn list_nodes(
         &self,
-        _: Request<ListNodesRequest>,
+        request: Request<ListNodesRequest>,
     ) -> Result<Response<ListNodesResponse>, Status> {
+        self.check(&request, Observe)?;
         Ok(Response::new(self.cluster().nodes()))
     }
 
@@ -229,67 +245,76 @@ impl AdminService for AdminApi {
         &self,
         request: Request<AddNodeRequest>,
     ) -> Result<Response<AddNodeResponse>, Status> {
-        let AddNodeRequest { id, address } = request.into_inner();
-        let added = async {
+        let (AddNodeRequest { id, address }, caller) = split_caller(request);
+        let done = async {
+            self.begin_cluster_change(&caller, &id, &changes::of_field("address", &address))
+                .await?;
             let node = validate::node("id", id)?;
             let start_command = self.cluster().add(node, validate::address(address)?).await?;
             Ok(AddNodeResponse { start_command })
         };
-        answer(added.await)
+        answer(done.await)
     }
 
     async fn remove_node(
         &self,
         request: Request<RemoveNodeRequest>,
     ) -> Result<Response<RemoveNodeResponse>, Status> {
-        let RemoveNodeRequest { id, force } = request.into_inner();
-        let removed = async {
+        let (RemoveNodeRequest { id, force }, caller) = split_caller(request);
+        let done = async {
+            self.begin_cluster_change(&caller, &id, &format!("force {force}")).await?;
             self.cluster().remove(validate::node("id", id)?, force).await?;
             Ok(RemoveNodeResponse {})
         };
-        answer(removed.await)
+        answer(done.await)
     }
 
     async fn drain_node(
         &self,
         request: Request<DrainNodeRequest>,
     ) -> Result<Response<DrainNodeResponse>, Status> {
-        let DrainNodeRequest { id } = request.into_inner();
-        let drained = async {
+        let (DrainNodeRequest { id }, caller) = split_caller(request);
+        let done = async {
+            self.begin_cluster_change(&caller, &id, "").await?;
             self.cluster().drain(validate::node("id", id)?).await?;
             Ok(DrainNodeResponse {})
         };
-        answer(drained.await)
+        answer(done.await)
     }
 
     async fn replace_node(
         &self,
         request: Request<ReplaceNodeRequest>,
     ) -> Result<Response<ReplaceNodeResponse>, Status> {
-        let replaced = async {
-            let (node, by) = validate::replacement(request.into_inner())?;
+        let (request, caller) = split_caller(request);
+        let done = async {
+            self.begin_cluster_change(&caller, &request.id, &changes::of_field("by", &request.by))
+                .await?;
+            let (node, by) = validate::replacement(request)?;
             self.cluster().replace(node, by).await?;
             Ok(ReplaceNodeResponse {})
         };
-        answer(replaced.await)
+        answer(done.await)
     }
 
     async fn renew_node(
         &self,
         request: Request<RenewNodeRequest>,
     ) -> Result<Response<RenewNodeResponse>, Status> {
-        let RenewNodeRequest { id } = request.into_inner();
-        let renewed = async {
+        let (RenewNodeRequest { id }, caller) = split_caller(request);
+        let done = async {
+            self.begin_cluster_change(&caller, &id, "").await?;
             self.cluster().renew(validate::node("id", id)?).await?;
             Ok(RenewNodeResponse {})
         };
-        answer(renewed.await)
+        answer(done.await)
     }
 
     async fn get_cluster_settings(
         &self,
-        _: Request<GetClusterSettingsRequest>,
+        request: Request<GetClusterSettingsRequest>,
     ) -> Result<Response<GetClusterSettingsResponse>, Status> {
+        self.check(&request, Observe)?;
         let settings = self.cluster().settings();
         answer(settings.map(|it| GetClusterSettingsResponse { settings: Some(it) }))
     }
@@ -298,39 +323,53 @@ impl AdminService for AdminApi {
         &self,
         request: Request<UpdateClusterSettingsRequest>,
     ) -> Result<Response<UpdateClusterSettingsResponse>, Status> {
-        let changed = async {
-            let change = validate::settings_change(request.into_inner())?;
+        let (request, caller) = split_caller(request);
+        let done = async {
+            self.begin_cluster_change(&caller, CLUSTER, &changes::of_fields(None, &request))
+                .await?;
+            let change = validate::settings_change(request)?;
+            let before = self.cluster().settings().ok();
             let settings = self.cluster().change_settings(change).await?;
+            describe_change(changes::of_fields(before.as_ref(), &settings));
             Ok(UpdateClusterSettingsResponse { settings: Some(settings) })
         };
-        answer(changed.await)
+        answer(done.await)
     }
 
     async fn finish_upgrade(
         &self,
-        _: Request<FinishUpgradeRequest>,
+        request: Request<FinishUpgradeRequest>,
     ) -> Result<Response<FinishUpgradeResponse>, Status> {
-        let version = self.cluster().finish_upgrade().await;
-        answer(version.map(|version| FinishUpgradeResponse { version }))
+        let (_, caller) = split_caller(request);
+        let done = async {
+            self.begin_cluster_change(&caller, CLUSTER, "").await?;
+            let before = self.cluster().nodes().version;
+            let version = self.cluster().finish_upgrade().await?;
+            describe_change(format!("version {before} -> {version}"));
+            Ok(FinishUpgradeResponse { version })
+        };
+        answer(done.await)
     }
 
     async fn start_check(
         &self,
         request: Request<StartCheckRequest>,
     ) -> Result<Response<StartCheckResponse>, Status> {
-        let shard = request.into_inner().shard.map(ShardId);
-        let started = async {
+        let (StartCheckRequest { shard }, caller) = split_caller(request);
+        let done = async {
+            self.begin(&caller, &shard_or(shard, CLUSTER), "").map(drop)?;
             self.api.check_serving()?;
             self.cluster().check_feature(Feature::ConsistencyChecks)?;
-            self.cluster().start_check(shard).await
+            self.cluster().start_check(shard.map(ShardId)).await
         };
-        answer(started.await)
+        answer(done.await)
     }
 
     async fn get_check(
         &self,
         request: Request<GetCheckRequest>,
     ) -> Result<Response<GetCheckResponse>, Status> {
+        self.check(&request, Observe)?;
         let GetCheckRequest { node, id, offset } = request.into_inner();
         let page =
             async { self.cluster().check_report(validate::node("node", node)?, id, offset).await };
@@ -341,32 +380,32 @@ impl AdminService for AdminApi {
         &self,
         request: Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
-        let MoveLeaderRequest { shard, node } = request.into_inner();
-        let moved = async {
+        let (MoveLeaderRequest { shard, node }, caller) = split_caller(request);
+        let done = async {
+            self.begin(&caller, &ShardId(shard).to_string(), &changes::of_field("leader", &node))
+                .map(drop)?;
             self.cluster().move_leader(ShardId(shard), validate::node("node", node)?).await?;
             Ok(MoveLeaderResponse {})
         };
-        answer(moved.await)
+        answer(done.await)
     }
 
     async fn list_shards(
         &self,
         request: Request<ListShardsRequest>,
     ) -> Result<Response<ListShardsResponse>, Status> {
-        self.shards(granted(&request, Permission::Observe)?)
-            .await
-            .map(Response::new)
-            .map_err(|error| status::to_tonic(&error))
+        let granted = self.granted(&request, Observe)?;
+        answer(self.shards(granted).await)
     }
 
     async fn compact(
         &self,
         request: Request<CompactRequest>,
     ) -> Result<Response<CompactResponse>, Status> {
-        let granted = granted(&request, Permission::Admin)?;
-        let only = request.into_inner().shard.map(ShardId);
+        let (CompactRequest { shard }, caller) = split_caller(request);
+        let granted = self.begin(&caller, &shard_or(shard, self.node_id()), "").map_err(reject)?;
         self.blocking(move |admin| {
-            Ok(CompactResponse { shards: admin.api.router(granted).compact(only)? })
+            Ok(CompactResponse { shards: admin.api.router(granted).compact(shard.map(ShardId))? })
         })
         .await
     }
@@ -375,14 +414,16 @@ impl AdminService for AdminApi {
         &self,
         request: Request<FlushRequest>,
     ) -> Result<Response<FlushResponse>, Status> {
-        let granted = granted(&request, Permission::Admin)?;
+        let (_, caller) = split_caller(request);
+        let granted = self.begin(&caller, self.node_id(), "").map_err(reject)?;
         self.blocking(|admin| admin.api.router(granted).flush().map(|()| FlushResponse {})).await
     }
 
     async fn get_config(
         &self,
-        _: Request<GetConfigRequest>,
+        request: Request<GetConfigRequest>,
     ) -> Result<Response<GetConfigResponse>, Status> {
+        self.check(&request, Admin)?;
         Ok(Response::new(GetConfigResponse { values: self.operations.config.clone() }))
     }
 
@@ -390,22 +431,26 @@ impl AdminService for AdminApi {
         &self,
         request: Request<CreateBackupRequest>,
     ) -> Result<Response<CreateBackupResponse>, Status> {
-        let granted = granted(&request, Permission::Admin)?;
-        let name = request.into_inner().name;
-        self.blocking(|admin| admin.create_backup_now(granted, name)).await
+        let (CreateBackupRequest { name }, caller) = split_caller(request);
+        let granted = self.begin(&caller, self.node_id(), "").map_err(reject)?;
+        let made = self.blocking(|admin| admin.create_backup_now(granted, name)).await?;
+        describe_change(changes::of_field("path", &made.get_ref().path));
+        Ok(made)
     }
 
     async fn begin_backup(
         &self,
-        _: Request<BeginBackupRequest>,
+        request: Request<BeginBackupRequest>,
     ) -> Result<Response<BeginBackupResponse>, Status> {
-        let begun = async {
+        let (_, caller) = split_caller(request);
+        let done = async {
+            self.begin(&caller, CLUSTER, "").map(drop)?;
             self.api.check_serving()?;
             let engine = self.api.0.node.environment.kind();
             let users = self.cluster().users()?;
             backups::begin(&self.operations.agent, engine, &users).await
         };
-        answer(begun.await)
+        answer(done.await)
     }
 
     type ReadBackupStream = backups::FileStream;
@@ -414,13 +459,17 @@ impl AdminService for AdminApi {
         &self,
         request: Request<ReadBackupRequest>,
     ) -> Result<Response<Self::ReadBackupStream>, Status> {
-        answer(backups::read(&self.operations.agent, request.into_inner()))
+        let (request, caller) = split_caller(request);
+        self.api.authorize(&caller, Admin).map(drop).map_err(reject)?;
+        let parts = backups::read(&self.operations.agent, request).map_err(reject)?;
+        Ok(Response::new(Box::pin(self.while_authorized(caller, Admin, parts))))
     }
 
     async fn end_backup(
         &self,
         request: Request<EndBackupRequest>,
     ) -> Result<Response<EndBackupResponse>, Status> {
+        self.check(&request, Admin)?;
         let ended = backups::end(&self.operations.agent, request.into_inner());
         answer(ended.await.map(|()| EndBackupResponse {}))
     }
@@ -429,18 +478,20 @@ impl AdminService for AdminApi {
         &self,
         request: Request<BeginRestoreRequest>,
     ) -> Result<Response<BeginRestoreResponse>, Status> {
-        let fingerprint = request.into_inner().fingerprint;
-        let begun = async {
+        let (BeginRestoreRequest { fingerprint }, caller) = split_caller(request);
+        let done = async {
+            self.begin(&caller, CLUSTER, &format!("fingerprint {fingerprint}")).map(drop)?;
             self.cluster().check_feature(Feature::Restores)?;
             self.operations.agent.begin_load(fingerprint).await.map(backups::begun)
         };
-        answer(begun.await)
+        answer(done.await)
     }
 
     async fn load_rows(
         &self,
         request: Request<LoadRowsRequest>,
     ) -> Result<Response<LoadRowsResponse>, Status> {
+        self.check(&request, Admin)?;
         let loaded = backups::load(&self.operations.agent, request.into_inner());
         answer(loaded.await.map(|()| LoadRowsResponse {}))
     }
@@ -449,6 +500,7 @@ impl AdminService for AdminApi {
         &self,
         request: Request<LoadRequestIdsRequest>,
     ) -> Result<Response<LoadRequestIdsResponse>, Status> {
+        self.check(&request, Admin)?;
         let loaded = backups::load_request_ids(&self.operations.agent, request.into_inner());
         answer(loaded.await.map(|()| LoadRequestIdsResponse {}))
     }
@@ -457,42 +509,50 @@ impl AdminService for AdminApi {
         &self,
         request: Request<EndRestoreRequest>,
     ) -> Result<Response<EndRestoreResponse>, Status> {
-        let ended = backups::end_restore(&self.operations.agent, request.into_inner());
-        answer(ended.await.map(|()| EndRestoreResponse {}))
+        let (request, caller) = split_caller(request);
+        let done = async {
+            self.begin(&caller, CLUSTER, &changes::of_fields(None, &request)).map(drop)?;
+            backups::end_restore(&self.operations.agent, request).await?;
+            Ok(EndRestoreResponse {})
+        };
+        answer(done.await)
     }
 
     async fn list_slow(
         &self,
-        _: Request<ListSlowRequest>,
+        request: Request<ListSlowRequest>,
     ) -> Result<Response<ListSlowResponse>, Status> {
+        self.check(&request, Admin)?;
         Ok(Response::new(self.api.slow_calls()))
     }
 
     async fn echo(&self, request: Request<EchoRequest>) -> Result<Response<EchoResponse>, Status> {
+        self.check(&request, Known)?;
         Ok(Response::new(EchoResponse { payload: request.into_inner().payload }))
     }
 
-    type EchoStreamStream = Pin<Box<dyn Stream<Item = Result<EchoStreamResponse, Status>> + Send>>;
+    type EchoStreamStream = ResponseStream<EchoStreamResponse>;
 
     async fn echo_stream(
         &self,
         request: Request<Streaming<EchoStreamRequest>>,
     ) -> Result<Response<Self::EchoStreamStream>, Status> {
         let stopping = self.api.0.stopping.clone().cancelled_owned();
-        let answers = request
-            .into_inner()
+        let caller = call::caller(request.extensions());
+        let answers = RequestStream::new(request)
             .map(|message| {
                 message.map(|EchoStreamRequest { id, payload }| EchoStreamResponse { id, payload })
             })
             .take_until(stopping);
-        Ok(Response::new(Box::pin(answers)))
+        Ok(streaming(self.while_authorized(caller, Known, answers), STREAM_BUFFER_BYTES))
     }
 
     async fn who_am_i(
         &self,
         request: Request<WhoAmIRequest>,
     ) -> Result<Response<WhoAmIResponse>, Status> {
-        Ok(Response::new(users::describe(&call::caller(request.extensions()))))
+        let (_, mut caller) = split_caller(request);
+        answer(self.api.renew(&mut caller).map(|()| users::describe(&caller)))
     }
 
     async fn get_access(

@@ -1,14 +1,18 @@
 //! RPCs for users, roles and tokens, shared by gRPC and REST. Converts requests into mutations of
 //! the access document, and the document into responses. Responses never contain secrets.
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::access::{
-    Caller, ChangeRecord, Document, Keys, Permission, Rights, Role, Token, TokenHash, UserChange,
-    allow,
+    Caller, ChangeRecord, Document, Keys, Permission, Rights, Role, TOKEN, Token, TokenHash,
+    UserChange,
 };
 use crate::api::Api;
+use crate::api::admin::changes;
 use crate::api::admin::cluster::{UserChangeResult, UserMutation};
+use crate::api::middleware::admin_call::{begin_change, describe_change};
+use crate::cluster::TransitionError;
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::{
     self, AddTokenRequest, AddTokenResponse, DeleteRoleRequest, DeleteRoleResponse,
@@ -19,21 +23,41 @@ use crate::proto::admin::{
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 impl Api {
-    /// Commits a change to the access document, recording the caller as its author.
+    /// Commits a change of `target` to the access document, recording the caller as its author.
+    ///
+    /// The caller is authorized again for each version of the document that the change is applied
+    /// to. The commit is a compare-and-set on that version, so no change can follow the revocation
+    /// of its author.
     async fn change_users(
         &self,
         caller: &Caller,
-        change: impl FnOnce(ChangeRecord) -> UserMutation,
+        target: &str,
+        change: impl FnOnce(ChangeRecord) -> Result<UserMutation>,
     ) -> Result<UserChangeResult> {
-        allow(caller, Permission::Admin).map(drop)?;
+        begin_change(target, "");
+        self.authorize(caller, Permission::Admin).map(drop)?;
         let by = caller.name().unwrap_or_default().to_owned();
         let changed = ChangeRecord { by, at: SystemClock.now().as_millis() };
-        self.0.cluster.change_users(change(changed)).await
+        let mut change = change(changed)?;
+        // A mutation can only fail with FAILED_PRECONDITION, so a denial is returned separately.
+        let denial = Arc::new(OnceLock::<Error>::new());
+        let (api, caller, denied) = (self.clone(), caller.clone(), Arc::clone(&denial));
+        let authorized: UserMutation = Box::new(move |document| {
+            if let Err(error) = api.authorize(&caller, Permission::Admin) {
+                return Err(TransitionError(denied.get_or_init(|| error).message().to_owned()));
+            }
+            let before = document.clone();
+            let done = change(document);
+            describe_change(changes::of_users(&before, document));
+            done
+        });
+        let result = self.0.cluster.change_users(authorized).await;
+        result.map_err(|error| denial.get().cloned().unwrap_or(error))
     }
 
     /// Lists roles, users and tokens.
     pub(in crate::api) fn users(&self, caller: &Caller) -> Result<GetAccessResponse> {
-        allow(caller, Permission::Admin).map(drop)?;
+        self.authorize(caller, Permission::Admin).map(drop)?;
         self.0.cluster.users().map(|document| list(&document))
     }
 
@@ -43,7 +67,8 @@ impl Api {
         request: SetRoleRequest,
         caller: &Caller,
     ) -> Result<SetRoleResponse> {
-        let changed = self.change_users(caller, |changed| set_role(request, changed)).await?;
+        let name = request.name.clone();
+        let changed = self.change_users(caller, &name, |by| Ok(set_role(request, by))).await?;
         Ok(SetRoleResponse { pending: changed.pending })
     }
 
@@ -53,8 +78,10 @@ impl Api {
         request: DeleteRoleRequest,
         caller: &Caller,
     ) -> Result<DeleteRoleResponse> {
+        let name = request.name.clone();
         let delete: UserMutation = Box::new(move |document| document.delete_role(&request.name));
-        let UserChangeResult { done, pending } = self.change_users(caller, |_| delete).await?;
+        let UserChangeResult { done, pending } =
+            self.change_users(caller, &name, |_| Ok(delete)).await?;
         Ok(DeleteRoleResponse { deleted: done, pending })
     }
 
@@ -64,7 +91,8 @@ impl Api {
         request: SetUserRequest,
         caller: &Caller,
     ) -> Result<SetUserResponse> {
-        let changed = self.change_users(caller, |changed| set_user(request, changed)).await?;
+        let name = request.name.clone();
+        let changed = self.change_users(caller, &name, |by| Ok(set_user(request, by))).await?;
         Ok(SetUserResponse { pending: changed.pending })
     }
 
@@ -74,9 +102,12 @@ impl Api {
         request: DeleteUserRequest,
         caller: &Caller,
     ) -> Result<DeleteUserResponse> {
-        let delete: UserMutation =
-            Box::new(move |document| document.delete_user(&request.name, request.force));
-        let UserChangeResult { done, pending } = self.change_users(caller, |_| delete).await?;
+        let name = request.name.clone();
+        let delete: UserMutation = Box::new(move |document| {
+            document.delete_user_at(&request.name, SystemClock.now(), request.force)
+        });
+        let UserChangeResult { done, pending } =
+            self.change_users(caller, &name, |_| Ok(delete)).await?;
         Ok(DeleteUserResponse { deleted: done, pending })
     }
 
@@ -86,20 +117,33 @@ impl Api {
         request: AddTokenRequest,
         caller: &Caller,
     ) -> Result<AddTokenResponse> {
-        let hash = token_hash(&request)?;
-        let changed =
-            self.change_users(caller, |changed| add_token(hash, request, changed)).await?;
-        Ok(AddTokenResponse { id: hash.id(), pending: changed.pending })
+        let (user, hash) = (request.user.clone(), token_hash(&request));
+        let add = |by| Ok(add_token(hash.clone()?, request, by));
+        let changed = self.change_users(caller, &user, add).await?;
+        Ok(AddTokenResponse { id: hash?.id(), pending: changed.pending })
     }
 
-    /// Revokes a token.
+    /// Revokes a token, given its id or the token itself. An unknown token is not an error, so that
+    /// the call can be retried.
     pub(in crate::api) async fn delete_token(
         &self,
         request: DeleteTokenRequest,
         caller: &Caller,
     ) -> Result<DeleteTokenResponse> {
-        let delete: UserMutation = Box::new(move |document| document.delete_token(&request.id));
-        let UserChangeResult { done, pending } = self.change_users(caller, |_| delete).await?;
+        let DeleteTokenRequest { mut id } = request;
+        let target = if id.starts_with(TOKEN) {
+            let hash = TokenHash::of(&id);
+            id = hash.to_string();
+            hash.id()
+        } else if id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            id.clone()
+        } else {
+            // The text may be some other secret, such as a JWT.
+            "(not a token id)".to_owned()
+        };
+        let delete: UserMutation = Box::new(move |document| document.delete_token(&id));
+        let UserChangeResult { done, pending } =
+            self.change_users(caller, &target, |_| Ok(delete)).await?;
         Ok(DeleteTokenResponse { deleted: done, pending })
     }
 }

@@ -5,19 +5,34 @@
 //! not logged. Entries never contain a key, value or secret: a denied key is identified by its
 //! hash.
 //!
-//! Denials are rate-limited to one entry per minute for each caller and reason. The next entry
-//! includes the number of suppressed denials.
+//! Every denied admin call is logged. Other denials are rate-limited to one entry per minute for
+//! each caller and reason, and the next entry includes the number of suppressed denials.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use http::{HeaderValue, Request, Response, StatusCode, Uri};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
 use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-use crate::access::{Caller, Connection, KEY_HASH};
-use crate::error::{Error, Kind};
+use crate::access::{ANONYMOUS, Caller, KEY_HASH};
+use crate::api::rest::paths;
+use crate::error::{Error, Kind, Reason};
+
+/// The path prefix of the admin service's gRPC methods.
+pub(super) const ADMIN_SERVICE: &str = "/kvstore.admin.v1.AdminService/";
+
+/// The logged result of a successful call.
+pub(super) const OK: &str = "Ok";
+
+/// Maximum logged length of a change's target, in characters. Every valid name is shorter.
+const TARGET_MAX: usize = 512;
+
+/// Maximum number of admin changes that continue after their clients have disconnected.
+const ABANDONED_MAX: usize = 64;
 
 /// How long repeats of a logged denial are suppressed.
 const SUPPRESSION_WINDOW: Duration = Duration::from_mins(1);
@@ -35,6 +50,7 @@ type DeniedCaller = (String, &'static str);
 pub(in crate::api) struct Audit {
     node: String,
     refusals: Mutex<HashMap<DeniedCaller, SuppressedDenials>>,
+    abandoned: Arc<Semaphore>,
 }
 
 /// Denials suppressed since the last log entry.
@@ -47,25 +63,45 @@ struct SuppressedDenials {
 /// logged.
 #[derive(Clone)]
 pub(in crate::api) struct AuditedCall {
-    connection: Arc<Connection>,
+    address: Option<IpAddr>,
     uri: Uri,
+    /// The RPC name of a call that only admins may make, on any transport. Otherwise `None`.
+    action: Option<String>,
+    /// The user, role, token, node or shard that an admin call changes.
+    /// Logged as `resource`, because the log format uses `target` for the name of the logger.
+    target: String,
     forwarded_for: Option<HeaderValue>,
     /// The `x-request-id` header, which identifies the request in a proxy's logs.
     x_request_id: Option<HeaderValue>,
 }
 
 impl AuditedCall {
-    pub(in crate::api) fn new<B>(connection: &Arc<Connection>, request: &Request<B>) -> Self {
+    pub(in crate::api) fn new<B>(address: Option<IpAddr>, request: &Request<B>) -> Self {
         Self {
-            connection: Arc::clone(connection),
+            address,
             uri: request.uri().clone(),
+            action: None,
+            target: String::new(),
             forwarded_for: request.headers().get("x-forwarded-for").cloned(),
             x_request_id: request.headers().get("x-request-id").cloned(),
         }
     }
 
+    /// Marks the call as one that only admins may make.
+    pub(super) fn set_admin_only(&mut self, method: &Method) {
+        self.action = action(method, self.uri.path());
+    }
+
+    pub(super) fn set_target(&mut self, target: &str) {
+        self.target = target.chars().take(TARGET_MAX).collect();
+    }
+
+    fn action(&self) -> &str {
+        self.action.as_deref().unwrap_or_default()
+    }
+
     fn address(&self) -> String {
-        self.connection.address.ip().to_string()
+        self.address.map(|address| address.to_string()).unwrap_or_default()
     }
 
     fn method(&self) -> String {
@@ -91,6 +127,25 @@ pub(in crate::api) fn method(uri: &Uri) -> String {
     path.chars().take(TEXT_MAX).collect()
 }
 
+/// Returns the RPC name of an admin call, or `None` for a path outside the admin API.
+fn action(method: &Method, path: &str) -> Option<String> {
+    if let Some(name) = path.strip_prefix(ADMIN_SERVICE) {
+        return Some(name.chars().take(TEXT_MAX).collect());
+    }
+    let kind = paths::is_for_admins(path).then(|| path.split('/').nth(4))?;
+    let name = match (method.as_str(), kind) {
+        ("GET" | "HEAD", None) => "GetAccess",
+        ("PUT", Some("roles")) => "SetRole",
+        ("DELETE", Some("roles")) => "DeleteRole",
+        ("PATCH", Some("users")) => "SetUser",
+        ("DELETE", Some("users")) => "DeleteUser",
+        ("POST", Some("users")) => "AddToken",
+        ("DELETE", Some("tokens")) => "DeleteToken",
+        _ => "",
+    };
+    Some(name.to_owned())
+}
+
 fn shortened(header: Option<&HeaderValue>) -> String {
     let text = header.and_then(|value| value.to_str().ok()).unwrap_or_default();
     text.chars().take(TEXT_MAX).collect()
@@ -98,33 +153,44 @@ fn shortened(header: Option<&HeaderValue>) -> String {
 
 impl Audit {
     pub(in crate::api) fn new(node: String) -> Self {
-        Self { node, refusals: Mutex::default() }
+        let abandoned = Arc::new(Semaphore::new(ABANDONED_MAX));
+        Self { node, refusals: Mutex::default(), abandoned }
     }
 
-    /// Logs an admin-only call and its result.
-    pub(in crate::api) fn admin(&self, caller: &Caller, asked: &AuditedCall, result: &str) {
+    /// Returns a permit for an admin change to continue without its client, if one is free.
+    pub(super) fn admit_abandoned(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.abandoned).try_acquire_owned().ok()
+    }
+
+    /// Logs an admin-only call, what it changed, and its result.
+    pub(super) fn admin(&self, caller: &Caller, asked: &AuditedCall, changes: &str, result: &str) {
         tracing::info!(
             target: "audit",
             node = self.node,
-            user = caller.name().unwrap_or_default(),
+            user = caller.name().unwrap_or(ANONYMOUS),
             credential = caller.credential(),
             address = asked.address(),
             forwarded_for = asked.forwarded_for(),
             x_request_id = asked.x_request_id(),
             method = asked.method(),
+            action = asked.action(),
+            resource = asked.target.as_str(),
+            changes,
             result,
             "admin"
         );
     }
 
-    /// Logs `error` if it is an authentication or authorization failure, subject to rate limiting.
+    /// Logs `error` if it is an authentication or authorization failure, or if it rejects an admin
+    /// call.
     pub(in crate::api) fn refused(
         &self,
         caller: Option<&Caller>,
         asked: &AuditedCall,
         error: &Error,
     ) {
-        if matches!(error.kind(), Kind::Forbidden | Kind::Unauthenticated) {
+        let is_denial = matches!(error.kind(), Kind::Forbidden | Kind::Unauthenticated);
+        if is_denial || asked.action.is_some() {
             let key = error.metadata().iter().find(|(name, _)| *name == KEY_HASH);
             let key = key.map(|(_, hash)| hash.as_str()).unwrap_or_default();
             let why = error.why().unwrap_or_default();
@@ -145,7 +211,9 @@ impl Audit {
         let is_user = caller.is_some_and(Caller::is_user);
         let who = if is_user { user.to_owned() } else { asked.address() };
         let cause = if why.is_empty() { reason } else { why };
-        let Some(before) = self.count((who, cause), Instant::now()) else { return };
+        let is_admin_call = asked.action.is_some();
+        let before = if is_admin_call { Some(0) } else { self.count((who, cause), Instant::now()) };
+        let Some(before) = before else { return };
         tracing::info!(
             target: "audit",
             node = self.node,
@@ -155,6 +223,8 @@ impl Audit {
             forwarded_for = asked.forwarded_for(),
             x_request_id = asked.x_request_id(),
             method = asked.method(),
+            action = asked.action(),
+            resource = asked.target.as_str(),
             key_hash,
             result = reason,
             why,
@@ -202,12 +272,26 @@ pub(in crate::api) fn refused_key<B>(answer: &Response<B>) -> String {
     info.and_then(|info| info.metadata.get(KEY_HASH)).cloned().unwrap_or_default()
 }
 
+/// Returns the reason if a handler's response denies `caller` access.
+pub(super) fn denial_of<B>(caller: &Caller, answer: &Response<B>) -> Option<Reason> {
+    let code = tonic::Status::from_header_map(answer.headers()).map(|status| status.code());
+    match (code, answer.status()) {
+        (Some(tonic::Code::PermissionDenied), _) | (_, StatusCode::FORBIDDEN) => {
+            Some(Reason::NotAllowed)
+        }
+        (Some(tonic::Code::Unauthenticated), _) | (_, StatusCode::UNAUTHORIZED) => {
+            Some(if caller.is_user() { Reason::BadCredential } else { Reason::LoginRequired })
+        }
+        _ => None,
+    }
+}
+
 /// Returns a call's result from its response headers, which include the status of trailers-only
 /// gRPC errors.
 pub(in crate::api) fn result_of<B>(response: &Response<B>) -> String {
     match tonic::Status::from_header_map(response.headers()) {
         Some(status) => format!("{:?}", status.code()),
-        None if response.status() == StatusCode::OK => "Ok".to_owned(),
+        None if response.status() == StatusCode::OK => OK.to_owned(),
         None => response.status().as_u16().to_string(),
     }
 }
@@ -234,16 +318,8 @@ mod tests {
 
     #[test]
     fn keys_in_paths_are_not_logged() {
-        let address = "10.0.0.1:5".parse().expect("an address");
-        let connection = Connection {
-            address,
-            is_guarded: true,
-            channel: None,
-            certificate: None,
-            last_token: crate::access::LastToken::default(),
-        };
         let request = Request::get("/api/v1/kv/secret/key?ttl=1").body(()).expect("legal");
-        let asked = AuditedCall::new(&Arc::new(connection), &request);
+        let asked = AuditedCall::new(Some([10, 0, 0, 1].into()), &request);
         assert_eq!((asked.method(), asked.address()), ("/api/v1/kv".into(), "10.0.0.1".into()));
     }
 }

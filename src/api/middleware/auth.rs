@@ -12,25 +12,33 @@
 //! only require more privileges. The credential is removed from the request, so that inner layers
 //! cannot leak it.
 //!
-//! If authentication is disabled, requests carry no [`Connection`] and pass through at the cost of
-//! one extension lookup.
+//! This layer sees only the head of a request, so handlers authenticate the caller again once the
+//! body has arrived. While this node's copy of the users may be stale, it serves health checks,
+//! `observe` paths and the operator only.
+//!
+//! If authentication is disabled, requests carry no [`Connection`] and pass through. Admin changes
+//! are still audited.
 
 use std::borrow::Cow;
 use std::future::Future;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
+use futures::future::Either;
+use http::{HeaderMap, HeaderValue, Request, Response, header};
 use pin_project_lite::pin_project;
 use tonic::body::Body;
 use tower::{Layer, Service};
 
 use crate::access::{Access, CallPermit, Caller, Connection, Permission, allow};
+use crate::api::middleware::admin_call::{AdminCall, AdminFuture};
 use crate::api::middleware::admission::{SESSION, refused};
-use crate::api::middleware::audit::{Audit, AuditedCall, refused_key, result_of};
+use crate::api::middleware::audit::{ADMIN_SERVICE, Audit, AuditedCall, denial_of, refused_key};
+use crate::api::middleware::client::ClientConnection;
 use crate::api::rest::console;
 use crate::api::rest::paths;
 use crate::error::{Error, Kind, Reason, Result};
@@ -62,7 +70,7 @@ impl RequiredRole {
                 _ => Self::Admin,
             };
         }
-        if let Some(method) = path.strip_prefix("/kvstore.admin.v1.AdminService/") {
+        if let Some(method) = path.strip_prefix(ADMIN_SERVICE) {
             return match method {
                 "Echo" | "EchoStream" | "WhoAmI" => Self::Known,
                 "Status" | "Observe" | "ListNodes" | "ListShards" | "GetClusterSettings"
@@ -123,10 +131,15 @@ impl AuthLayer {
 
 /// Checks that a caller may use a path and is within its rate and concurrency limits.
 fn admit(
+    access: &Access,
     caller: &Caller,
     required: RequiredRole,
     connection: &Connection,
 ) -> Result<Option<CallPermit>> {
+    // Monitoring must work without a quorum, and peer traffic is needed to regain one.
+    if matches!(required, RequiredRole::Known | RequiredRole::Admin) {
+        access.freshness.check(caller, || SystemClock.steady())?;
+    }
     match required {
         RequiredRole::Open => return Ok(None),
         RequiredRole::Known => allow(caller, Permission::Known).map(drop)?,
@@ -178,10 +191,12 @@ pub struct AuthService<S> {
 impl<S, B> Service<Request<B>> for AuthService<S>
 where
     S: Service<Request<B>, Response = Response<Body>>,
+    S::Future: Send + 'static,
+    S::Error: Send + 'static,
 {
     type Response = Response<Body>;
     type Error = S::Error;
-    type Future = Answer<S::Future>;
+    type Future = Either<Answer<S::Future>, AdminFuture<S::Error>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(context)
@@ -189,21 +204,34 @@ where
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
         let Some(connection) = request.extensions().get::<Arc<Connection>>() else {
-            return Answer { inner: Some(self.inner.call(request)), refused: None, watched: None };
+            let path = request.uri().path();
+            let is_of_admin_api = path.starts_with(ADMIN_SERVICE) || paths::is_for_admins(path);
+            if is_of_admin_api && RequiredRole::of(path) == RequiredRole::Admin {
+                let mut asked = AuditedCall::new(open_address(&request), &request);
+                asked.set_admin_only(request.method());
+                let audit = Arc::clone(&self.layer.audit);
+                let call = AdminCall::new(audit, Caller::OPEN, asked, false, None);
+                return Either::Right(call.run(self.inner.call(request)));
+            }
+            let inner = Some(self.inner.call(request));
+            return Either::Left(Answer { inner, refused: None, watched: None });
         };
-        let (required, asked) =
-            (RequiredRole::of(request.uri().path()), AuditedCall::new(connection, &request));
-        let AuthLayer { audit, .. } = &self.layer;
+        let required = RequiredRole::of(request.uri().path());
+        let mut asked = AuditedCall::new(Some(connection.address.ip()), &request);
+        if required == RequiredRole::Admin {
+            asked.set_admin_only(request.method());
+        }
+        let AuthLayer { access, audit } = &self.layer;
         let refuse = |caller: Option<&Caller>, error: &Error| {
             audit.refused(caller, &asked, error);
             let refused = Some(refuse(error, request.headers()));
-            Answer { inner: None, refused, watched: None }
+            Either::Left(Answer { inner: None, refused, watched: None })
         };
         let caller = match self.layer.identify(connection, required, request.headers()) {
             Ok(caller) => caller,
             Err(error) => return refuse(None, &error),
         };
-        let running = match admit(&caller, required, connection) {
+        let running = match admit(access, &caller, required, connection) {
             Ok(running) => running,
             Err(error) => return refuse(Some(&caller), &error),
         };
@@ -213,12 +241,19 @@ where
         }
         request.headers_mut().remove(header::AUTHORIZATION);
         request.extensions_mut().insert(caller.clone());
-        // Without authentication, there is no identity to audit.
-        let is_admin = required == RequiredRole::Admin && (is_guarded || caller.is_user());
         let audit = Arc::clone(audit);
-        let watched = Some(AuthorizedCall { audit, caller, asked, is_admin, _running: running });
-        Answer { inner: Some(self.inner.call(request)), refused: None, watched }
+        if required == RequiredRole::Admin {
+            let call = AdminCall::new(audit, caller, asked, is_guarded, running);
+            return Either::Right(call.run(self.inner.call(request)));
+        }
+        let watched = Some(AuthorizedCall { audit, caller, asked, _running: running });
+        Either::Left(Answer { inner: Some(self.inner.call(request)), refused: None, watched })
     }
+}
+
+/// Returns the client's address on a node without authentication.
+fn open_address<B>(request: &Request<B>) -> Option<IpAddr> {
+    request.extensions().get::<Arc<ClientConnection>>()?.address()
 }
 
 /// The state of an authorized call, held until its response headers are ready.
@@ -226,27 +261,20 @@ struct AuthorizedCall {
     audit: Arc<Audit>,
     caller: Caller,
     asked: AuditedCall,
-    is_admin: bool,
     _running: Option<CallPermit>,
 }
 
 impl AuthorizedCall {
     fn end(self, answer: &Response<Body>) {
-        let code = tonic::Status::from_header_map(answer.headers()).map(|status| status.code());
-        let is_refused =
-            code == Some(tonic::Code::PermissionDenied) || answer.status() == StatusCode::FORBIDDEN;
-        if is_refused {
-            let reason = Reason::NotAllowed.as_str();
-            let reason = (reason, "");
+        if let Some(reason) = denial_of(&self.caller, answer) {
+            let reason = (reason.as_str(), "");
             self.audit.refused_for(Some(&self.caller), &self.asked, reason, &refused_key(answer));
-        } else if self.is_admin {
-            self.audit.admin(&self.caller, &self.asked, &result_of(answer));
         }
     }
 }
 
 pin_project! {
-    /// The response future, which writes the audit entry on completion.
+    /// The response future, which audits a denial on completion.
     pub struct Answer<F> {
         #[pin]
         inner: Option<F>,

@@ -4,6 +4,8 @@
 //! A method or path without a row fails the test. A new method or path requires `admin` until the
 //! authentication middleware and this table are updated.
 
+mod revocation;
+
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::fmt::Write as _;

@@ -2861,7 +2861,7 @@ export const SetRoleRequestSchema: GenMessage<SetRoleRequest> = /*@__PURE__*/
  */
 export type SetRoleResponse = Message<"kvstore.admin.v1.SetRoleResponse"> & {
   /**
-   * Running nodes that have not applied the change yet. Usually empty.
+   * Nodes that have not confirmed the change, including nodes that are down. Usually empty.
    *
    * @generated from field: repeated string pending = 1;
    */
@@ -2910,7 +2910,7 @@ export type DeleteRoleResponse = Message<"kvstore.admin.v1.DeleteRoleResponse"> 
   deleted: boolean;
 
   /**
-   * Running nodes that have not applied the change yet. Usually empty.
+   * Nodes that have not confirmed the change, including nodes that are down. Usually empty.
    *
    * @generated from field: repeated string pending = 2;
    */
@@ -3023,7 +3023,7 @@ export const SetUserRequestSchema: GenMessage<SetUserRequest> = /*@__PURE__*/
  */
 export type SetUserResponse = Message<"kvstore.admin.v1.SetUserResponse"> & {
   /**
-   * Running nodes that have not applied the change yet. Usually empty.
+   * Nodes that have not confirmed the change, including nodes that are down. Usually empty.
    *
    * @generated from field: repeated string pending = 1;
    */
@@ -3079,7 +3079,7 @@ export type DeleteUserResponse = Message<"kvstore.admin.v1.DeleteUserResponse"> 
   deleted: boolean;
 
   /**
-   * Running nodes that have not applied the change yet. Usually empty.
+   * Nodes that have not confirmed the change, including nodes that are down. Usually empty.
    *
    * @generated from field: repeated string pending = 2;
    */
@@ -3143,7 +3143,7 @@ export type AddTokenResponse = Message<"kvstore.admin.v1.AddTokenResponse"> & {
   id: string;
 
   /**
-   * Running nodes that have not applied the change yet. Usually empty.
+   * Nodes that have not confirmed the change, including nodes that are down. Usually empty.
    *
    * @generated from field: repeated string pending = 2;
    */
@@ -3164,7 +3164,7 @@ export const AddTokenResponseSchema: GenMessage<AddTokenResponse> = /*@__PURE__*
  */
 export type DeleteTokenRequest = Message<"kvstore.admin.v1.DeleteTokenRequest"> & {
   /**
-   * The token's id, or a prefix of the id.
+   * The token's id, a prefix of the id, or the token itself.
    *
    * @generated from field: string id = 1;
    */
@@ -3192,7 +3192,7 @@ export type DeleteTokenResponse = Message<"kvstore.admin.v1.DeleteTokenResponse"
   deleted: boolean;
 
   /**
-   * Running nodes that have not applied the change yet. Usually empty.
+   * Nodes that have not confirmed the change, including nodes that are down. Usually empty.
    *
    * @generated from field: repeated string pending = 2;
    */

@@ -5274,7 +5274,7 @@ func (x *SetRoleRequest) GetObserve() bool {
 // The role has been stored.
 type SetRoleResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Running nodes that have not applied the change yet. Usually empty.
+	// Nodes that have not confirmed the change, including nodes that are down. Usually empty.
 	Pending       []string `protobuf:"bytes,1,rep,name=pending,proto3" json:"pending,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5368,7 +5368,7 @@ type DeleteRoleResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Whether the role existed.
 	Deleted bool `protobuf:"varint,1,opt,name=deleted,proto3" json:"deleted,omitempty"`
-	// Running nodes that have not applied the change yet. Usually empty.
+	// Nodes that have not confirmed the change, including nodes that are down. Usually empty.
 	Pending       []string `protobuf:"bytes,2,rep,name=pending,proto3" json:"pending,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5577,7 +5577,7 @@ func (x *SetUserRequest) GetForce() bool {
 // The user has been stored.
 type SetUserResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Running nodes that have not applied the change yet. Usually empty.
+	// Nodes that have not confirmed the change, including nodes that are down. Usually empty.
 	Pending       []string `protobuf:"bytes,1,rep,name=pending,proto3" json:"pending,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5680,7 +5680,7 @@ type DeleteUserResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Whether the user existed.
 	Deleted bool `protobuf:"varint,1,opt,name=deleted,proto3" json:"deleted,omitempty"`
-	// Running nodes that have not applied the change yet. Usually empty.
+	// Nodes that have not confirmed the change, including nodes that are down. Usually empty.
 	Pending       []string `protobuf:"bytes,2,rep,name=pending,proto3" json:"pending,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5800,7 +5800,7 @@ type AddTokenResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The token's id, used to revoke it.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Running nodes that have not applied the change yet. Usually empty.
+	// Nodes that have not confirmed the change, including nodes that are down. Usually empty.
 	Pending       []string `protobuf:"bytes,2,rep,name=pending,proto3" json:"pending,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5853,7 +5853,7 @@ func (x *AddTokenResponse) GetPending() []string {
 // Identifies a token to revoke.
 type DeleteTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The token's id, or a prefix of the id.
+	// The token's id, a prefix of the id, or the token itself.
 	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5901,7 +5901,7 @@ type DeleteTokenResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Whether the token existed.
 	Deleted bool `protobuf:"varint,1,opt,name=deleted,proto3" json:"deleted,omitempty"`
-	// Running nodes that have not applied the change yet. Usually empty.
+	// Nodes that have not confirmed the change, including nodes that are down. Usually empty.
 	Pending       []string `protobuf:"bytes,2,rep,name=pending,proto3" json:"pending,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -2280,7 +2280,7 @@ class SetRoleResponse(google.protobuf.message.Message):
     PENDING_FIELD_NUMBER: builtins.int
     @property
     def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
-        """Running nodes that have not applied the change yet. Usually empty."""
+        """Nodes that have not confirmed the change, including nodes that are down. Usually empty."""
 
     def __init__(
         self,
@@ -2321,7 +2321,7 @@ class DeleteRoleResponse(google.protobuf.message.Message):
     """Whether the role existed."""
     @property
     def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
-        """Running nodes that have not applied the change yet. Usually empty."""
+        """Nodes that have not confirmed the change, including nodes that are down. Usually empty."""
 
     def __init__(
         self,
@@ -2421,7 +2421,7 @@ class SetUserResponse(google.protobuf.message.Message):
     PENDING_FIELD_NUMBER: builtins.int
     @property
     def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
-        """Running nodes that have not applied the change yet. Usually empty."""
+        """Nodes that have not confirmed the change, including nodes that are down. Usually empty."""
 
     def __init__(
         self,
@@ -2466,7 +2466,7 @@ class DeleteUserResponse(google.protobuf.message.Message):
     """Whether the user existed."""
     @property
     def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
-        """Running nodes that have not applied the change yet. Usually empty."""
+        """Nodes that have not confirmed the change, including nodes that are down. Usually empty."""
 
     def __init__(
         self,
@@ -2518,7 +2518,7 @@ class AddTokenResponse(google.protobuf.message.Message):
     """The token's id, used to revoke it."""
     @property
     def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
-        """Running nodes that have not applied the change yet. Usually empty."""
+        """Nodes that have not confirmed the change, including nodes that are down. Usually empty."""
 
     def __init__(
         self,
@@ -2538,7 +2538,7 @@ class DeleteTokenRequest(google.protobuf.message.Message):
 
     ID_FIELD_NUMBER: builtins.int
     id: builtins.str
-    """The token's id, or a prefix of the id."""
+    """The token's id, a prefix of the id, or the token itself."""
     def __init__(
         self,
         *,
@@ -2560,7 +2560,7 @@ class DeleteTokenResponse(google.protobuf.message.Message):
     """Whether the token existed."""
     @property
     def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
-        """Running nodes that have not applied the change yet. Usually empty."""
+        """Nodes that have not confirmed the change, including nodes that are down. Usually empty."""
 
     def __init__(
         self,

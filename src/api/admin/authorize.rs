@@ -1,0 +1,80 @@
+//! Authorizes admin calls when they are about to run.
+//!
+//! The authentication layer sees only the head of a request, and the client decides when the body
+//! follows. Every handler therefore authenticates its caller again. A change that then waits for
+//! the meta group is authorized once more after that wait.
+
+use futures::{Stream, StreamExt as _};
+use tonic::{Request, Status};
+
+use super::{AdminApi, reject};
+use crate::access::{Caller, Grant, Permission, allow};
+use crate::api::middleware::admin_call::begin_change;
+use crate::api::{Api, call};
+use crate::error::Result;
+use crate::util::time::{Clock as _, SystemClock};
+
+impl Api {
+    /// Checks that the credential of `caller` is still valid, and grants `need` now.
+    pub(super) fn authorize(&self, caller: &Caller, need: Permission<'_>) -> Result<Grant> {
+        let mut caller = caller.clone();
+        match need {
+            // Monitoring must work without a quorum, so observers need no confirmed users.
+            Permission::Observe => self.0.node.access.renew(&mut caller, || SystemClock.now())?,
+            _ => self.renew(&mut caller)?,
+        }
+        allow(&caller, need)
+    }
+}
+
+impl AdminApi {
+    /// Authorizes a complete request that accesses the router.
+    pub(super) fn granted<T>(
+        &self,
+        request: &Request<T>,
+        need: Permission<'_>,
+    ) -> Result<Grant, Status> {
+        self.api.authorize(&call::caller(request.extensions()), need).map_err(reject)
+    }
+
+    /// Authorizes a complete request.
+    pub(super) fn check<T>(
+        &self,
+        request: &Request<T>,
+        need: Permission<'_>,
+    ) -> Result<(), Status> {
+        self.granted(request, need).map(drop)
+    }
+
+    /// Authorizes each item of a response stream. tonic ends the stream at the first error.
+    pub(super) fn while_authorized<T, S: Stream<Item = Result<T, Status>>>(
+        &self,
+        caller: Caller,
+        need: Permission<'static>,
+        items: S,
+    ) -> impl Stream<Item = Result<T, Status>> + use<T, S> {
+        let api = self.api.clone();
+        items.map(move |item| api.authorize(&caller, need).map_err(reject).and(item))
+    }
+
+    /// Authorizes a change of `target`, and registers it for the audit log.
+    pub(super) fn begin(&self, caller: &Caller, target: &str, changes: &str) -> Result<Grant> {
+        begin_change(target, changes);
+        self.api.authorize(caller, Permission::Admin)
+    }
+
+    /// Like [`Self::begin`], for a change that the meta group commits. Waits for that group first,
+    /// because a node that cannot reach it has not received recent revocations either.
+    pub(super) async fn begin_cluster_change(
+        &self,
+        caller: &Caller,
+        target: &str,
+        changes: &str,
+    ) -> Result<()> {
+        self.begin(caller, target, changes).map(drop)?;
+        if caller.name().is_some() {
+            self.cluster().confirm_users().await?;
+        }
+        self.api.authorize(caller, Permission::Admin).map(drop)
+    }
+}
