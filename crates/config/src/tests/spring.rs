@@ -284,6 +284,6 @@ fn literal_paths_and_quoted_secrets_of_earlier_releases_still_work() {
     let loaded = world.load();
     assert_eq!(loaded.config.storage.data_dir, PathBuf::from("~/kv"));
     assert_eq!(loaded.config.cluster.secret, "\"s\"");
-    assert!(loaded.warnings.iter().any(|warning| warning.ends_with("move it to /home/ada/kv")));
+    assert!(loaded.warnings.iter().any(|warning| warning.ends_with("contents to /home/ada/kv")));
     assert!(loaded.warnings.iter().any(|warning| warning.contains("quotes around it")));
 }
