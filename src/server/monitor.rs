@@ -142,7 +142,7 @@ impl Monitor {
             made: backups.made(),
             trouble: backups.trouble,
         });
-        let certificates = self.security.as_ref().map(|it| it.current().ends().to_vec());
+        let certificates = self.security.as_ref().map(|it| it.current().overdue(SystemClock.now()));
         let offsets = self.cluster.clock_offsets().into_iter();
         let mut figures = AlarmInputs {
             now: SystemClock.now(),

@@ -6,12 +6,17 @@
 //! * Peers negotiate the ALPN protocol `kvstore-peer`, which gives access only to the peer service.
 //! * The directory is reloaded every few seconds and on SIGHUP. Changed files are validated
 //!   together and then used for new connections. If any file is invalid, the old ones stay in use.
+//! * Removing a CA also closes the open connections that presented one of its certificates.
 //!
 //! Readiness does not depend on certificates, because their expiry would take all nodes out of
 //! service at once.
 
+mod expiry;
+mod jwks;
 #[cfg(test)]
 mod node_tests;
+#[cfg(test)]
+mod reload_tests;
 #[cfg(test)]
 mod tests;
 
@@ -30,18 +35,21 @@ use rustls::ServerConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
+use self::expiry::{ExpiryNotice, Urgency};
+use self::jwks::{JwksUrl, KeyFetcher};
 use super::Error;
-use crate::access::{Certificate, Connection, Issuer, IssuerKeys, LastToken};
+use crate::access::{Access, Certificate, Connection, Issuer, IssuerKeys, LastToken, Secrets};
 use crate::config::{Config, Jwt};
 use crate::net::tls::{
     CERTIFICATE, Files, ISSUER_KEYS, KEY, NodeFiles, NodeRequirements, NodeSecurity, PEER_PROTOCOL,
-    SECRET, SecurityDirError, channel_key, facts,
+    Revocable, SECRET, SecurityDirError, TrustWatch, channel_key, facts,
 };
 use crate::peers::TlsInfo;
 use crate::telemetry::Metrics;
@@ -56,12 +64,6 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Delay before invalid files are read again, because they may have been partway through a copy.
 const RELOAD_RETRY_DELAY: Duration = Duration::from_secs(1);
-
-const DAY: Duration = Duration::from_hours(24);
-
-/// Days before a certificate expires at which warnings, and then errors, are logged.
-const WARN_DAYS: u64 = 30;
-const ERROR_DAYS: u64 = 7;
 
 /// The first byte of a TLS connection: a handshake.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -79,7 +81,7 @@ const GO_AWAY: &[u8] = b"\0\0\0\x04\0\0\0\0\0\0\0\x31\x07\0\0\0\0\0\0\0\0\0\0\0\
 
 /// A plaintext or TLS connection. The TLS state is boxed, because it is large and would otherwise
 /// increase the size of plaintext connections.
-pub(super) type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+pub(super) type Stream = Either<TcpStream, Box<Revocable<TlsStream<TcpStream>>>>;
 
 /// Information about an accepted connection.
 #[derive(Debug, Clone)]
@@ -105,10 +107,62 @@ pub(super) enum Kind {
 pub(super) struct Tls {
     security: Arc<NodeSecurity>,
     directory: PathBuf,
-    jwt: Jwt,
+    key_source: KeySource,
+    /// Set by [`Self::authenticate`] if the keys come from a URL, and taken by [`Self::watch`].
+    fetcher: Mutex<Option<KeyFetcher>>,
     ports: ArcSwap<Ports>,
     watched: Mutex<DirectoryWatch>,
     gauges: Gauges,
+}
+
+/// Where the JWT issuer's public keys come from.
+#[derive(Clone)]
+enum KeySource {
+    /// No issuer is configured.
+    Disabled,
+    File(Issuer),
+    Url(Issuer, Box<JwksUrl>),
+}
+
+impl KeySource {
+    fn new(config: &Config) -> Result<Self, Error> {
+        let Jwt { issuer: name, audience, roles_claim } = config.security.jwt.clone();
+        if name.is_empty() {
+            return Ok(Self::Disabled);
+        }
+        let issuer = Issuer { name, audience, roles_claim };
+        if config.security.jwks_url.is_empty() {
+            return Ok(Self::File(issuer));
+        }
+        let url = JwksUrl::parse(&config.security.jwks_url)
+            .map_err(|why| Error::Unsupported(format!("kvstore.security.jwt.jwks-url: {why}")))?;
+        Ok(Self::Url(issuer, Box::new(url)))
+    }
+
+    /// Parses `jwks.json`, or returns `None` if the keys do not come from that file. A missing or
+    /// empty file has no keys, so it revokes all JWTs.
+    fn read(&self, files: &NodeFiles) -> Result<Option<IssuerKeys>, String> {
+        let Self::File(issuer) = self else { return Ok(None) };
+        let keys = files.issuer_keys().filter(|keys| !keys.trim_ascii().is_empty());
+        IssuerKeys::parse(issuer.clone(), keys.unwrap_or(br#"{"keys": []}"#)).map(Some)
+    }
+
+    /// Checks `jwks.json` at startup, when a missing file is most likely a configuration mistake.
+    fn check(&self, files: &NodeFiles) -> Result<(), String> {
+        match (self, files.issuer_keys()) {
+            (Self::File(_), None) => {
+                let why = "is missing; kvstore.security.jwt.issuer needs the issuer's public keys there, or kvstore.security.jwt.jwks-url";
+                return Err(why.to_owned());
+            }
+            (Self::Url(..), Some(_)) => {
+                tracing::warn!(
+                    "{ISSUER_KEYS} is not used, because kvstore.security.jwt.jwks-url is set"
+                );
+            }
+            _ => {}
+        }
+        self.read(files).map(drop)
+    }
 }
 
 /// The ports' TLS configurations for one version of the directory.
@@ -133,12 +187,16 @@ struct DirectoryWatch {
     /// Why the files of the last poll could not be used.
     unfit: Option<SecurityDirError>,
     is_reported: bool,
-    /// For each file that was warned about, the days until expiry at the last warning.
-    warned: BTreeMap<&'static str, u64>,
+    /// True if the last poll found `ca.crt` or `jwks.json` emptied.
+    was_emptied: bool,
+    /// The last expiry warning for each file.
+    warned: BTreeMap<&'static str, ExpiryNotice>,
+    has_warned_of_secret: bool,
 }
 
 struct Gauges {
     reload_failed: IntGauge,
+    fetch_failed: IntGauge,
     ends: IntGaugeVec,
 }
 
@@ -152,7 +210,11 @@ impl Gauges {
         let ends = IntGaugeVec::new(ends, &["file"]).expect(named);
         metrics.register(Box::new(ends.clone())).expect(named);
         metrics.register(Box::new(reload_failed.clone())).expect(named);
-        Self { reload_failed, ends }
+        let help =
+            "1 while the JWT issuer's keys cannot be fetched from kvstore.security.jwt.jwks-url";
+        let fetch_failed = IntGauge::new("kvstore_jwks_fetch_failed", help).expect(named);
+        metrics.register(Box::new(fetch_failed.clone())).expect(named);
+        Self { reload_failed, fetch_failed, ends }
     }
 }
 
@@ -189,16 +251,23 @@ impl Tls {
         let opened = NodeSecurity::open(&directory, expected);
         let (security, used) = opened.map_err(|unfit| refuse(unfit.to_string()))?;
         let ports = Ports::new(&security.current()).map_err(refuse)?;
-        let jwt = config.security.jwt.clone();
-        let issuer = issuer_keys(&jwt, &security.current());
-        issuer
+        let key_source = KeySource::new(config)?;
+        key_source
+            .check(&security.current())
             .map_err(|why| refuse(format!("{}: {why}", directory.join(ISSUER_KEYS).display())))?;
-        let watched =
-            DirectoryWatch { used, unfit: None, is_reported: false, warned: BTreeMap::default() };
+        let watched = DirectoryWatch {
+            used,
+            unfit: None,
+            is_reported: false,
+            was_emptied: false,
+            warned: BTreeMap::default(),
+            has_warned_of_secret: false,
+        };
         let tls = Self {
             security: Arc::new(security),
             directory,
-            jwt,
+            key_source,
+            fetcher: Mutex::default(),
             ports: ArcSwap::from_pointee(ports),
             watched: Mutex::new(watched),
             gauges: Gauges::new(metrics),
@@ -211,6 +280,29 @@ impl Tls {
     /// Returns the credentials used for connections to peers.
     pub(super) fn security(&self) -> &Arc<NodeSecurity> {
         &self.security
+    }
+
+    /// Supplies `access` with the cluster secrets and the JWT issuer's keys, now and after every
+    /// reload. Must be called only once, before [`Self::watch`].
+    pub(super) fn authenticate(&self, access: Arc<Access>) {
+        if let KeySource::Url(issuer, url) = self.key_source.clone() {
+            let (security, failed) = (Arc::clone(&self.security), self.gauges.fetch_failed.clone());
+            *self.fetcher.lock() =
+                Some(KeyFetcher::new(*url, issuer, security, Arc::clone(&access), failed));
+        }
+        let source = self.key_source.clone();
+        self.security.listen(move |files| {
+            access.trust(Secrets::new(files.secrets().iter().map(String::as_str)));
+            // Errors cannot occur here, because the files are validated before they are used.
+            if let Ok(Some(keys)) = source.read(files) {
+                if keys.is_empty() {
+                    tracing::warn!(
+                        "{ISSUER_KEYS} has no supported signing key, so all JWTs are rejected"
+                    );
+                }
+                access.trust_issuer(keys);
+            }
+        });
     }
 
     /// Performs the TLS handshake, if any, and identifies the remote end. Returns `None` if the
@@ -266,6 +358,7 @@ impl Tls {
             let arrived = AcceptedStream { on_loopback, connection: connection(None, None), kind };
             return Ok(Some((Either::Left(stream), arrived)));
         }
+        let trust = TrustWatch::new(&self.security);
         let ports = self.ports.load_full();
         let config = if http1 { &ports.http } else { &ports.grpc };
         let stream = Box::pin(TlsAcceptor::from(Arc::clone(config)).accept(stream)).await?;
@@ -288,11 +381,22 @@ impl Tls {
         });
         let arrived =
             AcceptedStream { on_loopback, connection: connection(channel, certificate), kind };
-        Ok(Some((Either::Right(Box::new(stream)), arrived)))
+        Ok(Some((Either::Right(Box::new(trust.guard(stream))), arrived)))
     }
 
-    /// Reloads the directory periodically and on SIGHUP, until `stopping` is cancelled.
+    /// Keeps the files and the issuer's keys up to date, until `stopping` is cancelled.
     pub(super) async fn watch(self: Arc<Self>, stopping: CancellationToken) {
+        let (fetcher, requested) = (self.fetcher.lock().take(), Notify::new());
+        let fetch = async {
+            if let Some(fetcher) = fetcher {
+                stopping.run_until_cancelled(Box::pin(fetcher.run(&requested))).await;
+            }
+        };
+        tokio::join!(self.watch_directory(&requested, &stopping), fetch);
+    }
+
+    /// Reloads the directory periodically and on SIGHUP. Notifies `hung_up` after each SIGHUP.
+    async fn watch_directory(self: &Arc<Self>, hung_up: &Notify, stopping: &CancellationToken) {
         let mut hangup = match signal(SignalKind::hangup()) {
             Ok(hangup) => hangup,
             Err(error) => {
@@ -302,14 +406,17 @@ impl Tls {
         };
         let mut wait = RELOAD_INTERVAL;
         loop {
-            tokio::select! {
+            let is_hangup = tokio::select! {
                 () = stopping.cancelled() => return,
-                () = sleep(wait) => {}
-                _ = hangup.recv() => {}
-            }
-            let this = Arc::clone(&self);
+                () = sleep(wait) => false,
+                _ = hangup.recv() => true,
+            };
+            let this = Arc::clone(self);
             let looked = tokio::task::spawn_blocking(move || this.reload(SystemClock.now())).await;
             wait = if looked.unwrap_or(true) { RELOAD_INTERVAL } else { RELOAD_RETRY_DELAY };
+            if is_hangup {
+                hung_up.notify_one();
+            }
         }
     }
 
@@ -317,6 +424,13 @@ impl Tls {
     fn reload(&self, now: Timestamp) -> bool {
         let read = Files::read(&self.directory);
         let mut watched = self.watched.lock();
+        // An emptied file revokes everything in it, but a file is also empty for a moment while it
+        // is overwritten. Read it a second time before acting.
+        let is_emptied = read.as_ref().is_ok_and(|files| files.has_emptied(&watched.used));
+        let was_emptied = std::mem::replace(&mut watched.was_emptied, is_emptied);
+        if is_emptied && !was_emptied {
+            return false;
+        }
         let is_settled =
             match read.and_then(|files| self.take(&files, now, &watched).map(|()| files)) {
                 Ok(files) => {
@@ -332,6 +446,7 @@ impl Tls {
                         );
                     }
                     (watched.used, watched.unfit, watched.is_reported) = (files, None, false);
+                    watched.was_emptied = false;
                     self.gauges.reload_failed.set(0);
                     true
                 }
@@ -365,7 +480,7 @@ impl Tls {
         }
         let checked = NodeFiles::check(files, self.security.expected())?;
         let facts = checked.facts();
-        let issuer = issuer_keys(&self.jwt, &checked);
+        let issuer = self.key_source.read(&checked);
         issuer.map_err(|why| SecurityDirError { path: self.directory.join(ISSUER_KEYS), why })?;
         let unfit = |why: &str| SecurityDirError {
             path: self.directory.join(CERTIFICATE),
@@ -379,9 +494,14 @@ impl Tls {
                 return Err(unfit("is not valid yet"));
             }
         }
+        if self.security.expected().peer_certificates && !checked.trusts_itself(now) {
+            return Err(unfit("is not signed by a CA in ca.crt, so peers would reject this node"));
+        }
         let ports = Ports::new(&checked).map_err(|why| unfit(&why))?;
-        self.security.exchange(checked);
+        // Replace the ports first: a handshake that starts after `exchange` is not verified again,
+        // so it must already use the new CAs.
         self.ports.store(Arc::new(ports));
+        self.security.exchange(checked);
         Ok(())
     }
 
@@ -389,27 +509,25 @@ impl Tls {
     fn report_expiry(&self, now: Timestamp) {
         let files = self.security.current();
         let mut watched = self.watched.lock();
-        for (file, end) in files.ends() {
-            let seconds = i64::try_from(end.as_millis() / 1_000).unwrap_or(i64::MAX);
+        for (file, certificate) in files.earliest() {
+            let seconds = i64::try_from(certificate.ends.as_millis() / 1_000).unwrap_or(i64::MAX);
             self.gauges.ends.with_label_values(&[file]).set(seconds);
-            let left = end.saturating_since(now).as_secs() / DAY.as_secs();
-            if left >= WARN_DAYS || watched.warned.insert(file, left) == Some(left) {
+            let Some(notice) = ExpiryNotice::of(certificate, now) else { continue };
+            if watched.warned.insert(file, notice) == Some(notice) {
                 continue;
             }
             let path = self.directory.join(file);
-            let path = path.display();
-            if *end <= now {
-                tracing::error!(
+            let (path, left) = (path.display(), notice.time_left(now));
+            match notice.urgency {
+                Urgency::Warning => tracing::warn!("{path} expires in {left}; see `kvstore cert`"),
+                Urgency::Error => tracing::error!("{path} expires in {left}; see `kvstore cert`"),
+                Urgency::Expired => tracing::error!(
                     "{path} has expired, so clients reject this node; see `kvstore cert`"
-                );
-            } else if left < ERROR_DAYS {
-                tracing::error!("{path} expires in {left} days; see `kvstore cert`");
-            } else {
-                tracing::warn!("{path} expires in {left} days; see `kvstore cert`");
+                ),
             }
         }
-        if files.is_guessable() && !watched.warned.contains_key(SECRET) {
-            watched.warned.insert(SECRET, 0);
+        if files.is_guessable() && !watched.has_warned_of_secret {
+            watched.has_warned_of_secret = true;
             let path = self.directory.join(SECRET);
             tracing::warn!(
                 "the cluster secret in {} is short and could be guessed",
@@ -427,21 +545,6 @@ impl Tls {
             }
         }
     }
-}
-
-/// Reads the public keys of the trusted JWT issuer, or returns `None` if none is configured.
-///
-/// # Errors
-///
-/// A message that describes the problem with [`ISSUER_KEYS`].
-pub(super) fn issuer_keys(jwt: &Jwt, files: &NodeFiles) -> Result<Option<IssuerKeys>, String> {
-    if jwt.issuer.is_empty() {
-        return Ok(None);
-    }
-    let missing = "is missing; kvstore.security.jwt.issuer needs the issuer's public keys there";
-    let keys = files.issuer_keys().ok_or(missing)?;
-    let Jwt { issuer, audience, roles_claim } = jwt.clone();
-    IssuerKeys::new(Issuer { name: issuer, audience, roles_claim }, keys).map(Some)
 }
 
 /// True if every user can read the file at `path`.

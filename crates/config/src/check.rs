@@ -125,7 +125,12 @@ const RULES: &[Rule] = &[
     (
         &["kvstore.security.jwt.issuer", "kvstore.security.dir"],
         |c| !c.security.jwt.issuer.is_empty() && c.security.dir.is_none(),
-        "is set, but kvstore.security.dir, which holds the issuer's keys in jwks.json, is not set",
+        "is set, but kvstore.security.dir, which enables authentication, is not set",
+    ),
+    (
+        &["kvstore.security.jwt.jwks-url", "kvstore.security.jwt.issuer"],
+        |c| !c.security.jwks_url.is_empty() && c.security.jwt.issuer.is_empty(),
+        "is set, but kvstore.security.jwt.issuer is not set",
     ),
     (
         &["kvstore.security.jwt.audience", "kvstore.security.jwt.issuer"],

@@ -382,7 +382,7 @@ pub struct Limits {
     pub deadline_max: Duration,
     /// `in-flight-requests`: maximum number of concurrent requests.
     pub in_flight_requests: usize,
-    /// `in-flight-size`: maximum total size of concurrent requests.
+    /// `in-flight-size`: memory for all clients' requests, unsent responses, sessions and watches.
     pub in_flight_size: usize,
     /// `session-operations`: maximum number of pending operations per session.
     pub session_operations: usize,
@@ -494,6 +494,8 @@ pub struct Security {
     pub peer_certificates: bool,
     /// `jwt`: the trusted JWT issuer.
     pub jwt: Jwt,
+    /// `jwt.jwks-url`: the URL of the issuer's public keys; if empty, they are read from `jwks.json`.
+    pub jwks_url: String,
 }
 
 /// `kvstore.security.jwt.*`.

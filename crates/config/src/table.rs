@@ -75,7 +75,7 @@ pub static KEYS: &[Key] = &[
     key(
         "kvstore.memory",
         "2GB",
-        "memory budget of this node, from which the memtable, block cache and in-flight request limits are derived; if unset, capped at the memory of the machine or container",
+        "memory budget of this node, from which the memtable, block cache, in-flight request and connection limits are derived; if unset, capped at the memory of the machine or container",
         Kind::Size(Memory::LEAST, TB, |c, v| c.memory = Memory(v)),
     ),
     key(
@@ -401,8 +401,8 @@ pub static KEYS: &[Key] = &[
     ),
     key(
         "kvstore.limits.in-flight-size",
-        "256MiB",
-        "maximum total size of in-flight requests; the default shrinks with kvstore.memory",
+        "512MiB",
+        "memory for all clients' requests, unsent responses, sessions and watches; the default shrinks with kvstore.memory",
         Kind::Size(KB, TB, |c, v| c.limits.in_flight_size = narrow(v)),
     ),
     key(
@@ -474,7 +474,7 @@ pub static KEYS: &[Key] = &[
     key(
         "kvstore.http2.connections-max",
         "10000",
-        "maximum number of open connections across the HTTP and gRPC ports",
+        "maximum number of open connections across the HTTP and gRPC ports; the default shrinks with kvstore.memory",
         Kind::Count(1, 1_000_000, |c, v| c.http2.connections_max = narrow(v)),
     ),
     key(
@@ -611,7 +611,7 @@ pub static KEYS: &[Key] = &[
     key(
         "kvstore.security.jwt.issuer",
         "",
-        "issuer (iss) whose JWTs are accepted, verified with the keys in jwks.json in kvstore.security.dir; empty disables JWT authentication",
+        "issuer (iss) whose JWTs are accepted, verified with the keys from kvstore.security.jwt.jwks-url or from jwks.json in kvstore.security.dir; empty disables JWT authentication",
         Kind::Text(CLAIM, is_claim, |c, v| c.security.jwt.issuer = v.into()),
     ),
     key(
@@ -619,6 +619,12 @@ pub static KEYS: &[Key] = &[
         "",
         "audience (aud) that JWTs must contain; required if kvstore.security.jwt.issuer is set",
         Kind::Text(CLAIM, is_claim, |c, v| c.security.jwt.audience = v.into()),
+    ),
+    key(
+        "kvstore.security.jwt.jwks-url",
+        "",
+        "URL from which the issuer's public keys are fetched every 5 minutes; must be https://, or http:// on loopback; empty reads them from jwks.json",
+        Kind::Text(CLAIM, is_claim, |c, v| c.security.jwks_url = v.into()),
     ),
     key(
         "kvstore.security.jwt.roles-claim",

@@ -22,7 +22,7 @@ use super::tls_info::TlsInfo;
 use super::wire::{Io, Reader, Writer, greet};
 use super::{HANDSHAKE_BYTES_MAX, MESSAGE_BYTES_MAX, TOKEN_HEADER};
 use crate::cluster::NodeName;
-use crate::net::tls::{connect_secured, speaks_no_tls};
+use crate::net::tls::{TrustWatch, connect_secured, speaks_no_tls};
 use crate::net::{Endpoint, KeepAlive, connect, open_over};
 use crate::proto::raft::raft_service_client::RaftServiceClient;
 use crate::proto::raft::{
@@ -141,10 +141,11 @@ async fn open(
     endpoint: &Endpoint,
 ) -> Result<(Box<dyn Io>, Option<TlsInfo>), String> {
     if let Some(security) = local.security() {
+        let trust = TrustWatch::new(security);
         match connect_secured(endpoint, &security.peer_client()).await {
             Ok(stream) => {
                 let secured = TlsInfo::of(&stream)?;
-                return Ok((stream, Some(secured)));
+                return Ok((Box::new(trust.guard(*stream)), Some(secured)));
             }
             Err(error) if !speaks_no_tls(&error) => return Err(error.to_string()),
             Err(_) if security.expected().is_required => {

@@ -11,7 +11,6 @@ use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion, version};
 use tempfile::TempDir;
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 use tokio_rustls::TlsConnector;
 use tonic::service::Routes;
 use tower::layer::util::Identity;
@@ -19,6 +18,7 @@ use uuid::Uuid;
 
 use super::tests::{config, fill, long_ago, node, now, open};
 use super::*;
+use crate::budget::{Budget, ClientId};
 use crate::api::InFlight;
 use crate::cluster::{ClusterIdentity, Incarnation, MembershipState, NodeName};
 use crate::net::tls::{Authority, CallerSecurity, Subject, TOKEN, connect_secured, provider};
@@ -65,7 +65,7 @@ struct Node {
     tls: Option<Arc<Tls>>,
     endpoint: Endpoint,
     /// Connection slots for clients and peers.
-    connections: Arc<Semaphore>,
+    connections: Arc<Budget>,
     directory: TempDir,
     stopping: CancellationToken,
 }
@@ -95,7 +95,7 @@ impl Node {
         let service = PeerService::new(Arc::clone(&local), fs.clone(), None, stopping.clone());
         service.receive_with(Arc::new(Echo));
         let in_flight = InFlight::new(9, 1 << 20, stopping.clone());
-        let connections = Arc::new(Semaphore::new(100));
+        let connections = Budget::new("connections", "connections", 100);
         let shared = Shared {
             connections: Arc::clone(&connections),
             in_flight: Arc::clone(&in_flight),
@@ -307,7 +307,7 @@ async fn peers_connect_when_clients_exhaust_the_connection_limit() {
     let authority = Authority::new(now()).expect("a CA");
     let n1 = Node::start("n1", &authority, REQUIRED).await;
     let n2 = Node::start("n2", &authority, REQUIRED).await;
-    let _taken = n2.connections.acquire_many(100).await.expect("it is open");
+    let _taken = n2.connections.account(&ClientId::IN_PROCESS).force(100);
     let versions = &[&version::TLS13];
     ask(&n2, &authority, b"h2", versions, None).await.expect_err("the connection limit is reached");
     n1.call(&n2.endpoint).await.expect("peers have reserved slots");

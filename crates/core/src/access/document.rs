@@ -17,12 +17,17 @@
 //! * A document with an unknown field or another format is rejected entirely, because rewriting
 //!   it would drop permissions that this binary does not understand.
 //! * A change must not remove the last admin, unless it is forced.
+//! * Deleting a user revokes its certificates for good; see `deleted`.
+
+mod deleted;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use self::deleted::{EncodedDocument, Tombstones};
 use super::credential::TokenHash;
+use super::lookup::OTHERS;
 use super::rights::{Keys, Rights};
 use crate::cluster::TransitionError;
 use crate::types::KEY_BYTES_MAX;
@@ -50,8 +55,11 @@ pub const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of roles or certificate names per user, and of prefixes per role.
 const LIST_MAX: usize = 256;
 
-/// Maximum length of a user or role name.
-const NAME_MAX: usize = 64;
+/// Maximum length of a role name.
+const ROLE_NAME_MAX: usize = 64;
+
+/// Maximum length of a user name. OpenID Connect has the same limit for subjects.
+const USER_NAME_MAX: usize = 255;
 
 /// Maximum length of a certificate name.
 const CERTIFICATE_NAME_MAX: usize = 512;
@@ -136,7 +144,7 @@ pub struct UserChange {
 
 /// The cluster's roles, users and tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(from = "EncodedDocument", into = "EncodedDocument")]
 pub struct Document {
     format: u32,
     /// The roles, by name.
@@ -145,6 +153,7 @@ pub struct Document {
     pub users: BTreeMap<String, User>,
     /// The tokens, keyed by their SHA-256 in hexadecimal.
     pub tokens: BTreeMap<String, Token>,
+    deleted: Tombstones,
 }
 
 impl Default for Document {
@@ -152,7 +161,8 @@ impl Default for Document {
     fn default() -> Self {
         let admin = User { roles: [ADMIN.to_owned()].into(), ..User::default() };
         let users = BTreeMap::from([(ADMIN.to_owned(), admin)]);
-        Self { format: FORMAT, roles: BTreeMap::new(), users, tokens: BTreeMap::new() }
+        let (roles, tokens, deleted) = Default::default();
+        Self { format: FORMAT, roles, users, tokens, deleted }
     }
 }
 
@@ -189,7 +199,7 @@ impl Document {
     ///
     /// Fails if the name is invalid or built in, or if the prefixes exceed a limit.
     pub fn set_role(&mut self, name: &str, role: Role) -> Result<()> {
-        check_name("role", name)?;
+        check_role_name(name)?;
         if is_built_in(name) {
             return refuse(format!(
                 "role {name} is built in and cannot be changed; choose another name"
@@ -226,7 +236,12 @@ impl Document {
         changed: ChangeRecord,
         force: bool,
     ) -> Result<()> {
-        check_name("user", name)?;
+        if !is_user_name(name) {
+            return refuse(format!(
+                "{name:?} is not a valid user name; use 1 to {USER_NAME_MAX} printable ASCII characters, other than {OTHERS:?} or a name that begins with {:?}",
+                deleted::PREFIX
+            ));
+        }
         if name == OPERATOR {
             return refuse(format!("{OPERATOR} is reserved for holders of the cluster secret"));
         }
@@ -248,6 +263,10 @@ impl Document {
         user.in_flight = in_flight.unwrap_or(user.in_flight);
         user.changed = changed;
         check_count("roles", user.roles.len())?;
+        if !self.users.contains_key(name) {
+            user.certificates_made_after =
+                user.certificates_made_after.max(self.deleted.take(name));
+        }
         let before = self.users.insert(name.to_owned(), user);
         if had_admin && !force && !self.has_admin() {
             if let Some(before) = before {
@@ -258,8 +277,15 @@ impl Document {
         Ok(())
     }
 
-    /// Removes a user and its tokens. Returns false if the user does not exist.
+    /// Removes a user and its tokens. Returns false if the user does not exist. Certificates that
+    /// were revoked stay revoked if the user is created again.
     pub fn delete_user(&mut self, name: &str, force: bool) -> Result<bool> {
+        self.delete_user_at(name, Timestamp::BEGINNING, force)
+    }
+
+    /// Like [`Self::delete_user`], but also revokes all certificates issued until `now`.
+    #[doc(hidden)]
+    pub fn delete_user_at(&mut self, name: &str, now: Timestamp, force: bool) -> Result<bool> {
         let had_admin = self.has_admin();
         let Some(user) = self.users.remove(name) else { return Ok(false) };
         if had_admin && !force && !self.has_admin() {
@@ -267,6 +293,7 @@ impl Document {
             return refuse_last_admin(name);
         }
         self.tokens.retain(|_, token| token.user != name);
+        self.deleted.add(name, user.certificates_made_after.max(now.as_millis()));
         Ok(true)
     }
 
@@ -318,7 +345,7 @@ impl Document {
     /// Returns the roles and users without the tokens.
     pub(super) fn without_tokens(&self) -> Self {
         let (roles, users) = (self.roles.clone(), self.users.clone());
-        Self { format: self.format, roles, users, tokens: BTreeMap::new() }
+        Self { roles, users, ..Self::default() }
     }
 
     /// Returns the union of the permissions of `user`'s roles. Unknown roles are ignored.
@@ -410,12 +437,21 @@ fn check_count(what: &str, count: usize) -> Result<()> {
     refuse(format!("{count} {what} were given; at most {LIST_MAX} are allowed"))
 }
 
-fn check_name(what: &str, name: &str) -> Result<()> {
+/// True if `name` can name a user. The rule is the same for JWT subjects, so that every subject can
+/// be disabled.
+pub(super) fn is_user_name(name: &str) -> bool {
+    (1..=USER_NAME_MAX).contains(&name.len())
+        && name.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ')
+        && name != OTHERS
+        && !name.starts_with(deleted::PREFIX)
+}
+
+fn check_role_name(name: &str) -> Result<()> {
     let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"._@-".contains(&byte);
-    if (1..=NAME_MAX).contains(&name.len()) && name.bytes().all(is_legal) {
+    if (1..=ROLE_NAME_MAX).contains(&name.len()) && name.bytes().all(is_legal) {
         return Ok(());
     }
     refuse(format!(
-        "{name:?} is not a valid {what} name; use 1 to {NAME_MAX} characters of A-Z a-z 0-9 . _ @ -"
+        "{name:?} is not a valid role name; use 1 to {ROLE_NAME_MAX} characters of A-Z a-z 0-9 . _ @ -"
     ))
 }

@@ -7,29 +7,28 @@
 //!   are never cached.
 //! * Removing a key invalidates all tokens that it signed, including on open streams.
 
+mod key;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use jsonwebtoken::errors::ErrorKind;
-use jsonwebtoken::jwk::{
-    AlgorithmParameters, EllipticCurve, Jwk, JwkSet, KeyAlgorithm, PublicKeyUse,
-};
-use jsonwebtoken::{Algorithm, DecodingKey, Header, Validation, decode, decode_header};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use self::key::Key;
 use super::Caller;
-use super::document::{ANONYMOUS, OPERATOR};
+use super::document::{ANONYMOUS, OPERATOR, is_user_name};
 use crate::error::Error;
 use crate::util::time::Timestamp;
 
 /// Longest token, in bytes.
 const TOKEN_BYTES_MAX: usize = 8 << 10;
-
-/// Longest name of a user, in characters. OpenID Connect has the same limit.
-const SUBJECT_MAX: usize = 255;
 
 /// Maximum number of keys per issuer.
 const KEYS_MAX: usize = 64;
@@ -44,16 +43,6 @@ const EXPIRY_MAX: Timestamp = Timestamp::from_millis(Timestamp::NEVER.as_millis(
 /// Number of cache slots. The cached tokens take at most 16 MiB.
 const CACHE_SLOTS: usize = 2_048;
 
-/// The algorithms allowed for RSA keys. The library requires keys of at least 2,048 bits.
-const RSA_ALGORITHMS: &[Algorithm] = &[
-    Algorithm::RS256,
-    Algorithm::RS384,
-    Algorithm::RS512,
-    Algorithm::PS256,
-    Algorithm::PS384,
-    Algorithm::PS512,
-];
-
 /// The trusted JWT issuer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Issuer {
@@ -65,49 +54,13 @@ pub struct Issuer {
     pub roles_claim: String,
 }
 
-/// A key of the issuer.
-#[derive(Debug)]
-pub(super) struct Key {
-    jwk: Jwk,
-    decoding: DecodingKey,
-    /// The validation rules for tokens signed with this key, including the allowed algorithms.
-    rules: Validation,
-    is_dropped: AtomicBool,
-}
-
-impl Key {
-    /// Creates a key, or returns `None` if the JWK is not a supported signing key.
-    fn new(jwk: Jwk, issuer: &Issuer) -> Option<Arc<Self>> {
-        if jwk.common.public_key_use.as_ref().is_some_and(|it| *it != PublicKeyUse::Signature) {
-            return None;
-        }
-        let mut algorithms = match &jwk.algorithm {
-            AlgorithmParameters::RSA(_) => RSA_ALGORITHMS.to_vec(),
-            AlgorithmParameters::EllipticCurve(key) => match key.curve {
-                EllipticCurve::P256 => vec![Algorithm::ES256],
-                EllipticCurve::P384 => vec![Algorithm::ES384],
-                _ => return None,
-            },
-            AlgorithmParameters::OctetKeyPair(_) => vec![Algorithm::EdDSA],
-            _ => return None,
-        };
-        if let Some(only) = jwk.common.key_algorithm {
-            algorithms.retain(|algorithm| KeyAlgorithm::from(*algorithm) == only);
-        }
-        let mut rules = Validation::new(*algorithms.first()?);
-        rules.algorithms = algorithms;
-        // Expiry is checked separately, because the library would use the system clock.
-        rules.validate_exp = false;
-        rules.set_issuer(&[&issuer.name]);
-        rules.set_audience(&[&issuer.audience]);
-        rules.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
-        let decoding = DecodingKey::from_jwk(&jwk).ok()?;
-        Some(Arc::new(Self { jwk, decoding, rules, is_dropped: AtomicBool::new(false) }))
-    }
-
-    fn fits(&self, header: &Header) -> bool {
-        self.jwk.common.key_id == header.kid && self.rules.algorithms.contains(&header.alg)
-    }
+/// The fields of a token's header that affect verification.
+#[derive(Deserialize)]
+struct TokenHeader {
+    alg: String,
+    kid: Option<String>,
+    /// Extensions that a verifier must understand. None are supported.
+    crit: Option<Vec<String>>,
 }
 
 /// The claims of a token with a verified signature.
@@ -129,7 +82,7 @@ impl Claims {
 
     /// Returns the signing key's id.
     pub(super) fn key(&self) -> &str {
-        self.key.jwk.common.key_id.as_deref().unwrap_or("without a name")
+        self.key.id().unwrap_or("without a name")
     }
 }
 
@@ -144,6 +97,9 @@ struct CachedToken {
 pub struct IssuerKeys {
     issuer: Issuer,
     keys: Vec<Arc<Key>>,
+    is_unavailable: bool,
+    /// Set when a token matches none of the keys.
+    saw_unknown_key: AtomicBool,
     /// A direct-mapped cache, indexed by the token's hash.
     remembered: Box<[ArcSwapOption<CachedToken>]>,
     /// A random hash seed, so that an attacker cannot craft tokens that collide.
@@ -157,26 +113,64 @@ impl IssuerKeys {
     ///
     /// Returns a message if the set is malformed, has no usable key, or has too many keys.
     pub fn new(issuer: Issuer, keys: &[u8]) -> Result<Self, String> {
-        let set: JwkSet = serde_json::from_slice(keys)
-            .map_err(|error| format!("is not a valid JWK set: {error}"))?;
-        if set.keys.len() > KEYS_MAX {
-            return Err(format!("has {} keys; at most {KEYS_MAX} are allowed", set.keys.len()));
-        }
-        let keys: Vec<_> = set.keys.into_iter().filter_map(|key| Key::new(key, &issuer)).collect();
+        let keys = Self::parse(issuer, keys)?;
         if keys.is_empty() {
             return Err(
                 "has no public key for RS256, ES256, EdDSA or a related algorithm".to_owned()
             );
         }
-        let remembered = (0..CACHE_SLOTS).map(|_| ArcSwapOption::empty()).collect();
-        Ok(Self { issuer, keys, remembered, seed: rand::random() })
+        Ok(keys)
+    }
+
+    /// Like [`Self::new`], but accepts a set without a usable key, which rejects every token.
+    #[doc(hidden)]
+    pub fn parse(issuer: Issuer, keys: &[u8]) -> Result<Self, String> {
+        #[derive(Deserialize)]
+        struct KeySet {
+            keys: Vec<Value>,
+        }
+        let set: KeySet = serde_json::from_slice(keys)
+            .map_err(|error| format!("is not a valid JWK set: {error}"))?;
+        if set.keys.len() > KEYS_MAX {
+            return Err(format!("has {} keys; at most {KEYS_MAX} are allowed", set.keys.len()));
+        }
+        let keys = set.keys.iter().filter_map(Key::new).map(Arc::new).collect();
+        Ok(Self { keys, is_unavailable: false, ..Self::unavailable(issuer) })
+    }
+
+    /// Returns a placeholder for keys that could not be fetched. Tokens get NOT_SERVING instead of
+    /// BAD_CREDENTIAL, so that clients retry.
+    #[doc(hidden)]
+    pub fn unavailable(issuer: Issuer) -> Self {
+        Self {
+            issuer,
+            keys: Vec::new(),
+            is_unavailable: true,
+            saw_unknown_key: AtomicBool::new(false),
+            remembered: (0..CACHE_SLOTS).map(|_| ArcSwapOption::empty()).collect(),
+            seed: rand::random(),
+        }
+    }
+
+    /// True if the set has no usable key.
+    #[doc(hidden)]
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    pub(super) const fn is_unavailable(&self) -> bool {
+        self.is_unavailable
+    }
+
+    pub(super) fn take_unknown_key(&self) -> bool {
+        self.saw_unknown_key.swap(false, Ordering::Relaxed)
     }
 
     /// Prepares this key set to replace `before`. Tokens signed with a key that is in both sets
     /// stay valid, unless the issuer settings have changed. All other keys of `before` are revoked.
     pub(super) fn follow(&mut self, before: &Self) {
         for old in &before.keys {
-            match self.keys.iter_mut().find(|key| key.jwk == old.jwk) {
+            match self.keys.iter_mut().find(|key| key.is_same(old)) {
                 Some(key) if self.issuer == before.issuer => *key = Arc::clone(old),
                 _ => old.is_dropped.store(true, Ordering::Relaxed),
             }
@@ -219,17 +213,19 @@ impl IssuerKeys {
         if token.len() > TOKEN_BYTES_MAX {
             return Err("the JWT is too long");
         }
-        let header = decode_header(token).map_err(
-            |_| "the credential is neither a cluster token nor a JWT with a supported algorithm",
-        )?;
-        let key = self.keys.iter().find(|key| key.fits(&header));
-        let key = key.ok_or("no key in jwks.json matches the JWT's kid and algorithm")?;
-        let claims = decode::<Map<String, Value>>(token, &key.decoding, &key.rules);
-        let claims = claims.map_err(|error| why(error.kind()))?.claims;
-        let subject = claims.get("sub").and_then(Value::as_str).unwrap_or_default();
-        let is_name = (1..=SUBJECT_MAX).contains(&subject.len())
-            && subject.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ');
-        if !is_name || [ANONYMOUS, OPERATOR].contains(&subject) {
+        let (key, claims) = self.verify(token)?;
+        if ["exp", "iss", "aud", "sub"].iter().any(|it| claims.get(*it).is_none_or(Value::is_null))
+        {
+            return Err("the JWT lacks one of exp, iss, aud and sub");
+        }
+        if !includes(&claims["iss"], &self.issuer.name) {
+            return Err("the JWT's iss claim does not match kvstore.security.jwt.issuer");
+        }
+        if !includes(&claims["aud"], &self.issuer.audience) {
+            return Err("the JWT's aud claim does not match kvstore.security.jwt.audience");
+        }
+        let subject = claims["sub"].as_str().unwrap_or_default();
+        if !is_user_name(subject) || [ANONYMOUS, OPERATOR].contains(&subject) {
             return Err("the JWT's sub claim is not a valid user name");
         }
         let begins = claims.get("nbf").map_or(Some(Timestamp::BEGINNING), time);
@@ -245,6 +241,45 @@ impl IssuerKeys {
             key: Arc::clone(key),
         })
     }
+
+    /// Verifies a token's signature. Returns the signing key and the unvalidated claims.
+    fn verify(&self, token: &str) -> Result<(&Arc<Key>, Map<String, Value>), &'static str> {
+        let other = "the credential is neither a cluster token nor a JWT";
+        let (message, signature) = token.rsplit_once('.').ok_or(other)?;
+        let (header, claims) = message.split_once('.').ok_or(other)?;
+        let TokenHeader { alg, kid, crit } = decode_part(header).ok_or(other)?;
+        if crit.is_some() {
+            return Err("the JWT is malformed: its header requires an unsupported extension");
+        }
+        let key = self.keys.iter().find(|key| key.id() == kid.as_deref() && key.allows(&alg));
+        let Some(key) = key else {
+            self.saw_unknown_key.store(true, Ordering::Relaxed);
+            return Err("no key of the issuer matches the JWT's kid and algorithm");
+        };
+        if !key.verifies(&alg, message.as_bytes(), signature) {
+            return Err("the signature of the JWT is invalid");
+        }
+        Ok((key, decode_part(claims).ok_or("the JWT is malformed")?))
+    }
+}
+
+/// Decodes a token's header or claims.
+fn decode_part<T: DeserializeOwned>(part: &str) -> Option<T> {
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
+}
+
+/// True if `claim` is the string `expected`, or an array that contains it.
+fn includes(claim: &Value, expected: &str) -> bool {
+    claim == expected || claim.as_array().is_some_and(|all| all.iter().any(|it| it == expected))
+}
+
+/// Returns the claim at `path`. A dot either selects a nested field or is part of a name, as in
+/// `kubernetes.io.namespace` or a URL. Longer names take precedence.
+fn claim_at<'a>(claims: &'a Map<String, Value>, path: &str) -> Option<&'a Value> {
+    claims.get(path).or_else(|| {
+        let nested = |at: usize| claim_at(claims.get(&path[..at])?.as_object()?, &path[at + 1..]);
+        path.rmatch_indices('.').find_map(|(at, _)| nested(at))
+    })
 }
 
 /// Parses a time claim, given in seconds since the Unix epoch.
@@ -255,32 +290,11 @@ fn time(claim: &Value) -> Option<Timestamp> {
 
 /// Returns the roles in the claim at `path`, which is an array or a space-separated string.
 fn roles(claims: &Map<String, Value>, path: &str) -> Vec<String> {
-    // Try the literal name first, because some issuers use URLs, which contain dots, as claim
-    // names.
-    let found = claims.get(path).or_else(|| {
-        let (first, rest) = path.split_once('.')?;
-        rest.split('.').try_fold(claims.get(first)?, |value, name| value.get(name))
-    });
     let words = |text: &Value| text.as_str().map(str::to_owned);
-    match found {
+    match claim_at(claims, path) {
         Some(Value::Array(roles)) => roles.iter().filter_map(words).collect(),
         Some(Value::String(roles)) => roles.split_whitespace().map(str::to_owned).collect(),
         _ => Vec::new(),
-    }
-}
-
-/// Describes a validation error without revealing any of the token's content.
-fn why(kind: &ErrorKind) -> &'static str {
-    match kind {
-        ErrorKind::InvalidIssuer => {
-            "the JWT's iss claim does not match kvstore.security.jwt.issuer"
-        }
-        ErrorKind::InvalidAudience => {
-            "the JWT's aud claim does not match kvstore.security.jwt.audience"
-        }
-        ErrorKind::InvalidSignature => "the signature of the JWT is invalid",
-        ErrorKind::MissingRequiredClaim(_) => "the JWT lacks one of exp, iss, aud and sub",
-        _ => "the JWT is malformed",
     }
 }
 

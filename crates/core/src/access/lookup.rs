@@ -31,7 +31,7 @@ use crate::util::time::Timestamp;
 const COUNTED_MAX: usize = 256;
 
 /// The label for all users without their own counter. It is not a valid user name.
-const OTHERS: &str = "(others)";
+pub(super) const OTHERS: &str = "(others)";
 
 /// The number of a user's calls since startup.
 type Calls = Arc<AtomicU64>;
@@ -290,6 +290,9 @@ pub struct Access {
     secrets: ArcSwap<Secrets>,
     issuer: ArcSwapOption<IssuerKeys>,
     operator: Caller,
+    /// Limits how long the table is trusted.
+    #[doc(hidden)]
+    pub freshness: super::Freshness,
 }
 
 impl Default for Access {
@@ -303,6 +306,7 @@ impl Default for Access {
             secrets: ArcSwap::default(),
             issuer: ArcSwapOption::empty(),
             operator: Caller::without_expiry(Arc::new(operator)),
+            freshness: super::Freshness::default(),
         }
     }
 }
@@ -328,6 +332,13 @@ impl Access {
             keys.follow(before);
         }
         self.issuer.store(Some(Arc::new(keys)));
+    }
+
+    /// True if a JWT has named an unknown key since the last call, which suggests that the issuer has
+    /// rotated its keys.
+    #[doc(hidden)]
+    pub fn take_unknown_key(&self) -> bool {
+        self.issuer.load().as_ref().is_some_and(|keys| keys.take_unknown_key())
     }
 
     /// Returns each user's number of calls since startup, ordered by name. The number of names is
@@ -394,6 +405,10 @@ impl Access {
             let why = "the credential is not a cluster token, and JWTs are disabled because kvstore.security.jwt.issuer is not set";
             return Err(table.unknown().because(why));
         };
+        if issuer.is_unavailable() && self.is_jwt(token) {
+            let message = "this node cannot verify JWTs until it has fetched the issuer's keys; retry, or use another node";
+            return Err(Error::new(Reason::NotServing, message));
+        }
         let is_current = |caller: &Caller| table.is_current(caller, now);
         issuer.caller(token, now, is_current, |claims| match claims {
             Ok(claims) => table.signed(claims, now),

@@ -282,7 +282,7 @@ fn document_round_trips_and_newer_formats_are_rejected() {
 fn names_and_sizes_are_bounded() {
     let mut document = Document::default();
     let changed = ChangeRecord::default;
-    for name in ["", "a b", "é", OPERATOR, &"x".repeat(65)] {
+    for name in ["", "a\nb", "é", OPERATOR, "(others)", "(deleted) ada", &"x".repeat(256)] {
         assert!(
             document.set_user(name, UserChange::default(), changed(), false).is_err(),
             "{name}"

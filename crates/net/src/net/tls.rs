@@ -8,6 +8,7 @@
 //! | `cluster-secret` | secrets that authenticate nodes, one per line | authenticates as the operator |
 //! | `token` | - | a bearer token |
 //! | `jwks.json` | the keys of the trusted JWT issuer | - |
+//! | `jwks-ca.crt` | CAs trusted for the issuer's JWKS URL; the system CAs if absent | - |
 //!
 //! The file names match those of mounted Kubernetes secrets. A directory is first read in full
 //! ([`Files`]), and then validated for a node ([`NodeFiles`]) or a client ([`CallerSecurity`]).
@@ -19,6 +20,7 @@ mod certificate;
 mod dial;
 mod issue;
 mod node;
+mod revocable;
 
 use std::fmt;
 use std::fs::File;
@@ -38,6 +40,8 @@ pub use self::issue::{Authority, IssuedCertificate, Subject};
 pub use self::node::{
     NodeFiles, NodeRequirements, NodeSecurity, PEER_PROTOCOL, SECRETS_MAX, is_of_node,
 };
+#[doc(hidden)]
+pub use self::revocable::{Certified, Revocable, TrustWatch};
 pub use crate::compat::net_tls::*;
 
 /// Name of the file with the CA certificates.
@@ -57,6 +61,10 @@ pub const TOKEN: &str = "token";
 
 /// Name of the file with the JWT issuer's public keys.
 pub const ISSUER_KEYS: &str = "jwks.json";
+
+/// Name of the file with the CA certificates for the JWT issuer's JWKS URL.
+#[doc(hidden)]
+pub const ISSUER_CA: &str = "jwks-ca.crt";
 
 /// Maximum file size. A bundle of all public CAs is about a quarter of this.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -81,6 +89,7 @@ pub struct Files {
     secret: Option<Vec<u8>>,
     token: Option<Vec<u8>>,
     issuer_keys: Option<Vec<u8>>,
+    issuer_ca: Option<Vec<u8>>,
 }
 
 impl fmt::Debug for Files {
@@ -118,7 +127,18 @@ impl Files {
             secret: read(SECRET)?,
             token: read(TOKEN)?,
             issuer_keys: read(ISSUER_KEYS)?,
+            issuer_ca: read(ISSUER_CA)?,
         })
+    }
+
+    /// True if `ca.crt` or `jwks.json` is empty or missing, but had content in `before`.
+    #[doc(hidden)]
+    pub fn has_emptied(&self, before: &Self) -> bool {
+        [(&self.ca, &before.ca), (&self.issuer_keys, &before.issuer_keys)].iter().any(
+            |(now, before)| {
+                content(now.as_deref()).is_none() && content(before.as_deref()).is_some()
+            },
+        )
     }
 
     fn file_error(&self, name: &str, why: impl fmt::Display) -> SecurityDirError {
@@ -127,15 +147,18 @@ impl Files {
 
     /// Parses `ca.crt`. Returns `None` if the file is missing.
     fn authorities(&self) -> Result<Option<Arc<RootCertStore>>, SecurityDirError> {
-        let Some(pem) = &self.ca else { return Ok(None) };
+        self.ca.as_deref().map(|pem| self.roots(CA, pem)).transpose()
+    }
+
+    fn roots(&self, name: &str, pem: &[u8]) -> Result<Arc<RootCertStore>, SecurityDirError> {
         let mut roots = RootCertStore::empty();
-        for certificate in self.certificates(CA, pem)? {
+        for certificate in self.certificates(name, pem)? {
             let added = roots.add(certificate);
             added.map_err(|error| {
-                self.file_error(CA, format!("has an unusable certificate: {error}"))
+                self.file_error(name, format!("has an unusable certificate: {error}"))
             })?;
         }
-        Ok(Some(Arc::new(roots)))
+        Ok(Arc::new(roots))
     }
 
     fn certificates(
@@ -163,10 +186,11 @@ impl Files {
             (Some(certificate), Some(key)) => (certificate, key),
         };
         let chain = self.certificates(CERTIFICATE, certificate)?;
+        let unusable = |why| self.file_error(KEY, if is_encrypted(key) { ENCRYPTED } else { why });
         let key = PrivateKeyDer::from_pem_slice(key)
-            .map_err(|_| self.file_error(KEY, "has no private key in PEM"))?;
+            .map_err(|_| unusable("has no private key in PEM"))?;
         let signer = provider().key_provider.load_private_key(key.clone_key());
-        signer.map_err(|_| self.file_error(KEY, "has an unsupported key type"))?;
+        signer.map_err(|_| unusable("has an unsupported key type"))?;
         let fits = rustls::sign::CertifiedKey::from_der(chain.clone(), key.clone_key(), provider());
         fits.map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => {
@@ -186,7 +210,7 @@ impl Files {
     /// Describes all certificates, each with the path of its file.
     pub fn inspect(&self) -> Result<Vec<(PathBuf, CertificateInfo)>, SecurityDirError> {
         let mut found = Vec::new();
-        if let Some(pem) = &self.ca {
+        if let Some(pem) = content(self.ca.as_deref()) {
             for certificate in self.certificates(CA, pem)? {
                 let facts = facts(&certificate).map_err(|why| self.file_error(CA, why))?;
                 found.push((self.directory.join(CA), facts));
@@ -208,6 +232,20 @@ impl Files {
         std::str::from_utf8(bytes.unwrap_or_default())
             .map_err(|_| self.file_error(name, "is not UTF-8"))
     }
+}
+
+/// Returns the bytes of a file, or `None` if it is missing or has only whitespace.
+fn content(file: Option<&[u8]>) -> Option<&[u8]> {
+    file.filter(|bytes| !bytes.trim_ascii().is_empty())
+}
+
+/// The error for a private key that needs a passphrase.
+const ENCRYPTED: &str = "is encrypted with a passphrase, which is not supported; decrypt it with `openssl pkey -in FILE -out NEW_FILE`";
+
+/// True if `pem` has an encrypted private key, in PKCS #8 or in OpenSSL's traditional format.
+fn is_encrypted(pem: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(pem);
+    text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED")
 }
 
 /// True if `host` is a valid DNS name or IP address for a certificate.

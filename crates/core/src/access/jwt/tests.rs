@@ -1,8 +1,9 @@
 //! Tests which JWTs are accepted, and for how long.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use jsonwebtoken::{EncodingKey, encode, get_current_timestamp};
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
+use jsonwebtoken::jwk::Jwk;
+use jsonwebtoken::{Algorithm, EncodingKey, Header, encode, get_current_timestamp};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, PKCS_RSA_SHA256, RsaKeySize};
 use serde_json::json;
 
@@ -164,11 +165,11 @@ fn invalid_jwts_get_the_same_error_and_the_cause_is_logged() {
     let symmetric = encode(&symmetric, &claims(), &secret.expect("a secret")).expect("signed");
     let unnamed = encode(&Header::new(Algorithm::ES256), &claims(), &signer.private);
     let wrong = [
-        (headed(json!({ "alg": "none", "kid": "e" })), "JWT with a supported algorithm"),
-        (headed(json!({ "alg": "ES256", "kid": "f" })), "no key in jwks.json"),
+        (headed(json!({ "alg": "none", "kid": "e" })), "no key of the issuer"),
+        (headed(json!({ "alg": "ES256", "kid": "f" })), "no key of the issuer"),
         (headed(json!({ "alg": "ES256", "kid": "e", "crit": ["exp"] })), "is malformed"),
-        (symmetric, "no key in jwks.json"),
-        (unnamed.expect("signed"), "no key in jwks.json"),
+        (symmetric, "no key of the issuer"),
+        (unnamed.expect("signed"), "no key of the issuer"),
         (other.sign(&claims()), "signature"),
         (format!("{}.{}.{}", part(0), text(claims().to_string().as_bytes()), "AA"), "signature"),
         (format!("{}.{}.", part(0), part(1)), "signature"),
@@ -178,6 +179,12 @@ fn invalid_jwts_get_the_same_error_and_the_cause_is_logged() {
         (signer.sign(&with("iss", "https://id.example/".into())), "jwt.issuer"),
         (signer.sign(&with("aud", json!(["mail"]))), "jwt.audience"),
         (signer.sign(&with("aud", Value::Null)), "lacks one of"),
+        (signer.sign(&with("aud", "kv2".into())), "jwt.audience"),
+        (signer.sign(&with("aud", json!([]))), "jwt.audience"),
+        (signer.sign(&with("iss", Value::Null)), "lacks one of"),
+        (signer.sign(&with("exp", "never".into())), "not a valid time"),
+        (signer.sign(&with("sub", 5.into())), "not a valid user name"),
+        (signer.sign(&with("sub", "(deleted) ada".into())), "not a valid user name"),
         (signer.sign(&with("sub", "".into())), "not a valid user name"),
         (signer.sign(&with("sub", "a\nb".into())), "not a valid user name"),
         (signer.sign(&with("sub", OPERATOR.into())), "not a valid user name"),
@@ -197,6 +204,30 @@ fn invalid_jwts_get_the_same_error_and_the_cause_is_logged() {
 }
 
 #[test]
+fn es512_is_verified_with_padded_and_unpadded_keys() {
+    let generate = || EcdsaKeyPair::generate(&ECDSA_P521_SHA512_FIXED_SIGNING).expect("a key");
+    let pair = std::iter::repeat_with(generate).find(|pair| pair.public_key().as_ref()[1] == 0);
+    let pair = pair.expect("half of all keys begin with a zero");
+    let sign = |pair: &EcdsaKeyPair, algorithm: &str| {
+        let parts = [json!({ "alg": algorithm }), claims()];
+        let message = parts.map(|part| text(part.to_string().as_bytes())).join(".");
+        let signature = pair.sign(&SystemRandom::new(), message.as_bytes()).expect("signed");
+        format!("{message}.{}", text(signature.as_ref()))
+    };
+    let (x, y) = pair.public_key().as_ref()[1..].split_at(66);
+    for x in [x, &x[1..]] {
+        let key =
+            json!({ "kty": "EC", "crv": "P-521", "alg": "ES512", "x": text(x), "y": text(y) });
+        let set = json!({ "keys": [key] }).to_string();
+        let access = access(&[&Signer::edwards("d")]);
+        access.trust_issuer(IssuerKeys::new(issuer(), set.as_bytes()).expect("a usable key"));
+        assert!(reads(&identify(&access, &sign(&pair, "ES512")).expect("valid"), "a/1"));
+        assert!(identify(&access, &sign(&pair, "ES256")).is_err());
+        assert!(identify(&access, &sign(&generate(), "ES512")).is_err());
+    }
+}
+
+#[test]
 fn removing_a_key_invalidates_its_tokens_and_streams() {
     let (kept, dropped) = (Signer::elliptic("kept"), Signer::edwards("dropped"));
     let access = access(&[&kept, &dropped]);
@@ -208,6 +239,9 @@ fn removing_a_key_invalidates_its_tokens_and_streams() {
     let refused = access.renew(ends, || SystemClock.now()).expect_err("its key is gone");
     assert_eq!(refused.reason(), Reason::BadCredential);
     assert!(identify(&access, &tokens[0]).is_ok() && identify(&access, &tokens[1]).is_err());
+    access.trust_issuer(IssuerKeys::parse(issuer(), br#"{"keys": []}"#).expect("a valid set"));
+    assert!(access.renew(goes_on, || SystemClock.now()).is_err(), "the last key is gone");
+    assert!(identify(&access, &tokens[0]).is_err());
 }
 
 #[test]
@@ -252,9 +286,12 @@ fn key_set_without_a_usable_key_is_rejected() {
 fn roles_are_found_by_their_claim() {
     let claims = json!({
         "scope": "a b", "realm": { "roles": ["a", 5, "b"] }, "https://x.example/roles": ["a", "b"],
+        "kubernetes.io": { "service.account": { "name": "a b" } }, "kubernetes": { "io": {} },
     });
     let claims = claims.as_object().expect("an object");
-    for path in ["scope", "realm.roles", "https://x.example/roles"] {
+    for path in
+        ["scope", "realm.roles", "https://x.example/roles", "kubernetes.io.service.account.name"]
+    {
         assert_eq!(roles(claims, path), ["a", "b"], "{path}");
     }
     assert!(roles(claims, "realm").is_empty() && roles(claims, "realm.roles.a").is_empty());

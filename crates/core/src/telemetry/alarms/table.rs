@@ -63,7 +63,7 @@ pub struct AlarmInputs {
     /// The distinct releases that the nodes run. An empty string stands for a node that does not
     /// report its release.
     pub releases: Vec<String>,
-    /// Certificate files with their expiry times.
+    /// Certificate files that are in the last sixth of their lifetime, with their expiry times.
     pub certificates: Vec<(&'static str, Timestamp)>,
     /// Other nodes, each with the number of seconds by which its wall clock is ahead.
     pub clock_offsets: Vec<(String, f64)>,
@@ -288,7 +288,7 @@ pub static TABLE: [AlarmDefinition; 18] = [
     },
     AlarmDefinition {
         name: "certificate_ends",
-        description: "A certificate of the node expires within 14 days.",
+        description: "A certificate of the node expires within 14 days, and within a sixth of its lifetime.",
         severity: Warn,
         after: Duration::ZERO,
         condition: |inputs, _| {

@@ -165,7 +165,7 @@ pub async fn connect_as(
     Ok(ClientConnection { stream, authorization })
 }
 
-fn builder(
+pub(super) fn builder(
     roots: Arc<RootCertStore>,
 ) -> rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert> {
     ClientConfig::builder_with_provider(Arc::clone(provider()))
@@ -180,7 +180,7 @@ fn with_alpn(mut client: ClientConfig) -> Arc<ClientConfig> {
 }
 
 /// Loads the system's CA certificates.
-fn system_authorities() -> Result<Arc<RootCertStore>, String> {
+pub(super) fn system_authorities() -> Result<Arc<RootCertStore>, String> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if roots.is_empty() {

@@ -1,5 +1,7 @@
 //! Extracts the X.509 certificate fields that kvstore displays or uses for authentication.
 
+use std::time::Duration;
+
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
@@ -27,10 +29,16 @@ impl CertificateInfo {
         self.names.iter().find_map(|name| name.strip_prefix(kind))
     }
 
+    /// Returns the length of the validity period.
+    #[doc(hidden)]
+    pub fn lifetime(&self) -> Duration {
+        self.ends.saturating_since(self.begins)
+    }
+
     /// Estimates when the certificate was issued. Certificates from `kvstore cert create` are
     /// backdated by a day, and are recognized by the length of their validity period.
     pub fn made(&self) -> Timestamp {
-        let is_own = self.ends.saturating_since(self.begins) == BACKDATE + LIFETIME;
+        let is_own = self.lifetime() == BACKDATE + LIFETIME;
         if is_own { self.begins.saturating_add(BACKDATE) } else { self.begins }
     }
 }
@@ -54,6 +62,22 @@ pub fn facts(certificate: &CertificateDer<'_>) -> Result<CertificateInfo, String
         begins: time(validity.not_before.timestamp()),
         ends: time(validity.not_after.timestamp()),
         issuer: parsed.issuer().to_string(),
+    })
+}
+
+/// The TLS roles that a certificate's extended key usage allows.
+pub(super) struct Usages {
+    pub(super) server: bool,
+    pub(super) client: bool,
+}
+
+/// Returns the roles in which `certificate` is accepted. Without the extension, both are allowed.
+pub(super) fn usages(certificate: &CertificateDer<'_>) -> Usages {
+    let parsed = X509Certificate::from_der(certificate).ok();
+    let usage = parsed.as_ref().and_then(|(_, parsed)| parsed.extended_key_usage().ok()?);
+    usage.map_or(Usages { server: true, client: true }, |usage| Usages {
+        server: usage.value.server_auth,
+        client: usage.value.client_auth,
     })
 }
 

@@ -80,7 +80,9 @@ impl Authority {
         use rcgen::PublicKeyData as _;
         use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-        let key = KeyPair::from_pem(key).map_err(|_| "has no private key in PEM".to_owned())?;
+        let is_encrypted = super::is_encrypted(key.as_bytes());
+        let why = if is_encrypted { super::ENCRYPTED } else { "has no private key in PEM" };
+        let key = KeyPair::from_pem(key).map_err(|_| why.to_owned())?;
         let public = key.subject_public_key_info();
         for certificate in CertificateDer::pem_slice_iter(certificates.as_bytes()).flatten() {
             let Ok((_, parsed)) = X509Certificate::from_der(&certificate) else { continue };

@@ -2,8 +2,8 @@
 //! secrets.
 //!
 //! [`NodeFiles`] is a validated snapshot of the security directory. [`NodeSecurity`] holds the
-//! current snapshot, which can be replaced while the node runs. Existing connections are not
-//! affected by a reload.
+//! current snapshot, which can be replaced while the node runs. A reload affects an existing
+//! connection only if it removes the CA of the remote certificate; see `revocable`.
 //!
 //! # Between nodes
 //!
@@ -14,19 +14,25 @@
 use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
     ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme, version,
 };
+use tokio_util::sync::CancellationToken;
 
+use super::caller::{builder, system_authorities};
+use super::certificate::usages;
 use super::{
-    CA, CERTIFICATE, CertificateInfo, Files, Identity, SECRET, SecurityDirError, provider,
+    CA, CERTIFICATE, CertificateInfo, Files, ISSUER_CA, Identity, SECRET, SecurityDirError,
+    content, provider,
 };
 use crate::util::time::Timestamp;
 
@@ -61,7 +67,10 @@ pub struct NodeFiles {
     authorities: Option<Arc<RootCertStore>>,
     secrets: Vec<String>,
     issuer_keys: Option<Vec<u8>>,
+    issuer_authorities: Option<Arc<RootCertStore>>,
     peer_client: Arc<ClientConfig>,
+    /// Each certificate file with the certificate in it that expires first.
+    earliest: Vec<(&'static str, CertificateInfo)>,
     /// Each certificate file with its earliest expiry time.
     ends: Vec<(&'static str, Timestamp)>,
 }
@@ -102,10 +111,13 @@ impl NodeFiles {
             );
             return Err(files.file_error(CERTIFICATE, why));
         }
-        let authorities = files.authorities()?;
+        check_usages(&identity.chain[0], expected)
+            .map_err(|why| files.file_error(CERTIFICATE, why))?;
+        let ca = content(files.ca.as_deref());
+        let authorities = ca.map(|pem| files.roots(CA, pem)).transpose()?;
         if expected.peer_certificates {
             if authorities.is_none() {
-                let why = "is missing; kvstore.security.peer-certificates needs it";
+                let why = "is missing or empty; kvstore.security.peer-certificates needs it";
                 return Err(files.file_error(CA, why));
             }
             if !is_of_node(&facts.names, &expected.node) {
@@ -118,17 +130,29 @@ impl NodeFiles {
         }
         let secrets = files.secrets()?;
         check_secrets(&secrets).map_err(|why| files.file_error(SECRET, why))?;
-        let mut ends = vec![(CERTIFICATE, facts.ends)];
-        if let Some(pem) = &files.ca {
+        let mut earliest = vec![(CERTIFICATE, facts.clone())];
+        if let Some(pem) = ca {
             let all = files.certificates(CA, pem)?;
             let all = all.iter().filter_map(|certificate| super::facts(certificate).ok());
-            ends.extend(all.map(|facts| facts.ends).min().map(|first| (CA, first)));
+            earliest.extend(all.min_by_key(|facts| facts.ends).map(|first| (CA, first)));
         }
+        let ends = earliest.iter().map(|(file, facts)| (*file, facts.ends)).collect();
+        let issuer_ca = files.issuer_ca.as_deref();
+        let issuer_authorities = issuer_ca.map(|pem| files.roots(ISSUER_CA, pem)).transpose()?;
         let roots = authorities.clone().filter(|_| expected.peer_certificates);
         let peer_client = peer_client(&identity, roots);
         let peer_client = peer_client.map_err(|error| files.file_error(CERTIFICATE, error))?;
         let (issuer_keys, peer_client) = (files.issuer_keys.clone(), Arc::new(peer_client));
-        Ok(Self { identity, authorities, secrets, issuer_keys, peer_client, ends })
+        Ok(Self {
+            identity,
+            authorities,
+            secrets,
+            issuer_keys,
+            issuer_authorities,
+            peer_client,
+            earliest,
+            ends,
+        })
     }
 
     /// Describes the node's certificate.
@@ -139,6 +163,60 @@ impl NodeFiles {
     /// The certificate files, each with its earliest expiry time.
     pub fn ends(&self) -> &[(&'static str, Timestamp)] {
         &self.ends
+    }
+
+    /// The certificate files, each with the certificate in it that expires first.
+    #[doc(hidden)]
+    pub fn earliest(&self) -> &[(&'static str, CertificateInfo)] {
+        &self.earliest
+    }
+
+    /// Returns the entries of [`Self::ends`] with less than a sixth of their lifetime left at `now`.
+    /// Only these can raise an alarm, because short-lived certificates are always near their expiry.
+    #[doc(hidden)]
+    pub fn overdue(&self, now: Timestamp) -> Vec<(&'static str, Timestamp)> {
+        let all = self.earliest.iter();
+        let overdue = all.filter(|(_, it)| it.ends.saturating_since(now) <= it.lifetime() / 6);
+        overdue.map(|(file, it)| (*file, it.ends)).collect()
+    }
+
+    /// Creates the TLS configuration for the issuer's JWKS URL. Blocks.
+    #[doc(hidden)]
+    pub fn issuer_client(&self) -> Result<Arc<ClientConfig>, String> {
+        let roots = self.issuer_authorities.clone().map_or_else(system_authorities, Ok);
+        let roots = roots.map_err(|why| format!("{ISSUER_CA} {why}"))?;
+        Ok(Arc::new(builder(roots).with_no_client_auth()))
+    }
+
+    /// True if peers that have the same `ca.crt` accept this node's certificate, apart from its
+    /// validity period.
+    #[doc(hidden)]
+    pub fn trusts_itself(&self, now: Timestamp) -> bool {
+        let CertificateInfo { begins, ends, .. } = self.identity.facts;
+        let time = Duration::from_millis(now.min(ends).max(begins).as_millis());
+        self.trusts_server(&self.identity.chain, UnixTime::since_unix_epoch(time))
+    }
+
+    /// True if `ca.crt` accepts `chain` from a client at `time`.
+    pub(super) fn trusts_client(&self, chain: &[CertificateDer<'_>], time: UnixTime) -> bool {
+        let (Ok(Some(verifier)), [first, rest @ ..]) = (self.client_verifier(), chain) else {
+            return false;
+        };
+        verifier.verify_client_cert(first, rest, time).is_ok()
+    }
+
+    /// True if `ca.crt` accepts `chain` from a peer that this node connects to at `time`.
+    pub(super) fn trusts_server(&self, chain: &[CertificateDer<'_>], time: UnixTime) -> bool {
+        let (Some(roots), [first, rest @ ..]) = (&self.authorities, chain) else { return false };
+        verify_peer(roots, first, rest, time).is_ok()
+    }
+
+    /// Returns `None` if no CA is trusted.
+    fn client_verifier(&self) -> Result<Option<Arc<dyn ClientCertVerifier>>, String> {
+        let Some(roots) = &self.authorities else { return Ok(None) };
+        let (roots, provider) = (Arc::clone(roots), Arc::clone(provider()));
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider);
+        verifier.allow_unauthenticated().build().map(Some).map_err(|error| error.to_string())
     }
 
     /// The secrets accepted from other nodes. This node authenticates itself with the first secret
@@ -168,14 +246,9 @@ impl NodeFiles {
         let builder = ServerConfig::builder_with_provider(Arc::clone(provider()))
             .with_protocol_versions(&[&version::TLS13, &version::TLS12])
             .map_err(|error| error.to_string())?;
-        let builder = match &self.authorities {
+        let builder = match self.client_verifier()? {
             None => builder.with_no_client_auth(),
-            Some(roots) => {
-                let (roots, provider) = (Arc::clone(roots), Arc::clone(provider()));
-                let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider);
-                let verifier = verifier.allow_unauthenticated().build();
-                builder.with_client_cert_verifier(verifier.map_err(|error| error.to_string())?)
-            }
+            Some(verifier) => builder.with_client_cert_verifier(verifier),
         };
         let (chain, key) = (self.identity.chain.clone(), self.identity.key.clone_key());
         let mut config = builder.with_single_cert(chain, key).map_err(|error| error.to_string())?;
@@ -189,9 +262,42 @@ pub fn is_of_node(names: &[String], node: &str) -> bool {
     names.iter().any(|name| name.strip_prefix("URI:kvstore:node:") == Some(node))
 }
 
+/// Rejects a certificate that clients or peers would not accept because of its extended key usage.
+fn check_usages(
+    certificate: &CertificateDer<'_>,
+    expected: &NodeRequirements,
+) -> Result<(), &'static str> {
+    let usages = usages(certificate);
+    if !usages.server {
+        return Err(
+            "lacks the extended key usage serverAuth, so clients would reject this node; use a server certificate",
+        );
+    }
+    if expected.peer_certificates && !usages.client {
+        return Err(
+            "lacks the extended key usage clientAuth, which kvstore.security.peer-certificates requires",
+        );
+    }
+    Ok(())
+}
+
+/// Verifies that a peer's certificate is signed by one of `roots`. Does not check its names.
+fn verify_peer(
+    roots: &RootCertStore,
+    certificate: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+    now: UnixTime,
+) -> Result<(), rustls::Error> {
+    let algorithms = provider().signature_verification_algorithms.all;
+    let certificate = ParsedCertificate::try_from(certificate)?;
+    verify_server_cert_signed_by_trust_anchor(&certificate, roots, intermediates, now, algorithms)
+}
+
 fn check_secrets(secrets: &[String]) -> Result<(), String> {
     match secrets.len() {
-        0 => Err("is missing or empty; copy it from another node, or see `kvstore cert create`")?,
+        0 => Err(
+            "is missing or empty; copy it from another node, or see `kvstore cert create`; on Kubernetes, add it to the TLS secret with a projected volume",
+        )?,
         1..=SECRETS_MAX => {}
         more => Err(format!("has {more} secrets, at most {SECRETS_MAX} are allowed"))?,
     }
@@ -242,15 +348,7 @@ impl ServerCertVerifier for PeerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         if let Some(roots) = &self.roots {
-            let algorithms = provider().signature_verification_algorithms.all;
-            let certificate = ParsedCertificate::try_from(certificate)?;
-            verify_server_cert_signed_by_trust_anchor(
-                &certificate,
-                roots,
-                intermediates,
-                now,
-                algorithms,
-            )?;
+            verify_peer(roots, certificate, intermediates, now)?;
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -284,6 +382,8 @@ impl ServerCertVerifier for PeerVerifier {
 pub struct NodeSecurity {
     expected: NodeRequirements,
     current: ArcSwap<NodeFiles>,
+    /// Cancelled and replaced after the CAs in `current` have changed.
+    authorities_replaced: ArcSwap<CancellationToken>,
     /// Called with each configuration that takes effect.
     listener: OnceLock<Listener>,
 }
@@ -305,7 +405,8 @@ impl NodeSecurity {
     ) -> Result<(Self, Files), SecurityDirError> {
         let files = Files::read(directory)?;
         let current = ArcSwap::from_pointee(NodeFiles::check(&files, &expected)?);
-        Ok((Self { expected, current, listener: OnceLock::new() }, files))
+        let authorities_replaced = ArcSwap::default();
+        Ok((Self { expected, current, authorities_replaced, listener: OnceLock::new() }, files))
     }
 
     /// Calls `listener` with the current configuration, now and after every reload. Must be called
@@ -326,10 +427,20 @@ impl NodeSecurity {
         self.current.load_full()
     }
 
-    /// Uses `files` for new connections from now on.
+    /// Returns a token that is cancelled after the next change of the trusted CAs. It is a child
+    /// token, so that connections do not contend for one lock when they poll it.
+    pub(super) fn authorities_replaced(&self) -> CancellationToken {
+        self.authorities_replaced.load().child_token()
+    }
+
+    /// Uses `files` for new connections from now on, and closes the connections of removed CAs.
     pub fn exchange(&self, files: NodeFiles) {
         let files = Arc::new(files);
-        self.current.store(Arc::clone(&files));
+        let before = self.current.swap(Arc::clone(&files));
+        let [old, new] = [&before, &files].map(|it| it.authorities.as_ref().map(|all| &all.roots));
+        if old != new {
+            self.authorities_replaced.swap(Arc::default()).cancel();
+        }
         if let Some(listener) = self.listener.get() {
             listener(&files);
         }
