@@ -43,7 +43,7 @@ pub use crate::compat::backup_copy::*;
 use crate::error::{Error, Reason, Result};
 use crate::shard::Shard;
 use crate::storage;
-use crate::util::fs::{FileSystem as _, RealFileSystem, read_file, replace_file};
+use crate::util::fs::{FileSystem as _, RealFileSystem, private, read_file, replace_file};
 use crate::util::time::{Clock as _, SystemClock};
 
 const VERSION: u32 = 1;
@@ -148,7 +148,7 @@ pub fn create(
     }
     check_leftover(&unfinished)?;
     remove_all(&unfinished)
-        .and_then(|()| fs::create_dir_all(&unfinished))
+        .and_then(|()| private::create_dir_all(&unfinished))
         .map_err(|error| unwritable(directory, &error))?;
     let made = write(&unfinished, node, engine, shards, users).and_then(|mut made| {
         let failed = |error| failed("rename", &unfinished, error);

@@ -7,7 +7,6 @@
 //! An interrupted run leaves its SSTables behind, and the next run reuses them.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 
@@ -25,7 +24,7 @@ use super::{BackupError, Progress};
 use crate::error::{Error, Reason};
 use crate::net::Client;
 use crate::storage::check_table;
-use crate::util::fs::RealFileSystem;
+use crate::util::fs::{RealFileSystem, private};
 use crate::util::time::{Clock as _, SystemClock};
 
 /// Maximum concurrent file transfers.
@@ -191,7 +190,7 @@ async fn transfer_file(
         let message = format!("cannot write {}: {error}", to.display());
         Error::new(Reason::FailedPrecondition, message)
     };
-    let mut written = File::create(to).map_err(broken)?;
+    let mut written = private::create_file(to).map_err(broken)?;
     let mut read = source.read(run, node, shard, file.name.clone());
     let panicked = |error: JoinError| Error::new(Reason::Internal, error.to_string());
     let (mut bytes, mut unsynced) = (0, 0);

@@ -12,8 +12,9 @@ mod directory;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io::{self, BufReader};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -24,6 +25,7 @@ use self::directory::Directory;
 use super::cipher::{self, Key, contents_bytes};
 use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::blocking;
+use crate::util::fs::private;
 use crate::util::time::Timestamp;
 
 /// Maximum manifest size. Larger manifests are corrupt.
@@ -195,7 +197,7 @@ impl BackupTarget {
         if let Some(key) = &self.key {
             let sealed = file.with_extension("sealed");
             let seal = || {
-                let to = File::create(&sealed)?;
+                let to = private::create_file(&sealed)?;
                 key.seal(path, BufReader::new(File::open(file)?), &to)?;
                 to.sync_all()?;
                 std::fs::rename(&sealed, file)
@@ -225,7 +227,7 @@ impl BackupTarget {
         }
         let Some(key) = &self.key else { return Ok(()) };
         let open = || {
-            key.open(path, BufReader::new(File::open(&sealed)?), File::create(to)?)?;
+            key.open(path, BufReader::new(File::open(&sealed)?), private::create_file(to)?)?;
             std::fs::remove_file(&sealed)
         };
         blocking(open).map_err(|error| self.damaged(path, &error))
@@ -264,9 +266,16 @@ impl BackupTarget {
     }
 }
 
+/// Returns a builder for temporary directories that only their owner can access.
+fn private_temporary() -> tempfile::Builder<'static, 'static> {
+    let mut builder = tempfile::Builder::new();
+    builder.permissions(Permissions::from_mode(private::DIRECTORY_MODE));
+    builder
+}
+
 /// Creates a local temporary directory.
 pub(super) fn scratch() -> Result<TempDir> {
-    tempfile::tempdir().map_err(|error| {
+    private_temporary().tempdir().map_err(|error| {
         let message = format!(
             "cannot create a directory in {}: {error}; set TMPDIR to another directory",
             std::env::temp_dir().display()

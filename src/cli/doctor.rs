@@ -1,8 +1,9 @@
 //! `doctor`: diagnoses a cluster. Collects the nodes' alarms and adds problems that only a client
 //! can detect: nodes that are unreachable from this machine, host names that resolve to the wrong
-//! node, clock skew, and problems with a local data directory (`local`).
+//! node, clock skew, and problems with a local data directory (`local`, `modes`).
 
 mod local;
+mod modes;
 
 use std::collections::BTreeSet;
 

@@ -29,6 +29,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::{LIST_BYTES_MAX, StoredFile};
 use crate::error::{Error, Reason, Result};
+use crate::util::fs::private;
 
 /// Maximum retries of a request.
 const RETRIES_MAX: usize = 5;
@@ -257,7 +258,7 @@ impl Bucket {
             let message = format!("cannot write {}: {error}", to.display());
             Error::new(Reason::FailedPrecondition, message)
         };
-        let mut file = tokio::fs::File::create(to).await.map_err(broken)?;
+        let mut file = tokio::fs::File::from_std(private::create_file(to).map_err(broken)?);
         let mut parts = found.into_stream();
         while let Some(part) = parts.next().await {
             let part = part.map_err(|error| self.failed("read", path, &error))?;

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use super::{LIST_BYTES_MAX, StoredFile};
 use crate::error::{Error, Reason, Result};
-use crate::util::fs::{FileSystem as _, RealFileSystem};
+use crate::util::fs::{FileSystem as _, RealFileSystem, private};
 
 /// Name prefix of staging directories. A prune removes those left by a crash.
 const UNFINISHED: &str = ".unfinished-";
@@ -102,7 +102,7 @@ impl Directory {
         let workshop = self.staging_dir()?;
         let file = workshop.path().join("list");
         let write = || {
-            let mut opened = fs::File::create(&file)?;
+            let mut opened = private::create_file(&file)?;
             opened.write_all(content)?;
             opened.sync_all()
         };
@@ -111,9 +111,9 @@ impl Directory {
     }
 
     pub(super) fn staging_dir(&self) -> Result<TempDir> {
-        let mut builder = tempfile::Builder::new();
+        let mut builder = super::private_temporary();
         builder.prefix(UNFINISHED).rand_bytes(RANDOM_CHARACTERS);
-        let made = fs::create_dir_all(&self.0).and_then(|()| builder.tempdir_in(&self.0));
+        let made = private::create_dir_all(&self.0).and_then(|()| builder.tempdir_in(&self.0));
         made.map_err(|error| failed("create a directory in", &self.0, &error))
     }
 
@@ -127,7 +127,7 @@ impl Directory {
             missing = directory.parent();
         }
         let store = || {
-            fs::create_dir_all(parent)?;
+            private::create_dir_all(parent)?;
             fs::rename(file, &to)?;
             RealFileSystem.sync_dir(parent)?;
             let above = made.iter().filter_map(|directory| directory.parent());

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::{Resource, getrlimit};
 
-use super::ConfigArgs;
+use super::{ConfigArgs, modes};
 use crate::cli::findings::Finding;
 use crate::config::{Config, Engine};
 use crate::server::{FILES_BESIDE_TABLES, IDENTITY};
@@ -34,15 +34,25 @@ pub(super) fn check_machine(config: ConfigArgs) -> Vec<Finding> {
         }
     };
     let data = &config.storage.data_dir;
-    if config.storage.engine == Engine::Memory || !data.join(IDENTITY).exists() {
-        return Vec::new();
+    if config.storage.engine == Engine::Memory {
+        return modes::check(&config);
+    }
+    match data.join(IDENTITY).try_exists() {
+        Ok(true) => {}
+        Err(error) if data.is_dir() => {
+            let text = format!("cannot check data directory {}: {error}", data.display());
+            let remedy = "run doctor as the user that runs the node";
+            return vec![Finding::warn("data_unreadable", &[], text, remedy)];
+        }
+        Ok(false) | Err(_) => return Vec::new(),
     }
     // Mount information is only available on Linux.
     let mounts = std::fs::read_to_string(MOUNTS).unwrap_or_default();
     let full = data.canonicalize().unwrap_or_else(|_| data.clone());
     let place = file_system(&mounts, &full).and_then(|kind| check_file_system(&full, &kind));
     let limit = getrlimit(Resource::Nofile).maximum;
-    place.into_iter().chain(limit.and_then(|limit| few_files(&config, limit))).collect()
+    let limit = limit.and_then(|limit| few_files(&config, limit));
+    place.into_iter().chain(limit).chain(modes::check(&config)).collect()
 }
 
 /// Returns a finding if a file system of type `kind` is unsuitable for data.

@@ -26,8 +26,8 @@ use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriterExt as _};
 use tracing_subscriber::layer::{Layer as _, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use self::output::Lines;
 pub use self::output::LogFile;
+use self::output::{Lines, Readers};
 use self::with_id::WithId;
 use super::metrics::Metrics;
 
@@ -140,16 +140,17 @@ where
     let (output, worker) = queued(lines, "log-output");
     let dropped = vec![output.error_counter()];
     let mut guard = LogGuard { dropped, workers: vec![worker], lost, file: None };
+    // Open the main log first, so that a new directory for both logs is not private.
+    let file = options.file.as_ref().map(|path| LogFile::open(path, Readers::Umask)).transpose()?;
     let audit = match &options.audit {
-        Some(path) => Some(guard.keep(LogFile::open(path)?, path, "log-audit")),
+        Some(path) => Some(guard.keep(LogFile::open(path, Readers::Owner)?, path, "log-audit")),
         None => None,
     };
-    let Some(path) = &options.file else {
+    let Some(file) = file else {
         return Ok((Dispatch::new(subscriber(options, output, audit)), guard));
     };
-    let file = LogFile::open(path)?;
     guard.file = Some(file.clone());
-    let file = guard.keep(file, path, "log-file");
+    let file = guard.keep(file.clone(), file.path(), "log-file");
     Ok((Dispatch::new(subscriber(options, output.and(file), audit)), guard))
 }
 

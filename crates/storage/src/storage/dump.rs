@@ -42,7 +42,7 @@ use std::path::{Path, PathBuf};
 
 use super::{EntryRef, Error, KEY_BYTES_MAX, Result, Scan, Seqno, VALUE_BYTES_MAX};
 use crate::util::coding::{Cursor, VARINT_BYTES_MAX, put_slice};
-use crate::util::fs::Operation;
+use crate::util::fs::{Operation, private};
 use crate::util::time::Timestamp;
 
 const FILE_NAME: &str = "dump";
@@ -120,7 +120,7 @@ pub(super) fn sync_directory(directory: &Path) -> Result<()> {
 }
 
 fn prepare_directory(directory: &Path) -> Result<()> {
-    fs::create_dir_all(directory)
+    private::create_dir_all(directory)
         .map_err(|error| failed(Operation::CreateDir, directory, error))?;
     let mut entries =
         fs::read_dir(directory).map_err(|error| failed(Operation::List, directory, error))?;
@@ -132,7 +132,8 @@ fn prepare_directory(directory: &Path) -> Result<()> {
 
 fn write_file(path: &Path, header: Header, scan: &mut dyn Scan) -> Result<()> {
     let io = |error| failed(Operation::Write, path, error);
-    let file = File::create_new(path).map_err(|error| failed(Operation::Create, path, error))?;
+    let file = private::options().write(true).create_new(true).open(path);
+    let file = file.map_err(|error| failed(Operation::Create, path, error))?;
     let mut output = BufWriter::new(file);
     output.write_all(&encode_header(header)).map_err(io)?;
     let mut entries = 0u64;

@@ -2,6 +2,8 @@
 //!
 //! This module must not depend on the rest of the crate.
 
+#[doc(hidden)]
+pub mod blocking;
 pub mod coding;
 pub mod fs;
 pub(crate) mod interleave;

@@ -14,6 +14,7 @@ use super::commit::PoisonOnPanic;
 use super::error::{Error, Result};
 use super::state::{Shared, State};
 use super::{Background, Level, Position};
+use crate::util::blocking::may_block;
 
 /// A function to call with the outcome.
 pub(super) type Callback = Box<dyn FnOnce(Result<()>) + Send>;
@@ -90,7 +91,7 @@ impl Shared {
                 self.drive();
                 state = self.state.lock();
             } else {
-                self.callbacks_called.wait(&mut state);
+                may_block(|| self.callbacks_called.wait(&mut state));
             }
         }
         state.count_request(position, level);

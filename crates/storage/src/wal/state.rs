@@ -20,6 +20,7 @@ use super::segment::{SEGMENT_HEADER_BYTES, Segment};
 use super::status::{Counts, Status};
 use super::sync::{Condvar, Mutex};
 use super::{Kind, Level, Options, Owner, Position, Record};
+use crate::util::blocking::may_block;
 use crate::util::fs::FileSystem;
 
 /// Bodies of at least this size are copied outside the lock, into a separate chunk.
@@ -182,14 +183,14 @@ impl Shared {
             if !state.buffer_fits(bytes, self.options.buffer_bytes_max) {
                 state.counts.buffer_full += 1;
                 let last = state.last;
-                self.write_through(&mut state, last)?;
+                may_block(|| self.write_through(&mut state, last))?;
             } else if state.active_fits(bytes) {
                 break;
             } else if state.roll(bytes) {
                 state.files_work = true;
                 self.files_due.notify_one();
-            } else if !self.extend_active(&mut state, bytes) {
-                state = self.make_segment(state, bytes)?;
+            } else if !may_block(|| self.extend_active(&mut state, bytes)) {
+                state = may_block(|| self.make_segment(state, bytes))?;
                 state.counts.segments_late += 1;
             }
         }

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::telemetry::Episode;
+use crate::util::fs::private;
 
 /// How long a destination must accept every line before it counts as recovered. The delay is needed
 /// because the line that reports the recovery may itself fail.
@@ -109,14 +110,24 @@ struct Open {
     /// file.
     missing: bool,
     refused: Episode,
+    readers: Readers,
+}
+
+/// Who may read a log file that the node creates.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Readers {
+    /// Only the owner.
+    Owner,
+    /// All users that the process's umask allows, such as a log collector.
+    Umask,
 }
 
 impl LogFile {
     /// Opens `path` for appending. Creates the file and its directory if necessary.
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
-        let (file, identity) = append(path)?;
+    pub(super) fn open(path: &Path, readers: Readers) -> io::Result<Self> {
+        let (file, identity) = append(path, readers)?;
         let (looked, refused) = (Instant::now(), Episode::new(Duration::ZERO));
-        let open = Open { file, identity, looked, missing: false, refused };
+        let open = Open { file, identity, looked, missing: false, refused, readers };
         Ok(Self { path: Arc::new(path.to_owned()), open: Arc::new(Mutex::new(open)) })
     }
 
@@ -152,7 +163,7 @@ impl Write for LogFile {
 
 impl Open {
     fn renew(&mut self, path: &Path) -> io::Result<()> {
-        let (file, identity) = append(path)?;
+        let (file, identity) = append(path, self.readers)?;
         (self.file, self.identity, self.missing) = (file, identity, false);
         Ok(())
     }
@@ -178,14 +189,17 @@ impl Open {
     }
 }
 
-fn append(path: &Path) -> io::Result<(File, (u64, u64))> {
+fn append(path: &Path, readers: Readers) -> io::Result<(File, (u64, u64))> {
     let name = |error: io::Error| {
         io::Error::new(error.kind(), format!("log file {}: {error}", path.display()))
     };
-    if let Some(directory) = path.parent() {
-        fs::create_dir_all(directory).map_err(name)?;
-    }
-    let file = OpenOptions::new().create(true).append(true).open(path).map_err(name)?;
+    let directory = path.parent().unwrap_or(Path::new(""));
+    let (created, mut options) = match readers {
+        Readers::Owner => (private::create_dir_all(directory), private::options()),
+        Readers::Umask => (fs::create_dir_all(directory), OpenOptions::new()),
+    };
+    created.map_err(name)?;
+    let file = options.create(true).append(true).open(path).map_err(name)?;
     let found = file.metadata().map_err(name)?;
     Ok((file, (found.dev(), found.ino())))
 }
@@ -231,7 +245,7 @@ mod tests {
     fn log_file_is_reopened_after_rotation() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (path, old) = (dir.path().join("kv.log"), dir.path().join("kv.log.1"));
-        let mut log = LogFile::open(&path).expect("it can be created");
+        let mut log = LogFile::open(&path, Readers::Umask).expect("it can be created");
         let mut line = |text: &str| log.write_all(text.as_bytes()).expect("it can be written");
         line("a");
         fs::rename(&path, &old).expect("it is there");

@@ -28,6 +28,7 @@ use std::sync::{Arc, Weak};
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 
+use crate::util::blocking::{is_thread_shared, may_block};
 use crate::util::fs::{File, FileSystem};
 
 /// A bounded set of open table files, shared by all engines of an environment.
@@ -139,7 +140,7 @@ impl TableHandle {
     #[cold]
     fn reopen(&self) -> io::Result<Arc<OpenFile>> {
         let owner = &self.owner;
-        let open = Arc::new(OpenFile(owner.fs.open(&self.path)?));
+        let open = Arc::new(OpenFile(may_block(|| owner.fs.open(&self.path))?));
         owner.opened.fetch_add(1, Ordering::Relaxed);
         let mut ring = owner.ring.lock();
         // If two threads open the file at the same time, the first one wins.
@@ -162,7 +163,13 @@ fn unsupported() -> io::Error {
 
 impl File for TableHandle {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.with(|file| file.read_at(buffer, offset))
+        self.with(|file| {
+            // A read from the page cache is cheaper than handing off the thread's other tasks.
+            if is_thread_shared() && file.try_read_cached(buffer, offset) {
+                return Ok(buffer.len());
+            }
+            may_block(|| file.read_at(buffer, offset))
+        })
     }
 
     fn write_at(&self, _: &[u8], _: u64) -> io::Result<()> {

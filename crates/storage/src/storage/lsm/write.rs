@@ -10,6 +10,7 @@ use super::key::SEQNO_MAX;
 use super::shared::KIND_BATCH;
 use crate::storage::limits::check_batch;
 use crate::storage::{Durability, Error, Result, Seqno, WriteBatch};
+use crate::util::blocking::may_block;
 use crate::wal::{Level, Position};
 
 /// Cold entries (overwritten versions and reserved keys) may use up to 1/`COLD_PARTS_MIN` of the
@@ -135,10 +136,10 @@ impl Engine {
             match self.pacer.admit(bytes as u64, || self.shared.started.elapsed()) {
                 Admission::Now => return Ok(()),
                 Admission::After(delay) => {
-                    self.wait_shortly(delay);
+                    may_block(|| self.wait_shortly(delay));
                     return Ok(());
                 }
-                Admission::Stop => self.wait_for_progress()?,
+                Admission::Stop => may_block(|| self.wait_for_progress())?,
             }
         }
     }

@@ -45,7 +45,8 @@ use super::group::{GroupSync, Round};
 use crate::storage::dump::sync_directory;
 use crate::storage::limits::reserve_for;
 use crate::storage::{Durability, Error, Result, WriteBatch};
-use crate::util::fs::Operation;
+use crate::util::blocking::may_block;
+use crate::util::fs::{Operation, private};
 
 const DATABASE_DIRECTORY: &str = "sled";
 const LOCK_FILE: &str = "lock";
@@ -105,10 +106,13 @@ impl Store {
     /// Opens the database under `directory`, or creates it. Its content is durable when this
     /// returns.
     pub(super) fn open(directory: &Path, options: &SledOptions) -> Result<Self> {
-        fs::create_dir_all(directory)
+        private::create_dir_all(directory)
             .map_err(|error| Error::io(Operation::CreateDir, directory, error))?;
         let lock = lock(directory)?;
         let root = directory.join(DATABASE_DIRECTORY);
+        // sled creates its files with the default mode, so only their directory protects them.
+        private::create_dir_all(&root)
+            .map_err(|error| Error::io(Operation::CreateDir, &root, error))?;
         let paths = Paths {
             directory: directory.to_owned(),
             log: root.join("db"),
@@ -157,7 +161,8 @@ impl Store {
         operation: &'static str,
         call: impl FnOnce() -> sled::Result<T>,
     ) -> Result<T> {
-        guarded(operation, &self.paths, call)
+        // sled may do page I/O in any call.
+        may_block(|| guarded(operation, &self.paths, call))
     }
 
     /// Returns the next row of an iteration over a tree.
@@ -311,7 +316,7 @@ impl Store {
 
 fn lock(directory: &Path) -> Result<File> {
     let path = directory.join(LOCK_FILE);
-    let file = File::options()
+    let file = private::options()
         .create(true)
         .truncate(false)
         .write(true)

@@ -43,6 +43,8 @@
 mod memory;
 mod mirrored;
 mod operation;
+#[doc(hidden)]
+pub mod private;
 mod real;
 mod sealed;
 #[cfg(any(test, feature = "testing"))]
@@ -126,6 +128,14 @@ pub trait File: fmt::Debug + Send + Sync {
     /// Reads into `buffer`, starting at `offset`. A short read means that the end of the file was
     /// reached.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
+
+    /// Tries to fill `buffer` from the operating system's page cache, without waiting for the disk.
+    /// If this returns false, the buffer's content is unspecified, and [`Self::read_at`] must be
+    /// used instead.
+    #[doc(hidden)]
+    fn try_read_cached(&self, _buffer: &mut [u8], _offset: u64) -> bool {
+        false
+    }
 
     /// Writes all of `bytes` at `offset`. The file grows if they reach past its end. After an error
     /// any part of them may have been written, and the size may have changed accordingly.

@@ -1,4 +1,5 @@
-//! The [`FileSystem`] implementation for real disks: thin wrappers around system calls.
+//! The [`FileSystem`] implementation for real disks: thin wrappers around system calls. New
+//! files and directories are accessible to their owner only.
 
 use std::fs::{self, OpenOptions, TryLockError};
 use std::io;
@@ -9,7 +10,7 @@ use std::sync::Arc;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::io::Errno;
 
-use super::{DirLock, File, FileSystem, LOCK_FILE, Space};
+use super::{DirLock, File, FileSystem, LOCK_FILE, Space, private};
 
 /// Chunk size for writing zeros on file systems without `fallocate`.
 const ZEROS_BYTES: usize = 1 << 20;
@@ -20,7 +21,7 @@ pub struct RealFileSystem;
 
 impl FileSystem for RealFileSystem {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let file = OpenOptions::new().read(true).write(true).create_new(true).open(path)?;
+        let file = private::options().read(true).write(true).create_new(true).open(path)?;
         Ok(Arc::new(RealFile { file }))
     }
 
@@ -59,7 +60,7 @@ impl FileSystem for RealFileSystem {
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        fs::create_dir_all(dir)
+        private::create_dir_all(dir)
     }
 
     fn remove_dir(&self, dir: &Path) -> io::Result<()> {
@@ -80,7 +81,7 @@ impl FileSystem for RealFileSystem {
 
     fn lock(&self, dir: &Path) -> io::Result<DirLock> {
         let path = dir.join(LOCK_FILE);
-        let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
+        let file = private::options().write(true).create(true).truncate(false).open(path)?;
         match file.try_lock() {
             Ok(()) => Ok(DirLock::new(FileLock(file))),
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
@@ -145,6 +146,15 @@ impl File for RealFile {
             }
         }
         Ok(read)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn try_read_cached(&self, buffer: &mut [u8], offset: u64) -> bool {
+        use rustix::io::{ReadWriteFlags, preadv2};
+        // Any error or short read counts as a miss, because some file systems reject the flag.
+        let length = buffer.len();
+        let buffers = &mut [io::IoSliceMut::new(buffer)];
+        preadv2(&self.file, buffers, offset, ReadWriteFlags::NOWAIT) == Ok(length)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
@@ -218,6 +228,16 @@ mod tests {
         assert_eq!(file.read_at(&mut bytes, 1).expect("read"), 2);
         let error = file.read_exact_at(&mut bytes, 1).expect_err("too short");
         assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
+    }
+
+    #[test]
+    fn cached_read_returns_the_whole_range_or_misses() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let file = RealFileSystem.create(&dir.path().join("a")).expect("created");
+        file.write_at(b"abcdef", 0).expect("written");
+        let mut bytes = [0; 3];
+        assert!(!file.try_read_cached(&mut bytes, 2) || &bytes == b"cde");
+        assert!(!file.try_read_cached(&mut bytes, 4), "the range ends after the file");
     }
 
     #[test]

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use super::BlockCache;
 use super::queues::{Owner, Queue};
 use crate::storage::Result;
+use crate::util::blocking::may_block;
 
 /// The access count of a block saturates at this value.
 const USAGE_MAX: u8 = 3;
@@ -141,7 +142,7 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
             return Ok(block);
         }
         let shared = self.join(index);
-        let result = shared.get_or_init(|| {
+        let load = || {
             // Another read may have completed between the slot check and `join`.
             if let Some(block) = self.get_owned(index) {
                 return Ok(block);
@@ -149,7 +150,14 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
             let (block, bytes) = read()?;
             self.cache.reads.fetch_add(1, Ordering::Relaxed);
             Ok(self.insert(index, block, bytes))
-        });
+        };
+        // The in-flight list and this thread hold one reference each. A third belongs to another
+        // reader, which this thread may have to wait for.
+        let result = if Arc::strong_count(&shared) > 2 {
+            may_block(|| shared.get_or_init(load))
+        } else {
+            shared.get_or_init(load)
+        };
         self.leave(index, &shared);
         result.clone()
     }

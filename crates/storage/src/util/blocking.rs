@@ -1,0 +1,40 @@
+//! Lets an async runtime move its other tasks off a thread that is about to wait for the disk.
+//!
+//! Most engine reads and log appends are served from memory, and cost less than a thread hand-off.
+//! Only the storage layer can detect the exceptions, such as a read that misses the page cache or an
+//! append that finds the write buffer full. It runs those in `may_block`, which calls the
+//! [`Scheduler`] that the program has installed. Without a scheduler, the work runs directly.
+
+use std::sync::OnceLock;
+
+static SCHEDULER: OnceLock<Scheduler> = OnceLock::new();
+
+/// The functions through which the storage layer cooperates with an async runtime.
+#[derive(Debug, Clone, Copy)]
+pub struct Scheduler {
+    /// Returns true if the current thread may have other tasks that `block` can move.
+    pub is_thread_shared: fn() -> bool,
+    /// Moves the other tasks off the current thread, and calls its argument once on this thread.
+    /// Called only if `is_thread_shared` returns true.
+    pub block: fn(&mut dyn FnMut()),
+}
+
+impl Scheduler {
+    /// Installs the scheduler for the whole process. Only the first call has an effect.
+    pub fn install(self) {
+        SCHEDULER.get_or_init(|| self);
+    }
+}
+
+/// Returns true if [`may_block`] would hand off the current thread's other tasks.
+pub(crate) fn is_thread_shared() -> bool {
+    SCHEDULER.get().is_some_and(|scheduler| (scheduler.is_thread_shared)())
+}
+
+/// Runs `work`, which waits for the disk or for a thread that does, on the current thread.
+pub(crate) fn may_block<T>(work: impl FnOnce() -> T) -> T {
+    let Some(scheduler) = SCHEDULER.get().filter(|_| is_thread_shared()) else { return work() };
+    let (mut work, mut result) = (Some(work), None);
+    (scheduler.block)(&mut || result = work.take().map(|work| work()));
+    result.expect("the scheduler calls the work once")
+}
