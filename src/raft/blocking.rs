@@ -5,6 +5,11 @@
 //! heartbeats. tokio moves them to another thread ([`block_in_place`]), which costs a few
 //! microseconds, so use this for disk I/O only and not for in-memory work.
 //!
+//! Most engine reads and log appends never reach the disk, so their callers do not use [`blocking`].
+//! Instead, the storage layer calls it at the moment when it has to wait
+//! ([`install_storage_scheduler`]). The calling task then waits too, including all other futures
+//! within that task, so long reads should use [`offload`].
+//!
 //! Simulations use a single-threaded runtime. There the work runs inline, which keeps runs with the
 //! same seed deterministic.
 //!
@@ -15,10 +20,25 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::sync::Semaphore;
 use tokio::task::{JoinError, block_in_place, spawn_blocking};
+
+use crate::util::blocking::Scheduler;
 
 /// Interval at which `wait_while` polls its condition.
 const POLL: Duration = Duration::from_millis(1);
+
+/// Maximum number of concurrent [`offload`] calls on multi-threaded runtimes. [`block_in_place`]
+/// takes the replacement worker from the same pool of 512 threads, and all tasks stall if slow reads
+/// have exhausted that pool.
+const OFFLOADS_MAX: usize = 128;
+
+static OFFLOADS: Semaphore = Semaphore::const_new(OFFLOADS_MAX);
+
+/// Makes the storage layer run its waits for the disk in [`blocking`], in the whole process.
+pub(crate) fn install_storage_scheduler() {
+    Scheduler { is_thread_shared: has_threads, block: |work| block_in_place(work) }.install();
+}
 
 /// Runs `work`, which may block on the disk, without stalling other tasks.
 pub(crate) fn blocking<T>(work: impl FnOnce() -> T) -> T {
@@ -34,7 +54,13 @@ pub(crate) async fn offload<T: Send + 'static>(
     if super::types::is_seeded() {
         return Ok(work());
     }
-    spawn_blocking(work).await
+    let permit = if has_threads() { OFFLOADS.acquire().await.ok() } else { None };
+    spawn_blocking(move || {
+        // The work continues if its caller is cancelled, so the work holds the permit.
+        let _permit = permit;
+        work()
+    })
+    .await
 }
 
 /// Blocks while `condition` is true, for at most `limit`. Called from work that runs in

@@ -9,6 +9,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
@@ -21,8 +22,12 @@ use super::record::{
 };
 use super::tail::Tail;
 use super::{Shared, durable_level, io_error};
+use crate::raft::blocking::blocking;
 use crate::raft::types::{Entry, GroupId, LogId, Vote};
 use crate::wal::{self, Kind, Level, Owner, Position};
+
+/// After waiting this long for a group's lock, a task assumes that the holder waits for the disk.
+const LOCK_WAIT_INLINE_MAX: Duration = Duration::from_micros(200);
 
 /// A handle to one group's Raft log. Clones share the same log.
 #[derive(Debug, Clone)]
@@ -34,7 +39,7 @@ pub struct GroupLog {
 #[derive(Debug)]
 pub(super) struct Group {
     pub(super) id: GroupId,
-    pub(super) state: Mutex<GroupState>,
+    state: Mutex<GroupState>,
     /// Size of the tail cache in bytes, readable without the lock.
     pub(super) cached_bytes: AtomicUsize,
     pub(super) flushes: Flushes,
@@ -74,6 +79,13 @@ impl Group {
     pub(super) fn new(id: GroupId, state: GroupState) -> Arc<Self> {
         let (cached_bytes, flushes) = (AtomicUsize::new(0), Flushes::default());
         Arc::new(Self { id, state: Mutex::new(state), cached_bytes, flushes })
+    }
+
+    /// Locks the state. An append may hold the lock while it waits for the disk, and that must not
+    /// block the runtime's worker through another task that needs the lock.
+    pub(super) fn lock(&self) -> MutexGuard<'_, GroupState> {
+        let locked = self.state.try_lock_for(LOCK_WAIT_INLINE_MAX);
+        locked.unwrap_or_else(|| blocking(|| self.state.lock()))
     }
 
     pub(super) const fn owner(&self) -> Owner {
@@ -154,7 +166,7 @@ impl Shared {
     fn renew_idle(self: &Arc<Self>) {
         let groups: Vec<_> = self.groups.read().values().cloned().collect();
         for group in groups {
-            let mut state = group.state.lock();
+            let mut state = group.lock();
             let idle = state.index.is_empty() && !state.forgotten;
             let old = |at: Position| at.segment() < self.wal.end().segment();
             if !idle || !state.state_at.is_some_and(old) {
@@ -177,7 +189,7 @@ impl GroupLog {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, GroupState> {
-        self.group.state.lock()
+        self.group.lock()
     }
 
     /// Returns true if the group has never voted, has no entries and has never purged any.
@@ -451,7 +463,7 @@ impl Shared {
             let cached_bytes = |group: &&Arc<Group>| group.cached_bytes.load(Ordering::Relaxed);
             let fullest = self.groups.read().values().max_by_key(cached_bytes).cloned();
             let Some(group) = fullest.filter(|group| cached_bytes(&group) > 0) else { return };
-            let mut state = group.state.lock();
+            let mut state = group.lock();
             state.tail.evict(above);
             self.count_tail(&group, &state);
         }

@@ -46,7 +46,8 @@
 //! # Why async tasks may call this module
 //!
 //! No runtime thread waits for an fdatasync here, because durability is reported through callbacks.
-//! A few short waits remain:
+//! The remaining waits run in [`blocking`](super::blocking), so they delay only the calling task and
+//! tasks that need the same group's lock:
 //!
 //! * `Wal::append` copies into an in-memory buffer. When the buffer is full
 //!   ([`LogOptions::buffer_bytes_max`], 16 MiB), it writes to the page cache, which takes
@@ -56,7 +57,7 @@
 //! * `Wal::on_level` blocks while 65,536 callbacks are pending. A group has one callback per
 //!   unsynced append, and openraft merges queued appends, so reaching the limit would take that
 //!   many appends within one sync. The wait ends when that sync completes.
-//! * A read that misses the tail cache reads from disk, under [`blocking`](super::blocking).
+//! * A read that misses the tail cache reads from disk.
 //!
 //! # Failures
 //!
@@ -210,6 +211,8 @@ impl LogStore {
     /// log open; `InvalidData` for corruption, with the file and offset; `InvalidInput` if a newer
     /// release wrote the log.
     pub fn open(fs: Arc<dyn FileSystem>, dir: PathBuf, options: LogOptions) -> io::Result<Self> {
+        // Every node opens its log before any task reads or writes storage.
+        super::blocking::install_storage_scheduler();
         let mut replays = BTreeMap::<GroupId, Replay>::new();
         let visit = |record: RecordRef<'_>| replay(&dir, &mut replays, record, |_, _| ());
         let (wal, _) = Wal::open(fs, dir.clone(), options.wal(), visit).map_err(io_error)?;
@@ -233,7 +236,7 @@ impl LogStore {
     /// Returns the groups with records in the log.
     pub fn groups(&self) -> Vec<GroupId> {
         let groups = self.shared.groups.read();
-        let found = groups.values().filter(|group| group.state.lock().needed().is_some());
+        let found = groups.values().filter(|group| group.lock().needed().is_some());
         found.map(|group| group.id).collect()
     }
 
@@ -260,7 +263,7 @@ impl LogStore {
         };
         self.groups().into_iter().filter(|group| *group != GroupId::META).any(|group| {
             let log = self.group(group);
-            let first = log.group.state.lock().index.range().start;
+            let first = log.group.lock().index.range().start;
             log.entries(first).any(is_write)
         })
     }
@@ -292,7 +295,7 @@ impl LogStore {
         }
         let groups = self.shared.groups.read();
         let oldest = groups.values().filter_map(|group| {
-            let oldest = group.state.lock().index.oldest()?;
+            let oldest = group.lock().index.oldest()?;
             (oldest.segment() < wal.end.segment()).then_some((oldest, group.id))
         });
         Some(oldest.min()?.1)
@@ -301,7 +304,7 @@ impl LogStore {
     /// Evicts old entries from the tail caches. Called about once a second.
     pub fn trim(&self) {
         for group in self.shared.groups.read().values() {
-            let mut state = group.state.lock();
+            let mut state = group.lock();
             state.tail.tick();
             self.shared.count_tail(group, &state);
         }
@@ -311,7 +314,7 @@ impl LogStore {
     pub fn status(&self) -> LogStatus {
         let wal = self.shared.wal.status();
         let status = |group: &Arc<Group>| {
-            let state = group.state.lock();
+            let state = group.lock();
             Some(GroupLogStatus {
                 group: group.id,
                 first: state.index.first(),

@@ -1,7 +1,8 @@
 //! Tests one replica on a paused clock. The test plays the replica's peers and controls its disk,
-//! so that every interleaving is exact.
+//! so that every interleaving is exact. Only `slow_disk` uses threads and real time.
 
 mod guards;
+mod slow_disk;
 mod standalone;
 
 use std::future::{pending, ready};
@@ -24,6 +25,7 @@ use crate::raft::{Budget, CommitterRuntime, Committers, DiskSpace};
 use crate::storage::memory::MemoryEnvironment;
 use crate::ticket::{Ticket, ticket};
 use crate::types::{Key, Value};
+use crate::util::fs::FileSystem;
 use crate::util::fs::sim::SimFileSystem;
 use crate::util::time::SystemClock;
 use crate::wal::Level;
@@ -72,26 +74,7 @@ impl Fixture {
             }
         });
         let peers = Arc::<Peers>::default();
-        let fs = Arc::new(fs);
-        let settings = Settings {
-            cluster: uuid::Uuid::nil(),
-            node: node(1),
-            election_timeout: ELECTION_TIMEOUT,
-            heartbeat_interval: Duration::from_millis(150),
-            log_keep: 0,
-            log_sent_bytes: 0,
-            stale_max: None,
-            follower_reads: true,
-            budget: Budget::new(1 << 20),
-            room: Arc::new(DiskSpace::new(fs.clone(), "/log".into(), 0)),
-            safety: Level::Sync,
-            committers: Arc::new(Committers::new(CommitterRuntime::Tasks)),
-            transport: peers.clone(),
-            metrics: Arc::default(),
-            clock: Arc::new(SystemClock),
-            outbox: "/outbox".into(),
-            fs,
-        };
+        let settings = settings(1, Arc::new(fs), peers.clone());
         let state = empty_state(&log);
         let replica = Replica::start(GROUP, 1, log, state, settings, mode).await;
         Self { replica: replica.expect("the replica starts"), peers, disk_stalled }
@@ -99,14 +82,37 @@ impl Fixture {
 
     /// Returns `change` as a queued command, and the ticket of its client.
     fn command(&self, change: Change) -> (QueuedCommands, Ticket) {
-        let (caller, ticket) = ticket();
-        let command = Command { change, request_id: None };
-        let bytes = self.replica.settings.budget.take(1).expect("the budget suffices");
-        (
-            QueuedCommands::new(Origin::Caller { command, caller, maybe_applied: false }, bytes),
-            ticket,
-        )
+        queued(&self.replica, change)
     }
+}
+
+fn settings(id: ReplicaId, fs: Arc<dyn FileSystem>, transport: Arc<dyn Transport>) -> Settings {
+    Settings {
+        cluster: uuid::Uuid::nil(),
+        node: node(id),
+        election_timeout: ELECTION_TIMEOUT,
+        heartbeat_interval: Duration::from_millis(150),
+        log_keep: 0,
+        log_sent_bytes: 0,
+        stale_max: None,
+        follower_reads: true,
+        budget: Budget::new(1 << 20),
+        room: Arc::new(DiskSpace::new(fs.clone(), "/".into(), 0)),
+        safety: Level::Sync,
+        committers: Arc::new(Committers::new(CommitterRuntime::Tasks)),
+        transport,
+        metrics: Arc::default(),
+        clock: Arc::new(SystemClock),
+        outbox: "/outbox".into(),
+        fs,
+    }
+}
+
+fn queued(replica: &Replica, change: Change) -> (QueuedCommands, Ticket) {
+    let (caller, ticket) = ticket();
+    let command = Command { change, request_id: None };
+    let bytes = replica.settings.budget.take(1).expect("the budget suffices");
+    (QueuedCommands::new(Origin::Caller { command, caller, maybe_applied: false }, bytes), ticket)
 }
 
 fn empty_state(log: &GroupLog) -> Arc<ReplicaState> {
