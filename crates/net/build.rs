@@ -19,9 +19,11 @@ const PUBLIC: [&str; 3] =
 /// The packages that have REST routes.
 const PACKAGES: [&str; 2] = ["kvstore.v1", "kvstore.admin.v1"];
 
-/// Protocols used only between nodes and for exporting traces.
-const PRIVATE: [&str; 2] =
-    ["kvstore/raft/v1/raft.proto", "opentelemetry/proto/collector/trace/v1/trace_service.proto"];
+/// Protocols used only between nodes and for exporting traces, each with its gRPC codec.
+const PRIVATE: [(&str, &str); 2] = [
+    ("kvstore/raft/v1/raft.proto", "crate::proto::peer_codec::PeerCodec"),
+    ("opentelemetry/proto/collector/trace/v1/trace_service.proto", "tonic_prost::ProstCodec"),
+];
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed={PROTO}");
@@ -42,9 +44,12 @@ fn main() -> Result<(), Box<dyn Error>> {
         .extern_path(".google.protobuf", "::pbjson_types")
         .compile_fds(compiler.file_descriptor_set())?;
 
-    let mut private = protox::Compiler::new([PROTO])?;
-    private.include_source_info(true).open_files(PRIVATE)?;
-    tonic_prost_build::configure().bytes(".").compile_fds(private.file_descriptor_set())?;
+    for (file, codec) in PRIVATE {
+        let mut private = protox::Compiler::new([PROTO])?;
+        private.include_source_info(true).open_file(file)?;
+        let builder = tonic_prost_build::configure().bytes(".").codec_path(codec);
+        builder.compile_fds(private.file_descriptor_set())?;
+    }
 
     pbjson_build::Builder::new()
         .register_descriptors(&descriptors)?

@@ -5,7 +5,10 @@
 //! the generated REST router refers to messages by those paths. Other code uses the short names
 //! [`v1`], [`admin`], [`raft`] and [`otlp`].
 
-mod codec;
+#[doc(hidden)]
+pub mod codec;
+#[doc(hidden)]
+pub mod peer_codec;
 
 pub use kvstore::admin::v1 as admin;
 pub use kvstore::raft::v1 as raft;

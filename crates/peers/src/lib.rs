@@ -53,6 +53,9 @@ mod compat;
 mod dial;
 mod exchange;
 mod files;
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub mod fuzzing;
 mod grpc;
 mod handshake;
 mod join;

@@ -134,7 +134,7 @@ impl PeerService {
                 .max_encoding_message_size(MESSAGE_BYTES_MAX)
         };
         let (calls, streams) = (server(HANDSHAKE_BYTES_MAX), server(MESSAGE_BYTES_MAX));
-        PeerServer { calls, streams, secured: None }
+        PeerServer { service: self, calls, streams, secured: None }
     }
 
     /// Converts this into a tonic service for one TLS connection.
@@ -173,9 +173,10 @@ fn token(metadata: &MetadataMap) -> Bytes {
 }
 
 /// [`PeerService`] with message size limits. `Handshake` and `Join` get a small limit, because
-/// their requests are read before the client is authenticated.
+/// their clients need not be members.
 #[derive(Clone)]
 pub struct PeerServer {
+    service: PeerService,
     calls: RaftServiceServer<PeerService>,
     streams: RaftServiceServer<PeerService>,
     secured: Option<TlsInfo>,
@@ -203,6 +204,14 @@ where
             request.extensions_mut().insert(secured.clone());
         }
         let path = request.uri().path();
+        if path.ends_with("/Join") {
+            // tonic buffers a unary request before it calls the handler. Check the token first, so
+            // that an unauthenticated client cannot make the node hold unfinished requests.
+            let token = token(&MetadataMap::from_headers(request.headers().clone()));
+            if let Err(rejection) = self.service.0.sessions.check_issued(&token) {
+                return Box::pin(std::future::ready(Ok(Status::from(rejection).into_http())));
+            }
+        }
         if path.ends_with("/Handshake") || path.ends_with("/Join") {
             self.calls.call(request)
         } else {
@@ -289,11 +298,7 @@ impl RaftService for PeerService {
         request: Request<Streaming<HandshakeRequest>>,
     ) -> Result<Response<Self::HandshakeStream>, Status> {
         let handshake = Handshake::begin(&self.0, request.extensions().get().cloned())?;
-        let steps = stream::try_unfold((handshake, request.into_inner()), |mut state| async move {
-            let (handshake, steps) = &mut state;
-            Ok(handshake.answer(steps).await?.map(|answer| (answer, state)))
-        });
-        Ok(Response::new(steps.boxed()))
+        Ok(Response::new(handshake.spawn(request.into_inner()).boxed()))
     }
 
     type ExchangeStream = Exchange<Streaming<ExchangeRequest>>;

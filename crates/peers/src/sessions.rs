@@ -75,13 +75,22 @@ impl Sessions {
 
     /// Consumes `token` for a join request, and returns its session.
     pub(super) fn admit(&self, token: &[u8]) -> Result<Session, PeerRejection> {
-        self.take(token).ok_or_else(|| no_session("the request has no valid handshake token"))
+        self.take(token).ok_or_else(no_join_session)
+    }
+
+    /// Checks that `token` was issued, without consuming it.
+    pub(super) fn check_issued(&self, token: &[u8]) -> Result<(), PeerRejection> {
+        if self.0.lock().contains_key(token) { Ok(()) } else { Err(no_join_session()) }
     }
 
     fn take(&self, token: &[u8]) -> Option<Session> {
         let (session, since) = self.0.lock().remove(token)?;
         (since.elapsed() < TOKEN_AGE_MAX).then_some(session)
     }
+}
+
+fn no_join_session() -> PeerRejection {
+    no_session("the request has no valid handshake token")
 }
 
 fn no_session(why: &str) -> PeerRejection {

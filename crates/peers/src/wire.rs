@@ -24,7 +24,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Buf as _, BufMut as _, Bytes};
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use futures::{Stream, StreamExt as _};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -35,6 +35,7 @@ use tonic::Status;
 
 use super::rejection::PeerRejection;
 use super::{HANDSHAKE_BYTES_MAX, MESSAGE_BYTES_MAX};
+use crate::proto::peer_codec::{PeerMessage, decode};
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// The preamble that both sides of a direct lane send. It is recognizable by its first byte,
@@ -55,6 +56,10 @@ const BLOCKED_MAX: Duration = Duration::from_secs(10);
 
 /// The initial capacity of the buffers. The write buffer shrinks back to this size.
 const BUFFER_BYTES: usize = 32 << 10;
+
+/// After a larger packet, the read buffer is replaced, so that a lane does not keep the memory of
+/// its largest packet. A full batch of frames is smaller.
+const KEPT_PACKET_BYTES_MAX: usize = 2 << 20;
 
 /// A connection, plain or with TLS.
 pub trait Io: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
@@ -125,7 +130,7 @@ impl Reader {
     }
 
     /// Returns the next message, as [`Self::messages`] does.
-    pub(super) fn poll_message<M: Message + Default>(
+    pub(super) fn poll_message<M: PeerMessage>(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<M, Status>>> {
@@ -134,7 +139,7 @@ impl Reader {
             let malformed = || PeerRejection::malformed("a message");
             match body.try_get_u8().map_err(|_| Status::from(malformed()))? {
                 MESSAGE => {
-                    return Poll::Ready(Some(M::decode(body).map_err(|_| malformed().into())));
+                    return Poll::Ready(Some(decode(body).ok_or_else(|| malformed().into())));
                 }
                 END => return Poll::Ready(None),
                 REJECTION => {
@@ -154,7 +159,13 @@ impl Reader {
         if let Poll::Ready(packet) = self.packets.poll_next_unpin(context) {
             self.buffered = None;
             let packet = packet.ok_or_else(|| Status::unavailable("the connection has ended"))?;
-            return Poll::Ready(packet.map(Bytes::from).map_err(|error| broken(&error)));
+            let packet = packet.map_err(|error| broken(&error))?;
+            if packet.len() > KEPT_PACKET_BYTES_MAX {
+                let mut rest = BytesMut::with_capacity(BUFFER_BYTES);
+                rest.extend_from_slice(self.packets.read_buffer());
+                *self.packets.read_buffer_mut() = rest;
+            }
+            return Poll::Ready(Ok(packet.freeze()));
         }
         // A large packet can take long on a slow network, so any new byte resets the timeout.
         let buffered = self.packets.read_buffer().len();
@@ -170,7 +181,7 @@ impl Reader {
 /// The stream of incoming messages returned by [`Reader::messages`].
 pub(super) struct Messages<'a, M>(&'a mut Reader, PhantomData<fn() -> M>);
 
-impl<M: Message + Default> Stream for Messages<'_, M> {
+impl<M: PeerMessage> Stream for Messages<'_, M> {
     type Item = Result<M, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, timeout_at};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::Inner;
@@ -24,6 +25,9 @@ pub(super) const HANDSHAKES_MAX: usize = 64;
 
 /// Time limit of a handshake.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum number of responses in a handshake: the challenge, and the welcome or a rejection.
+const RESPONSES_MAX: usize = 2;
 
 /// The state of a handshake in progress.
 pub(super) struct Handshake {
@@ -57,6 +61,26 @@ impl Handshake {
             over: false,
             _permit: permit,
         })
+    }
+
+    /// Runs the handshake as a separate task, and returns its responses. HTTP/2 stops polling the
+    /// responses if the client does not read them, and the handshake must still time out then.
+    pub(super) fn spawn(
+        mut self,
+        mut steps: impl Stream<Item = Result<HandshakeRequest, Status>> + Unpin + Send + 'static,
+    ) -> ReceiverStream<Result<HandshakeResponse, Status>> {
+        let (sender, responses) = mpsc::channel(RESPONSES_MAX);
+        tokio::spawn(async move {
+            while let Some(response) = self.answer(&mut steps).await.transpose() {
+                let is_rejection = response.is_err();
+                if sender.try_send(response.map_err(Status::from)).is_err() || is_rejection {
+                    break;
+                }
+            }
+            // Release the permit before the client sees the end of the responses.
+            drop(self);
+        });
+        ReceiverStream::new(responses)
     }
 
     /// Reads the client's next step and returns the response. Returns `None` once the welcome has

@@ -392,15 +392,16 @@ async fn token_of_a_joining_node_allows_one_join_only() {
         let why = "this service is for peers only: the request has no valid handshake token";
         assert_eq!(refused.message(), why);
     }
-    // An unauthenticated client cannot make the node allocate much memory.
-    let large = JoinRequest { zone: "z".repeat(200_000), ..JoinRequest::default() };
-    let refused = client.join(Request::new(large)).await.expect_err("it is large");
-    assert_eq!(refused.code(), Code::OutOfRange, "{refused}");
 
     let third = Node::start(joiner(), &Double::new());
     let calling = ClientHandshake::new(&third.local.who, &third.local.standing(), None);
     let prove = |challenge| calling.prove(&third.local.secret, &challenge).expect("a challenge");
     let welcome = shake(&mut client, calling.hello(), prove).await.expect("the secret is right");
+    // A client with a token cannot make the node allocate much memory either.
+    let mut large = Request::new(JoinRequest { zone: "z".repeat(200_000), ..Default::default() });
+    large.metadata_mut().insert_bin(TOKEN_HEADER, MetadataValue::from_bytes(&welcome.token));
+    let refused = client.join(large).await.expect_err("it is large");
+    assert_eq!(refused.code(), Code::OutOfRange, "{refused}");
     let refused = exchange(&mut client, Some(&welcome.token)).await.expect_err("no stream");
     assert_eq!(refused.code(), Code::Unauthenticated);
     let refused = call_join(&mut client, Some(&welcome.token)).await.expect_err("it was tried");

@@ -6,6 +6,7 @@ mod exchange;
 mod files;
 mod handshake;
 mod join;
+mod limits;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

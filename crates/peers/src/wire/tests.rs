@@ -7,7 +7,7 @@ use tokio::io::{DuplexStream, duplex};
 
 use super::*;
 use crate::Reason;
-use crate::proto::raft::Frame;
+use crate::proto::raft::{ExchangeRequest, Frame};
 
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
@@ -112,6 +112,35 @@ async fn large_message_is_taken_only_after_the_handshake() {
         far.write_all(&packets).await.expect("the write succeeds");
         assert_eq!(all(&mut reader).await.is_ok(), is_trusted);
     }
+}
+
+fn packet(message: &impl Message) -> Vec<u8> {
+    let body = message.encode_to_vec();
+    let length = u32::try_from(1 + body.len()).expect("it is small").to_be_bytes();
+    [&length[..], &[MESSAGE], &body].concat()
+}
+
+#[tokio::test]
+async fn read_buffer_is_released_after_a_large_packet() {
+    let (mut reader, _writer, mut far) = lane().await;
+    reader.mark_authenticated();
+    let large = Frame { message: vec![0; 2 * KEPT_PACKET_BYTES_MAX].into(), ..frame(1) };
+    let packets = [packet(&large), packet(&frame(2))].concat();
+    let mut messages = reader.messages::<Frame>();
+    let (read, sent) = tokio::join!(messages.next(), far.write_all(&packets));
+    sent.expect("the write succeeds");
+    assert!(read.and_then(Result::ok) == Some(large));
+    assert_eq!(messages.next().await.and_then(Result::ok), Some(frame(2)));
+    assert!(!reader.packets.read_buffer_mut().try_reclaim(KEPT_PACKET_BYTES_MAX));
+}
+
+#[tokio::test]
+async fn message_with_too_many_frames_is_rejected() {
+    let (mut reader, _writer, mut far) = lane().await;
+    reader.mark_authenticated();
+    let request = ExchangeRequest { frames: vec![Frame::default(); 5_000] };
+    far.write_all(&packet(&request)).await.expect("the write succeeds");
+    assert!(reader.messages::<ExchangeRequest>().next().await.expect("an error").is_err());
 }
 
 #[tokio::test]
