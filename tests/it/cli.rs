@@ -118,7 +118,7 @@ async fn windows_text_encodings_are_accepted() {
         }
     }
     let refused = kvstore(&node, &["put", "k", "-"], b"{\"city\": \"K\xF6ln\"}").failed(1);
-    assert!(refused.contains("at byte 11: byte 0xF6 is not UTF-8; save text in"), "{refused}");
+    assert!(refused.contains("at byte 11: byte 0xF6 is not UTF-8; if the text"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
