@@ -25,10 +25,15 @@ async function limitedNode(t: TestContext, limit: number): Promise<string> {
   return line.toString().trim();
 }
 
-/** Starts `count` watches at once, and waits until all are established. */
+/**
+ * Starts `count` watches, and waits until all are established. It starts 150 at once, because a larger burst can block
+ * the event loop of a busy machine for longer than the connect timeout.
+ */
 async function startWatches(client: Client, count: number): Promise<AsyncGenerator<Change>[]> {
   const watches = Array.from({ length: count }, () => client.watch({ progress: true }));
-  await Promise.all(watches.map((watch) => watch.next()));
+  for (let first = 0; first < count; first += 150) {
+    await Promise.all(watches.slice(first, first + 150).map((watch) => watch.next()));
+  }
   return watches;
 }
 
