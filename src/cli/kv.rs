@@ -140,8 +140,8 @@ impl Get {
             return output.line(&item.to_json());
         }
         match &item.content {
-            Some(Content::Json(text)) => output.bytes(text.as_bytes())?,
-            Some(Content::Raw(bytes)) => output.bytes(bytes)?,
+            Some(Content::Json(text)) => output.data(text.as_bytes())?,
+            Some(Content::Raw(bytes)) => output.data(bytes)?,
             None => {}
         }
         // On a terminal, end the line so that the prompt starts on a new one. A pipe gets only the

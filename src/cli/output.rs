@@ -3,6 +3,9 @@
 //! In text listings, each key and value is printed on one line without control characters, so that
 //! stored data cannot inject terminal escape sequences or forge a line. This is lossless for JSON,
 //! because control characters are white space outside strings and can be escaped inside them.
+//!
+//! All other output is exact in a pipe or file. On a terminal, [`Output`] escapes every control
+//! character except line breaks and tabs, so that no command has to remember to do so.
 
 use std::borrow::Cow;
 use std::io::{self, BufWriter, IsTerminal as _, Stdout, Write};
@@ -21,11 +24,14 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// Standard output of this process. It is not locked, because the log of `serve` goes there too.
 pub(super) struct Output {
     writer: BufWriter<Stdout>,
+    /// Whether control characters are escaped, because the output is a terminal.
+    escapes: bool,
 }
 
 impl Output {
     pub(super) fn stdout() -> Self {
-        Self { writer: BufWriter::with_capacity(BUFFER_BYTES, io::stdout()) }
+        let writer = BufWriter::with_capacity(BUFFER_BYTES, io::stdout());
+        Self { writer, escapes: Self::is_terminal() }
     }
 
     /// True if standard output is a terminal.
@@ -33,14 +39,19 @@ impl Output {
         io::stdout().is_terminal()
     }
 
-    /// Writes `bytes` as they are.
+    /// Writes `bytes` as they are, even to a terminal. Use [`Self::data`] for stored data.
     pub(super) fn bytes(&mut self, bytes: &[u8]) -> Result<()> {
         self.writer.write_all(bytes).map_err(|error| failed(&error))
     }
 
-    /// Writes a line.
+    /// Writes untrusted bytes: escaped on a terminal, and exact anywhere else.
+    pub(super) fn data(&mut self, bytes: &[u8]) -> Result<()> {
+        if self.escapes { self.bytes(for_terminal(bytes).as_bytes()) } else { self.bytes(bytes) }
+    }
+
+    /// Writes a line, which is escaped on a terminal.
     pub(super) fn line(&mut self, text: &str) -> Result<()> {
-        self.bytes(text.as_bytes())?;
+        self.data(text.as_bytes())?;
         self.bytes(b"\n")
     }
 
@@ -71,11 +82,12 @@ impl Output {
 }
 
 /// Prints a message to standard error, prefixing each line with the program name. The prefix is
-/// coloured like clap's errors: only on a terminal, and not if `NO_COLOR` is set.
+/// coloured like clap's errors: only on a terminal, and not if `NO_COLOR` is set. Control
+/// characters are escaped, because a message may quote a key or a value.
 pub(super) fn print_message(message: &str) {
     let styles = Styles::default();
     let style = styles.get_error();
-    for line in message.lines() {
+    for line in for_terminal(message.as_bytes()).lines() {
         // A failure to write to standard error cannot be reported.
         let _ = writeln!(anstream::stderr(), "{style}kvstore:{style:#} {line}");
     }
@@ -212,6 +224,29 @@ pub(super) fn visible(text: &str, json: bool) -> Cow<'_, str> {
     Cow::Owned(shown)
 }
 
+/// Escapes everything that a terminal could interpret as a command: C0 and C1 controls and DEL as
+/// in JSON (`\u001b`), and bytes that are not UTF-8 as `\x9b`. Tabs and line breaks (LF or CRLF)
+/// are kept, so that a formatted document stays readable.
+fn for_terminal(bytes: &[u8]) -> String {
+    use std::fmt::Write as _;
+    let mut shown = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        let mut characters = chunk.valid().chars().peekable();
+        while let Some(c) = characters.next() {
+            let is_line_break = c == '\n' || (c == '\r' && characters.peek() == Some(&'\n'));
+            if c.is_control() && c != '\t' && !is_line_break {
+                shown.push_str(&visible(c.encode_utf8(&mut [0; 4]), false));
+            } else {
+                shown.push(c);
+            }
+        }
+        for byte in chunk.invalid() {
+            let _ = write!(shown, "\\x{byte:02x}");
+        }
+    }
+    shown
+}
+
 /// Formats a count: `1 entry`, `2 entries`.
 pub(super) fn count(number: u64, one: &str, many: &str) -> String {
     format!("{number} {}", if number == 1 { one } else { many })
@@ -291,6 +326,13 @@ mod tests {
         let shown = item(Content::Json("{\n\"x\":\t\"\u{9b}31m\"}".to_owned())).to_text();
         assert_eq!(shown, "a\"\\n\t{ \"x\": \"\\u009b31m\"}");
         assert_eq!(item(Content::Raw(vec![27])).to_text(), "a\"\\n\traw:Gw==");
+    }
+
+    #[test]
+    fn terminal_output_keeps_only_tabs_and_line_breaks() {
+        assert_eq!(for_terminal("Köln\t1\r\n2\n".as_bytes()), "Köln\t1\r\n2\n");
+        let shown = for_terminal(b"\0\x1b[2J\r\x7f\xc2\x9b\x9b\xc2");
+        assert_eq!(shown, r"\u0000\u001b[2J\r\u007f\u009b\x9b\xc2");
     }
 
     #[test]

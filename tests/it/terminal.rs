@@ -1,13 +1,13 @@
-//! Tests the binary on a terminal: confirmation prompts, colours, and hangup.
+//! Tests the binary on a terminal: confirmation prompts, colours, escaping, and hangup.
 //!
 //! `script` (util-linux) provides the pseudo-terminal. Without it the tests are inconclusive.
 
-use std::io::Write as _;
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Command, Stdio};
 
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
 
-use crate::cli::kvstore;
+use crate::cli::{kvstore, program};
 use crate::node::{TestNode, get, put};
 use crate::signals::wait_for;
 
@@ -70,6 +70,87 @@ fn errors_have_colours_unless_no_color_is_set() {
             assert_eq!(shown.contains("\x1b["), coloured, "{arguments}: {shown:?}");
         }
     }
+}
+
+/// A key with an escape sequence, a C1 control (CSI) and DEL.
+const HOSTILE_KEY: &str = "k\x1b[2J\u{9b}2J\x7f";
+
+/// A document with the control characters that JSON allows unescaped in a string.
+const HOSTILE_VALUE: &str = "\"\u{9b}31m\x7f\"";
+
+/// Raw bytes that set the window title, return the cursor, and end with an 8-bit CSI.
+const HOSTILE_BYTES: &[u8] = b"\x1b]0;title\x07\r\x9b";
+
+/// Starts a node that stores [`HOSTILE_VALUE`] under [`HOSTILE_KEY`] and under `json`.
+async fn node_with_control_characters() -> TestNode {
+    let node = TestNode::start().await;
+    for key in [HOSTILE_KEY, "json"] {
+        node.client().await.put(put(key, HOSTILE_VALUE)).await.expect("stored");
+    }
+    node
+}
+
+/// Starts a client command for `node` on a terminal, without colours.
+fn client_on_terminal(node: &TestNode, arguments: &str) -> Option<Child> {
+    on_terminal(arguments, |script| {
+        script.env("KVSTORE_ENDPOINTS", node.grpc_url()).env("NO_COLOR", "1");
+    })
+}
+
+/// Checks that `shown` contains `expected`, and no control characters but tabs and line breaks.
+fn assert_escaped(shown: &str, expected: &str) {
+    let has_control = shown.replace("\r\n", "").contains(|c: char| c.is_control() && c != '\t');
+    assert!(!has_control && shown.contains(expected), "expected {expected} in {shown:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stored_control_characters_are_escaped_on_a_terminal_and_exact_in_a_pipe() {
+    let node = node_with_control_characters().await;
+    kvstore(&node, &["put", "raw", "-", "--raw"], HOSTILE_BYTES).done();
+    assert_eq!(kvstore(&node, &["get", "raw"], b"").out, HOSTILE_BYTES);
+    assert_eq!(kvstore(&node, &["get", "json"], b"").done(), HOSTILE_VALUE);
+    assert!(kvstore(&node, &["scan"], b"").done().contains(HOSTILE_VALUE));
+
+    let (key, value) = (r"k\u001b[2J\u009b2J\u007f", r#""\u009b31m\u007f""#);
+    for (arguments, expected) in [
+        ("get raw", r"\u001b]0;title\u0007\r\x9b"),
+        ("get json", value),
+        ("get json --output json", value),
+        ("scan", key),
+        ("range", key),
+        ("range --output json", key),
+        ("txn --get json", value),
+        ("txn --get json --output json", value),
+        (&format!("get 'no-{HOSTILE_KEY}'"), "KEY_NOT_FOUND"),
+        (&format!("put a '@{HOSTILE_KEY}'"), key),
+    ] {
+        let Some(script) = client_on_terminal(&node, arguments) else { return };
+        assert_escaped(&said(script, "").1, expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watch_escapes_control_characters_only_on_a_terminal() {
+    let first_line = |mut watch: Child| {
+        let mut line = String::new();
+        let output = watch.stdout.as_mut().expect("a pipe");
+        let read = BufReader::new(output).read_line(&mut line);
+        watch.kill().expect("it is ours");
+        watch.wait().expect("it ends");
+        read.expect("text");
+        line
+    };
+    let node = node_with_control_characters().await;
+    let mut piped = program();
+    piped.args(["watch", "json", "--state", "--endpoint", &node.grpc_url()]);
+    let line = first_line(piped.stdout(Stdio::piped()).spawn().expect("the program is built"));
+    assert!(line.contains(HOSTILE_VALUE), "{line:?}");
+
+    let Some(script) = client_on_terminal(&node, "watch --prefix k --state") else { return };
+    let line = first_line(script);
+    assert_escaped(&line, r#""value":"\u009b31m\u007f""#);
+    let event: serde_json::Value = serde_json::from_str(&line).expect("it is still JSON");
+    assert_eq!(event["key"], HOSTILE_KEY);
 }
 
 /// Kills the node if the test fails, because the node is orphaned once its terminal closes.
