@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::rpc::{self, BackupRequest, decode_answer, encode_answer, from_json, to_json};
@@ -26,7 +26,7 @@ use super::target::is_name;
 use super::throttle::Throttle;
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
-use crate::node::{Node, WriteBarrier};
+use crate::node::{Admission, GATE, Node, PAUSE_MAX, pause_writes};
 use crate::peers::RequestHandler;
 use crate::raft::Replica;
 use crate::raft::blocking::{blocking, wait_while};
@@ -43,9 +43,9 @@ pub const PART_BYTES: usize = 1 << 20;
 /// Idle time after which a run's checkpoints are removed.
 const IDLE_MAX: Duration = Duration::from_mins(10);
 
-/// Maximum time that a write barrier pauses a shard's writes. The barrier then lifts itself, even
-/// if the node that requested it has failed.
-const HOLD_MAX: Duration = Duration::from_millis(500);
+/// Timeout for the write barrier on the first shard. It exceeds the longest wait for that shard's
+/// pause budget.
+const GATE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Timeout for a node to create a checkpoint, which takes a flush and some hard links.
 const TAKE_MAX: Duration = Duration::from_mins(2);
@@ -70,7 +70,6 @@ struct Inner {
 
 struct Run {
     used: Instant,
-    held: BTreeMap<u32, WriteBarrier>,
 }
 
 /// Describes the checkpoint of one shard.
@@ -154,8 +153,11 @@ impl Agent {
         if node == here.name() {
             return self.answer_here(question).await;
         }
-        let limit =
-            if matches!(question, BackupRequest::Hold { .. }) { HOLD_MAX } else { TAKE_MAX };
+        let limit = match &question {
+            BackupRequest::Hold { shards, .. } => admission(shards).1,
+            BackupRequest::Leads => PAUSE_MAX,
+            _ => TAKE_MAX,
+        };
         let asked = here.meta().route().ask(node, question.encode(), limit)?;
         let answer = asked.await.map_err(|failure| {
             Error::new(Reason::NoLeader, format!("{node} does not answer: {failure}"))
@@ -226,6 +228,10 @@ impl Agent {
                 self.remove(run);
                 Ok(Bytes::new())
             }
+            BackupRequest::Leads => {
+                let led = self.node()?.replicas().into_iter().filter(|it| it.is_leader());
+                Ok(to_json(&led.map(|replica| replica.group().0).collect::<Vec<_>>()))
+            }
             BackupRequest::Look { shard } => {
                 self.restore_state(shard).await.map(|looked| to_json(&looked))
             }
@@ -233,24 +239,10 @@ impl Agent {
     }
 
     async fn hold(&self, run: Uuid, shards: Vec<u32>) -> Result<()> {
-        let ids: Vec<_> = shards.iter().copied().map(ShardId).collect();
-        let held = timeout(HOLD_MAX, self.node()?.hold(&ids)).await.map_err(|_| {
-            Error::new(Reason::NoQuorum, "backup timed out waiting for in-flight writes")
-        })??;
-        self.begin(run);
-        if let Some(run) = self.0.runs.lock().get_mut(&run) {
-            run.held.extend(shards.into_iter().zip(held));
-        }
-        let inner = Arc::downgrade(&self.0);
-        tokio::spawn(async move {
-            sleep(HOLD_MAX).await;
-            if let Some(inner) = inner.upgrade()
-                && let Some(run) = inner.runs.lock().get_mut(&run)
-            {
-                run.held.clear();
-            }
-        });
-        Ok(())
+        let routes = shards.iter().map(|shard| self.route(*shard).cloned());
+        let (admission, timeout) = admission(&shards);
+        let routes = routes.collect::<Result<Vec<_>>>()?;
+        pause_writes(&routes, run, admission, Instant::now() + timeout).await
     }
 
     /// Registers or refreshes a run, and schedules its removal after the idle timeout.
@@ -263,7 +255,7 @@ impl Agent {
         // Evict instead of failing, so that runs of killed commands cannot block new backups.
         let idlest = runs.iter().min_by_key(|(_, run)| run.used).map(|(id, _)| *id);
         let replaced = idlest.filter(|_| runs.len() >= RUNS_MAX);
-        runs.insert(id, Run { used: Instant::now(), held: BTreeMap::new() });
+        runs.insert(id, Run { used: Instant::now() });
         runs.retain(|id, _| Some(*id) != replaced);
         drop(runs);
         if let Some(replaced) = replaced {
@@ -289,6 +281,9 @@ impl Agent {
     }
 
     fn remove(&self, run: Uuid) {
+        for route in self.node().map_or(&[][..], |node| node.routes()) {
+            route.barrier().release(run);
+        }
         self.0.runs.lock().remove(&run);
         let Inner { fs, directory, .. } = &*self.0;
         let remove = || -> io::Result<()> {
@@ -328,7 +323,7 @@ impl Agent {
                 in_time = self.release(run, shard);
                 // Wait until the run's write barriers on all local shards are lifted, because
                 // copying files would take CPU time from the shards whose writes are still paused.
-                wait_while(|| self.holds_any(run), HOLD_MAX);
+                wait_while(|| self.holds_any(run), PAUSE_MAX);
             }
         };
         blocking(|| engine.checkpoint_at(&directory, taken))?;
@@ -356,13 +351,12 @@ impl Agent {
 
     /// True if the run still has a write barrier on any shard.
     fn holds_any(&self, run: Uuid) -> bool {
-        self.0.runs.lock().get(&run).is_some_and(|run| !run.held.is_empty())
+        self.node().is_ok_and(|node| node.routes().iter().any(|it| it.barrier().is_held_by(run)))
     }
 
-    /// Lifts a shard's write barrier. Returns true if it was in effect until now.
+    /// Releases a shard's write barrier. Returns true if it was in effect until now.
     fn release(&self, run: Uuid, shard: u32) -> bool {
-        let held = self.0.runs.lock().get_mut(&run).and_then(|run| run.held.remove(&shard));
-        held.is_some_and(|held| held.still_leads())
+        self.route(shard).is_ok_and(|route| route.barrier().release(run))
     }
 
     fn read_here(&self, run: Uuid, shard: u32, file: &str, offset: u64) -> Result<Bytes> {
@@ -420,6 +414,11 @@ impl Agent {
     ) -> Result<T> {
         from_json(&self.ask(node, question).await?)
     }
+}
+
+/// Returns how a backup's request to pause `shards` is admitted, and its timeout.
+fn admission(shards: &[u32]) -> (Admission, Duration) {
+    if shards == [GATE.0] { (Admission::Wait, GATE_TIMEOUT) } else { (Admission::Force, PAUSE_MAX) }
 }
 
 fn run_ended_error() -> Error {

@@ -10,7 +10,8 @@
 //! write must also contain the value that was read. The cut has two phases:
 //!
 //! 1. Every shard's leader raises a **write barrier**: it pauses new writes and waits until
-//!    in-flight writes are applied.
+//!    in-flight writes are applied. Concurrent backups and snapshots share the barrier, and shard 0
+//!    is paused before the others (`node/shared_barrier.rs`).
 //! 2. Once all leaders have acknowledged, each leader **confirms** with a quorum that it is
 //!    current, checkpoints its shard, and resumes writes as soon as the checkpoint's contents are
 //!    fixed (`checkpoint_at`).
@@ -41,7 +42,7 @@ use super::agent::{Agent, ShardCheckpoint};
 use super::rpc::BackupRequest;
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
-use crate::node::ShardRoute;
+use crate::node::{GATE, ShardRoute};
 use crate::raft::types::{GroupId, random_id};
 
 /// Number of attempts at a consistent cut.
@@ -145,6 +146,24 @@ impl Agent {
         })
     }
 
+    /// Returns the likely leader of each of `shards`. If a shard has no local replica, which would
+    /// know its leader, the other nodes are asked which shards they lead.
+    async fn leaders(&self, shards: &[u32]) -> Result<Vec<(u32, NodeName)>> {
+        let is_remote = |shard: u32| self.route(shard).is_ok_and(|it| it.local_replica().is_none());
+        let mut claims = BTreeMap::new();
+        if shards.iter().copied().any(is_remote) {
+            let members = self.members();
+            let led =
+                members.iter().map(|node| self.ask_for::<Vec<u32>>(node, BackupRequest::Leads));
+            for (node, led) in members.iter().zip(join_all(led).await) {
+                let led = led.unwrap_or_default().into_iter().filter(|shard| is_remote(*shard));
+                claims.extend(led.map(|shard| (shard, node.clone())));
+            }
+        }
+        let leader = |shard: &u32| claims.remove(shard).map_or_else(|| self.leader(*shard), Ok);
+        shards.iter().zip(shards.iter().map(leader)).map(|(id, node)| Ok((*id, node?))).collect()
+    }
+
     /// Checkpoints one shard without a write barrier, on the local replica if there is one.
     async fn take_one(&self, run: Uuid, shard: u32) -> Result<ShardCheckpoint> {
         let question = BackupRequest::Take { run, shard, held: false };
@@ -178,30 +197,33 @@ impl Agent {
 
     /// Checkpoints all shards under a write barrier on all of them.
     async fn take_together(&self, run: Uuid, shards: &[u32]) -> Result<Vec<ShardCheckpoint>> {
-        let mut led: BTreeMap<NodeName, Vec<u32>> = BTreeMap::new();
-        for shard in shards {
-            led.entry(self.leader(*shard)?).or_default().push(*shard);
+        let leaders = self.leaders(shards).await?;
+        let (mut gate, mut others) = (BTreeMap::<_, Vec<u32>>::new(), BTreeMap::new());
+        for (shard, node) in &leaders {
+            let led = if *shard == GATE.0 { &mut gate } else { &mut others };
+            led.entry(node.clone()).or_default().push(*shard);
         }
-        let hold = async |(node, shards): (&NodeName, &Vec<u32>)| {
-            let held = self.ask(node, BackupRequest::Hold { run, shards: shards.clone() }).await;
+        let hold = |(node, shards): (NodeName, Vec<u32>)| async move {
+            let held = self.ask(&node, BackupRequest::Hold { run, shards: shards.clone() }).await;
             if let Err(error) = &held
                 && error.reason() == Reason::NoLeader
-                && *node != *self.node()?.name()
+                && node != *self.node()?.name()
             {
                 for shard in shards {
-                    self.route(*shard)?.is_not_served_by(node, None);
+                    self.route(shard)?.is_not_served_by(&node, None);
                 }
             }
             held
         };
+        // Only the gate can make a backup wait, so pause it before any other shard.
+        try_join_all(gate.into_iter().map(hold)).await?;
         // Every shard must be paused before the first checkpoint is taken.
-        try_join_all(led.iter().map(hold)).await?;
-        let places = led.iter().flat_map(|(node, shards)| shards.iter().map(move |it| (node, *it)));
-        let take = async |(node, shard): (&NodeName, u32)| {
-            self.ask_for::<ShardCheckpoint>(node, BackupRequest::Take { run, shard, held: true })
+        try_join_all(others.into_iter().map(hold)).await?;
+        let take = |(shard, node): (u32, NodeName)| async move {
+            self.ask_for::<ShardCheckpoint>(&node, BackupRequest::Take { run, shard, held: true })
                 .await
         };
-        let mut taken = try_join_all(places.map(take)).await?;
+        let mut taken = try_join_all(leaders.into_iter().map(take)).await?;
         taken.sort_by_key(|taken| taken.shard);
         Ok(taken)
     }

@@ -38,6 +38,8 @@ pub(super) enum BackupRequest {
     End { run: Uuid },
     /// Returns a shard's restore state.
     Look { shard: u32 },
+    /// Returns the shards that the node leads. Release 0.2.0 rejects this request.
+    Leads,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -133,6 +135,7 @@ mod tests {
             BackupRequest::Read { run, shard: 1, file: "000001.sst".to_owned(), offset: 1 << 40 },
             BackupRequest::End { run },
             BackupRequest::Look { shard: 16 },
+            BackupRequest::Leads,
         ] {
             let bytes = question.encode();
             assert!(is_backup_request(&bytes));

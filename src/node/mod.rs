@@ -8,12 +8,12 @@
 //! | replicas with corrupt files | `corruption` |
 //! | comparing replicas and verifying checksums | `check/` |
 //! | switching between standalone and replicated mode | `standalone` |
-//! | pausing writes at the start of a backup or snapshot | `write_barrier` |
+//! | pausing writes at the start of a backup or snapshot | `write_barrier`, `shared_barrier`, `pause_budget` |
 //! | inbound peer messages | `inbound` |
 //! | heartbeats for quiesced groups | `coalesced_heartbeats` |
 //! | log compaction, leader balancing | `maintenance` |
 //! | the replicated cluster state | `meta` |
-//! | propagating user changes to every node | `users` |
+//! | propagating user changes, and bounding their staleness | `users` |
 //! | moving replicas, replacing nodes, splitting the first shard | `controller/` |
 //! | adopting data that was written without Raft | `takeover` |
 //! | recovery after permanent loss of quorum | `recovery` |
@@ -40,10 +40,12 @@ mod corruption;
 mod inbound;
 mod maintenance;
 mod meta;
+mod pause_budget;
 mod recovery;
 mod replica_table;
 mod replicas;
 mod route;
+mod shared_barrier;
 #[cfg(test)]
 pub(crate) mod sim;
 mod standalone;
@@ -71,11 +73,13 @@ use self::corruption::CorruptReplicas;
 pub use self::corruption::{RESTORE, check_meta, lose_log, lost_meta};
 pub use self::inbound::Inbound;
 pub use self::meta::Meta;
+pub(crate) use self::pause_budget::PauseBudget;
 pub use self::recovery::{Recovery, SurvivingNode};
 use self::replica_table::ReplicaTable;
 pub use self::replica_table::{FILE as TABLE, held};
 use self::replicas::Bootstrap;
 pub use self::route::ShardRoute;
+pub(crate) use self::shared_barrier::{Admission, GATE, PAUSE_MAX, pause_writes};
 pub use self::takeover::{is_empty, take_over};
 pub use self::write_barrier::{WriteBarrier, hold};
 use crate::access::{Access, Document};
@@ -248,6 +252,7 @@ impl Node {
         };
         vec![
             run(Box::pin(Arc::clone(&self.meta).follow(self.settings.election_timeout))),
+            run(Box::pin(Arc::clone(self).keep_users_confirmed())),
             run(Box::pin(Arc::clone(self).reconcile_replicas())),
             run(Box::pin(Arc::clone(self).compact_logs())),
             run(Box::pin(Arc::clone(self).balance_leaders())),

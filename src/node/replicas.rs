@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Node;
 use crate::access::Document;
-use crate::cluster::{ClusterState, Replicas};
+use crate::cluster::{ClusterState, Feature, Replicas};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::blocking::blocking;
@@ -170,6 +170,7 @@ impl Node {
             if voters.is_none_or(|voters| *route.replicas() != *voters) {
                 route.set_replicas(voters.cloned().unwrap_or_default());
             }
+            route.barrier().set_mixed(!state.allows(Feature::SharedBarriers));
             let (held, wanted) = (self.table.lock().replica(id), state.replica_on(shard, own));
             match (held, wanted) {
                 (Some(held), wanted) if wanted != Some(held) => unwanted.push((id, held)),

@@ -1,7 +1,8 @@
 //! Write barriers: pause writes to shards that this node leads, so that a backup or a multi-shard
 //! read sees a consistent cut. `backup/consistent_cut` has the correctness argument.
 //!
-//! Paused writes wait in their usual batching queues, so clients notice only a delay.
+//! Paused writes wait in their usual batching queues, so clients notice only a delay. Snapshots and
+//! backups do not raise barriers themselves, but share one per shard (`shared_barrier.rs`).
 
 use std::sync::Arc;
 
@@ -99,7 +100,7 @@ pub async fn hold(routes: &[Arc<ShardRoute>]) -> Result<Vec<WriteBarrier>> {
         return held.collect();
     }
     let committers = match led.iter().find(|(_, replica)| replica.is_alone()) {
-        Some((route, _)) => Some(Arc::new(route.committers()?.hold().await)),
+        Some((route, _)) => Some(route.committers()?.hold().await),
         None => None,
     };
     let held = led.into_iter().map(async |(route, replica)| {
@@ -116,6 +117,6 @@ pub async fn hold(routes: &[Arc<ShardRoute>]) -> Result<Vec<WriteBarrier>> {
     try_join_all(held).await
 }
 
-fn not_led(group: GroupId) -> Error {
+pub(super) fn not_led(group: GroupId) -> Error {
     Error::new(Reason::NoLeader, format!("this node does not lead {}", ShardId(group.0)))
 }

@@ -27,7 +27,7 @@
 
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::thread;
 use std::time::Duration;
 
@@ -55,6 +55,8 @@ pub struct Committers {
     queues: OnceLock<Vec<Arc<Queue>>>,
     /// Each round holds a read lock, so taking the write lock pauses all committers.
     gate: Arc<RwLock<()>>,
+    /// The write lock on `gate`, which all callers of [`Self::hold`] share.
+    paused: tokio::sync::Mutex<Weak<OwnedRwLockWriteGuard<()>>>,
 }
 
 /// Where committers run.
@@ -69,7 +71,7 @@ pub enum CommitterRuntime {
 impl Committers {
     /// Creates committers that will run on `runs_on`.
     pub fn new(runs_on: CommitterRuntime) -> Self {
-        Self { runs_on, queues: OnceLock::new(), gate: Arc::default() }
+        Self { runs_on, queues: OnceLock::new(), gate: Arc::default(), paused: Weak::new().into() }
     }
 
     /// Returns the command queue for `group`. A group always maps to the same queue, which
@@ -84,9 +86,15 @@ impl Committers {
         Arc::clone(&queues[group as usize % queues.len()])
     }
 
-    /// Waits for running rounds to finish, and blocks new rounds until the guard is dropped.
-    pub(crate) async fn hold(&self) -> OwnedRwLockWriteGuard<()> {
-        Arc::clone(&self.gate).write_owned().await
+    /// Waits for running rounds to finish, and blocks new rounds until all guards are dropped.
+    pub(crate) async fn hold(&self) -> Arc<OwnedRwLockWriteGuard<()>> {
+        let mut paused = self.paused.lock().await;
+        if let Some(guard) = paused.upgrade() {
+            return guard;
+        }
+        let guard = Arc::new(Arc::clone(&self.gate).write_owned().await);
+        *paused = Arc::downgrade(&guard);
+        guard
     }
 
     fn start(&self, number: usize) -> Arc<Queue> {

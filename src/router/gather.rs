@@ -185,7 +185,10 @@ impl ScatterGather<'_> {
         for id in &self.found.left {
             let shard = self.router.shard_of_id(*id)?;
             let untried = |whom: &ReadTarget| !self.tried.contains_key(&(*id, whom.clone()));
-            if untried(&None) && shard.read_handle(self.freshness).is_some() {
+            if untried(&None)
+                && shard.read_handle(self.freshness).is_some()
+                && self.router.may_serve(&self.request, *id)
+            {
                 round.entry(None).or_default().push(*id);
                 continue;
             }

@@ -23,7 +23,7 @@ use crate::error::{Error, Reason, Result};
 use crate::shard::{Document, Freshness, ReadHandle, Shard, key_text};
 use crate::types::{Key, ShardId};
 
-/// Reads of up to this many documents run inline instead of on the blocking thread pool.
+/// Reads of up to this many documents or changes run inline instead of on the blocking thread pool.
 pub(super) const SHORT_MAX: usize = 16;
 
 /// Timeout for collecting shard statistics from other nodes.
@@ -332,17 +332,6 @@ impl Router {
         Ok(ReadResponse { result, missing, locks })
     }
 
-    /// False if the request is to take a snapshot view under a write barrier, but this node holds
-    /// no such barrier on `shard`.
-    fn may_serve(&self, request: &ReadRequest, shard: ShardId) -> bool {
-        match request {
-            ReadRequest::Snapshot { id, step: Step::Take { held: true } } => {
-                self.snapshots.holds(*id, shard)
-            }
-            _ => true,
-        }
-    }
-
     async fn read_handles(
         &self,
         request: &Arc<ReadRequest>,
@@ -351,7 +340,7 @@ impl Router {
         if handles.is_empty() {
             return Ok(request.empty_result());
         }
-        if request.is_short() {
+        if request.is_short(handles.iter().map(|(_, handle)| handle.next_change())) {
             return self.read_now(request, handles);
         }
         let (router, request, handles) = (self.clone(), Arc::clone(request), handles.to_vec());
@@ -393,14 +382,8 @@ impl Router {
                 told.collect::<Result<_>>().map(ReadResult::Decisions)
             }
             ReadRequest::Snapshot { id, step } => {
-                let taken = handles.iter().map(|(shard, handle)| {
-                    let taken = handle.keep_view(*id)?;
-                    if *step == (Step::Take { held: true }) {
-                        self.snapshots.release(*id, *shard)?;
-                    }
-                    Ok((*shard, taken))
-                });
-                taken.collect::<Result<_>>().map(ReadResult::Taken)
+                let held = *step == Step::Take { held: true };
+                self.take_local_views(*id, held, handles).map(ReadResult::Taken)
             }
         }
     }
@@ -437,13 +420,18 @@ impl Router {
 }
 
 impl ReadRequest {
-    /// True if the read is cheaper than handing it to another thread.
-    fn is_short(&self) -> bool {
+    /// True if the read is cheaper than handing it to another thread. `next_changes` yields the
+    /// next change log sequence number of each shard.
+    fn is_short(&self, mut next_changes: impl Iterator<Item = u64>) -> bool {
         match self {
             Self::Documents(wanted) => wanted.keys.len() <= SHORT_MAX,
             Self::Page { limits, .. } => limits.items <= SHORT_MAX,
             Self::Figures => false,
-            // Recent changes and decisions are in memory, and taking a view reads no data.
+            // A watcher that is catching up reads old changes, which may be on disk.
+            Self::Changes { from: Some(from), .. } => {
+                next_changes.all(|next| next.saturating_sub(*from) <= SHORT_MAX as u64)
+            }
+            // Decisions are recent and therefore in memory, and the other requests read no data.
             Self::Changes { .. } | Self::Decisions(_) | Self::Snapshot { .. } => true,
         }
     }
@@ -511,4 +499,17 @@ pub(super) async fn blocking<T: Send + 'static>(
     crate::raft::blocking::offload(work).await.unwrap_or_else(|error| {
         Err(Error::new(Reason::Internal, format!("a read failed: {error}")))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_newest_changes_are_read_inline() {
+        let is_short =
+            |from| ReadRequest::Changes { from, bytes_max: 1 << 20 }.is_short([1_000].into_iter());
+        assert_eq!([None, Some(999), Some(1_001)].map(is_short), [true; 3]);
+        assert!(!is_short(Some(900)));
+    }
 }

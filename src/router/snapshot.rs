@@ -7,7 +7,7 @@
 //! | shards | how the snapshot is taken |
 //! |---|---|
 //! | one | a replica passes a linearizable read barrier and freezes its state |
-//! | several | the leaders raise a write barrier for a few milliseconds; `backup/consistent_cut` has the steps and the proof. A node takes one such snapshot at a time, and blocks writes for at most a tenth of the time |
+//! | several | the leaders raise a write barrier for a few milliseconds; `backup/consistent_cut` has the steps and the proof. Concurrent snapshots share the barriers, and the leaders limit how often writes pause (`node/shared_barrier.rs`) |
 //!
 //! A cross-shard transaction may be committed on its primary shard but not yet applied on a
 //! participant. The primary shard's view reveals this, and the pending writes are then added to the
@@ -15,13 +15,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::sync::MutexGuard;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::sync::{Mutex, MutexGuard, Semaphore, SemaphorePermit};
+use tokio::time::{Instant, sleep, timeout_at};
 use uuid::Uuid;
 
 use super::Router;
@@ -37,33 +37,44 @@ use crate::cluster::NodeName;
 use crate::command::{Operation, OperationResult, Txn, TxnId, TxnOutcome};
 use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::node::{WriteBarrier, hold};
+use crate::node::{Admission, GATE, PAUSE_MAX, PauseBudget, pause_writes};
 use crate::raft::types::{random_id, spawn};
-use crate::shard::{Freshness, ViewInfo, decide};
+use crate::shard::{Freshness, ReadHandle, Shard, ViewInfo, decide};
 use crate::state_machine::locks::decision_of;
 use crate::types::{Key, ShardId};
 
-/// Maximum duration of a write barrier, even if the node that requested it fails.
-const HOLD_MAX: Duration = Duration::from_millis(500);
-
-/// After a write barrier is lifted, the next barrier waits for this multiple of the time that
-/// writes were paused.
-const COOLDOWN_FACTOR: u32 = 9;
+/// Maximum number of multi-shard snapshots that one node takes at a time. Each prolongs the pause
+/// that they share.
+const CONCURRENT_MAX: usize = 8;
 
 /// Initial retry backoff. It doubles with each attempt.
-const FIRST_PAUSE: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_millis(200);
+const FIRST_BACKOFF: Duration = Duration::from_millis(5);
+const BACKOFF_MAX: Duration = Duration::from_millis(200);
 
 /// Timeout for notifying nodes that a snapshot has ended. Views also expire on their own.
 const END_WITHIN: Duration = Duration::from_secs(1);
 
 /// This node's state for the snapshots that are being taken.
-#[derive(Default)]
 pub(super) struct Snapshots {
-    /// The active write barriers, by snapshot and shard.
-    held: Mutex<BTreeMap<Uuid, BTreeMap<ShardId, WriteBarrier>>>,
-    /// Locked while a call has writes paused. Holds the earliest start of the next write barrier.
-    turn: tokio::sync::Mutex<Option<Instant>>,
+    slots: Semaphore,
+    /// Serializes and paces this node's snapshots in a mixed cluster, because leaders of release
+    /// 0.2.0 neither share nor limit their pauses.
+    mixed_budget: Mutex<PauseBudget>,
+    /// True if the last attempt failed because a shard was unavailable.
+    has_failed: AtomicBool,
+    /// Limit on the flushed memtables that this node's views keep in memory; 0 if there is none.
+    pinned_bytes_max: AtomicU64,
+}
+
+impl Default for Snapshots {
+    fn default() -> Self {
+        Self {
+            slots: Semaphore::new(CONCURRENT_MAX),
+            mixed_budget: Mutex::default(),
+            has_failed: AtomicBool::new(false),
+            pinned_bytes_max: AtomicU64::new(0),
+        }
+    }
 }
 
 /// A consistent point-in-time view of all keys.
@@ -92,15 +103,19 @@ impl Drop for SnapshotGuard<'_> {
     }
 }
 
-/// The exclusive right to pause writes. Dropping it starts the cooldown before the next barrier.
+/// The right to pause writes for one snapshot.
 struct BarrierTurn<'a> {
-    next: MutexGuard<'a, Option<Instant>>,
-    began: Instant,
+    _slot: SemaphorePermit<'a>,
+    mixed_budget: Option<MutexGuard<'a, PauseBudget>>,
+    /// When the gate acknowledged its barrier.
+    paused_since: Instant,
 }
 
 impl Drop for BarrierTurn<'_> {
     fn drop(&mut self) {
-        *self.next = Some(Instant::now() + self.began.elapsed() * COOLDOWN_FACTOR);
+        if let Some(budget) = &mut self.mixed_budget {
+            budget.charge(self.paused_since, Instant::now());
+        }
     }
 }
 
@@ -109,17 +124,27 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// As [`Self::get`].
+    /// As [`Self::get`]. OVERLOADED if a shard has too many open snapshots, or if other snapshots
+    /// use up the time for which writes may pause until the deadline.
     pub async fn snapshot(&self, deadline: Instant) -> Result<Snapshot> {
-        let mut pause = FIRST_PAUSE;
+        let mut backoff = FIRST_BACKOFF;
         loop {
             let (id, slices) = (new_id(), self.slices());
             let mut unclaimed = SnapshotGuard { router: self, id: Some(id) };
+            let mut budget_wait = None;
             let taken = if slices.count == 1 {
                 self.take_views(id, false, slices, deadline).await
             } else {
-                self.take_together(id, slices, deadline).await
+                match self.pause_all(id, slices, deadline).await {
+                    Ok(turn) => self.take_paused(id, slices, turn, deadline).await,
+                    Err(error) => {
+                        budget_wait = error.retry_after();
+                        Err(error)
+                    }
+                }
             };
+            let is_unavailable = taken.as_ref().is_err_and(|it| it.kind() == Kind::Unavailable);
+            self.snapshots.has_failed.store(is_unavailable, Ordering::Relaxed);
             let error = match taken {
                 Ok(taken) if taken.len() == slices.count as usize => {
                     let next_changes = taken.into_values().map(|taken| taken.next_change).collect();
@@ -133,11 +158,12 @@ impl Router {
                 Err(error) => error,
             };
             drop(unclaimed);
-            if error.kind() != Kind::Unavailable || Instant::now() + pause >= deadline {
-                return Err(error);
+            let wait = budget_wait.or((error.kind() == Kind::Unavailable).then_some(backoff));
+            match wait {
+                Some(wait) if Instant::now() + wait < deadline => sleep(wait).await,
+                _ => return Err(error),
             }
-            sleep(pause).await;
-            pause = PAUSE_MAX.min(pause * 2);
+            backoff = BACKOFF_MAX.min(backoff * 2);
         }
     }
 
@@ -203,10 +229,10 @@ impl Router {
         loop {
             match self.txn(txn.clone(), None, deadline)?.await {
                 Err(error) if error.kind() == Kind::Unknown => {
-                    if Instant::now() + FIRST_PAUSE >= deadline {
+                    if Instant::now() + FIRST_BACKOFF >= deadline {
                         return Err(Error::new(Reason::DeadlineExceeded, error.message()));
                     }
-                    sleep(FIRST_PAUSE).await;
+                    sleep(FIRST_BACKOFF).await;
                 }
                 outcome => return outcome,
             }
@@ -233,9 +259,33 @@ impl Router {
         });
     }
 
-    /// Releases the local views that have expired.
+    /// Releases the local views that have expired or exceed the memory limit.
     pub fn end_old_views(&self) {
-        self.shards().iter().for_each(crate::shard::Shard::end_old_views);
+        self.shards().iter().for_each(Shard::end_old_views);
+        self.enforce_memory_limit();
+    }
+
+    /// Limits the flushed memtables that this node's views keep in memory.
+    pub(crate) fn limit_snapshot_memory(&self, bytes_max: usize) {
+        self.snapshots.pinned_bytes_max.store(bytes_max as u64, Ordering::Relaxed);
+    }
+
+    /// Releases the oldest views until the rest are within the memory limit. Rejecting new views
+    /// instead would let one slow reader block all snapshots for minutes.
+    fn enforce_memory_limit(&self) {
+        let bytes_max = self.snapshots.pinned_bytes_max.load(Ordering::Relaxed);
+        if bytes_max == 0 {
+            return;
+        }
+        loop {
+            let pinned = self.shards().iter().filter_map(|it| Some((it, it.pinned_memory()?)));
+            let pinned: Vec<_> = pinned.collect();
+            let bytes: u64 = pinned.iter().map(|(_, pinned)| pinned.bytes).sum();
+            match pinned.iter().min_by_key(|(_, pinned)| pinned.oldest) {
+                Some((shard, _)) if bytes > bytes_max => shard.end_oldest_views(),
+                _ => return,
+            }
+        }
     }
 
     /// Takes a view of every shard. `held` is true if their writes were paused for this snapshot.
@@ -265,31 +315,60 @@ impl Router {
         self.gather(read, (slices, shards), Freshness::Stale, deadline).await?.into_complete()
     }
 
-    /// Takes a view of every shard under a write barrier on all shards.
-    async fn take_together(
+    /// Pauses the writes of all shards for the snapshot `id`.
+    async fn pause_all(
         &self,
         id: Uuid,
         slices: ShardMap,
         deadline: Instant,
-    ) -> Result<BTreeMap<ShardId, ViewInfo>> {
+    ) -> Result<BarrierTurn<'_>> {
         let busy = || {
-            Error::new(Reason::NoQuorum, "the deadline passed while waiting for other snapshots")
+            Error::overloaded("the deadline passed while waiting for other snapshots", BACKOFF_MAX)
         };
-        let turn = timeout_at(deadline, self.snapshots.turn.lock()).await;
-        let next = turn.map_err(|_| busy())?;
-        if let Some(from) = *next {
-            if from >= deadline {
-                return Err(busy());
+        let gate = self.shard_of_id(GATE)?.route();
+        let slot = timeout_at(deadline, self.snapshots.slots.acquire()).await;
+        let slot = slot.map_err(|_| busy())?.expect("the semaphore is never closed");
+        let mut mixed_budget = None;
+        if gate.barrier().is_mixed() {
+            let budget = timeout_at(deadline, self.snapshots.mixed_budget.lock()).await;
+            let budget = mixed_budget.insert(budget.map_err(|_| busy())?);
+            let wait = budget.wait(Instant::now());
+            if !wait.is_zero() {
+                timeout_at(deadline, sleep(wait)).await.map_err(|_| busy())?;
             }
-            sleep_until(from).await;
         }
-        let turn = BarrierTurn { next, began: Instant::now() };
-        let until = deadline.min(turn.began + HOLD_MAX);
-        let all = (slices, slices.shards().collect());
-        self.gather(&Read::pause_writes(id), all, Freshness::Linearizable, until)
+        let (fresh, mut shards) =
+            (Freshness::Linearizable, slices.shards().collect::<BTreeSet<_>>());
+        if self.snapshots.has_failed.load(Ordering::Relaxed) {
+            // Check that every shard has a quorum again, because otherwise this attempt would pause
+            // the healthy shards until it times out. This read returns no data.
+            let probe = Read::decisions(Vec::new());
+            self.gather(&probe, (slices, shards.clone()), fresh, deadline)
+                .await?
+                .into_complete()?;
+        }
+        // Only the gate can make a snapshot wait, so pause it before any other shard. If its leader
+        // does not respond, start again with a new id, because the barrier may have expired.
+        let (pause, until) = (Read::pause_writes(id), Instant::now() + gate.ask_timeout()?);
+        self.gather(&pause, (slices, [GATE].into()), fresh, until.min(deadline))
             .await?
             .into_complete()?;
-        // Every shard must be paused before the first view is taken.
+        let turn = BarrierTurn { _slot: slot, mixed_budget, paused_since: Instant::now() };
+        shards.remove(&GATE);
+        let until = deadline.min(turn.paused_since + PAUSE_MAX);
+        self.gather(&pause, (slices, shards), fresh, until).await?.into_complete()?;
+        Ok(turn)
+    }
+
+    /// Takes a view of every shard once all are paused, which resumes their writes.
+    async fn take_paused(
+        &self,
+        id: Uuid,
+        slices: ShardMap,
+        turn: BarrierTurn<'_>,
+        deadline: Instant,
+    ) -> Result<BTreeMap<ShardId, ViewInfo>> {
+        let until = deadline.min(turn.paused_since + PAUSE_MAX);
         let taken = self.take_views(id, true, slices, until).await?;
         drop(turn);
         self.finish_views(id, slices, &taken, deadline).await?;
@@ -341,9 +420,10 @@ impl Router {
             return self.pause_local_writes(id, shards, deadline).await;
         }
         if let Step::End { after_ms } = step {
-            self.snapshots.held.lock().remove(&id);
             for shard in shards {
-                self.shard_of_id(*shard)?.end_view(id, Duration::from_millis(*after_ms));
+                let shard = self.shard_of_id(*shard)?;
+                shard.route().barrier().release(id);
+                shard.end_view(id, Duration::from_millis(*after_ms));
             }
             return Ok(ReadResponse::empty());
         }
@@ -402,53 +482,55 @@ impl Router {
         deadline: Instant,
     ) -> Result<ReadResponse> {
         let mut answer = ReadResponse::empty();
-        let (mut led, mut routes) = (Vec::new(), Vec::new());
+        let mut routes = Vec::new();
         for shard in shards {
             let route = self.shard_of_id(*shard)?.route();
             if route.local_replica().is_some_and(|replica| replica.is_leader()) {
-                led.push(*shard);
                 routes.push(Arc::clone(route));
             } else {
                 answer.missing.push(self.missing(*shard));
             }
         }
-        // Register the snapshot before waiting for in-flight writes. If the snapshot ends during
-        // the wait, its map entry is gone and the new barriers are dropped.
-        self.snapshots.held.lock().entry(id).or_default();
-        let snapshots = Arc::downgrade(&self.snapshots);
-        spawn(async move {
-            sleep(HOLD_MAX).await;
-            if let Some(snapshots) = snapshots.upgrade() {
-                snapshots.held.lock().remove(&id);
-            }
-        });
-        let held = timeout_at(deadline, hold(&routes)).await.map_err(|_| {
-            Error::new(Reason::NoQuorum, "snapshot timed out waiting for in-flight writes")
-        })??;
-        if let Some(kept) = self.snapshots.held.lock().get_mut(&id) {
-            kept.extend(led.into_iter().zip(held));
-        }
+        let admission = if shards == [GATE] { Admission::Wait } else { Admission::Reject };
+        pause_writes(&routes, id, admission, deadline).await?;
         Ok(answer)
     }
-}
 
-impl Snapshots {
-    /// True if `shard` has a write barrier for the snapshot `id`.
-    pub(super) fn holds(&self, id: Uuid, shard: ShardId) -> bool {
-        self.held.lock().get(&id).is_some_and(|held| held.contains_key(&shard))
+    /// False if `request` is a snapshot step that needs the leader of `shard` or its write barrier,
+    /// and this node has neither.
+    pub(super) fn may_serve(&self, request: &ReadRequest, shard: ShardId) -> bool {
+        let ReadRequest::Snapshot { id, step } = request else { return true };
+        let Ok(route) = self.shard_of_id(shard).map(Shard::route) else { return false };
+        match step {
+            Step::Hold => route.local_replica().is_some_and(|replica| replica.is_leader()),
+            Step::Take { held: true } => route.barrier().is_held_by(*id),
+            _ => true,
+        }
     }
 
-    /// Lifts the write barrier on `shard`.
+    /// Takes a view of each local replica in `handles`. If `held`, also releases the snapshot's
+    /// write barriers.
     ///
     /// # Errors
     ///
-    /// NO_QUORUM if the barrier had already expired or this node lost the leadership.
-    pub(super) fn release(&self, id: Uuid, shard: ShardId) -> Result<()> {
-        let held = self.held.lock().get_mut(&id).and_then(|held| held.remove(&shard));
-        if held.is_some_and(|held| held.still_leads()) {
-            return Ok(());
-        }
-        Err(Error::new(Reason::NoQuorum, "writes resumed before the shard's snapshot was taken"))
+    /// NO_QUORUM if a barrier has expired or this node has lost the leadership.
+    pub(super) fn take_local_views(
+        &self,
+        id: Uuid,
+        held: bool,
+        handles: &[(ShardId, ReadHandle)],
+    ) -> Result<Vec<(ShardId, ViewInfo)>> {
+        let taken = handles.iter().map(|(shard, handle)| {
+            let taken = handle.keep_view(id)?;
+            if held && !self.shard_of_id(*shard)?.route().barrier().release(id) {
+                let message = "writes resumed before the shard's snapshot was taken";
+                return Err(Error::new(Reason::NoQuorum, message));
+            }
+            Ok((*shard, taken))
+        });
+        let taken = taken.collect();
+        self.enforce_memory_limit();
+        taken
     }
 }
 
@@ -469,7 +551,7 @@ impl Snapshot {
 
 /// The error for a snapshot that has expired or was lost.
 pub(super) fn snapshot_gone_error() -> Error {
-    let message = "the snapshot has expired: it was idle for a minute, or a node that held part of it restarted or lost the shard; start again without page_token";
+    let message = "the snapshot has expired: it was idle for a minute or open for 10 minutes, its client opened too many newer snapshots, later writes made it too expensive to keep in memory, or a node that held part of it restarted or lost the shard; start again without page_token";
     Error::new(Reason::SnapshotGone, message)
 }
 

@@ -60,6 +60,10 @@ impl Storage {
         let limits =
             ChangeLogLimits { time: config.watch.history_time, bytes: config.watch.history_size };
         let (cluster, router) = (Arc::clone(&self.cluster), self.router.clone());
+        if matches!(config.storage.engine, Engine::Lsm) {
+            // Snapshots may retain as much as the live memtables may use.
+            router.limit_snapshot_memory((4 * config.storage.memtable_max_size).max(16 << 20));
+        }
         let allows = move |feature| cluster.allows(feature);
         let history = maintain_change_logs(router, allows, limits, stopping.clone());
         let scheduler = Scheduler {

@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::{Document, ReadHandle, Shard, ShardReader, Source, seconds_left};
 use crate::command::{PrepareNumber, TxnId};
 use crate::error::{Error, Reason, Result};
-use crate::raft::state::views::View;
+use crate::raft::state::views::{PinnedMemory, View};
 use crate::state_machine::ChangeLogBounds;
 use crate::state_machine::locks::{ResolvedIntent, locked_rows, prepared_before};
 use crate::storage::{Direction, EntryRef, KeyRange};
@@ -31,14 +31,15 @@ impl ReadHandle {
     ///
     /// # Errors
     ///
-    /// Engine read errors.
+    /// Engine read errors. OVERLOADED if the replica has too many views.
     pub(crate) fn keep_view(&self, id: Uuid) -> Result<ViewInfo> {
         let state = self.0.state();
-        let view = View::new(state.engine().view()?, self.0.now());
+        let engine = state.engine();
+        let view = View::new(engine.view()?, self.0.now());
         let marks = ChangeLogBounds::read(view.reader())?.filter(|marks| marks.is_whole);
         let held = prepared_before(view.reader(), Timestamp::NEVER, usize::MAX)?;
         let held = held.into_iter().map(|(id, held)| (id, held.home, held.vote)).collect();
-        state.views().keep(id, view);
+        state.views().keep(id, view, &*engine)?;
         Ok(ViewInfo { next_change: marks.map_or(0, |marks| marks.next), held })
     }
 }
@@ -60,6 +61,19 @@ impl Shard {
     pub(crate) fn end_old_views(&self) {
         if let Some(replica) = self.route.local_replica() {
             replica.state().views().remove_expired();
+        }
+    }
+
+    /// Returns the memory of flushed memtables that this node's views of the shard pin, if any.
+    pub(crate) fn pinned_memory(&self) -> Option<PinnedMemory> {
+        let replica = self.route.local_replica()?;
+        replica.state().views().pinned(&*replica.state().engine())
+    }
+
+    /// Releases the views that pin the oldest memtables.
+    pub(crate) fn end_oldest_views(&self) {
+        if let Some(replica) = self.route.local_replica() {
+            replica.state().views().end_oldest_epoch();
         }
     }
 

@@ -47,6 +47,7 @@ use uuid::Uuid;
 use self::child_routes::ChildRoutes;
 use self::leader_hint::LeaderHint;
 use self::queue::{CommandQueue, IN_FLIGHT_MAX};
+use super::shared_barrier::SharedBarrier;
 use crate::command::Command;
 use crate::error::{Error, Reason, Result};
 use crate::peers::transport::Lane;
@@ -73,6 +74,7 @@ pub struct ShardRoute {
     damage: ArcSwapOption<Error>,
     /// True once the shard was split.
     was_split: AtomicBool,
+    barrier: SharedBarrier,
 }
 
 /// The parts of a route that exist once the node has joined its cluster.
@@ -105,6 +107,7 @@ impl ShardRoute {
             active: OnceLock::new(),
             damage: ArcSwapOption::empty(),
             was_split: AtomicBool::new(false),
+            barrier: SharedBarrier::default(),
         })
     }
 
@@ -164,6 +167,11 @@ impl ShardRoute {
     pub(super) async fn pause(&self) -> Option<OwnedSemaphorePermit> {
         let slots = Arc::clone(&self.active.get()?.slots);
         slots.acquire_many_owned(IN_FLIGHT_MAX).await.ok()
+    }
+
+    /// The write barrier that the shard's snapshots and backups share.
+    pub(crate) const fn barrier(&self) -> &SharedBarrier {
+        &self.barrier
     }
 
     /// The node's committers: the threads that commit the writes of standalone groups.

@@ -231,6 +231,7 @@ impl ReplicaState {
         rows::put_applied(&mut staged.batch, &last);
         generation.engine.write(&staged.batch, Durability::None)?;
         self.changes.note(&staged.batch);
+        self.views.note_write(&*generation.engine, staged.batch.size_bytes());
         self.checks.capture(&staged.checks, &*generation.engine, last.index);
         // Readers check these flags after they have waited for the entry.
         self.closed.store(!staged.head.is_open(), Ordering::Release);

@@ -3,8 +3,14 @@
 //!
 //! A view delays garbage collection, so views are limited in number and expire automatically. They
 //! are dropped with the replica, so that its engine can be removed.
+//!
+//! A view also keeps its memtables in memory after they are flushed, when the engine's budget no
+//! longer counts them. [`Views`] estimates this memory, so that the router can limit it. The time
+//! between two flushes is an **epoch**, and the views of one epoch share their memtables. These
+//! keep growing until they are flushed, so their size is sampled as the replica writes.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -12,12 +18,19 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use uuid::Uuid;
 
+use crate::error::{Error, Result};
 use crate::state_machine::locks::ResolvedIntent;
-use crate::storage::Reader;
+use crate::storage::{Reader, Seqno, StorageEngine};
 use crate::util::time::Timestamp;
 
-/// Maximum number of views per replica. At the limit, the view that would expire first is evicted.
-const VIEWS_MAX: usize = 64;
+/// Maximum number of views per replica. At the limit, new views are rejected.
+const VIEWS_MAX: usize = 2048;
+
+/// The retry delay suggested to clients at [`VIEWS_MAX`].
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// While there are views, the memtables' size is sampled after this many bytes were written.
+const SAMPLE_BYTES: usize = 256 << 10;
 
 /// A view expires after this long without a read.
 const IDLE_MAX: Duration = Duration::from_mins(1);
@@ -34,7 +47,28 @@ pub(crate) struct View {
 
 /// A replica's retained views, by snapshot id.
 #[derive(Default)]
-pub(crate) struct Views(Mutex<BTreeMap<Uuid, RetainedView>>);
+pub(crate) struct Views {
+    state: Mutex<ViewsState>,
+    /// Bytes written since the last sample.
+    unsampled_bytes: AtomicUsize,
+}
+
+#[derive(Default)]
+struct ViewsState {
+    views: BTreeMap<Uuid, RetainedView>,
+    epoch: u64,
+    /// The engine's last flushed write, which is constant during an epoch.
+    flushed: Seqno,
+    /// The last sample of the memtables' size in this epoch.
+    memtable_bytes: Option<u64>,
+}
+
+/// The estimated size of the flushed memtables that only a replica's views keep in memory.
+pub(crate) struct PinnedMemory {
+    pub(crate) bytes: u64,
+    /// The hard expiry time of the oldest of these views.
+    pub(crate) oldest: Instant,
+}
 
 struct RetainedView {
     view: Arc<View>,
@@ -42,6 +76,9 @@ struct RetainedView {
     last: Instant,
     /// The idle expiry time, which each read extends.
     until: Instant,
+    epoch: u64,
+    /// The largest sampled size of the view's memtables.
+    memtable_bytes: u64,
 }
 
 impl View {
@@ -73,31 +110,38 @@ impl View {
 }
 
 impl Views {
-    /// Retains `view` for the snapshot `id`.
-    pub(crate) fn keep(&self, id: Uuid, view: View) {
-        let now = Instant::now();
-        let mut views = self.0.lock();
-        views.retain(|_, kept| kept.until > now);
-        if views.len() >= VIEWS_MAX
-            && let Some(oldest) = views.iter().min_by_key(|(_, kept)| kept.until).map(|(id, _)| *id)
-        {
-            views.remove(&oldest);
+    /// Retains `view` of `engine` for the snapshot `id`.
+    ///
+    /// # Errors
+    ///
+    /// OVERLOADED if the replica already has [`VIEWS_MAX`] views.
+    pub(crate) fn keep(&self, id: Uuid, view: View, engine: &dyn StorageEngine) -> Result<()> {
+        let (now, mut state) = (Instant::now(), self.state.lock());
+        state.views.retain(|_, kept| kept.until > now);
+        if state.views.len() >= VIEWS_MAX {
+            let message = format!(
+                "a shard already has {VIEWS_MAX} open snapshots; retry once others have been read to their end or have expired"
+            );
+            return Err(Error::overloaded(message, RETRY_AFTER));
         }
-        let (last, until) = (now + LIFE_MAX, now + IDLE_MAX);
-        views.insert(id, RetainedView { view: Arc::new(view), last, until });
+        state.advance_epoch(engine);
+        let (last, until, epoch) = (now + LIFE_MAX, now + IDLE_MAX, state.epoch);
+        let kept = RetainedView { view: Arc::new(view), last, until, epoch, memtable_bytes: 0 };
+        state.views.insert(id, kept);
+        Ok(())
     }
 
     /// Returns the view of the snapshot `id` unless it has expired, and resets its idle timer.
     pub(crate) fn get(&self, id: Uuid) -> Option<Arc<View>> {
-        let (now, mut views) = (Instant::now(), self.0.lock());
-        let kept = views.get_mut(&id).filter(|kept| kept.until > now)?;
+        let (now, mut state) = (Instant::now(), self.state.lock());
+        let kept = state.views.get_mut(&id).filter(|kept| kept.until > now)?;
         kept.until = kept.last.min(now + IDLE_MAX);
         Some(Arc::clone(&kept.view))
     }
 
     /// Makes the view of the snapshot `id` expire after `after`, unless it is read again.
     pub(crate) fn end(&self, id: Uuid, after: Duration) {
-        if let Some(kept) = self.0.lock().get_mut(&id) {
+        if let Some(kept) = self.state.lock().views.get_mut(&id) {
             kept.until = kept.until.min(Instant::now() + after);
         }
         self.remove_expired();
@@ -106,23 +150,85 @@ impl Views {
     /// Drops expired views.
     pub(crate) fn remove_expired(&self) {
         let now = Instant::now();
-        self.0.lock().retain(|_, kept| kept.until > now);
+        self.state.lock().views.retain(|_, kept| kept.until > now);
+    }
+
+    /// Records that `bytes` were written to `engine`.
+    pub(super) fn note_write(&self, engine: &dyn StorageEngine, bytes: usize) {
+        let before = self.unsampled_bytes.fetch_add(bytes, Ordering::Relaxed);
+        // Never wait for the lock, because its holder may be dropping views, which deletes files.
+        if before.saturating_add(bytes) >= SAMPLE_BYTES
+            && let Some(mut state) = self.state.try_lock()
+        {
+            self.unsampled_bytes.store(0, Ordering::Relaxed);
+            state.memtable_bytes = None;
+            state.sample(engine);
+        }
+    }
+
+    /// Returns the memory that the views pin, or `None` if none of their memtables was flushed.
+    pub(crate) fn pinned(&self, engine: &dyn StorageEngine) -> Option<PinnedMemory> {
+        let mut state = self.state.lock();
+        state.sample(engine);
+        let flushed = || state.views.values().filter(|kept| kept.epoch < state.epoch);
+        let mut epochs = BTreeMap::<u64, u64>::new();
+        for kept in flushed() {
+            let bytes = epochs.entry(kept.epoch).or_default();
+            *bytes = kept.memtable_bytes.max(*bytes);
+        }
+        let oldest = flushed().map(|kept| kept.last).min()?;
+        Some(PinnedMemory { bytes: epochs.values().sum(), oldest })
+    }
+
+    /// Drops all views of the oldest epoch, which frees their memtables.
+    pub(crate) fn end_oldest_epoch(&self) {
+        let mut state = self.state.lock();
+        let oldest = state.views.values().map(|kept| kept.epoch).min();
+        state.views.retain(|_, kept| Some(kept.epoch) != oldest);
+    }
+}
+
+impl ViewsState {
+    fn advance_epoch(&mut self, engine: &dyn StorageEngine) {
+        // Without a log of its own, an engine makes writes durable only by flushing them.
+        let flushed = engine.durable();
+        if flushed != self.flushed {
+            (self.flushed, self.memtable_bytes) = (flushed, None);
+            self.epoch += 1;
+        }
+    }
+
+    /// Updates the size of the views' memtables that may still be growing.
+    fn sample(&mut self, engine: &dyn StorageEngine) {
+        if self.views.is_empty() {
+            return;
+        }
+        self.advance_epoch(engine);
+        let bytes = *self.memtable_bytes.get_or_insert_with(|| engine.status().memory_bytes);
+        // Include the previous epoch, because the flush that ended it may have written only a
+        // sealed memtable, and not the active memtable of its views.
+        for kept in self.views.values_mut().filter(|kept| kept.epoch + 1 >= self.epoch) {
+            kept.memtable_bytes = kept.memtable_bytes.max(bytes);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::Reason;
     use crate::storage::Environment as _;
     use crate::storage::memory::MemoryEnvironment;
 
     #[tokio::test(start_paused = true)]
-    async fn views_expire_and_are_evicted_at_the_limit() {
+    async fn views_expire_and_new_ones_are_rejected_at_the_limit() {
         let engine = MemoryEnvironment::new().open("a").expect("an engine");
         let (views, id) = (Views::default(), Uuid::from_u128);
-        let keep = |number| {
-            views.keep(id(number), View::new(engine.view().expect("a view"), Timestamp::NEVER));
+        let try_keep = |number| {
+            let view = View::new(engine.view().expect("a view"), Timestamp::NEVER);
+            views.keep(id(number), view, &*engine)
         };
+        let keep = |number| try_keep(number).expect("is below the limit");
         keep(0);
         for _ in 0..11 {
             tokio::time::advance(IDLE_MAX * 9 / 10).await;
@@ -135,18 +241,16 @@ mod tests {
         tokio::time::advance(IDLE_MAX).await;
         assert!(views.get(id(1)).is_none(), "it was idle too long");
         views.remove_expired();
-        assert!(views.0.lock().is_empty());
+        assert!(views.state.lock().views.is_empty());
 
-        for number in 0..=VIEWS_MAX as u128 {
-            keep(number);
-            tokio::time::advance(Duration::from_millis(1)).await;
-            assert!(views.get(id(1)).is_some() || number == 0);
-        }
-        assert_eq!(views.0.lock().len(), VIEWS_MAX);
-        assert!(views.get(id(0)).is_none(), "it was not read for the longest time");
+        let limit = VIEWS_MAX as u128;
+        (0..limit).for_each(keep);
+        assert_eq!(try_keep(limit).expect_err("is at the limit").reason(), Reason::Overloaded);
+        assert!((0..limit).all(|number| views.get(id(number)).is_some()), "none was evicted");
         views.end(id(1), Duration::from_secs(1));
         assert!(views.get(id(1)).is_some(), "it is readable in the grace period");
         views.end(id(1), Duration::ZERO);
         assert!(views.get(id(1)).is_none());
+        keep(limit);
     }
 }

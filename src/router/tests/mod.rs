@@ -2,7 +2,7 @@
 //!
 //! On one node, with the reference engine: operations on keys and batches (`keys`), pages
 //! (`pages`), range deletion (`delete_range`), serving other nodes' reads (`remote_server`),
-//! transactions (`txn`), snapshots (`snapshot`), and watches (`watch`).
+//! transactions (`txn`), snapshots (`snapshot`, `snapshot_memory`), and watches (`watch`).
 //!
 //! On several nodes (`nodes`):
 //!
@@ -32,6 +32,7 @@ mod remote_server;
 mod remote_shards;
 mod scatter_gather;
 mod snapshot;
+mod snapshot_memory;
 mod split;
 mod split_races;
 mod stages;

@@ -37,6 +37,8 @@ pub enum Feature {
     DeterministicDeletes,
     /// Splits that carry the source shard's clock over to the new shards.
     SplitClock,
+    /// Write barriers that concurrent snapshots and backups share.
+    SharedBarriers,
 }
 
 impl Feature {
@@ -48,7 +50,10 @@ impl Feature {
             | Self::Watch
             | Self::DeleteRange
             | Self::Snapshots => 2,
-            Self::ConsistencyChecks | Self::DeterministicDeletes | Self::SplitClock => 3,
+            Self::ConsistencyChecks
+            | Self::DeterministicDeletes
+            | Self::SplitClock
+            | Self::SharedBarriers => 3,
         }
     }
 
@@ -63,6 +68,7 @@ impl Feature {
             Self::ConsistencyChecks => "consistency checks",
             Self::DeterministicDeletes => "multi-key delete commands",
             Self::SplitClock => "splits with exact expiry times",
+            Self::SharedBarriers => "shared write barriers",
         }
     }
 }
