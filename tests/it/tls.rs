@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::{Command, Output};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -311,10 +311,13 @@ async fn secret_and_ca_are_rotated_while_a_cluster_runs() {
     };
 
     let stop = Arc::new(AtomicBool::new(false));
+    let clients = Arc::new(AtomicU64::new(0));
     let load = {
-        let (stop, all) = (Arc::clone(&stop), all.clone());
-        let client =
-            move || client(&all.iter().map(String::as_str).collect::<Vec<_>>(), Some(&caller));
+        let (stop, all, clients) = (Arc::clone(&stop), all.clone(), Arc::clone(&clients));
+        let client = move || {
+            clients.fetch_add(1, Ordering::SeqCst);
+            client(&all.iter().map(String::as_str).collect::<Vec<_>>(), Some(&caller))
+        };
         tokio::spawn(async move { write(client, &stop).await })
     };
     let mut exchanged = 0;
@@ -335,6 +338,11 @@ async fn secret_and_ca_are_rotated_while_a_cluster_runs() {
             }
             for endpoint in &all {
                 gets_in(endpoint, &admin).await.unwrap_or_else(|why| panic!("{told}: {why}"));
+            }
+            if (option, step) == ("--new-ca", 1) {
+                // Clients must trust the new CA before the nodes present its certificates.
+                let before = clients.load(Ordering::SeqCst);
+                eventually("a new client", async || clients.load(Ordering::SeqCst) > before).await;
             }
             if step == 2 {
                 // A node restarted with the new files must still connect to peers that were not
