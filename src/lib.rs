@@ -28,6 +28,7 @@
 
 pub mod api;
 pub mod backup;
+mod budget;
 pub mod cli;
 mod compat;
 mod injected_bugs;

@@ -23,7 +23,7 @@ const SINGLE_MODULE_CRATES: [&str; 3] = ["bench", "config", "peers"];
 
 /// Modules and their ranks. A module may import only lower ranks. `lib.rs` and `main.rs` are
 /// exempt.
-const RANKS: [(&str, u32); 26] = [
+const RANKS: [(&str, u32); 27] = [
     ("util", 0),
     ("proto", 0),
     ("types", 1),
@@ -38,6 +38,7 @@ const RANKS: [(&str, u32); 26] = [
     ("config", 3),
     ("net", 3),
     ("access", 4),
+    ("budget", 4),
     ("peers", 4),
     ("state_machine", 4),
     ("ticket", 4),

@@ -1,0 +1,367 @@
+//! Accounting for what clients make a node hold: memory, requests, watchers, snapshots and
+//! connections. `docs/internals/memory.md` lists every use.
+//!
+//! A [`Budget`] limits one resource. Each client has an [`Account`] in it, and each allocation
+//! holds a [`Charge`], which returns its amount when dropped.
+//!
+//! Clients share a budget by the dynamic threshold algorithm that network switches use for their
+//! packet buffers (Choudhury and Hahne, 1998): a client may hold at most a fixed multiple of what
+//! remains free. A lone client thus gets most of the budget, but always leaves a part for the next
+//! client, and the node does not need to know how many clients there will be.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
+
+use crate::error::{Error, Result};
+
+/// Suggested retry delay after a rejection. A saturated node completes most requests in this time.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+/// A client that holds at most this fraction of a budget may take anything that is free. This lets
+/// the largest allowed request pass on a small node.
+const EXEMPT_FRACTION: usize = 64;
+
+/// Like [`EXEMPT_FRACTION`], as an absolute amount, so that very small budgets are not divided.
+const EXEMPT_MIN: usize = 7;
+
+/// A reservation takes at most this fraction of a budget, so that it fits beside the client's
+/// lasting charges and can always be granted eventually.
+const RESERVATION_FRACTION: usize = 8;
+
+/// Who is charged.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) enum ClientId {
+    /// An authenticated user.
+    User(Arc<str>),
+    /// A client without a credential.
+    Address(IpAddr),
+}
+
+impl ClientId {
+    /// The client of calls that do not arrive over a connection.
+    pub(crate) const IN_PROCESS: Self = Self::Address(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+
+    /// Identifies a client by its address. IPv6 addresses are grouped by their /64 network, because
+    /// one host can use all of it.
+    pub(crate) fn of_address(address: IpAddr) -> Self {
+        Self::Address(match address.to_canonical() {
+            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+            address @ IpAddr::V4(_) => address,
+        })
+    }
+}
+
+impl fmt::Display for ClientId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::User(name) => write!(f, "user {name}"),
+            Self::Address(address) => write!(f, "address {address}"),
+        }
+    }
+}
+
+/// How much of a budget a lone client can get. The value is the multiple of the free amount that a
+/// client may hold. Memory uses three levels, so that a client's open streams cannot starve its own
+/// reads, and its reads cannot cause its own writes to be rejected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Share {
+    /// For what stays open until the client closes it.
+    Half = 1,
+    /// For reads, which can wait.
+    TwoThirds = 2,
+    /// For requests, which are rejected if they do not fit.
+    ThreeQuarters = 3,
+    /// For large counts, of which an eighth is plenty for other clients.
+    SevenEighths = 7,
+}
+
+/// A node-wide limit on one resource.
+#[derive(Debug)]
+pub(crate) struct Budget {
+    /// The setting that determines `max`, or another name for error messages.
+    limit: &'static str,
+    unit: &'static str,
+    max: usize,
+    used: AtomicUsize,
+    accounts: Mutex<HashMap<ClientId, Weak<Account>>>,
+    /// The number of charges that did not fit.
+    shortages: AtomicU64,
+    /// The number of accounts that wait for `released`.
+    waiting: AtomicUsize,
+    released: Notify,
+}
+
+/// One client's part of a budget. It exists while something refers to it.
+#[derive(Debug)]
+pub(crate) struct Account {
+    budget: Arc<Budget>,
+    client: ClientId,
+    used: AtomicUsize,
+    /// Queues the client's reservations in arrival order. Only the first waits for a release.
+    queue: tokio::sync::Mutex<()>,
+}
+
+/// An amount that is charged to an account until this is dropped.
+#[derive(Debug)]
+#[must_use]
+pub(crate) struct Charge {
+    account: Arc<Account>,
+    amount: usize,
+}
+
+impl Budget {
+    /// Creates a budget of `max` `unit`s. `limit` names it in errors.
+    pub(crate) fn new(limit: &'static str, unit: &'static str, max: usize) -> Arc<Self> {
+        Arc::new(Self {
+            limit,
+            unit,
+            max,
+            used: AtomicUsize::new(0),
+            accounts: Mutex::default(),
+            shortages: AtomicU64::new(0),
+            waiting: AtomicUsize::new(0),
+            released: Notify::new(),
+        })
+    }
+
+    /// The total of all charges.
+    pub(crate) fn used(&self) -> usize {
+        self.used.load(Ordering::SeqCst)
+    }
+
+    /// Returns the account of `client`.
+    pub(crate) fn account(self: &Arc<Self>, client: &ClientId) -> Arc<Account> {
+        let mut accounts = self.accounts.lock();
+        accounts.get(client).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let account = Arc::new(Account {
+                budget: Arc::clone(self),
+                client: client.clone(),
+                used: AtomicUsize::new(0),
+                queue: tokio::sync::Mutex::new(()),
+            });
+            accounts.insert(client.clone(), Arc::downgrade(&account));
+            account
+        })
+    }
+
+    /// True if a reservation is waiting, or if a charge did not fit since the call that last
+    /// updated `seen`.
+    pub(crate) fn was_short(&self, seen: &mut u64) -> bool {
+        let shortages = self.shortages.load(Ordering::Relaxed);
+        std::mem::replace(seen, shortages) != shortages || self.waiting.load(Ordering::SeqCst) > 0
+    }
+
+    /// True if a client that holds `own` of the total `used` may take `amount` more.
+    fn allows(&self, own: usize, used: usize, amount: usize, share: Share) -> bool {
+        let Some(free) = self.max.checked_sub(used.saturating_add(amount)) else { return false };
+        own <= EXEMPT_MIN.max(self.max / EXEMPT_FRACTION)
+            || own + amount <= free.saturating_mul(share as usize)
+    }
+}
+
+impl Account {
+    pub(crate) const fn client(&self) -> &ClientId {
+        &self.client
+    }
+
+    /// Charges `amount`.
+    ///
+    /// # Errors
+    ///
+    /// OVERLOADED if the budget or the client's share of it is used up.
+    pub(crate) fn charge(self: &Arc<Self>, amount: usize, share: Share) -> Result<Charge> {
+        let mut charge = self.force(0);
+        charge.resize(amount, share)?;
+        Ok(charge)
+    }
+
+    /// Charges `amount` even if it does not fit. This is for memory that is already allocated.
+    pub(crate) fn force(self: &Arc<Self>, amount: usize) -> Charge {
+        let mut charge = Charge { account: Arc::clone(self), amount: 0 };
+        charge.set(amount);
+        charge
+    }
+
+    /// Reserves memory for a read, if that is possible without waiting.
+    pub(crate) fn try_reserve(self: &Arc<Self>, bytes: usize) -> Option<Charge> {
+        let _first = self.queue.try_lock().ok()?;
+        self.reserve_now(bytes)
+    }
+
+    /// Reserves memory for a read, and waits for it if necessary.
+    ///
+    /// # Errors
+    ///
+    /// OVERLOADED if `deadline` passes first.
+    pub(crate) async fn reserve(
+        self: &Arc<Self>,
+        bytes: usize,
+        deadline: Instant,
+    ) -> Result<Charge> {
+        if let Some(charge) = self.try_reserve(bytes) {
+            return Ok(charge);
+        }
+        // Boxed, because every read would otherwise carry this rarely used state.
+        let reserved = Box::pin(timeout_at(deadline, self.wait_for(bytes))).await;
+        reserved.map_err(|_| self.rejection(self.reservation(bytes)))
+    }
+
+    async fn wait_for(self: &Arc<Self>, bytes: usize) -> Charge {
+        let _first = self.queue.lock().await;
+        let _waiting = Waiting::new(&self.budget);
+        loop {
+            let mut released = pin!(self.budget.released.notified());
+            released.as_mut().enable();
+            if let Some(charge) = self.reserve_now(bytes) {
+                return charge;
+            }
+            released.await;
+        }
+    }
+
+    fn reserve_now(self: &Arc<Self>, bytes: usize) -> Option<Charge> {
+        let mut charge = self.force(0);
+        charge.try_resize(self.reservation(bytes), Share::TwoThirds).then_some(charge)
+    }
+
+    fn reservation(&self, bytes: usize) -> usize {
+        bytes.min(self.budget.max / RESERVATION_FRACTION)
+    }
+
+    /// True if `bytes` could be reserved now. This is cheaper than a reservation.
+    pub(crate) fn can_reserve(&self, bytes: usize) -> bool {
+        let own = self.used.load(Ordering::SeqCst);
+        self.budget.allows(own, self.budget.used(), self.reservation(bytes), Share::TwoThirds)
+    }
+
+    /// Returns the error for a charge of `amount` that does not fit.
+    #[cold]
+    fn rejection(&self, amount: usize) -> Error {
+        let Budget { limit, unit, max, .. } = *self.budget;
+        let (own, used) = (self.used.load(Ordering::SeqCst), self.budget.used());
+        let client = &self.client;
+        let cause = if used.saturating_add(amount) > max {
+            format!("{used} of {max} {unit} are in use on this node, {own} of them by {client}")
+        } else {
+            format!("{client} already holds {own} of {max} {unit}, and the rest is kept for others")
+        };
+        let message = format!("{cause}; the request needs {amount} and was not applied ({limit})");
+        Error::overloaded(message, RETRY_AFTER)
+            .with("limit", limit)
+            .with("max", max)
+            .with("unit", unit)
+    }
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        let mut accounts = self.budget.accounts.lock();
+        // The client may already have a new account.
+        if accounts.get(&self.client).is_some_and(|account| account.strong_count() == 0) {
+            accounts.remove(&self.client);
+        }
+    }
+}
+
+impl Charge {
+    pub(crate) const fn account(&self) -> &Arc<Account> {
+        &self.account
+    }
+
+    /// Changes the amount.
+    ///
+    /// # Errors
+    ///
+    /// As [`Account::charge`]. The charge is unchanged then.
+    pub(crate) fn resize(&mut self, amount: usize, share: Share) -> Result<()> {
+        // An amount above the whole budget is accepted when nothing else is charged. Otherwise a
+        // request that is within all size limits could never succeed.
+        let amount = amount.min(self.account.budget.max.max(1));
+        if self.try_resize(amount, share) { Ok(()) } else { Err(self.account.rejection(amount)) }
+    }
+
+    fn try_resize(&mut self, amount: usize, share: Share) -> bool {
+        if amount <= self.amount {
+            self.set(amount);
+            return true;
+        }
+        let (budget, more) = (&self.account.budget, amount - self.amount);
+        let own = self.account.used.load(Ordering::SeqCst) - self.amount;
+        let grown = |used: usize| {
+            budget.allows(own, used - self.amount, amount, share).then_some(used + more)
+        };
+        if budget.used.fetch_update(Ordering::SeqCst, Ordering::SeqCst, grown).is_err() {
+            budget.shortages.fetch_add(1, Ordering::Relaxed);
+            return false;
+        }
+        self.account.used.fetch_add(more, Ordering::SeqCst);
+        self.amount = amount;
+        true
+    }
+
+    /// Changes the amount, even if it does not fit.
+    pub(crate) fn set(&mut self, amount: usize) {
+        let Account { budget, used, .. } = &*self.account;
+        let before = std::mem::replace(&mut self.amount, amount);
+        if amount > before {
+            budget.used.fetch_add(amount - before, Ordering::SeqCst);
+            used.fetch_add(amount - before, Ordering::SeqCst);
+        } else if amount < before {
+            used.fetch_sub(before - amount, Ordering::SeqCst);
+            budget.used.fetch_sub(before - amount, Ordering::SeqCst);
+            if budget.waiting.load(Ordering::SeqCst) > 0 {
+                budget.released.notify_waiters();
+            }
+        }
+    }
+
+    /// Moves the charge to the account of `client` in the same budget.
+    ///
+    /// # Errors
+    ///
+    /// OVERLOADED if that client's share is used up. The charge is unchanged then.
+    pub(crate) fn transfer(&mut self, client: &ClientId, share: Share) -> Result<()> {
+        let budget = &self.account.budget;
+        let account = budget.account(client);
+        let own = account.used.load(Ordering::SeqCst);
+        if !budget.allows(own, budget.used() - self.amount, self.amount, share) {
+            return Err(account.rejection(self.amount));
+        }
+        *self = account.force(self.amount);
+        Ok(())
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+/// Counts an account as waiting until dropped.
+struct Waiting<'a>(&'a Budget);
+
+impl<'a> Waiting<'a> {
+    fn new(budget: &'a Budget) -> Self {
+        budget.waiting.fetch_add(1, Ordering::SeqCst);
+        Self(budget)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.waiting.fetch_sub(1, Ordering::SeqCst);
+    }
+}
