@@ -53,6 +53,7 @@ use self::snapshot::Snapshots;
 use self::txn::Transactions;
 use self::watch::Hub;
 pub use self::watch::{Filter, Message, Start, Watcher};
+use crate::budget::Account;
 use crate::cluster::{key_hash, slice_of};
 use crate::command::{Change, Command, Outcome, TtlSeconds};
 pub use crate::compat::router::*;
@@ -74,6 +75,8 @@ pub struct Router {
     txns: Arc<Transactions>,
     snapshots: Arc<Snapshots>,
     hub: Arc<Hub>,
+    /// The account that background work for a client is charged to; see [`Self::charging`].
+    account: Option<Arc<Account>>,
 }
 
 /// Returns the shard that owns `key`, of `shards` equal slices of the hash space.
@@ -129,7 +132,19 @@ impl Router {
             txns: Arc::default(),
             snapshots: Arc::default(),
             hub: Arc::default(),
+            account: None,
         }
+    }
+
+    /// Returns a router that charges the memory of transaction coordinators and of watchers' reads
+    /// to `account`, because they outlive the call that starts them.
+    pub(crate) fn charging(&self, account: Option<&Arc<Account>>) -> Self {
+        Self { account: account.cloned(), ..self.clone() }
+    }
+
+    /// Limits the memory in which this node caches recent changes for its watchers.
+    pub(crate) fn limit_watch_cache(&self, scale: impl FnOnce(usize) -> usize) {
+        self.hub.limit_cache(scale);
     }
 
     /// The shards that currently own keys, in id order.

@@ -1,7 +1,7 @@
 //! Serves reads forwarded by other nodes from this node's replicas. It never forwards a read again,
 //! so a read takes at most one hop.
 //!
-//! Responses in progress share a memory budget of [`MEMORY_BUDGET_BYTES`]. Each request reserves
+//! Responses in progress share a memory budget of up to [`MEMORY_BUDGET_BYTES`]. Each request reserves
 //! its estimated response size (`size_bytes`), and waits until its deadline if the budget is
 //! exhausted.
 //!
@@ -22,7 +22,7 @@ use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::peers::RequestHandler;
 
-/// Memory budget for all responses in progress.
+/// Memory budget for all responses in progress, on a node with the usual memory.
 const MEMORY_BUDGET_BYTES: usize = 256 << 20;
 
 /// Estimated bytes of a document.
@@ -48,13 +48,21 @@ pub struct RemoteReadServer(Arc<Inner>);
 
 struct Inner {
     router: Router,
+    bytes_max: usize,
     kibibytes: Semaphore,
 }
 
 impl RemoteReadServer {
     /// Creates a server that reads from the local replicas of `router`.
     pub fn new(router: Router) -> Self {
-        Self(Arc::new(Inner { router, kibibytes: Semaphore::new(MEMORY_BUDGET_BYTES / 1024) }))
+        Self::scaled(router, |usual| usual)
+    }
+
+    /// Like [`Self::new`], but `scale` adjusts the usual memory budget to this node's memory.
+    pub(crate) fn scaled(router: Router, scale: impl FnOnce(usize) -> usize) -> Self {
+        let bytes_max = scale(MEMORY_BUDGET_BYTES);
+        let kibibytes = Semaphore::new(bytes_max.div_ceil(1024));
+        Self(Arc::new(Inner { router, bytes_max, kibibytes }))
     }
 }
 
@@ -88,11 +96,12 @@ impl Inner {
         };
         let RemoteRead { request, shards, freshness, left } = question;
         let deadline = Instant::now() + left.min(TIMEOUT_MAX);
-        let kibibytes = size_bytes(&request, shards.len()).min(MEMORY_BUDGET_BYTES).div_ceil(1024);
+        let kibibytes = size_bytes(&request, shards.len()).min(self.bytes_max).div_ceil(1024);
         let room = self.kibibytes.acquire_many(u32::try_from(kibibytes).unwrap_or(u32::MAX));
         let _room = timeout_at(deadline, room).await.map_err(|_| {
             let message = format!(
-                "{MEMORY_BUDGET_BYTES} bytes of responses to other nodes are already in flight"
+                "{} bytes of responses to other nodes are already in flight",
+                self.bytes_max
             );
             Error::overloaded(message, RETRY_AFTER)
         })?;

@@ -335,7 +335,8 @@ impl Cluster {
             _ => Error::Storage(error.to_string()),
         })?;
         node.set_check_rate(config.check.rate);
-        let others = RemoteReadServer::new(self.router());
+        let others =
+            RemoteReadServer::scaled(self.router(), |usual| self.config.memory.share(usual));
         let others = BackupHandler::new(&self.agent, others);
         node.answer_with(Arc::new(self.observer.answering(others)));
         assert!(self.node.set(Arc::clone(&node)).is_ok(), "a node joins once");

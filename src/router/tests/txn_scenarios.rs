@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::harness::{always, put_text};
 use super::nodes::{Nodes, wide, within};
 use super::*;
+use crate::budget::{Budget, ClientId};
 use crate::command::{
     Commit, CommitDecision, Condition, Operation, ParticipantResults, Predicate, Prepare,
     PrepareNumber, Txn, TxnId, TxnStep, TxnStepResult,
@@ -171,6 +172,27 @@ fn transaction_never_returns_values_from_after_its_commit() {
         let run = async |router: Router| router.txn(txn, None, within(PATIENCE))?.await;
         let outcome = scenario.with_lost_commit_response(run).await;
         outcome.is_err_and(|error| error.reason() == Reason::OutcomeUnknown)
+    });
+}
+
+#[test]
+fn cancelled_transaction_stays_charged_until_its_attempt_ends_and_is_not_retried() {
+    simulate(0, async || {
+        let scenario = Scenario::begin().await;
+        let vote = scenario.prepare(Vec::new()).await;
+        let budget = Budget::new("memory", "bytes", 1 << 20);
+        let router = scenario.router.charging(Some(&budget.account(&ClientId::IN_PROCESS)));
+        let value = json(&"2".repeat(10_000));
+        let entries = scenario.keys().map(|key| (key, value.clone())).to_vec();
+        drop(router.put_all(entries, None, None, within(Duration::from_mins(1))));
+        assert!(budget.used() > 20_000);
+        sleep(Duration::from_secs(6)).await;
+        assert_eq!(budget.used(), 0, "the coordinator has stopped although the key is locked");
+        scenario.commit(vote).await;
+        scenario.finish(vote).await;
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(scenario.get(&scenario.elsewhere).await.as_deref(), Some("1"));
+        scenario.nodes.end().await;
     });
 }
 

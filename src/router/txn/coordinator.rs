@@ -34,6 +34,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 use super::super::{Router, rejection_error, wait};
 use super::sub_txns::{PreparedSubTxn, SubTxn, participant_results, split_by_shard, with_found};
@@ -117,6 +118,8 @@ pub(super) struct Coordinator {
     pub(super) router: Router,
     pub(super) request: TxnRequest,
     pub(super) deadline: Instant,
+    /// Cancelled when the client no longer waits for the outcome.
+    pub(super) abandoned: CancellationToken,
 }
 
 /// One attempt to commit a transaction.
@@ -173,7 +176,7 @@ impl Coordinator {
                 return Ok(outcome);
             }
             let rested = pause.mul_f64(f64::from(bits(id, 1)) / f64::from(u16::MAX));
-            if Instant::now() + rested >= self.deadline {
+            if Instant::now() + rested >= self.deadline || self.abandoned.is_cancelled() {
                 return Err(lock_timeout_error());
             }
             sleep(rested).await;

@@ -15,8 +15,10 @@ mod sub_txns;
 
 use std::future::Future;
 
+use futures::FutureExt as _;
 use futures::future::Either;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 pub(super) use self::coordinator::Transactions;
 use self::coordinator::{Coordinator, TxnRequest};
@@ -29,8 +31,15 @@ use crate::raft::types::spawn;
 use crate::state_machine::Fingerprint;
 use crate::types::RequestId;
 
+/// A coordinator keeps a transaction whole, and also split by shard.
+const TXN_COPIES: usize = 2;
+
+/// Memory that a coordinator uses in addition to its transaction.
+const COORDINATOR_BYTES: usize = 4 << 10;
+
 impl Router {
-    /// Runs a transaction. A cross-shard transaction continues even if the future is dropped.
+    /// Runs a transaction. If the future is dropped, a cross-shard transaction completes its
+    /// current attempt but starts no other.
     ///
     /// # Errors
     ///
@@ -93,8 +102,14 @@ impl Router {
         deadline: Instant,
     ) -> impl Future<Output = Result<TxnOutcome>> + use<> {
         let deadline = deadline.min(Instant::now() + COORDINATED_MAX);
-        let outcome = spawn(Coordinator { router: self.clone(), request, deadline }.run());
+        let bytes = TXN_COPIES * request.txn.size_bytes() + COORDINATOR_BYTES;
+        let charge = self.account.as_ref().map(|account| account.force(bytes));
+        let abandoned = CancellationToken::new();
+        let waiting = abandoned.clone().drop_guard();
+        let coordinator = Coordinator { router: self.clone(), request, deadline, abandoned };
+        let outcome = spawn(coordinator.run().inspect(|_| drop(charge)));
         async move {
+            let _waiting = waiting;
             outcome.await.unwrap_or_else(|_| {
                 let message = "the node stopped before the transaction ended";
                 Err(Error::new(Reason::OutcomeUnknown, message))

@@ -11,7 +11,7 @@
 //! reconnect to another node.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -20,7 +20,9 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::READ_WITHIN;
 use super::index::Index;
+use crate::budget::Account;
 use crate::error::{Error, Reason, Result};
 use crate::router::gather::GatherResult;
 use crate::router::remote::ShardChanges;
@@ -30,7 +32,7 @@ use crate::router::{Freshness, Router};
 use crate::state_machine::{Changes, Event, decode_events};
 use crate::types::ShardId;
 
-/// Total buffer size of a node's feeds, divided evenly among all shards.
+/// Total buffer size of the feeds of a node with the usual memory, divided evenly among all shards.
 const RECENT_BYTES: usize = 64 << 20;
 
 /// Minimum buffer size of a feed.
@@ -55,6 +57,8 @@ pub(in crate::router) struct Hub {
     pub(super) index: RwLock<Index>,
     /// Limits concurrent initial-scan and catch-up reads.
     turns: Semaphore,
+    /// The total buffer size of the feeds.
+    cache_bytes: AtomicUsize,
 }
 
 /// The newest changes of a shard.
@@ -88,11 +92,17 @@ impl Default for Hub {
             feeds: Mutex::default(),
             index: RwLock::default(),
             turns: Semaphore::new(READERS_MAX),
+            cache_bytes: AtomicUsize::new(RECENT_BYTES),
         }
     }
 }
 
 impl Hub {
+    /// Scales the usual buffer size of the feeds to this node's memory.
+    pub(in crate::router) fn limit_cache(&self, scale: impl FnOnce(usize) -> usize) {
+        self.cache_bytes.store(scale(RECENT_BYTES), Ordering::Relaxed);
+    }
+
     /// Returns the feed of `shard`, starting one if needed. `next` is the shard's next sequence
     /// number, which a quorum has just confirmed.
     pub(super) fn feed(
@@ -107,11 +117,12 @@ impl Hub {
             *feed.failure.lock() = None;
             return feed;
         }
-        let bytes_max = (RECENT_BYTES / slices.count.max(1) as usize).max(FEED_BYTES_MIN);
+        let bytes_max = (self.cache_bytes.load(Ordering::Relaxed) / slices.count.max(1) as usize)
+            .max(FEED_BYTES_MIN);
         let feed = Arc::new(Feed::new(next, bytes_max));
         feeds.retain(|_, feed| feed.strong_count() > 0);
         feeds.insert(shard, Arc::downgrade(&feed));
-        tokio::spawn(follow(router.clone(), slices, shard, Arc::downgrade(&feed)));
+        tokio::spawn(follow(router.charging(None), slices, shard, Arc::downgrade(&feed)));
         feed
     }
 }
@@ -233,21 +244,27 @@ pub(super) fn decode(changes: &Changes) -> Vec<Change> {
 impl Router {
     /// Runs `read` under the catch-up semaphore. It runs as a separate task, because a watcher
     /// whose client stops reading is not polled and would otherwise hold its permit indefinitely.
+    /// The result is charged to `account` until the watcher takes it.
     pub(super) async fn with_read_permit<T, F>(
         &self,
+        account: Option<&Arc<Account>>,
         read: impl FnOnce(Self) -> F + Send + 'static,
     ) -> Result<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send,
     {
-        let router = self.clone();
+        let (router, account) = (self.clone(), account.cloned());
         let task = tokio::spawn(async move {
+            let reserved = match account {
+                Some(it) => Some(it.reserve(READ_BYTES, Instant::now() + READ_WITHIN).await?),
+                None => None,
+            };
             let _turn = router.hub.turns.acquire().await;
-            read(router.clone()).await
+            Ok((read(router.clone()).await?, reserved))
         });
         let stopping = |_| Err(Error::new(Reason::NotServing, "the node is stopping"));
-        AbortOnDropHandle::new(task).await.unwrap_or_else(stopping)
+        AbortOnDropHandle::new(task).await.unwrap_or_else(stopping).map(|(result, _)| result)
     }
 
     /// Returns a shard's changes starting at `from`, waiting for one if there is none yet.

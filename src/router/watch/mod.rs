@@ -44,6 +44,7 @@ use super::query::{PageLimits, Query};
 use super::remote::ShardChanges;
 use super::shard_map::ShardMap;
 use super::{Freshness, Router};
+use crate::budget::Account;
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::state_machine::Event;
@@ -105,6 +106,8 @@ pub struct Watcher {
     token_due: Instant,
     /// Fires when a token is due. Reused, because a reset is cheaper than a new timer per event.
     timer: Pin<Box<Sleep>>,
+    /// The account of the client, whose share of memory must have room for each message.
+    account: Option<Arc<Account>>,
 }
 
 /// A watcher's position in one shard's change log.
@@ -151,6 +154,7 @@ impl Router {
             state: VecDeque::new(),
             token_due: Instant::now(),
             timer: Box::pin(sleep(TOKEN_EVERY)),
+            account: self.account.clone(),
         };
         watcher.seek_to_end(self, deadline).await?;
         if let Some(token) = token {
@@ -183,6 +187,15 @@ impl Watcher {
             }
             if let Some(query) = self.state.front().cloned() {
                 return Box::pin(self.read_state(router, query)).await;
+            }
+            if let Some(account) = &self.account
+                && self.cursors.iter().any(|cursor| cursor.is_unread)
+                && !account.can_reserve(MESSAGE_BYTES)
+            {
+                // One change can wake thousands of watchers, and each makes a copy of it. The
+                // transport charges the copy, so it is enough to wait until there is room.
+                let deadline = until.unwrap_or_else(|| Instant::now() + READ_WITHIN);
+                drop(account.reserve(MESSAGE_BYTES, deadline).await?);
             }
             let Some(events) = self.read_changes(router).await? else {
                 return Box::pin(self.reset(router)).await;
@@ -265,7 +278,7 @@ impl Watcher {
     /// holds the ranges that remain to be scanned. On error the watcher is unchanged.
     async fn read_state(&mut self, router: &Router, query: Query) -> Result<Message> {
         let asked = query.clone();
-        let page = router.with_read_permit(|router| async move {
+        let page = router.with_read_permit(self.account.as_ref(), |router| async move {
             router.page(asked, PAGE, Freshness::Linearizable, Instant::now() + READ_WITHIN).await
         });
         let Page { items, more } = page.await?;
@@ -321,7 +334,9 @@ impl Watcher {
         for position in 0..count {
             let stand = &mut self.cursors[(self.turn + position) % count];
             while stand.is_unread && bytes < MESSAGE_BYTES {
-                let read = stand.read(router, self.slices, MESSAGE_BYTES - bytes).await;
+                let read = stand
+                    .read(router, self.account.as_ref(), self.slices, MESSAGE_BYTES - bytes)
+                    .await;
                 let changes = match read {
                     Ok(Some(changes)) => changes,
                     Ok(None) => return Ok(None),
@@ -379,6 +394,7 @@ impl Cursor {
     async fn read(
         &self,
         router: &Router,
+        account: Option<&Arc<Account>>,
         slices: ShardMap,
         bytes_max: usize,
     ) -> Result<Option<Vec<Arc<Change>>>> {
@@ -392,7 +408,7 @@ impl Cursor {
             return Ok(Some(changes));
         }
         let (shard, next) = (self.shard, self.next);
-        let told = router.with_read_permit(move |router| async move {
+        let told = router.with_read_permit(account, move |router| async move {
             router.changes_of(slices, shard, next, READ_WITHIN).await
         });
         let ShardChanges { changes, .. } = told.await?;
