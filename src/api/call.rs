@@ -1,4 +1,4 @@
-//! Per-request context: the deadline and the authenticated caller.
+//! Per-request context: the deadline, the authenticated caller and the memory charges.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
 use super::kv::validate;
+use super::memory::CallMemory;
 use crate::access::{Caller, Connection};
 use crate::error::Result;
 use crate::types::{RequestId, RequestLimits};
@@ -33,6 +34,7 @@ pub(super) struct Call {
     pub(super) has_client_deadline: bool,
     /// The caller and its permissions.
     pub(super) caller: Caller,
+    pub(super) memory: CallMemory,
 }
 
 impl Call {
@@ -48,7 +50,17 @@ impl Call {
     pub(super) fn within(caller: Caller, asked: Option<Duration>, limits: &RequestLimits) -> Self {
         let timeout = asked.unwrap_or(limits.deadline_default).min(limits.deadline_max);
         let timeout = timeout.saturating_sub(MARGIN.min(timeout / 4));
-        Self { deadline: Instant::now() + timeout, has_client_deadline: asked.is_some(), caller }
+        Self {
+            deadline: Instant::now() + timeout,
+            has_client_deadline: asked.is_some(),
+            caller,
+            memory: CallMemory::default(),
+        }
+    }
+
+    /// Charges the call's responses to `memory`.
+    pub(super) fn charged_to(self, memory: CallMemory) -> Self {
+        Self { memory, ..self }
     }
 
     /// Validates the request id of a write and scopes it to the user.

@@ -7,6 +7,7 @@
 //!   annotations.
 //! * `admin`: the admin service.
 //! * `actuator`: health, build information and metrics.
+//! * `memory`, `elements` and `decompress`: the memory that a call may use.
 //! * `middleware`: tracing, authentication and admission control, which run before all handlers.
 //!
 //! Each operation calls [`allow`](crate::access::allow), and can access the router only with the
@@ -19,12 +20,15 @@
 pub mod actuator;
 mod admin;
 mod call;
+mod decompress;
+mod elements;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub mod fuzzing;
 mod grpc;
 mod http;
 mod kv;
+mod memory;
 mod middleware;
 mod rest;
 mod status;
@@ -36,7 +40,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 pub use self::admin::cluster::{ClusterAdmin, ClusterFuture, UserChangeResult, UserMutation};
@@ -46,13 +49,16 @@ pub use self::admin::observe::{ObserveHandler, Observer, PeerNodes};
 pub use self::admin::{AdminApi, Operations};
 pub use self::grpc::routes::grpc_routes;
 pub use self::http::{Web, http_router};
+use self::kv::snapshots::OpenSnapshots;
 pub use self::middleware::admission::{Admission, AdmissionLayer, InFlight, SESSION};
 use self::middleware::audit::Audit;
 pub use self::middleware::auth::AuthLayer;
+pub(crate) use self::middleware::client::ClientConnection;
 pub use self::middleware::draining::ConnectionDraining;
 pub use self::middleware::trace::TraceLayer;
 pub(crate) use self::status::codes;
 use crate::access::{Access, Caller, Grant, Protected};
+use crate::budget::Budget;
 pub use crate::compat::api::*;
 use crate::error::{Error, Reason, Result};
 use crate::router::Router;
@@ -101,7 +107,8 @@ struct Inner {
     serving: AtomicBool,
     stopping: CancellationToken,
     /// Limits concurrent Watch and Poll calls.
-    watchers: Arc<Semaphore>,
+    watchers: Arc<Budget>,
+    snapshots: OpenSnapshots,
 }
 
 impl Api {
@@ -117,7 +124,7 @@ impl Api {
     ) -> Self {
         let serving = AtomicBool::new(true);
         let (router, audit) = (Protected::new(router), Arc::new(Audit::new(node.id.clone())));
-        let watchers = Arc::new(Semaphore::new(limits.watchers));
+        let watchers = Budget::new("kvstore.limits.watchers", "watchers", limits.watchers);
         Self(Arc::new(Inner {
             router,
             limits,
@@ -129,6 +136,7 @@ impl Api {
             serving,
             stopping,
             watchers,
+            snapshots: OpenSnapshots::default(),
         }))
     }
 
@@ -158,8 +166,10 @@ impl Api {
         stream.inspect(move |_| _ = &open)
     }
 
-    /// Reauthenticates a caller if its permissions may have changed.
+    /// Reauthenticates a caller if its permissions may have changed. Fails if this node's copy of
+    /// the users may be stale.
     fn renew(&self, caller: &mut Caller) -> Result<()> {
+        self.0.node.access.freshness.check(caller, || SystemClock.steady())?;
         self.0.node.access.renew(caller, || SystemClock.now())
     }
 

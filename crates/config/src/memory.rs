@@ -30,6 +30,7 @@ const KEY: &str = "kvstore.memory";
 const MEMTABLE: &str = "kvstore.storage.memtable.max-size";
 const CACHE: &str = "kvstore.storage.block-cache.max-size";
 const IN_FLIGHT: &str = "kvstore.limits.in-flight-size";
+const CONNECTIONS: &str = "kvstore.http2.connections-max";
 
 /// Baseline memory use of an empty node, including headroom for connections.
 const BASE: u64 = 96 << 20;
@@ -95,6 +96,13 @@ pub(super) fn derive_budgets(
         text: show_size(now as u64),
         origin: Origin::Found(KEY),
     }));
+    // Scale the count as a number of MiB, because `share` rounds to whole MiB.
+    let usual = config.http2.connections_max;
+    let connections = memory.share(usual.saturating_mul(1 << 20)) >> 20;
+    if connections != usual && !is_set(CONNECTIONS) {
+        let (text, origin) = (connections.to_string(), Origin::Found(KEY));
+        fitted.push(DerivedSetting { key: CONNECTIONS, text, origin });
+    }
     fitted
 }
 

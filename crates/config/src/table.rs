@@ -420,7 +420,7 @@ pub static KEYS: &[Key] = &[
     key(
         "kvstore.limits.watchers",
         "100000",
-        "maximum number of concurrent watchers on this node; they do not count as in-flight requests",
+        "maximum number of concurrent watchers on this node; they do not count as in-flight requests, but their memory counts against kvstore.limits.in-flight-size",
         Kind::Count(1, 1_000_000, |c, v| c.limits.watchers = narrow(v)),
     ),
     key(

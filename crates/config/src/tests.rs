@@ -456,7 +456,8 @@ fn budgets_are_derived_from_memory_unless_set() {
     assert_eq!(shown(&small, memtable), owned("8MB", "kvstore.memory"));
     assert_eq!(small.config.storage.memtable_max_size, 8 << 20);
     assert_eq!(shown(&small, cache), owned("20MB", "kvstore.memory"));
-    assert_eq!(small.config.limits.in_flight_size, 20 << 20);
+    assert_eq!(small.config.limits.in_flight_size, 41 << 20);
+    assert_eq!(small.config.http2.connections_max, 819);
     assert_eq!(shown(&with(found(1000, false), &[]), "kvstore.memory").1, "machine");
 
     let set = with(found(256, true), &["kvstore.storage.memtable.max-size=100MB"]);

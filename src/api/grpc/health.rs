@@ -19,6 +19,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{self, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
+use super::routes::SMALL_REQUEST_BYTES;
 use crate::api::{AdminApi, Api};
 use crate::proto::admin::admin_service_server::AdminServiceServer;
 use crate::proto::v1::kv_service_server::KvServiceServer;
@@ -44,7 +45,7 @@ impl HealthService {
         health: Arc<Health>,
         stopping: CancellationToken,
     ) -> HealthServer<Self> {
-        HealthServer::new(Self { health, stopping })
+        HealthServer::new(Self { health, stopping }).max_decoding_message_size(SMALL_REQUEST_BYTES)
     }
 }
 

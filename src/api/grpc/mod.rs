@@ -2,50 +2,69 @@
 //!
 //! This file implements `KvService` as a thin adapter over [`Api`]. `routes` assembles the services
 //! of the gRPC port, `session` multiplexes requests over a bidirectional stream, and `health`
-//! implements `grpc.health.v1`.
+//! implements `grpc.health.v1`. `messages` and `buffers` bound the memory that tonic uses.
 
+pub(super) mod buffers;
 pub(super) mod health;
+mod messages;
 pub(super) mod routes;
 pub(super) mod session;
 
-use std::pin::Pin;
-
-use futures::{Stream, StreamExt as _};
+use futures::TryStreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
+use self::buffers::{RequestStream, ResponseStream, streaming};
 use self::session::Session;
 use super::call::{self, Call};
+use super::memory::CallMemory;
 use super::{Api, status};
+use crate::error::Error;
 use crate::proto::v1::kv_service_server::KvService;
 use crate::proto::v1::{
     BatchGetRequest, BatchGetResponse, BatchPutRequest, BatchPutResponse, DeleteRangeRequest,
     DeleteRangeResponse, DeleteRequest, DeleteResponse, GetRequest, GetResponse, GetRingRequest,
     GetRingResponse, PollRequest, PollResponse, PutRequest, PutResponse, RangeRequest,
-    RangeResponse, ScanRequest, ScanResponse, SessionRequest, StatsRequest, StatsResponse,
-    TxnRequest, TxnResponse, WatchRequest, WatchResponse,
+    RangeResponse, ScanRequest, ScanResponse, SessionRequest, SessionResponse, StatsRequest,
+    StatsResponse, TxnRequest, TxnResponse, WatchRequest, WatchResponse,
 };
 
+/// The largest buffer that a watch keeps between messages. It is small, because there may be very
+/// many idle watches.
+const WATCH_BUFFER_BYTES: usize = 2 << 10;
+
+/// The largest buffer that a scan or a session keeps. It fits a full run of small messages.
+pub(super) const STREAM_BUFFER_BYTES: usize = 64 << 10;
+
 impl Api {
-    fn call<T>(&self, request: Request<T>) -> (T, Call) {
+    /// Splits a complete request into its message and its context. The caller is authenticated
+    /// again, because its credential may have been revoked while the message was arriving.
+    fn call<T>(&self, request: Request<T>) -> Result<(T, Call), Status> {
         let (metadata, extensions, message) = request.into_parts();
-        let caller = call::caller(&extensions);
-        (message, Call::new(caller, &metadata.into_headers(), &self.0.limits))
+        let mut caller = call::caller(&extensions);
+        self.renew(&mut caller).map_err(to_status)?;
+        let call = Call::new(caller, &metadata.into_headers(), &self.0.limits);
+        Ok((message, call.charged_to(CallMemory::of(&extensions))))
     }
 }
 
+#[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
+fn to_status(error: Error) -> Status {
+    status::to_tonic(&error)
+}
+
 fn answer<T>(result: crate::error::Result<T>) -> Result<Response<T>, Status> {
-    result.map(Response::new).map_err(|error| status::to_tonic(&error))
+    result.map(Response::new).map_err(to_status)
 }
 
 #[tonic::async_trait]
 impl KvService for Api {
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        let (message, call) = self.call(request);
+        let (message, call) = self.call(request)?;
         answer(Api::put(self, message, call).await)
     }
 
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
-        let (message, call) = self.call(request);
+        let (message, call) = self.call(request)?;
         answer(Api::get(self, message, call).await)
     }
 
@@ -53,7 +72,7 @@ impl KvService for Api {
         &self,
         request: Request<DeleteRequest>,
     ) -> Result<Response<DeleteResponse>, Status> {
-        let (message, call) = self.call(request);
+        let (message, call) = self.call(request)?;
         answer(Api::delete(self, message, call).await)
     }
 
@@ -61,7 +80,7 @@ impl KvService for Api {
         &self,
         request: Request<BatchPutRequest>,
     ) -> Result<Response<BatchPutResponse>, Status> {
-        let (message, call) = self.call(request);
+        let (message, call) = self.call(request)?;
         answer(Api::batch_put(self, message, call).await)
     }
 
@@ -69,12 +88,12 @@ impl KvService for Api {
         &self,
         request: Request<BatchGetRequest>,
     ) -> Result<Response<BatchGetResponse>, Status> {
-        let (message, call) = self.call(request);
+        let (message, call) = self.call(request)?;
         answer(Api::batch_get(self, message, call).await)
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        let (message, call) = self.call(request);
+        let (message, call) = self.call(request)?;
         answer(Api::txn(self, message, call).await)
     }
 
@@ -82,7 +101,7 @@ impl KvService for Api {
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        let (message, call) = self.call(request);
+        let (message, call) = self.call(request)?;
         answer(Api::delete_range(self, message, call).await)
     }
 
@@ -90,66 +109,63 @@ impl KvService for Api {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
-        let (message, call) = self.call(request);
+        let (message, call) = self.call(request)?;
         answer(Api::range(self, message, call).await)
     }
 
-    type ScanStream = Pin<Box<dyn Stream<Item = Result<ScanResponse, Status>> + Send>>;
+    type ScanStream = ResponseStream<ScanResponse>;
 
     async fn scan(
         &self,
         request: Request<ScanRequest>,
     ) -> Result<Response<Self::ScanStream>, Status> {
-        let (message, call) = self.call(request);
-        answer(Api::scan(self, message, call).map(|items| {
-            let items = self.counted("grpc", items);
-            let items = items.map(|item| item.map_err(|error| status::to_tonic(&error)));
-            Box::pin(items) as Self::ScanStream
-        }))
+        let (message, call) = self.call(request)?;
+        let items = Api::scan(self, message, call).map_err(to_status)?;
+        Ok(streaming(self.counted("grpc", items).map_err(to_status), STREAM_BUFFER_BYTES))
     }
 
-    type WatchStream = Pin<Box<dyn Stream<Item = Result<WatchResponse, Status>> + Send>>;
+    type WatchStream = ResponseStream<WatchResponse>;
 
     async fn watch(
         &self,
         request: Request<WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let (message, call) = self.call(request);
-        answer(Api::watch(self, message, call).await.map(|messages| {
-            let messages = self.counted("grpc", messages);
-            let messages = messages.map(|it| it.map_err(|error| status::to_tonic(&error)));
-            Box::pin(messages) as Self::WatchStream
-        }))
+        let (message, call) = self.call(request)?;
+        let messages = Api::watch(self, message, call).await.map_err(to_status)?;
+        Ok(streaming(self.counted("grpc", messages).map_err(to_status), WATCH_BUFFER_BYTES))
     }
 
     async fn poll(&self, request: Request<PollRequest>) -> Result<Response<PollResponse>, Status> {
-        let (message, call) = self.call(request);
+        let (message, call) = self.call(request)?;
         answer(Api::poll(self, message, call).await)
     }
 
-    type SessionStream = Session;
+    type SessionStream = ResponseStream<SessionResponse>;
 
     async fn session(
         &self,
         request: Request<Streaming<SessionRequest>>,
-    ) -> Result<Response<Session>, Status> {
+    ) -> Result<Response<Self::SessionStream>, Status> {
+        self.check_serving().map_err(to_status)?;
         let caller = call::caller(request.extensions());
+        let memory = CallMemory::of(request.extensions());
         let asked = request.extensions().get().cloned();
-        let begin = |()| Session::new(self.clone(), caller, asked, request.into_inner());
-        answer(self.check_serving().map(begin))
+        let session =
+            Session::new(self.clone(), caller, memory, asked, RequestStream::new(request));
+        Ok(streaming(session, STREAM_BUFFER_BYTES))
     }
 
     async fn stats(
         &self,
         request: Request<StatsRequest>,
     ) -> Result<Response<StatsResponse>, Status> {
-        answer(Api::stats(self, &call::caller(request.extensions())).await)
+        answer(Api::stats(self, &self.call(request)?.1.caller).await)
     }
 
     async fn get_ring(
         &self,
         request: Request<GetRingRequest>,
     ) -> Result<Response<GetRingResponse>, Status> {
-        answer(self.ring(&call::caller(request.extensions())))
+        answer(self.ring(&self.call(request)?.1.caller))
     }
 }

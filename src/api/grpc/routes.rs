@@ -6,7 +6,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use http::Response;
+use http::{Request, Response};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
@@ -14,7 +14,10 @@ use tonic::server::NamedService;
 use tonic::service::Routes;
 use tower::Service;
 
+use super::buffers::{RenewedEncoder, SharedRequests};
+use super::messages::RequestMessages;
 use crate::api::grpc::health::HealthService;
+use crate::api::middleware::admission::streams_requests;
 use crate::api::middleware::epoch::EpochService;
 use crate::api::{AdminApi, Api, status};
 use crate::proto::DESCRIPTORS;
@@ -24,6 +27,9 @@ use crate::proto::v1::kv_service_server::KvServiceServer;
 /// Allowance for a page's encoding overhead beyond its keys and values: tags, lengths and item
 /// versions.
 const RESPONSE_MARGIN_BYTES: usize = 4 << 20;
+
+/// Maximum size of a health or reflection request, which holds only a name.
+pub(super) const SMALL_REQUEST_BYTES: usize = 4 << 10;
 
 /// All gRPC services.
 pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
@@ -47,65 +53,96 @@ pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
             .register_encoded_file_descriptor_set(DESCRIPTORS)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
+    let bounds = |request_bytes| Bounds { api: api.clone(), request_bytes, response_bytes };
+    let small = bounds(SMALL_REQUEST_BYTES);
+    let v1 = reflection().build_v1().expect("the embedded descriptors are valid");
+    let v1alpha = reflection().build_v1alpha().expect("the embedded descriptors are valid");
     let mut routes = Routes::builder();
     routes
-        .add_service(EpochService {
-            inner: ErrorReasonService { inner: kv, max },
-            api: api.clone(),
-        })
-        .add_service(ErrorReasonService { inner: admin, max })
-        .add_service(health);
-    routes.add_service(reflection().build_v1().expect("the embedded descriptors are valid"));
-    routes.add_service(reflection().build_v1alpha().expect("the embedded descriptors are valid"));
+        .add_service(EpochService { inner: bounds(max).around(kv), api: api.clone() })
+        .add_service(bounds(max).around(admin))
+        .add_service(small.around(health))
+        .add_service(small.around(v1.max_decoding_message_size(SMALL_REQUEST_BYTES)))
+        .add_service(small.around(v1alpha.max_decoding_message_size(SMALL_REQUEST_BYTES)));
     routes.routes()
 }
 
-/// Wraps a gRPC service and adds an error reason to the errors that tonic returns before a handler
-/// runs.
+/// The message size limits of a service.
 #[derive(Clone)]
-struct ErrorReasonService<S> {
-    inner: S,
-    /// Maximum accepted message size, in bytes.
-    max: usize,
+struct Bounds {
+    api: Api,
+    request_bytes: usize,
+    response_bytes: usize,
 }
 
-impl<S: NamedService> NamedService for ErrorReasonService<S> {
+impl Bounds {
+    fn around<S>(&self, inner: S) -> BoundedService<S> {
+        BoundedService { inner, bounds: self.clone() }
+    }
+}
+
+/// Wraps a gRPC service. Bounds the memory of its messages (`messages`, `buffers`), and adds an
+/// error reason to the errors that tonic returns before a handler runs.
+#[derive(Clone)]
+struct BoundedService<S> {
+    inner: S,
+    bounds: Bounds,
+}
+
+impl<S: NamedService> NamedService for BoundedService<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S, R> Service<R> for ErrorReasonService<S>
+impl<S> Service<Request<Body>> for BoundedService<S>
 where
-    S: Service<R, Response = Response<Body>, Error = Infallible>,
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
     S::Future: Unpin,
 {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = ErrorReasonFuture<S::Future>;
+    type Future = BoundedFuture<S::Future>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.inner.poll_ready(context)
     }
 
-    fn call(&mut self, request: R) -> Self::Future {
-        ErrorReasonFuture { inner: self.inner.call(request), max: self.max }
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let Bounds { ref api, request_bytes, response_bytes } = self.bounds;
+        let request = RequestMessages::wrap(request, api, request_bytes);
+        let request = if streams_requests(request.uri().path()) {
+            let (mut head, body) = request.into_parts();
+            let body = SharedRequests::new(body, request_bytes);
+            head.extensions.insert(body.clone());
+            Request::from_parts(head, Body::new(body))
+        } else {
+            request.map(Body::new)
+        };
+        BoundedFuture { inner: self.inner.call(request), request_bytes, response_bytes }
     }
 }
 
-/// The response future of [`ErrorReasonService`].
-struct ErrorReasonFuture<F> {
+/// The response future of [`BoundedService`].
+struct BoundedFuture<F> {
     inner: F,
-    max: usize,
+    request_bytes: usize,
+    response_bytes: usize,
 }
 
-impl<F> Future for ErrorReasonFuture<F>
+impl<F> Future for BoundedFuture<F>
 where
     F: Future<Output = Result<Response<Body>, Infallible>> + Unpin,
 {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Ok(response) = ready!(Pin::new(&mut self.inner).poll(context));
-        Poll::Ready(Ok(with_reason(response, self.max)))
+        let Ok(mut response) = ready!(Pin::new(&mut self.inner).poll(context));
+        let max = self.response_bytes;
+        Poll::Ready(Ok(match response.extensions_mut().remove() {
+            Some(factory) => {
+                response.map(|inner| Body::new(RenewedEncoder { inner, factory, max }))
+            }
+            None => with_reason(response, self.request_bytes),
+        }))
     }
 }
 

@@ -11,8 +11,8 @@
 //!   control applies backpressure to the client.
 //! * Operations on the same key keep their order. The shard's queue orders writes. A read of a key
 //!   with a write in flight waits, and blocks all later operations. The same applies to a write of
-//!   a key with a transaction in flight, because the transaction may span shards. Multi-key reads
-//!   wait for all writes in flight.
+//!   a key with a read or a transaction in flight, because those bypass the shard's queue.
+//!   Multi-key reads wait for all writes in flight, and all writes wait for a range read.
 //! * When the client half-closes the stream, the session completes the operations in flight and
 //!   ends. When the node stops, the session stops reading, completes the operations in flight, and
 //!   ends with UNAVAILABLE.
@@ -25,12 +25,14 @@ use std::task::{Context, Poll, ready};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, Stream, StreamExt as _, TryFutureExt as _};
 use tokio_util::sync::WaitForCancellationFutureOwned;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
+use super::buffers::RequestStream;
 use crate::access::{CallPermit, Caller};
 use crate::api::call::Call;
 use crate::api::kv::GetAttempt;
 use crate::api::kv::txn;
+use crate::api::memory::{CallMemory, ELEMENT_BYTES};
 use crate::api::middleware::audit::AuditedCall;
 use crate::api::{Api, status};
 use crate::error::{Error, Reason, Result};
@@ -44,10 +46,20 @@ use crate::util::time::{Clock as _, SystemClock};
 /// response.
 const OPERATION_OVERHEAD_BYTES: usize = 512;
 
+/// Stands for all keys among the key hashes of a range read.
+const ALL_KEYS: u64 = 0;
+
 /// Number of consecutive responses after which the task yields to the runtime.
 const RESPONSES_PER_YIELD: u32 = 256;
 
 type ResponseFuture = Result<session_response::Result>;
+
+/// An operation that is being started.
+struct RunningOperation {
+    id: u64,
+    bytes: usize,
+    memory: CallMemory,
+}
 
 /// The outcome of an operation, with its id, its size and its keys.
 struct CompletedOperation {
@@ -55,14 +67,16 @@ struct CompletedOperation {
     bytes: usize,
     keys: Keys,
     answer: ResponseFuture,
+    /// Keeps the response charged until the session hands it to the transport.
+    _memory: CallMemory,
 }
 
 /// Hashes of the keys of an operation.
 #[derive(Default)]
 struct Keys {
     written: Vec<u64>,
-    /// All keys of a transaction.
-    transacted: Vec<u64>,
+    /// The keys of a read or a transaction, which later writes must wait for.
+    guarded: Vec<u64>,
 }
 
 /// The number of in-flight operations for each key hash.
@@ -70,22 +84,23 @@ struct Keys {
 struct InFlight(HashMap<u64, u32>);
 
 /// The stream of responses to one client's operations.
-pub struct Session {
+pub(in crate::api) struct Session {
     api: Api,
     caller: Caller,
     /// The call that opened the session, for the audit log. `None` if authentication is disabled.
     asked: Option<AuditedCall>,
     /// The permit of the operation being started, if the user has rate or concurrency limits.
     running: Option<CallPermit>,
-    requests: Streaming<SessionRequest>,
+    memory: CallMemory,
+    requests: RequestStream<SessionRequest>,
     /// An operation that was read, but waits for writes in flight.
     held: Option<SessionRequest>,
     in_flight: FuturesUnordered<Pin<Box<dyn Future<Output = CompletedOperation> + Send>>>,
     bytes_in_flight: usize,
     /// Keys with writes in flight.
     writing: InFlight,
-    /// Keys with transactions in flight.
-    transacting: InFlight,
+    /// Keys with reads or transactions in flight.
+    guarded: InFlight,
     stopping: Pin<Box<WaitForCancellationFutureOwned>>,
     end: Option<EndReason>,
     in_a_row: u32,
@@ -100,13 +115,17 @@ enum EndReason {
 
 impl Keys {
     fn written<'k>(keys: impl IntoIterator<Item = &'k str>) -> Self {
-        Self { written: keys.into_iter().map(hash).collect(), transacted: Vec::new() }
+        Self { written: keys.into_iter().map(hash).collect(), guarded: Vec::new() }
+    }
+
+    fn read<'k>(keys: impl IntoIterator<Item = &'k str>) -> Self {
+        Self { written: Vec::new(), guarded: keys.into_iter().map(hash).collect() }
     }
 }
 
 impl InFlight {
     fn has(&self, key: &str) -> bool {
-        !self.0.is_empty() && self.0.contains_key(&hash(key))
+        !self.0.is_empty() && (self.0.contains_key(&hash(key)) || self.0.contains_key(&ALL_KEYS))
     }
 
     fn add(&mut self, keys: &[u64]) {
@@ -131,12 +150,14 @@ impl Session {
     pub(in crate::api) fn new(
         api: Api,
         caller: Caller,
+        memory: CallMemory,
         asked: Option<AuditedCall>,
-        requests: Streaming<SessionRequest>,
+        requests: RequestStream<SessionRequest>,
     ) -> Self {
         let stopping = Box::pin(api.0.stopping.clone().cancelled_owned());
         let open = api.0.metrics.held.stream("grpc");
         Self {
+            memory,
             api,
             caller,
             asked,
@@ -146,7 +167,7 @@ impl Session {
             in_flight: FuturesUnordered::new(),
             bytes_in_flight: 0,
             writing: InFlight::default(),
-            transacting: InFlight::default(),
+            guarded: InFlight::default(),
             stopping,
             end: None,
             in_a_row: 0,
@@ -206,20 +227,20 @@ impl Session {
         Poll::Ready(Some(request))
     }
 
-    /// True if `request` would overtake a write in flight.
+    /// True if `request` would overtake an operation in flight on the same key.
     fn must_wait(&self, request: &SessionRequest) -> bool {
         match &request.operation {
             Some(Operation::Get(get)) => self.writing.has(&get.key),
             Some(Operation::BatchGet(_) | Operation::Range(_)) => !self.writing.0.is_empty(),
-            _ if self.transacting.0.is_empty() => false,
-            // These writes wait only for transactions, because the shard's queue already orders
+            _ if self.guarded.0.is_empty() => false,
+            // These writes wait only for reads and transactions, because the shard's queue already orders
             // them with other writes.
-            Some(Operation::Put(put)) => self.transacting.has(&put.key),
-            Some(Operation::Delete(delete)) => self.transacting.has(&delete.key),
+            Some(Operation::Put(put)) => self.guarded.has(&put.key),
+            Some(Operation::Delete(delete)) => self.guarded.has(&delete.key),
             Some(Operation::BatchPut(batch)) => {
-                batch.entries.keys().any(|key| self.transacting.has(key))
+                batch.entries.keys().any(|key| self.guarded.has(key))
             }
-            Some(Operation::Txn(txn)) => txn::touched(txn).any(|key| self.transacting.has(key)),
+            Some(Operation::Txn(txn)) => txn::touched(txn).any(|key| self.guarded.has(key)),
             None => false,
         }
     }
@@ -247,88 +268,113 @@ impl Session {
                 return Some(respond(id, Err(error)));
             }
         };
-        let bytes = operation.encoded_len() + OPERATION_OVERHEAD_BYTES;
+        let bytes = decoded_bytes(&operation);
         let api = self.api.clone();
-        let call = Call::within(self.caller.clone(), None, api.limits());
+        let call = match self.call(bytes) {
+            Ok(call) => call,
+            Err(error) => return Some(self.reject(id, error)),
+        };
+        let running = RunningOperation { id, bytes, memory: call.memory.clone() };
         match operation {
             Operation::Get(get) => return self.start_get(id, get),
             Operation::Put(put) => {
                 let written = Keys::written([&*put.key]);
                 let answer = api.put(put, call);
-                self.wait_for(id, bytes, written, answer.map_ok(session_response::Result::Put));
+                self.wait_for(running, written, answer.map_ok(session_response::Result::Put));
             }
             Operation::Delete(delete) => {
                 let written = Keys::written([&*delete.key]);
                 let answer = api.delete(delete, call);
-                self.wait_for(id, bytes, written, answer.map_ok(session_response::Result::Delete));
+                self.wait_for(running, written, answer.map_ok(session_response::Result::Delete));
             }
             Operation::BatchPut(batch) => {
                 let mut keys = Keys::written(batch.entries.keys().map(String::as_str));
                 // Treat the batch like a transaction for ordering, because it may become a
                 // cross-shard transaction, or be proposed again after a split.
-                keys.transacted.clone_from(&keys.written);
+                keys.guarded.clone_from(&keys.written);
                 let answer = api.batch_put(batch, call);
-                self.wait_for(id, bytes, keys, answer.map_ok(session_response::Result::BatchPut));
+                self.wait_for(running, keys, answer.map_ok(session_response::Result::BatchPut));
             }
             Operation::Txn(txn) => {
-                let transacted = txn::touched(&txn).map(hash).collect();
-                let keys = Keys { transacted, ..Keys::written(txn::written(&txn)) };
+                let guarded = txn::touched(&txn).map(hash).collect();
+                let keys = Keys { guarded, ..Keys::written(txn::written(&txn)) };
                 let answer = api.txn(txn, call);
-                self.wait_for(id, bytes, keys, answer.map_ok(session_response::Result::Txn));
+                self.wait_for(running, keys, answer.map_ok(session_response::Result::Txn));
             }
-            Operation::BatchGet(batch) => self.wait_for(id, bytes, Keys::default(), async move {
-                api.batch_get(batch, call).await.map(session_response::Result::BatchGet)
-            }),
-            Operation::Range(range) => self.wait_for(id, bytes, Keys::default(), async move {
-                api.range(range, call).await.map(session_response::Result::Range)
-            }),
+            Operation::BatchGet(batch) => {
+                let keys = Keys::read(batch.keys.iter().map(String::as_str));
+                self.wait_for(running, keys, async move {
+                    api.batch_get(batch, call).await.map(session_response::Result::BatchGet)
+                });
+            }
+            Operation::Range(range) => {
+                let keys = Keys { written: Vec::new(), guarded: vec![ALL_KEYS] };
+                self.wait_for(running, keys, async move {
+                    api.range(range, call).await.map(session_response::Result::Range)
+                });
+            }
         }
         None
+    }
+
+    /// Returns the context of an operation that uses `bytes` of memory.
+    fn call(&self, bytes: usize) -> Result<Call> {
+        let memory = self.memory.sibling(bytes)?;
+        Ok(Call::within(self.caller.clone(), None, self.api.limits()).charged_to(memory))
     }
 
     /// Reads one key. Returns the response unless the read has to wait.
     #[inline]
     fn start_get(&mut self, id: u64, get: GetRequest) -> Option<SessionResponse> {
-        let answer = match self.api.get_now(get, &self.caller) {
-            Ok(GetAttempt::Done(response)) => Ok(session_response::Result::Get(response)),
-            Err(error) => Err(error),
+        match self.api.get_now(get, &self.caller, &self.memory) {
+            Ok(GetAttempt::Done(response)) => {
+                self.running = None;
+                Some(respond(id, Ok(session_response::Result::Get(response))))
+            }
             Ok(GetAttempt::Wait(read)) => {
-                let api = self.api.clone();
-                let call = Call::within(self.caller.clone(), None, api.limits());
-                let bytes = read.key_bytes() + OPERATION_OVERHEAD_BYTES;
-                self.wait_for(id, bytes, Keys::default(), async move {
+                let bytes = read.key().len() + OPERATION_OVERHEAD_BYTES;
+                let (api, call) = match self.call(bytes) {
+                    Ok(call) => (self.api.clone(), call),
+                    Err(error) => return Some(self.reject(id, error)),
+                };
+                let running = RunningOperation { id, bytes, memory: call.memory.clone() };
+                self.wait_for(running, Keys::read([read.key()]), async move {
                     api.get_fresh(read, call).await.map(session_response::Result::Get)
                 });
-                return None;
+                None
             }
-        };
+            Err(error) => Some(self.reject(id, error)),
+        }
+    }
+
+    /// Fails the operation that is being started.
+    fn reject(&mut self, id: u64, error: Error) -> SessionResponse {
         self.running = None;
-        Some(self.respond(id, answer))
+        self.respond(id, Err(error))
     }
 
     fn wait_for(
         &mut self,
-        id: u64,
-        bytes: usize,
+        RunningOperation { id, bytes, memory }: RunningOperation,
         keys: Keys,
         answer: impl Future<Output = ResponseFuture> + Send + 'static,
     ) {
         self.bytes_in_flight += bytes;
         self.writing.add(&keys.written);
-        self.transacting.add(&keys.transacted);
+        self.guarded.add(&keys.guarded);
         let running = self.running.take();
         // Use `map`, because an async block would store the `answer` future twice and double the
         // allocation.
         self.in_flight.push(Box::pin(answer.map(move |answer| {
             drop(running);
-            CompletedOperation { id, bytes, keys, answer }
+            CompletedOperation { id, bytes, keys, answer, _memory: memory }
         })));
     }
 
     fn finish(&mut self, finished: CompletedOperation) -> SessionResponse {
         self.bytes_in_flight -= finished.bytes;
         self.writing.remove(&finished.keys.written);
-        self.transacting.remove(&finished.keys.transacted);
+        self.guarded.remove(&finished.keys.guarded);
         self.respond(finished.id, finished.answer)
     }
 
@@ -388,6 +434,17 @@ fn respond(id: u64, answer: ResponseFuture) -> SessionResponse {
     let result =
         answer.unwrap_or_else(|error| session_response::Result::Status(status::to_rpc(&error)));
     SessionResponse { id, result: Some(result) }
+}
+
+/// Estimates the memory that an operation uses while it is in flight.
+fn decoded_bytes(operation: &Operation) -> usize {
+    let elements = match operation {
+        Operation::BatchPut(batch) => batch.entries.len(),
+        Operation::BatchGet(batch) => batch.keys.len(),
+        Operation::Txn(txn) => txn.conditions.len() + txn.operations.len() + txn.otherwise.len(),
+        Operation::Get(_) | Operation::Put(_) | Operation::Delete(_) | Operation::Range(_) => 0,
+    };
+    operation.encoded_len() + elements * ELEMENT_BYTES + OPERATION_OVERHEAD_BYTES
 }
 
 fn hash(key: &str) -> u64 {

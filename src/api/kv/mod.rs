@@ -2,13 +2,15 @@
 //! request, authorizes it, calls the router and builds the response.
 //!
 //! This file has the basic unary operations. `txn`, `delete_range`, `scan` and `watch` have the
-//! others, and `validate` has the request validation that they share.
+//! others. `validate` has the request validation that they share, and `snapshots` limits the open
+//! snapshots. Reads reserve memory for their response before they start.
 //!
 //! Writes are proposed before the first `await`, so that writes started in sequence keep their
 //! order.
 
 pub(super) mod delete_range;
 pub(super) mod scan;
+pub(super) mod snapshots;
 pub(super) mod txn;
 pub(super) mod validate;
 pub(super) mod watch;
@@ -22,6 +24,7 @@ use std::time::Duration;
 use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
 
+use super::memory::{COVERED_BYTES, CallMemory};
 use super::{Api, call::Call};
 use crate::access::{Caller, Permission, allow};
 use crate::cluster::Feature;
@@ -202,7 +205,11 @@ impl Api {
             let request_id = call.request_id(request_id.as_deref())?;
             let router = self.router(allow(&call.caller, Permission::WriteAll(&entries))?);
             let atomicity = if per_shard { Atomicity::PerShard } else { self.batch_atomicity() };
-            router.put_batch(Batch { entries, ttl, request_id }, atomicity, call.deadline)
+            router.charging(call.memory.account()).put_batch(
+                Batch { entries, ttl, request_id },
+                atomicity,
+                call.deadline,
+            )
         });
         let api = self.clone();
         async move {
@@ -256,18 +263,24 @@ impl Api {
 
     /// Reads one key.
     pub(super) async fn get(&self, request: GetRequest, call: Call) -> Result<GetResponse> {
-        match self.get_now(request, &call.caller)? {
+        match self.get_now(request, &call.caller, &call.memory)? {
             GetAttempt::Done(response) => Ok(response),
             GetAttempt::Wait(read) => Box::pin(self.get_fresh(read, call)).await,
         }
     }
 
-    /// Reads one key, if that is possible without waiting.
+    /// Reads one key, if that is possible without waiting for a quorum or for memory. The response
+    /// is not charged, so the caller must pass it to the transport without waiting.
     ///
     /// The call chain down to the engine is `#[inline]`, because each call would otherwise copy the
     /// document.
     #[inline]
-    pub(super) fn get_now(&self, request: GetRequest, caller: &Caller) -> Result<GetAttempt> {
+    pub(super) fn get_now(
+        &self,
+        request: GetRequest,
+        caller: &Caller,
+        memory: &CallMemory,
+    ) -> Result<GetAttempt> {
         let started = std::time::Instant::now();
         let GetRequest { key, consistency } = request;
         let key = self.check_serving().and_then(|()| validate::key(key, &self.0.limits));
@@ -278,8 +291,8 @@ impl Api {
             let freshness = validate::freshness(consistency, &self.0.limits)?;
             let router = self.router(allow(caller, Permission::Read(&key))?);
             Ok(match router.get_now(key.as_bytes(), freshness)? {
-                Some(document) => Ok(found(document)?),
-                None => Err(freshness),
+                Some(document) if has_memory_for(document.as_ref(), memory) => Ok(found(document)?),
+                _ => Err(freshness),
             })
         };
         let response = match read() {
@@ -297,7 +310,15 @@ impl Api {
         let WaitingGet { key, freshness, started } = read;
         let response = async {
             let router = self.router(allow(&call.caller, Permission::Read(&key))?);
-            found(router.get(key.as_bytes(), freshness, call.deadline).await?)
+            let mut document = router.get(key.as_bytes(), freshness, call.deadline).await?;
+            let bytes = value_bytes(document.as_ref());
+            if !call.memory.try_reserve_response(bytes) {
+                // The size is known only after a read. Drop the value while waiting, and read again.
+                drop(document);
+                call.memory.reserve_response(bytes, call.deadline).await?;
+                document = router.get(key.as_bytes(), freshness, call.deadline).await?;
+            }
+            found(document)
         };
         let response = response.await;
         self.end_get(key, started, response)
@@ -352,13 +373,17 @@ impl Api {
             let keys = request.keys.into_iter().map(|key| validate::key(key, limits));
             let keys = keys.collect::<Result<Vec<_>>>()?;
             let router = self.router(allow(&call.caller, Permission::ReadAll(&keys))?);
+            let most = self.read_bytes(keys.len(), false);
+            call.memory.reserve_response(most, call.deadline).await?;
             let items = if validate::is_snapshot(request.consistency) {
                 self.0.cluster.check_feature(Feature::Snapshots)?;
+                let router = router.charging(call.memory.account());
                 Box::pin(router.get_all(keys, limits.page_bytes, call.deadline)).await?
             } else {
                 router.batch_get(keys, limits.page_bytes, freshness, call.deadline).await?
             };
-            Ok(BatchGetResponse { items: items.into_iter().map(v1::Item::from).collect() })
+            let items = items.into_iter().map(v1::Item::from).collect();
+            Ok(call.memory.settle(BatchGetResponse { items }))
         })
         .await
     }
@@ -392,7 +417,7 @@ impl Api {
             let mut watch_token = None;
             if is_first && wants_snapshot {
                 self.0.cluster.check_feature(Feature::Snapshots)?;
-                let snapshot = Box::pin(router.snapshot(call.deadline)).await?;
+                let snapshot = Box::pin(self.0.snapshots.take(router, &call.memory, call.deadline)).await?;
                 let prefix = prefix.unwrap_or_default();
                 let has_bounds = !start_key.is_empty() || !end_key.is_empty();
                 if !has_bounds || prefix.is_empty() {
@@ -407,21 +432,29 @@ impl Api {
                 begun = begun.within(snapshot.id);
             }
             let next = begun.clone();
+            let most = self.read_bytes(limits.items, keys_only);
+            call.memory.reserve_response(most, call.deadline).await?;
             let page = router.page(begun, limits, freshness, call.deadline).await?;
             let last = page.items.last().filter(|_| page.more);
-            if let (None, Some(id)) = (last, next.snapshot()) {
-                let later = if is_first { Duration::ZERO } else { LAST_PAGE_KEPT };
-                router.end_snapshot(id, later);
+            match (next.snapshot(), last) {
+                (Some(id), Some(_)) => self.0.snapshots.expires(id, snapshots::IDLE_MAX),
+                (Some(id), None) if is_first => self.0.snapshots.end(router, id, Duration::ZERO),
+                (Some(id), None) => self.0.snapshots.end(router, id, LAST_PAGE_KEPT),
+                (None, _) => {}
             }
             let next_page_token =
                 last.map(|item| next.token(item.key.as_bytes())).unwrap_or_default();
-            Ok(RangeResponse {
-                items: page.items.into_iter().map(v1::Item::from).collect(),
-                next_page_token,
-                watch_token,
-            })
+            let items = page.items.into_iter().map(v1::Item::from).collect();
+            Ok(call.memory.settle(RangeResponse { items, next_page_token, watch_token }))
         })
         .await
+    }
+
+    /// Returns the largest number of bytes that a read of `items` keys can return.
+    fn read_bytes(&self, items: usize, keys_only: bool) -> usize {
+        let limits = &self.0.limits;
+        let item = limits.key_bytes + if keys_only { 0 } else { limits.value_bytes };
+        items.saturating_mul(item).min(limits.page_bytes)
     }
 
     /// Builds the query of a range or a scan.
@@ -478,7 +511,8 @@ impl Api {
 pub(super) enum GetAttempt {
     /// The read completed.
     Done(GetResponse),
-    /// A quorum must confirm the read, or the read saw a write that is not durable yet.
+    /// A quorum must confirm the read, the read saw a write that is not durable yet, or the client
+    /// has no memory left for the value.
     Wait(WaitingGet),
 }
 
@@ -490,10 +524,20 @@ pub(super) struct WaitingGet {
 }
 
 impl WaitingGet {
-    /// The length of the key in bytes.
-    pub(super) fn key_bytes(&self) -> usize {
-        self.key.as_bytes().len()
+    pub(super) fn key(&self) -> &str {
+        self.key.as_str()
     }
+}
+
+fn value_bytes(document: Option<&Document>) -> usize {
+    document.map_or(0, |document| document.value.bytes().len())
+}
+
+/// True if a response with `document` fits into the client's share of memory.
+#[inline]
+fn has_memory_for(document: Option<&Document>, memory: &CallMemory) -> bool {
+    let bytes = value_bytes(document);
+    bytes <= COVERED_BYTES || memory.account().is_none_or(|account| account.can_reserve(bytes))
 }
 
 /// Builds a response with an empty key, which the caller fills in.

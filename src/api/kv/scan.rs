@@ -12,7 +12,9 @@ use crate::access::{Caller, Permission, allow};
 use crate::api::Api;
 use crate::api::call::Call;
 use crate::api::kv::RunningCall;
-use crate::api::kv::validate;
+use crate::api::kv::{snapshots, validate};
+use crate::api::memory::{CallMemory, ELEMENT_BYTES};
+use crate::budget::Charge;
 use crate::cluster::Feature;
 use crate::error::{Error, Reason, Result};
 use crate::proto::v1::{ScanRequest, ScanResponse, item, scan_response};
@@ -29,6 +31,7 @@ const STEP_DEADLINE: Duration = Duration::from_secs(30);
 struct State {
     api: Api,
     caller: Caller,
+    memory: CallMemory,
     /// `None` after the last page was read.
     query: Option<Query>,
     freshness: Freshness,
@@ -38,6 +41,8 @@ struct State {
     /// Number of items left until the client's limit.
     left: u64,
     ready: VecDeque<Item>,
+    /// The charge for `ready`.
+    page: Option<Charge>,
 }
 
 impl Api {
@@ -81,6 +86,8 @@ impl Api {
         Ok(State {
             api: self.clone(),
             caller: call.caller,
+            memory: call.memory,
+            page: None,
             query: Some(query),
             freshness: validate::freshness(*consistency, &self.0.limits)?,
             wants_snapshot,
@@ -100,6 +107,7 @@ impl State {
     }
 
     async fn read(&mut self) -> Result<()> {
+        (self.ready, self.page) = (VecDeque::new(), None);
         let Some(mut query) = self.query.take().filter(|_| self.left > 0) else { return Ok(()) };
         if self.api.0.stopping.is_cancelled() {
             return Err(Error::new(
@@ -120,19 +128,35 @@ impl State {
         self.api.renew(&mut self.caller)?;
         let granted = allow(&self.caller, Permission::ReadRange(query.range()))?;
         let router = self.api.router(granted);
+        let open = &self.api.0.snapshots;
         if std::mem::take(&mut self.wants_snapshot) {
-            query = query.within(router.snapshot(deadline).await?.id);
+            query = query.within(open.take(router, &self.memory, deadline).await?.id);
         }
+        // A page holds at least one item, however large it is.
+        let most = STEP.bytes.max(self.api.limits().value_bytes);
+        self.memory.reserve_response(most, deadline).await?;
+        self.page = self.memory.take_response();
         let page = router.page(query.clone(), limits, self.freshness, deadline).await?;
+        if let Some(charge) = &mut self.page {
+            charge.set(page.items.iter().map(item_bytes).sum());
+        }
+        if let Some(id) = query.snapshot() {
+            open.expires(id, snapshots::IDLE_MAX);
+        }
         self.left -= page.items.len() as u64;
         if let Some(last) = page.items.last().filter(|_| page.more && self.left > 0) {
             self.query = Some(query.after(last.key.as_bytes()));
         } else if let Some(id) = query.snapshot() {
-            router.end_snapshot(id, Duration::ZERO);
+            open.end(router, id, Duration::ZERO);
         }
         self.ready = page.items.into();
         Ok(())
     }
+}
+
+fn item_bytes(item: &Item) -> usize {
+    let value = item.value.as_ref().map_or(0, |value| value.bytes().len());
+    item.key.as_bytes().len() + value + ELEMENT_BYTES
 }
 
 impl From<Item> for ScanResponse {

@@ -4,6 +4,8 @@
 use std::collections::HashSet;
 use std::future::Future;
 
+use futures::future::Either;
+
 use crate::access::{Permission, allow};
 use crate::api::kv::RunningCall;
 use crate::api::kv::validate;
@@ -39,14 +41,14 @@ impl Api {
         async move {
             api.observed_since(started, async {
                 let (names, outcome) = proposed?;
-                answer(outcome.await?, names, api.limits())
+                Ok(call.memory.settle(answer(outcome.await?, names, api.limits())?))
             })
             .await
         }
     }
 
     /// Validates and proposes a transaction. Returns the keys of its gets and a future of its
-    /// outcome.
+    /// outcome. If there is no memory for the gets yet, the future proposes the transaction later.
     fn checked_txn(
         &self,
         request: TxnRequest,
@@ -75,7 +77,17 @@ impl Api {
         let gets = Gets::of(&txn);
         let (read, write) = needs(&txn);
         let granted = allow(&call.caller, Permission::Each { read: &read, write: &write })?;
-        Ok((gets, self.router(granted).txn(txn, request_id, call.deadline)?))
+        let router = self.router(granted).charging(call.memory.account());
+        let (most, deadline) = (self.read_bytes(gets.most(), false), call.deadline);
+        if call.memory.try_reserve_response(most) {
+            return Ok((gets, Either::Left(router.txn(txn, request_id, deadline)?)));
+        }
+        let memory = call.memory.clone();
+        let later = Box::pin(async move {
+            memory.reserve_response(most, deadline).await?;
+            router.txn(txn, request_id, deadline)?.await
+        });
+        Ok((gets, Either::Right(later)))
     }
 }
 
@@ -202,6 +214,11 @@ impl Gets {
             gets.map(|operation| operation.key().clone()).collect()
         };
         Self([keys(&txn.operations), keys(&txn.otherwise)])
+    }
+
+    /// The number of gets in the list that has more.
+    fn most(&self) -> usize {
+        self.0[0].len().max(self.0[1].len())
     }
 }
 

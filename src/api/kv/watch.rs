@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, stream};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
 
 use crate::access::{Caller, Grant, Permission, allow};
@@ -18,6 +17,8 @@ use crate::api::Api;
 use crate::api::call::Call;
 use crate::api::kv::RunningCall;
 use crate::api::kv::validate;
+use crate::api::memory::{CallMemory, ELEMENT_BYTES};
+use crate::budget::{Charge, ClientId, Share};
 use crate::cluster::Feature;
 use crate::error::{Error, Reason, Result};
 use crate::proto::v1::{
@@ -40,8 +41,8 @@ const POLL_WAIT: Duration = Duration::from_secs(30);
 /// Interval between permission checks of an idle watcher.
 const PERMISSION_RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Suggested retry delay when the watcher limit is reached.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Memory that a watcher uses for each key or prefix, in addition to three copies of its text.
+const RANGE_BYTES: usize = 3 * ELEMENT_BYTES;
 
 /// The key selection that Watch and Poll requests share.
 struct WatchedKeys {
@@ -59,12 +60,15 @@ struct State {
     watcher: Watcher,
     until: Option<Instant>,
     ready: VecDeque<WatchResponse>,
+    /// The charge for `ready`.
+    queued: Option<Charge>,
     _place: WatchPermit,
 }
 
-/// A slot under the limit on concurrent Watch and Poll calls.
+/// A slot under the limit on concurrent Watch and Poll calls, and the memory for its filter.
 struct WatchPermit {
-    _permit: OwnedSemaphorePermit,
+    _slot: Charge,
+    _filter: Option<Charge>,
     _counted: OpenResourceGuard,
 }
 
@@ -102,7 +106,8 @@ impl Api {
             }
         };
         let filter = self.filter(WatchedKeys { keys, prefixes, start_key, end_key })?;
-        let (place, watcher) = self.watcher(&filter, keys_only, start, &call.caller).await?;
+        let (place, watcher) =
+            self.watcher(&filter, keys_only, start, &call.caller, &call.memory).await?;
         Ok(State {
             api: self.clone(),
             until: call.has_client_deadline.then_some(call.deadline),
@@ -111,6 +116,7 @@ impl Api {
             keys_only,
             watcher,
             ready: VecDeque::new(),
+            queued: call.memory.account().map(|account| account.force(0)),
             _place: place,
         })
     }
@@ -129,7 +135,7 @@ impl Api {
             let start = if token.is_empty() { Start::Now } else { Start::Token(&token) };
             let filter = self.filter(WatchedKeys { keys, prefixes, start_key, end_key })?;
             let mut caller = call.caller;
-            let (_place, mut watcher) = self.watcher(&filter, keys_only, start, &caller).await?;
+            let (_place, mut watcher) = self.watcher(&filter, keys_only, start, &caller, &call.memory).await?;
             loop {
                 let message = self.next(&mut watcher, Some(until), &mut caller, &filter).await?;
                 if message.reset {
@@ -166,17 +172,20 @@ impl Api {
         keys_only: bool,
         start: Start<'_>,
         caller: &Caller,
+        memory: &CallMemory,
     ) -> Result<(WatchPermit, Watcher)> {
         let router = self.router(allowed(caller, filter)?);
         self.0.cluster.check_feature(Feature::Watch)?;
-        let permit = Arc::clone(&self.0.watchers).try_acquire_owned().map_err(|_| {
-            let max = self.0.limits.watchers;
-            let message =
-                format!("the limit of {max} watchers is reached (kvstore.limits.watchers)");
-            Error::overloaded(message, RETRY_AFTER).with("limit", "kvstore.limits.watchers")
-        })?;
-        let place = WatchPermit { _permit: permit, _counted: self.0.metrics.held.watcher() };
-        let deadline = Instant::now() + BEGIN_WITHIN;
+        let client = memory.account().map_or(&ClientId::IN_PROCESS, |account| account.client());
+        let ranges = filter.ranges().map(|range| 3 * range.start.len() + RANGE_BYTES);
+        // The request has been consumed, so it need not fit beside the filter.
+        memory.release_request();
+        let place = WatchPermit {
+            _slot: self.0.watchers.account(client).charge(1, Share::SevenEighths)?,
+            _filter: memory.charge_stream(ranges.sum())?,
+            _counted: self.0.metrics.held.watcher(),
+        };
+        let (router, deadline) = (router.charging(memory.account()), Instant::now() + BEGIN_WITHIN);
         Ok((place, router.watch(Arc::clone(filter), keys_only, start, deadline).await?))
     }
 
@@ -216,6 +225,10 @@ impl State {
     async fn next(&mut self) -> Result<WatchResponse> {
         loop {
             if let Some(response) = self.ready.pop_front() {
+                // The transport charges the response that it takes.
+                if let Some(queued) = &mut self.queued {
+                    queued.set(self.ready.iter().map(prost::Message::encoded_len).sum());
+                }
                 return Ok(response);
             }
             if self.until.is_some_and(|until| Instant::now() >= until) {

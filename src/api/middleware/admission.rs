@@ -1,31 +1,35 @@
-//! Admission control: limits the number and total size of in-flight requests. Excess requests are
-//! rejected with OVERLOADED before their body is read.
+//! Admission control: charges each call to its client's share of the node's budgets (`budget`), and
+//! rejects it with OVERLOADED before its body is read if it does not fit.
 //!
-//! The same layer wraps both ports, so gRPC, gRPC-Web and REST share the limits. CORS runs before
+//! The same layer wraps both ports, so gRPC, gRPC-Web and REST share the budgets. CORS runs before
 //! it, so that web pages can read the error.
 //!
-//! Some requests are exempt. Long-lived `Session` streams are limited by their own window, and
-//! Watch and Poll by `kvstore.limits.watchers`. Peer traffic is limited by `peers`, so that clients
-//! cannot starve it. Paths outside the API are exempt so that health checks work under overload.
+//! Monitoring and administration each have a memory budget of their own, so that they work while
+//! clients overload the node. Peer traffic is limited by `peers`, so that clients cannot starve it.
 
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, header};
-use http_body::{Body as HttpBody, Frame, SizeHint};
+use http_body::Body as HttpBody;
 use pin_project_lite::pin_project;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tower::{Layer, Service};
 
-use crate::api::middleware::draining::{ConnectionDraining, DrainingBody, Operations};
+use super::client::{Accounts, ClientConnection};
+use super::draining::{ConnectionDraining, DrainingBody, Operations};
+use super::response::ChargedBody;
+use super::slow_body::DeadlineBody;
+use crate::access::Caller;
+use crate::api::memory::{CALL_BYTES, COVERED_BYTES, CallMemory};
 use crate::api::rest::paths;
 use crate::api::{rest, status};
+use crate::budget::{Budget, Charge, ClientId, Share};
 use crate::error::Error;
 
 /// The gRPC path of `Session`.
@@ -35,26 +39,52 @@ pub const SESSION: &str = "/kvstore.v1.KvService/Session";
 const WATCHING: [&str; 4] =
     ["/kvstore.v1.KvService/Watch", "/kvstore.v1.KvService/Poll", paths::WATCH, paths::POLL];
 
-/// Suggested retry delay for a rejected request. A saturated server completes most requests within
-/// this time.
-const RETRY_AFTER: Duration = Duration::from_millis(100);
+/// Memory that a stream of requests, such as a session, may use for buffers: its HTTP/2 receive
+/// window, which fills up when the node stops reading, and the buffers of its encoder and decoder.
+const STREAM_BYTES: usize = 384 << 10;
 
-/// Tracks the number and total size of in-flight requests.
-#[derive(Debug, Default)]
+/// The reserves for monitoring and for administration are each this fraction of the clients'
+/// memory budget, and at least [`RESERVE_BYTES_MIN`].
+const RESERVE_FRACTION: usize = 16;
+const RESERVE_BYTES_MIN: usize = 4 << 20;
+
+/// The budgets for requests in flight.
+#[derive(Debug)]
 pub struct InFlight {
-    requests: AtomicUsize,
-    bytes: AtomicUsize,
-    requests_max: usize,
-    bytes_max: usize,
+    requests: Arc<Budget>,
+    memory: Arc<Budget>,
+    monitoring: Arc<Budget>,
+    administration: Arc<Budget>,
+    /// Stands in for the connection of requests that have none, such as in-process calls.
+    in_process: Arc<ClientConnection>,
     stopping: CancellationToken,
     unfinished: AtomicUsize,
 }
 
+impl Default for InFlight {
+    fn default() -> Self {
+        Self::with_limits(0, 0, CancellationToken::new())
+    }
+}
+
 impl InFlight {
-    /// Admits up to `requests_max` requests with a total of `bytes_max` bytes. Once `stopping` is
-    /// cancelled, requests whose bodies stall are aborted.
+    /// Admits up to `requests_max` requests, and lets clients hold `bytes_max` bytes of memory.
+    /// Once `stopping` is cancelled, requests whose bodies stall are aborted.
     pub fn new(requests_max: usize, bytes_max: usize, stopping: CancellationToken) -> Arc<Self> {
-        Arc::new(Self { requests_max, bytes_max, stopping, ..Self::default() })
+        Arc::new(Self::with_limits(requests_max, bytes_max, stopping))
+    }
+
+    fn with_limits(requests_max: usize, bytes_max: usize, stopping: CancellationToken) -> Self {
+        let reserve = RESERVE_BYTES_MIN.max(bytes_max / RESERVE_FRACTION);
+        Self {
+            requests: Budget::new("kvstore.limits.in-flight-requests", "requests", requests_max),
+            memory: Budget::new("kvstore.limits.in-flight-size", "bytes", bytes_max),
+            monitoring: Budget::new("the reserve for monitoring", "bytes", reserve),
+            administration: Budget::new("the reserve for administration", "bytes", reserve),
+            in_process: ClientConnection::new(ClientId::IN_PROCESS, None),
+            stopping,
+            unfinished: AtomicUsize::new(0),
+        }
     }
 
     pub(in crate::api) fn stopping(&self) -> &CancellationToken {
@@ -73,64 +103,109 @@ impl InFlight {
 
     /// The number of in-flight requests.
     pub fn requests(&self) -> usize {
-        self.requests.load(Ordering::Relaxed)
+        self.requests.used()
     }
 
-    /// The total wire size of in-flight requests.
+    /// The memory that is charged to clients.
     pub fn bytes(&self) -> usize {
-        self.bytes.load(Ordering::Relaxed)
+        self.memory.used()
     }
 
-    fn admit(self: &Arc<Self>) -> Result<Arc<AdmissionPermit>, Error> {
-        let before = self.requests.fetch_add(1, Ordering::Relaxed);
-        let admitted =
-            Arc::new(AdmissionPermit { in_flight: Arc::clone(self), bytes: AtomicUsize::new(0) });
-        if before < self.requests_max {
-            return Ok(admitted);
+    /// True if memory has been short since the call that last updated `seen`.
+    pub(crate) fn was_short(&self, seen: &mut [u64; 3]) -> bool {
+        let budgets = [&self.memory, &self.monitoring, &self.administration];
+        budgets.into_iter().zip(seen).fold(false, |any, (it, seen)| it.was_short(seen) || any)
+    }
+
+    pub(super) fn accounts(&self, client: &ClientId) -> Accounts {
+        Accounts { requests: self.requests.account(client), memory: self.memory.account(client) }
+    }
+
+    fn admit<B>(&self, class: Class, request: &Request<B>) -> Result<AdmittedCall, Error> {
+        let connection = Arc::clone(request.extensions().get().unwrap_or(&self.in_process));
+        let caller = request.extensions().get::<Caller>();
+        let user = caller.filter(|caller| caller.is_user()).and_then(Caller::name);
+        let fixed = CALL_BYTES + head_bytes(request).saturating_sub(COVERED_BYTES);
+        let (fixed, share) = if streams_requests(request.uri().path()) {
+            (fixed + STREAM_BYTES, Share::Half)
+        } else {
+            (fixed, Share::ThreeQuarters)
+        };
+        let from_reserve =
+            |reserve| CallMemory::new(&connection.account_in(reserve, user), fixed, share);
+        let (slot, memory) = match class {
+            Class::Monitoring => (None, from_reserve(&self.monitoring)?),
+            Class::Administration => (None, from_reserve(&self.administration)?),
+            Class::Counted | Class::Uncounted => {
+                connection.with_accounts(self, user, |accounts| {
+                    let slot = (class == Class::Counted)
+                        .then(|| accounts.requests.charge(1, Share::SevenEighths))
+                        .transpose()?;
+                    Ok((slot, CallMemory::new(&accounts.memory, fixed, share)?))
+                })?
+            }
+        };
+        Ok(AdmittedCall { _slot: slot, memory, connection })
+    }
+}
+
+/// Returns the size of a request's target and headers.
+fn head_bytes<B>(request: &Request<B>) -> usize {
+    let target = request.uri().path_and_query().map_or(0, |target| target.as_str().len());
+    let headers = request.headers().iter();
+    target + headers.map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>()
+}
+
+/// The budgets that a call is charged to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Class {
+    /// A key/value call, which takes client memory and counts as an in-flight request.
+    Counted,
+    /// Takes client memory only. Sessions and watches have their own limits.
+    Uncounted,
+    Monitoring,
+    Administration,
+}
+
+impl Class {
+    /// Classifies a call by its path. The authentication layer has already checked that the caller
+    /// may use it. Returns `None` for peer traffic.
+    fn of(path: &str) -> Option<Self> {
+        if path.starts_with("/kvstore.v1.KvService/") || path.starts_with("/api/") {
+            return Some(match path {
+                _ if path == SESSION || WATCHING.contains(&path) => Self::Uncounted,
+                _ if paths::is_for_admins(path) => Self::Administration,
+                _ => Self::Counted,
+            });
         }
-        let max = self.requests_max;
-        Err(overloaded(
-            "kvstore.limits.in-flight-requests",
-            format!("{max} requests are already in flight"),
-            max,
-            "requests",
-        ))
+        Some(match path.strip_prefix("/kvstore.admin.v1.AdminService/") {
+            // These methods are open to every user, or transfer too much data for the reserve.
+            Some(
+                "Echo" | "EchoStream" | "WhoAmI" | "ReadBackup" | "LoadRows" | "LoadRequestIds",
+            ) => Self::Uncounted,
+            Some(_) => Self::Administration,
+            None if path.starts_with("/kvstore.raft.") => return None,
+            None if path.starts_with("/grpc.health.") || path.starts_with("/actuator") => {
+                Self::Monitoring
+            }
+            None => Self::Uncounted,
+        })
     }
 }
 
-fn overloaded(limit: &str, what: String, max: usize, unit: &str) -> Error {
-    Error::overloaded(format!("{what}; the request was not applied ({limit})"), RETRY_AFTER)
-        .with("limit", limit)
-        .with("max", max)
-        .with("unit", unit)
+/// True for calls whose request is a stream of messages, which may be idle for any time.
+pub(in crate::api) fn streams_requests(path: &str) -> bool {
+    path == SESSION
+        || path == "/kvstore.admin.v1.AdminService/EchoStream"
+        || path.starts_with("/grpc.reflection.")
 }
 
-/// The permit of an admitted request, released on drop.
+/// What a call holds until its response starts.
 #[derive(Debug)]
-pub(in crate::api) struct AdmissionPermit {
-    in_flight: Arc<InFlight>,
-    bytes: AtomicUsize,
-}
-
-impl AdmissionPermit {
-    fn received(&self, bytes: usize) -> Result<(), Error> {
-        self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let before = self.in_flight.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let max = self.in_flight.bytes_max;
-        if before + bytes <= max {
-            return Ok(());
-        }
-        let what =
-            format!("{before} bytes of requests are already in flight, at most {max} are allowed");
-        Err(overloaded("kvstore.limits.in-flight-size", what, max, "bytes"))
-    }
-}
-
-impl Drop for AdmissionPermit {
-    fn drop(&mut self) {
-        self.in_flight.requests.fetch_sub(1, Ordering::Relaxed);
-        self.in_flight.bytes.fetch_sub(self.bytes.load(Ordering::Relaxed), Ordering::Relaxed);
-    }
+struct AdmittedCall {
+    _slot: Option<Charge>,
+    memory: CallMemory,
+    connection: Arc<ClientConnection>,
 }
 
 /// A tower layer that adds admission control to a service.
@@ -167,45 +242,31 @@ where
     }
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
-        if !is_counted(request.uri().path()) {
-            let request =
-                if let Some(leaving) = request.extensions_mut().remove::<ConnectionDraining>() {
-                    request.map(|inner| Body::new(Operations::new(inner, leaving)))
-                } else if ends_itself(request.uri().path()) {
-                    request.map(Body::new)
-                } else {
-                    DrainingBody::new(request, &self.in_flight).map(Body::new)
-                };
-            return Answer { inner: Some(self.inner.call(request)), refused: None, admitted: None };
-        }
-        match self.in_flight.admit() {
-            Ok(admitted) => {
-                let counted = Arc::clone(&admitted);
-                let request = DrainingBody::new(request, &self.in_flight)
-                    .map(|inner| Body::new(CountedBody { inner, admitted: counted }));
-                Answer {
-                    inner: Some(self.inner.call(request)),
-                    refused: None,
-                    admitted: Some(admitted),
-                }
-            }
+        let Some(class) = Class::of(request.uri().path()) else {
+            let inner = Some(self.inner.call(request.map(Body::new)));
+            return Answer { inner, refused: None, admitted: None };
+        };
+        let admitted = match self.in_flight.admit(class, &request) {
+            Ok(admitted) => admitted,
             Err(error) => {
                 let refused = Some(refused(&error, request.headers()));
-                Answer { inner: None, refused, admitted: None }
+                return Answer { inner: None, refused, admitted: None };
             }
-        }
+        };
+        request.extensions_mut().insert(admitted.memory.clone());
+        let request = if request.uri().path() == SESSION {
+            // A session handles shutdown itself.
+            match request.extensions_mut().remove::<ConnectionDraining>() {
+                Some(leaving) => request.map(|inner| Body::new(Operations::new(inner, leaving))),
+                None => request.map(Body::new),
+            }
+        } else if streams_requests(request.uri().path()) {
+            DrainingBody::new(request, &self.in_flight).map(Body::new)
+        } else {
+            DrainingBody::new(request, &self.in_flight).map(|it| Body::new(DeadlineBody::new(it)))
+        };
+        Answer { inner: Some(self.inner.call(request)), refused: None, admitted: Some(admitted) }
     }
-}
-
-fn is_counted(path: &str) -> bool {
-    (path.starts_with("/kvstore.v1.KvService/") || path.starts_with("/api/"))
-        && path != SESSION
-        && !WATCHING.contains(&path)
-}
-
-/// True for streams that may be idle for a long time and that handle shutdown themselves.
-fn ends_itself(path: &str) -> bool {
-    path == SESSION || path.starts_with("/kvstore.raft.")
 }
 
 /// Builds an error response in the protocol of the request (gRPC or REST).
@@ -219,14 +280,14 @@ pub(in crate::api) fn refused(error: &Error, headers: &HeaderMap) -> Response<Bo
 }
 
 pin_project! {
-    /// The response future. The permit is released as soon as the response headers are ready,
-    /// because flow control already bounds the memory that the response body uses.
+    /// The response future. When the response starts, the request stops counting as in flight, and
+    /// the response body takes over the call's memory charges.
     #[derive(Debug)]
     pub struct Answer<F> {
         #[pin]
         inner: Option<F>,
         refused: Option<Response<Body>>,
-        admitted: Option<Arc<AdmissionPermit>>,
+        admitted: Option<AdmittedCall>,
     }
 }
 
@@ -238,51 +299,17 @@ where
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
-        let answer = match this.inner.as_pin_mut() {
-            Some(inner) => ready!(inner.poll(context)),
-            None => Ok(this.refused.take().expect("future polled after completion")),
+        let response = match this.inner.as_pin_mut() {
+            Some(inner) => ready!(inner.poll(context))?,
+            None => this.refused.take().expect("future polled after completion"),
         };
-        *this.admitted = None;
-        Poll::Ready(answer)
-    }
-}
-
-/// A body whose bytes are counted as they arrive.
-struct CountedBody<B> {
-    inner: B,
-    admitted: Arc<AdmissionPermit>,
-}
-
-impl<B> HttpBody for CountedBody<B>
-where
-    B: HttpBody<Data = Bytes> + Unpin,
-    B::Error: Into<tonic::codegen::StdError>,
-{
-    type Data = Bytes;
-    type Error = tonic::codegen::StdError;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        let Some(frame) = ready!(Pin::new(&mut self.inner).poll_frame(context)) else {
-            return Poll::Ready(None);
-        };
-        let frame = frame.map_err(Into::into)?;
-        if let Some(data) = frame.data_ref()
-            && let Err(error) = self.admitted.received(data.len())
-        {
-            return Poll::Ready(Some(Err(BodyRejection::new(error).into())));
-        }
-        Poll::Ready(Some(Ok(frame)))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.inner.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.inner.size_hint()
+        Poll::Ready(Ok(match this.admitted.take() {
+            Some(AdmittedCall { memory, connection, .. }) if !response.body().is_end_stream() => {
+                memory.release_request();
+                response.map(|body| Body::new(ChargedBody::new(body, memory, connection)))
+            }
+            _ => response,
+        }))
     }
 }
 
@@ -315,44 +342,57 @@ pub(in crate::api) fn refusal(error: &(dyn std::error::Error + 'static)) -> Opti
 
 #[cfg(test)]
 mod tests {
+    use std::convert::Infallible;
+
     use http_body_util::{BodyExt as _, Full};
+    use tower::ServiceExt as _;
 
     use super::*;
 
-    fn in_flight() -> Arc<InFlight> {
-        InFlight::new(1, 4, CancellationToken::new())
-    }
-
     #[test]
     fn more_requests_than_allowed_are_refused_until_one_leaves() {
-        let in_flight = in_flight();
-        let first = in_flight.admit().expect("no request is in flight");
-        let error = in_flight.admit().expect_err("full");
+        let in_flight = InFlight::new(1, 1 << 20, CancellationToken::new());
+        let admit = |class| in_flight.admit(class, &Request::new(()));
+        let first = admit(Class::Counted).expect("no request is in flight");
+        let error = admit(Class::Counted).expect_err("full");
         assert_eq!(error.reason(), crate::error::Reason::Overloaded);
         assert_eq!(in_flight.requests(), 1);
         drop(first);
-        assert!(in_flight.admit().is_ok());
-    }
-
-    #[tokio::test]
-    async fn exceeding_the_byte_limit_aborts_the_body_with_a_reason() {
-        let in_flight = in_flight();
-        let admitted = in_flight.admit().expect("no request is in flight");
-        let body = CountedBody { inner: Full::new(Bytes::from_static(b"12345")), admitted };
-        let error = axum::Error::new(body.collect().await.expect_err("too many bytes"));
-        let refusal = refusal(&error).expect("it was refused here");
-        assert!(
-            refusal.metadata().contains(&("limit", "kvstore.limits.in-flight-size".to_owned()))
-        );
-        assert_eq!((in_flight.requests(), in_flight.bytes()), (0, 0));
+        assert!(admit(Class::Counted).is_ok());
     }
 
     #[test]
-    fn sessions_peers_and_paths_outside_the_api_do_not_count() {
-        assert!(is_counted("/kvstore.v1.KvService/Get") && is_counted("/api/v1/kv/a"));
-        assert!(!is_counted("/kvstore.v1.KvService/Session") && !is_counted("/actuator/health"));
-        assert!(!is_counted("/kvstore.raft.v1.RaftService/Exchange"));
-        assert!(ends_itself("/kvstore.raft.v1.RaftService/Exchange") && ends_itself(SESSION));
-        assert!(!ends_itself("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"));
+    fn monitoring_and_administration_work_when_client_memory_is_used_up() {
+        let in_flight = InFlight::new(9, 1 << 20, CancellationToken::new());
+        let _all = in_flight.memory.account(&ClientId::User("ada".into())).force(1 << 20);
+        let admit = |path| in_flight.admit(Class::of(path).expect(path), &Request::new(())).is_ok();
+        for path in ["/kvstore.v1.KvService/Get", SESSION, "/kvstore.admin.v1.AdminService/Echo"] {
+            assert!(!admit(path), "{path}");
+        }
+        for path in [
+            "/actuator/health",
+            "/grpc.health.v1.Health/Check",
+            "/kvstore.admin.v1.AdminService/SetUser",
+            "/api/v1/access/users/ada",
+        ] {
+            assert!(admit(path), "{path}");
+        }
+        assert_eq!(Class::of("/kvstore.raft.v1.RaftService/Exchange"), None);
+    }
+
+    #[tokio::test]
+    async fn response_is_charged_until_the_transport_drops_its_bytes() {
+        let in_flight = InFlight::new(9, 1 << 20, CancellationToken::new());
+        let service = tower::service_fn(async |_| {
+            Ok::<_, Infallible>(Response::new(Body::new(Full::new(Bytes::from(vec![0; 100_000])))))
+        });
+        let request = Request::get("/api/v1/kv/a").body(Body::empty()).expect("legal");
+        let Ok(response) =
+            AdmissionLayer(Arc::clone(&in_flight)).layer(service).oneshot(request).await;
+        let frame = response.into_body().frame().await.expect("a frame").expect("no error");
+        assert_eq!(in_flight.requests(), 0);
+        assert!(in_flight.bytes() > 100_000 && in_flight.in_process.is_backlogged());
+        drop(frame);
+        assert!(in_flight.bytes() == 0 && !in_flight.in_process.is_backlogged());
     }
 }

@@ -4,14 +4,20 @@
 //! * `cross_origin`: CSRF and DNS rebinding protection on the HTTP port.
 //! * `auth`: authentication and per-path authorization.
 //! * `audit`: the audit log of admin calls and denied requests.
-//! * `admission`: limits on in-flight requests.
+//! * `admin_call`: completes and audits admin changes whose client has disconnected.
+//! * `admission`: each client's share of requests and memory, with `client` for the state of a
+//!   connection, `slow_body` for the deadline of a request and `response` for unsent responses.
 //! * `draining`: request bodies during shutdown and connection draining.
 //! * `epoch`: the response header that signals a stale ring.
 
+pub(super) mod admin_call;
 pub(super) mod admission;
 pub(super) mod audit;
 pub(super) mod auth;
+pub(super) mod client;
 pub(super) mod cross_origin;
 pub(super) mod draining;
 pub(super) mod epoch;
+mod response;
+pub(super) mod slow_body;
 pub(super) mod trace;

@@ -1,7 +1,6 @@
 //! Buffers and decompresses REST request bodies. The size limit is enforced while reading, so an
 //! oversized body is never held in memory.
 
-use std::io::Read;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -10,12 +9,10 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response, Version, header};
 use http_body_util::BodyExt as _;
 
+use crate::api::decompress::{Compression, too_large};
+use crate::api::memory::CallMemory;
 use crate::api::middleware::admission;
 use crate::error::{Error, Reason, Result};
-
-/// Largest window of a zstd frame, as a power of two of bytes: 8 MiB. The format asks every decoder
-/// to support it, and all levels below the "ultra" ones stay within it.
-const ZSTD_WINDOW_LOG_MAX: u32 = 23;
 
 /// Maximum number of bytes of a rejected body that are read and discarded. `DRAINING_MAX` limits
 /// the time.
@@ -25,13 +22,18 @@ const DRAINING_MAX: Duration = Duration::from_secs(5);
 /// A request body that has not been read yet.
 pub(in crate::api) struct Incoming {
     body: Body,
+    memory: CallMemory,
     /// True while the client waits for "100 Continue", which is sent when the body is first polled.
     is_awaited: bool,
 }
 
 impl Incoming {
     pub(in crate::api) fn new(head: &Parts, body: Body) -> Self {
-        Self { body, is_awaited: is_awaited(head.version, &head.headers) }
+        Self {
+            body,
+            memory: CallMemory::of(&head.extensions),
+            is_awaited: is_awaited(head.version, &head.headers),
+        }
     }
 
     /// Reads the entire body and decodes it according to `Content-Encoding`. Both the encoded and
@@ -40,7 +42,7 @@ impl Incoming {
     /// # Errors
     ///
     /// LIMIT_EXCEEDED above `max`. INVALID_REQUEST if the encoding is unknown, the body cannot be
-    /// decoded, or the client disconnected.
+    /// decoded, or the client disconnected. OVERLOADED if the client has no memory left for it.
     pub(in crate::api) async fn collect(
         &mut self,
         headers: &HeaderMap,
@@ -53,17 +55,20 @@ impl Incoming {
             }
             received => received?,
         };
-        match coding(headers)?.as_str() {
-            "" => Ok(encoded),
+        let compression = match coding(headers)?.as_str() {
+            "" => return Ok(encoded),
             // Two names for one coding (RFC 9110, section 8.4.1.3).
-            "gzip" | "x-gzip" => decode(flate2::read::MultiGzDecoder::new(&encoded[..]), max),
-            "zstd" => decode(zstd_decoder(&encoded).map_err(|error| undecodable(&error))?, max),
+            "gzip" | "x-gzip" => Compression::Gzip,
+            "zstd" => Compression::Zstd,
             other => {
                 let message =
                     format!("the content encoding {other:?} is not known; send gzip, zstd or none");
-                Err(Error::new(Reason::InvalidRequest, message))
+                return Err(Error::new(Reason::InvalidRequest, message));
             }
-        }
+        };
+        let mut decoded = Vec::new();
+        compression.decompress(&encoded, &mut decoded, max, &self.memory)?;
+        Ok(decoded.into())
     }
 
     /// Drains the rest of a rejected body, up to a size and time limit. Many clients write the
@@ -93,6 +98,9 @@ impl Incoming {
         if let Some(length) = announced.filter(|&length| length > max as u64) {
             return Err(too_large(max, length));
         }
+        // Charge the announced size, so that a request is rejected before it is uploaded.
+        let announced = announced.and_then(|length| usize::try_from(length).ok()).unwrap_or(0);
+        self.memory.charge_request(announced)?;
         self.is_awaited = false;
         let mut first = Bytes::new();
         let mut rest: Option<BytesMut> = None;
@@ -105,12 +113,16 @@ impl Incoming {
             if held + data.len() > max {
                 return Err(too_large(max, format_args!("more than {max}")));
             }
+            if held + data.len() > announced {
+                self.memory.charge_request(held + data.len())?;
+            }
             // Most bodies arrive in a single frame, which is used without copying.
             match &mut rest {
                 Some(rest) => rest.extend_from_slice(&data),
                 None if first.is_empty() => first = data,
                 None => {
-                    let mut joined = BytesMut::from(&first[..]);
+                    let mut joined = BytesMut::with_capacity(announced);
+                    joined.extend_from_slice(&std::mem::take(&mut first));
                     joined.extend_from_slice(&data);
                     rest = Some(joined);
                 }
@@ -150,36 +162,8 @@ fn coding(headers: &HeaderMap) -> Result<String> {
     Ok(coding)
 }
 
-/// Creates a decoder with a limited window, because a frame of a few bytes could otherwise request
-/// a 128 MiB window.
-fn zstd_decoder(encoded: &[u8]) -> std::io::Result<zstd::Decoder<'_, &[u8]>> {
-    let mut decoder = zstd::Decoder::with_buffer(encoded)?;
-    decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
-    Ok(decoder)
-}
-
-fn decode(decoder: impl Read, max: usize) -> Result<Bytes> {
-    let mut decoded = Vec::new();
-    decoder.take(max as u64 + 1).read_to_end(&mut decoded).map_err(|error| undecodable(&error))?;
-    if decoded.len() > max {
-        return Err(too_large(max, format_args!("more than {max}")));
-    }
-    Ok(decoded.into())
-}
-
-fn too_large(max: usize, got: impl std::fmt::Display) -> Error {
-    Error::limit("kvstore.limits.request-size", "the request", max, got, "bytes")
-}
-
 fn incomplete(error: &axum::Error) -> Error {
     Error::new(Reason::InvalidRequest, format!("the body ended too early: {error}"))
-}
-
-fn undecodable(error: &std::io::Error) -> Error {
-    Error::new(
-        Reason::InvalidRequest,
-        format!("the body does not match its content encoding: {error}"),
-    )
 }
 
 #[cfg(test)]

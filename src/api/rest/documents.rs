@@ -5,10 +5,9 @@
 //! same operations in `kv` as the other routes.
 
 use bytes::Bytes;
-use http::{HeaderMap, Method, Response, StatusCode, header};
+use http::{Method, Response, StatusCode, header};
 use serde::Serialize;
 
-use crate::access::Caller;
 use crate::api::Api;
 use crate::api::call::Call;
 use crate::api::kv::validate;
@@ -29,11 +28,9 @@ impl Api {
         method: &Method,
         key: String,
         query: &str,
-        caller: Caller,
-        headers: &HeaderMap,
+        call: Call,
         body: Bytes,
     ) -> Option<Result<Response<Body>>> {
-        let call = Call::new(caller, headers, self.limits());
         match *method {
             Method::GET => Some(self.get_document(key, query, call).await),
             Method::PUT => Some(self.put_document(key, query, body, call).await),

@@ -37,9 +37,10 @@ use self::conditions::{Conditions, NO_VERSION, version_of};
 use self::paths::Target;
 use self::transcode::TranscodingService;
 use super::call::{self, Call};
+use super::memory::{COVERED_BYTES, CallMemory, ELEMENT_BYTES};
 use super::middleware::audit::DeniedKey;
 use super::middleware::epoch::EpochHeader;
-use super::{Api, status};
+use super::{Api, elements, status};
 use crate::access::Caller;
 use crate::error::{Error, Kind, Reason, Result};
 
@@ -48,6 +49,9 @@ const ATTEMPTS_MAX: usize = 16;
 
 /// Suggested retry delay after all attempts have failed.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+/// Memory that an entry counted by [`elements::in_json`] may use when it is parsed.
+const ENTRY_BYTES: usize = 4 * ELEMENT_BYTES;
 
 /// The REST handler. Cheap to clone.
 #[derive(Clone)]
@@ -63,6 +67,7 @@ struct BufferedRequest<'a> {
     target: Target<'a>,
     query: Cow<'a, str>,
     caller: Caller,
+    memory: CallMemory,
     headers: &'a HeaderMap,
     content: Bytes,
 }
@@ -113,15 +118,20 @@ impl Rest {
             }
         };
         let content = body.collect(&head.headers, self.api.limits().request_bytes).await?;
+        // The credential may have been revoked while the body was arriving.
+        let mut caller = call::caller(&head.extensions);
+        self.api.renew(&mut caller)?;
         let mut asked = BufferedRequest {
             method: if head.method == Method::HEAD { Method::GET } else { head.method.clone() },
             path,
             target,
             query: head.uri.query().unwrap_or_default().into(),
-            caller: call::caller(&head.extensions),
+            caller,
+            memory: CallMemory::of(&head.extensions),
             headers: &head.headers,
             content: charset::utf8(&head.headers, content)?,
         };
+        self.charge_fields(&asked)?;
         if matches!(asked.method, Method::GET | Method::DELETE) {
             let content = std::mem::take(&mut asked.content);
             // Some clients send a body with every GET. Only an object can hold fields.
@@ -134,6 +144,18 @@ impl Rest {
             response.headers_mut().insert(header::LINK, HeaderValue::from_static(place));
         }
         Ok(response)
+    }
+
+    /// Charges the memory that the fields in a request's body will use once they are parsed.
+    fn charge_fields(&self, asked: &BufferedRequest<'_>) -> Result<()> {
+        let is_document =
+            matches!(asked.target, Target::Document(_)) && asked.method == Method::PUT;
+        if is_document || asked.content.len() <= COVERED_BYTES {
+            return Ok(());
+        }
+        let entries = elements::in_json(&asked.content);
+        elements::check(entries, self.api.limits())?;
+        asked.memory.charge_request(asked.content.len() + entries * ENTRY_BYTES)
     }
 
     /// Runs the request if its HTTP preconditions hold.
@@ -229,16 +251,16 @@ impl Rest {
 
     /// Runs the request with `query` in place of its own.
     async fn run(&self, asked: &BufferedRequest<'_>, query: &str) -> Result<Response<Body>> {
-        let BufferedRequest { method, path, target, caller, headers, content, .. } = asked;
+        let BufferedRequest { method, path, target, caller, memory, headers, content, .. } = asked;
         let caller = caller.clone();
         let served = match target {
-            Target::Document(key) => self
-                .api
-                .document(method, key.clone(), query, caller, headers, content.clone())
-                .await
-                .transpose()?,
+            Target::Document(key) => {
+                let call = Call::new(caller, headers, self.api.limits()).charged_to(memory.clone());
+                let served = self.api.document(method, key.clone(), query, call, content.clone());
+                served.await.transpose()?
+            }
             Target::Transcoded(path) => {
-                TranscodingService::new(self.api.clone(), caller)
+                TranscodingService::new(self.api.clone(), caller, memory.clone())
                     .serve(method, path, query, headers, content)
                     .await?
             }

@@ -13,6 +13,7 @@ use rest_over_grpc::transcoding::{HttpResponse, Transcode as _, TranscodeRespons
 use crate::access::Caller;
 use crate::api::admin::users;
 use crate::api::call::Call;
+use crate::api::memory::CallMemory;
 use crate::api::rest::conditions::entity_tag;
 use crate::api::rest::diagnose;
 use crate::api::rest::fields;
@@ -44,8 +45,8 @@ pub(in crate::api) struct TranscodingService {
 }
 
 impl TranscodingService {
-    pub(in crate::api) fn new(api: Api, caller: Caller) -> Self {
-        let handlers = Handlers(api.clone(), caller);
+    pub(in crate::api) fn new(api: Api, caller: Caller, memory: CallMemory) -> Self {
+        let handlers = Handlers(api.clone(), caller, memory);
         let router = Transcoder::new(handlers.clone(), handlers);
         Self { api, router }
     }
@@ -129,11 +130,12 @@ fn answered(path: &str, mut unary: HttpResponse) -> Response<Body> {
 
 /// The handlers that the generated router calls, bound to one caller.
 #[derive(Clone)]
-struct Handlers(Api, Caller);
+struct Handlers(Api, Caller, CallMemory);
 
 impl Handlers {
     fn call(&self, context: &mut Context) -> Call {
         Call::new(self.1.clone(), &context.take_request_headers(), self.0.limits())
+            .charged_to(self.2.clone())
     }
 }
 

@@ -9,6 +9,7 @@
 //! | permissions as key sets | `rights` |
 //! | rate and concurrency limits | `limits` |
 //! | per-connection state | `connection` |
+//! | how long the document is trusted without a quorum | `freshness` |
 //!
 //! This module does no I/O, never blocks, and does not depend on gRPC. `api/middleware/auth` uses
 //! it to authenticate callers. Each operation in `api/` then requests a [`Grant`], without which it
@@ -25,6 +26,7 @@
 mod connection;
 mod credential;
 mod document;
+mod freshness;
 mod jwt;
 mod limits;
 mod lookup;
@@ -41,6 +43,8 @@ pub use self::document::{
     ADMIN, ANONYMOUS, ChangeRecord, DOCUMENT_BYTES_MAX, Document, OBSERVER, OPERATOR, READER, Role,
     Token, User, UserChange, is_built_in,
 };
+#[doc(hidden)]
+pub use self::freshness::Freshness;
 pub use self::jwt::{Issuer, IssuerKeys};
 pub use self::limits::CallPermit;
 pub use self::lookup::Access;

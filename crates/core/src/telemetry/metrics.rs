@@ -166,7 +166,7 @@ impl Metrics {
         let inflight_bytes = gauges(
             &registry,
             "kvstore_inflight_bytes",
-            "Total size of the requests in flight, in bytes",
+            "Memory charged to clients for requests, unsent responses, sessions and watches, in bytes",
             "hop",
         );
         let fsync = ("kvstore_wal_fsync_duration_seconds", "Latency of write-ahead log syncs");

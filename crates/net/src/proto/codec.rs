@@ -21,10 +21,10 @@ const BUFFER_BYTES: usize = 1 << 10;
 const SEND_BYTES: usize = 31 << 10;
 
 /// A gRPC codec that encodes `T` and decodes `U` with small initial buffers.
-pub(super) struct PublicCodec<T, U>(PhantomData<(T, U)>);
+pub struct PublicCodec<T, U>(PhantomData<(T, U)>);
 
 /// Decodes `U` from a slice. Bytes fields are copied, so they do not keep the receive buffer alive.
-pub(super) struct SliceDecoder<U>(PhantomData<U>);
+pub struct SliceDecoder<U>(PhantomData<U>);
 
 impl<T, U> Default for PublicCodec<T, U> {
     fn default() -> Self {

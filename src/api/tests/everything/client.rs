@@ -15,6 +15,8 @@ use super::world::{Entries, Entry, Snapshot, World};
 use crate::access::Caller;
 use crate::api::Api;
 use crate::api::call::Call;
+use crate::api::memory::{CALL_BYTES, CallMemory};
+use crate::budget::Share;
 use crate::error::{Error, Kind, Reason, Result};
 use crate::node::sim::NodeIndex;
 use crate::proto::v1::{self, Consistency, get_response, item};
@@ -108,7 +110,8 @@ impl<'a> Client<'a> {
         let deadline = Duration::from_millis(world.random(50..2_000));
         let handled = running.process.run(async {
             let call = Call::within(Caller::OPEN, Some(deadline), services.api.limits());
-            handler(&services, call).await
+            let memory = CallMemory::new(&services.memory, CALL_BYTES, Share::ThreeQuarters)?;
+            handler(&services, call.charged_to(memory)).await
         });
         let lost = || Err(Error::new(Reason::OutcomeUnknown, "connection lost"));
         let response = tokio::select! {

@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::{self, Api, Member};
 use crate::backup::{self, Agent};
+use crate::budget::{Account, Budget, ClientId};
 use crate::node::sim::{Cluster, NodeIndex, Shape};
 use crate::node::{Node, ShardRoute};
 use crate::raft::types::{GroupId, spawn};
@@ -32,6 +33,8 @@ pub(super) struct Services {
     pub(super) api: Api,
     pub(super) member: Arc<Member>,
     pub(super) agent: Agent,
+    /// The clients' memory. It is so small that reads have to wait for each other.
+    pub(super) memory: Arc<Account>,
     stopping: CancellationToken,
 }
 
@@ -119,7 +122,14 @@ impl Deployment {
         };
         let (limits, operate) = (RequestLimits::default(), Arc::clone(&member));
         let api = Api::new(router, limits, Arc::default(), facts, operate, stopping.clone());
-        let services = Services { node: Arc::clone(node), api, member, agent, stopping };
+        let services = Services {
+            memory: Budget::new("memory", "bytes", 4 << 20).account(&ClientId::IN_PROCESS),
+            node: Arc::clone(node),
+            api,
+            member,
+            agent,
+            stopping,
+        };
         if let Some(crashed) = self.services.lock().insert(index, services) {
             crashed.stopping.cancel();
         }

@@ -1,0 +1,222 @@
+//! Checks each gRPC request message before tonic decodes it: charges its memory, decompresses it
+//! and counts its elements.
+//!
+//! tonic offers no hook between these steps, so [`RequestMessages`] wraps the request body and
+//! passes on only complete, uncompressed messages. Errors in the framing are passed on too, so that
+//! tonic reports them.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http::{HeaderValue, Request};
+use http_body::{Body as HttpBody, Frame};
+use tonic::Status;
+use tonic::body::Body;
+
+use crate::api::decompress::Compression;
+use crate::api::memory::{CallMemory, ELEMENT_BYTES};
+use crate::api::middleware::admission::{SESSION, streams_requests};
+use crate::api::middleware::slow_body::ReceiveDeadline;
+use crate::api::{Api, elements, status};
+use crate::error::Result;
+
+/// The size of a message's prefix: a compression flag and a 32-bit length.
+const PREFIX_BYTES: usize = 5;
+
+/// Messages up to this size are too small to need a check.
+const UNCHECKED_BYTES: usize = 32;
+
+/// The same for a stream of requests, whose messages are decoded one at a time, and which charges
+/// each decoded message itself.
+pub(super) const UNCHECKED_STREAM_BYTES: usize = 16 << 10;
+
+/// A gRPC request body whose messages are checked.
+pub(super) struct RequestMessages {
+    inner: Body,
+    api: Api,
+    memory: CallMemory,
+    /// The largest allowed message.
+    max: usize,
+    compression: Option<Compression>,
+    kind: Kind,
+    /// Received data that has not been looked at.
+    received: Bytes,
+    /// The beginning of a message that spans several frames, with its prefix.
+    partial: Vec<u8>,
+    deadline: ReceiveDeadline,
+    /// True if a message of a request stream is charged, and tonic has not asked for the next one.
+    is_charged: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Single,
+    Stream,
+    /// A stream whose messages each wrap a request.
+    Session,
+}
+
+impl RequestMessages {
+    pub(super) fn wrap(request: Request<Body>, api: &Api, max: usize) -> Request<Self> {
+        let compression = match request.headers().get("grpc-encoding").map(HeaderValue::as_bytes) {
+            Some(b"gzip") => Some(Compression::Gzip),
+            Some(b"zstd") => Some(Compression::Zstd),
+            _ => None,
+        };
+        let kind = match request.uri().path() {
+            SESSION => Kind::Session,
+            path if streams_requests(path) => Kind::Stream,
+            _ => Kind::Single,
+        };
+        let memory = CallMemory::of(request.extensions());
+        request.map(|inner| Self {
+            inner,
+            api: api.clone(),
+            memory,
+            max,
+            compression,
+            kind,
+            received: Bytes::new(),
+            partial: Vec::new(),
+            deadline: ReceiveDeadline::default(),
+            is_charged: false,
+        })
+    }
+
+    /// Returns the size of the message that `data` begins with, including its prefix. Returns only
+    /// the size of the prefix if the prefix is incomplete, or if tonic will reject it.
+    fn size_of(&self, data: &[u8]) -> usize {
+        let Some(&[flag, ref length @ ..]) = data.first_chunk::<PREFIX_BYTES>() else {
+            return PREFIX_BYTES;
+        };
+        let length = u32::from_be_bytes(*length) as usize;
+        let is_readable = flag == 0 || flag == 1 && self.compression.is_some();
+        PREFIX_BYTES + if is_readable && length <= self.max { length } else { 0 }
+    }
+
+    const fn unchecked_bytes(&self) -> usize {
+        match self.kind {
+            Kind::Single => UNCHECKED_BYTES,
+            Kind::Stream | Kind::Session => UNCHECKED_STREAM_BYTES,
+        }
+    }
+
+    /// Takes a run of small messages or one larger message from the received data. Returns `None`
+    /// if more data is needed.
+    fn take_messages(&mut self) -> Result<Option<Bytes>> {
+        if self.partial.is_empty() {
+            let mut run = 0;
+            loop {
+                let rest = &self.received[run..];
+                let size = self.size_of(rest);
+                if size > rest.len() {
+                    break;
+                }
+                if rest[0] == 0 && size <= self.unchecked_bytes() {
+                    run += size;
+                } else if run == 0 {
+                    let message = self.received.split_to(size);
+                    return self.check(message).map(Some);
+                } else {
+                    break;
+                }
+            }
+            if run > 0 {
+                return Ok(Some(self.received.split_to(run)));
+            }
+        }
+        while !self.received.is_empty() {
+            let size = self.size_of(&self.partial);
+            if self.partial.capacity() < size {
+                // Charge the announced size, so that a request is rejected before it is uploaded.
+                self.charge(size)?;
+                self.partial.reserve_exact(size - self.partial.len());
+            }
+            let taken = self.received.len().min(size - self.partial.len());
+            self.partial.extend_from_slice(&self.received.split_to(taken));
+            if self.partial.len() == self.size_of(&self.partial) {
+                self.deadline = ReceiveDeadline::default();
+                let message = std::mem::take(&mut self.partial);
+                return self.check(message.into()).map(Some);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Checks a complete message with its prefix, and returns it uncompressed.
+    fn check(&mut self, mut message: Bytes) -> Result<Bytes> {
+        if let Some(compression) = self.compression
+            && message[0] == 1
+            && message[1..PREFIX_BYTES] == length_field(&message)
+        {
+            let mut plain = vec![0; PREFIX_BYTES];
+            compression.decompress(&message[PREFIX_BYTES..], &mut plain, self.max, &self.memory)?;
+            let length = length_field(&plain);
+            plain[1..PREFIX_BYTES].copy_from_slice(&length);
+            message = plain.into();
+        }
+        if message.len() > self.unchecked_bytes() {
+            let count = elements::in_protobuf(&message[PREFIX_BYTES..], self.kind == Kind::Session);
+            elements::check(count, self.api.limits())?;
+            self.charge(message.len() + count * ELEMENT_BYTES)?;
+        }
+        Ok(message)
+    }
+
+    fn charge(&mut self, bytes: usize) -> Result<()> {
+        if bytes <= self.unchecked_bytes() {
+            return Ok(());
+        }
+        self.is_charged = self.kind != Kind::Single;
+        self.memory.charge_request(bytes)
+    }
+}
+
+/// Returns the length field that belongs in the prefix of `message`.
+fn length_field(message: &[u8]) -> [u8; 4] {
+    u32::try_from(message.len() - PREFIX_BYTES).unwrap_or(u32::MAX).to_be_bytes()
+}
+
+impl HttpBody for RequestMessages {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if self.is_charged && self.partial.is_empty() {
+            self.is_charged = false;
+            self.memory.release_request();
+        }
+        loop {
+            if let Some(data) = self.take_messages().map_err(|error| status::to_tonic(&error))? {
+                return Poll::Ready(Some(Ok(Frame::data(data))));
+            }
+            // Drop the empty slice, which would keep the transport's read buffer alive.
+            self.received = Bytes::new();
+            let Poll::Ready(frame) = Pin::new(&mut self.inner).poll_frame(context) else {
+                // A single request has a deadline for its whole body instead.
+                if self.partial.is_empty() || self.kind == Kind::Single {
+                    return Poll::Pending;
+                }
+                let error = ready!(self.deadline.poll_expired(context));
+                return Poll::Ready(Some(Err(status::to_tonic(&error))));
+            };
+            match frame.transpose()?.map(Frame::into_data) {
+                Some(Ok(data)) => {
+                    self.deadline.received(data.len());
+                    self.received = data;
+                }
+                _ if !self.partial.is_empty() => {
+                    return Poll::Ready(Some(Err(Status::internal(
+                        "the request ended in the middle of a message",
+                    ))));
+                }
+                Some(Err(trailers)) => return Poll::Ready(Some(Ok(trailers))),
+                None => return Poll::Ready(None),
+            }
+        }
+    }
+}

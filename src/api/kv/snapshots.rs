@@ -1,0 +1,90 @@
+//! Limits the snapshots that clients keep open through this node.
+//!
+//! A client has no way to close a snapshot except by reading its last page, so abandoned snapshots
+//! are normal. A client at its share therefore loses its own oldest snapshot instead of getting an
+//! error, and never affects the snapshots of other clients.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use crate::api::memory::CallMemory;
+use crate::budget::{Budget, Charge, Share};
+use crate::error::Result;
+use crate::router::{Router, Snapshot};
+
+/// Maximum number of open snapshots that were taken through one node. A lone client gets half.
+const SNAPSHOTS_MAX: usize = 128;
+
+/// A snapshot's views expire after this long without a read.
+pub(super) const IDLE_MAX: Duration = Duration::from_mins(1);
+
+/// The snapshots that were taken through this node and have not expired.
+pub(in crate::api) struct OpenSnapshots {
+    budget: Arc<Budget>,
+    /// The charge and the expiry time of each snapshot.
+    open: Mutex<BTreeMap<Uuid, (Charge, Instant)>>,
+}
+
+impl Default for OpenSnapshots {
+    fn default() -> Self {
+        let budget = Budget::new("open snapshots per node", "snapshots", SNAPSHOTS_MAX);
+        Self { budget, open: Mutex::default() }
+    }
+}
+
+impl OpenSnapshots {
+    /// Takes a snapshot for the client of a call.
+    ///
+    /// # Errors
+    ///
+    /// OVERLOADED if there is no place, and the client has no snapshot to give up. Otherwise as
+    /// [`Router::snapshot`].
+    pub(super) async fn take(
+        &self,
+        router: &Router,
+        memory: &CallMemory,
+        deadline: Instant,
+    ) -> Result<Snapshot> {
+        let charge = self.charge(router, memory)?;
+        let snapshot = router.snapshot(deadline).await?;
+        if let Some(charge) = charge {
+            self.open.lock().insert(snapshot.id, (charge, Instant::now() + IDLE_MAX));
+        }
+        Ok(snapshot)
+    }
+
+    fn charge(&self, router: &Router, memory: &CallMemory) -> Result<Option<Charge>> {
+        let Some(client) = memory.account().map(|it| it.client()) else { return Ok(None) };
+        let (account, now) = (self.budget.account(client), Instant::now());
+        let mut open = self.open.lock();
+        open.retain(|_, (_, expires)| *expires > now);
+        let error = match account.charge(1, Share::Half) {
+            Ok(charge) => return Ok(Some(charge)),
+            Err(error) => error,
+        };
+        let own = open.iter().filter(|(_, (charge, _))| charge.account().client() == client);
+        let Some((&oldest, _)) = own.min_by_key(|(_, (_, expires))| *expires) else {
+            return Err(error);
+        };
+        router.end_snapshot(oldest, Duration::ZERO);
+        Ok(open.remove(&oldest).map(|(charge, _)| charge))
+    }
+
+    /// Records that the snapshot `id` expires after `after`, unless it is read again.
+    pub(super) fn expires(&self, id: Uuid, after: Duration) {
+        if let Some((_, expires)) = self.open.lock().get_mut(&id) {
+            *expires = Instant::now() + after;
+        }
+    }
+
+    /// Releases the snapshot `id` on all nodes once it has been idle for `after`.
+    pub(super) fn end(&self, router: &Router, id: Uuid, after: Duration) {
+        self.expires(id, after);
+        router.end_snapshot(id, after);
+    }
+}

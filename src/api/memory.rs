@@ -1,0 +1,129 @@
+//! The memory charges of one call: its request until the response starts, and its response until
+//! the transport takes it.
+
+use std::sync::Arc;
+
+use http::Extensions;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::budget::{Account, Charge, Share};
+use crate::error::Result;
+
+/// Charged for every call. It covers the task, the HTTP/2 stream, and a request and a response of
+/// up to [`COVERED_BYTES`] each, so that small calls need only one charge.
+pub(super) const CALL_BYTES: usize = 4 << 10;
+
+/// The size up to which a request or a response is covered by [`CALL_BYTES`].
+pub(super) const COVERED_BYTES: usize = 1 << 10;
+
+/// Memory that a decoded list element uses in addition to its text.
+pub(super) const ELEMENT_BYTES: usize = 96;
+
+/// The memory charges of one call. Clones share them. The default charges nothing, and is used for
+/// calls that did not pass admission control, such as those of a program that embeds the API.
+#[derive(Debug, Clone, Default)]
+pub(super) struct CallMemory(Option<Arc<Charges>>);
+
+#[derive(Debug)]
+struct Charges {
+    account: Arc<Account>,
+    /// The part of `request` that lasts as long as the call.
+    fixed: usize,
+    request: Mutex<Charge>,
+    response: Mutex<Option<Charge>>,
+}
+
+impl CallMemory {
+    /// Charges the `fixed` cost of a call to `account`.
+    ///
+    /// # Errors
+    ///
+    /// OVERLOADED if it does not fit.
+    pub(super) fn new(account: &Arc<Account>, fixed: usize, share: Share) -> Result<Self> {
+        let request = Mutex::new(account.charge(fixed, share)?);
+        let (account, response) = (Arc::clone(account), Mutex::default());
+        Ok(Self(Some(Arc::new(Charges { account, fixed, request, response }))))
+    }
+
+    /// Returns the charges that admission control attached to a request.
+    pub(super) fn of(extensions: &Extensions) -> Self {
+        extensions.get().cloned().unwrap_or_default()
+    }
+
+    pub(super) fn account(&self) -> Option<&Arc<Account>> {
+        self.0.as_ref().map(|charges| &charges.account)
+    }
+
+    /// Starts a separate call for the same client, such as an operation of a session.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::new`].
+    pub(super) fn sibling(&self, fixed: usize) -> Result<Self> {
+        self.account()
+            .map_or(Ok(Self(None)), |account| Self::new(account, fixed, Share::ThreeQuarters))
+    }
+
+    /// Sets the charge for the request to `bytes`. Call this before allocating them.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::new`].
+    pub(super) fn charge_request(&self, bytes: usize) -> Result<()> {
+        let Some(charges) = &self.0 else { return Ok(()) };
+        let amount = charges.fixed + bytes.saturating_sub(COVERED_BYTES);
+        charges.request.lock().resize(amount, Share::ThreeQuarters)
+    }
+
+    pub(super) fn release_request(&self) {
+        if let Some(charges) = &self.0 {
+            charges.request.lock().set(charges.fixed);
+        }
+    }
+
+    /// Charges memory that stays allocated until the client closes a stream.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::new`].
+    pub(super) fn charge_stream(&self, bytes: usize) -> Result<Option<Charge>> {
+        self.account().map(|account| account.charge(bytes, Share::Half)).transpose()
+    }
+
+    /// Reserves `bytes` for the response, if that is possible without waiting.
+    pub(super) fn try_reserve_response(&self, bytes: usize) -> bool {
+        let Some(charges) = self.0.as_ref().filter(|_| bytes > COVERED_BYTES) else { return true };
+        let mut response = charges.response.lock();
+        *response = charges.account.try_reserve(bytes);
+        response.is_some()
+    }
+
+    /// Reserves `bytes` for the response. Call this before reading it from storage.
+    ///
+    /// # Errors
+    ///
+    /// OVERLOADED if `deadline` passes first.
+    pub(super) async fn reserve_response(&self, bytes: usize, deadline: Instant) -> Result<()> {
+        if let Some(charges) = self.0.as_ref().filter(|_| bytes > COVERED_BYTES) {
+            let reserved = charges.account.reserve(bytes, deadline).await?;
+            *charges.response.lock() = Some(reserved);
+        }
+        Ok(())
+    }
+
+    /// Replaces the reservation with the actual size of `response`, and returns `response`.
+    pub(super) fn settle<M: prost::Message>(&self, response: M) -> M {
+        if let Some(charges) = &self.0
+            && let Some(reserved) = &mut *charges.response.lock()
+        {
+            reserved.set(response.encoded_len());
+        }
+        response
+    }
+
+    /// Takes the charge for the response, if there is one.
+    pub(super) fn take_response(&self) -> Option<Charge> {
+        self.0.as_ref()?.response.lock().take()
+    }
+}

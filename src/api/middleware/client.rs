@@ -1,0 +1,128 @@
+//! What admission control keeps for each client connection: its accounts, and the number of its
+//! responses that have not been sent yet.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use super::admission::InFlight;
+use crate::budget::{Account, Budget, Charge, ClientId, Share};
+use crate::error::Result;
+
+/// A client's accounts in the budgets for key/value calls.
+#[derive(Debug)]
+pub(super) struct Accounts {
+    pub(super) requests: Arc<Account>,
+    pub(super) memory: Arc<Account>,
+}
+
+/// A client connection. The server attaches it to each of its requests.
+#[derive(Debug)]
+pub(crate) struct ClientConnection {
+    address: ClientId,
+    /// The connection's place under `kvstore.http2.connections-max`.
+    slot: Mutex<Option<Charge>>,
+    /// The accounts of the previous call, because most connections have only one client.
+    accounts: Mutex<Option<Accounts>>,
+    /// Cancelled to make the server close the connection.
+    closing: CancellationToken,
+    unsent: AtomicUsize,
+    /// Set whenever `unsent` drops to zero.
+    emptied: AtomicBool,
+}
+
+impl ClientConnection {
+    pub(crate) fn new(address: ClientId, slot: Option<Charge>) -> Arc<Self> {
+        Arc::new(Self {
+            address,
+            slot: Mutex::new(slot),
+            accounts: Mutex::default(),
+            closing: CancellationToken::new(),
+            unsent: AtomicUsize::new(0),
+            emptied: AtomicBool::new(false),
+        })
+    }
+
+    /// Returns the client's IPv4 address or IPv6 network.
+    pub(super) const fn address(&self) -> Option<std::net::IpAddr> {
+        match self.address {
+            ClientId::Address(address) => Some(address),
+            ClientId::User(_) => None,
+        }
+    }
+
+    /// Completes when the connection exceeds its user's share and must be closed.
+    pub(crate) async fn rejected(&self) {
+        self.closing.cancelled().await;
+    }
+
+    /// Gives up the connection's place. Unsent responses may still refer to the connection.
+    pub(crate) fn closed(&self) {
+        self.slot.lock().take();
+    }
+
+    /// True if some response has been waiting to be sent ever since the previous call.
+    pub(crate) fn is_backlogged(&self) -> bool {
+        !self.emptied.swap(false, Ordering::Relaxed) && self.unsent.load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns the account of `user`, or of the connection's address, in `budget`.
+    pub(super) fn account_in(&self, budget: &Arc<Budget>, user: Option<&str>) -> Arc<Account> {
+        budget.account(&self.client(user))
+    }
+
+    /// Calls `admit` with the accounts of `user`, or of the connection's address. The first user
+    /// who makes a call takes over the connection's place from its address.
+    ///
+    /// # Errors
+    ///
+    /// OVERLOADED if that user has too many connections. The connection is then closed.
+    pub(super) fn with_accounts<T>(
+        &self,
+        in_flight: &InFlight,
+        user: Option<&str>,
+        admit: impl FnOnce(&Accounts) -> Result<T>,
+    ) -> Result<T> {
+        let mut cached = self.accounts.lock();
+        let is_same = |accounts: &&Accounts| match accounts.memory.client() {
+            ClientId::User(name) => user == Some(name),
+            ClientId::Address(_) => user.is_none(),
+        };
+        if let Some(accounts) = cached.as_ref().filter(is_same) {
+            return admit(accounts);
+        }
+        let client = self.client(user);
+        if let Some(slot) = &mut *self.slot.lock()
+            && user.is_some()
+            && *slot.account().client() == self.address
+        {
+            slot.transfer(&client, Share::SevenEighths).inspect_err(|_| self.closing.cancel())?;
+        }
+        admit(cached.insert(in_flight.accounts(&client)))
+    }
+
+    fn client(&self, user: Option<&str>) -> ClientId {
+        user.map_or_else(|| self.address.clone(), |name| ClientId::User(name.into()))
+    }
+}
+
+/// Counts a response, or a part of one, as unsent until dropped.
+#[derive(Debug)]
+pub(super) struct Unsent(Arc<ClientConnection>);
+
+impl Unsent {
+    pub(super) fn new(connection: &Arc<ClientConnection>) -> Self {
+        connection.unsent.fetch_add(1, Ordering::Relaxed);
+        Self(Arc::clone(connection))
+    }
+}
+
+impl Drop for Unsent {
+    fn drop(&mut self) {
+        if self.0.unsent.fetch_sub(1, Ordering::Relaxed) == 1 {
+            self.0.emptied.store(true, Ordering::Relaxed);
+        }
+    }
+}
