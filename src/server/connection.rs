@@ -6,9 +6,13 @@
 //!   advertises. HTTP/2 connections are probed with pings.
 //! * At `kvstore.http2.connection-age` the client is asked to reconnect. Running calls continue,
 //!   and sessions end gracefully.
+//! * A connection is closed if its client stops reading while memory is short (`backlog`), or if its
+//!   user has too many connections.
 //! * At shutdown, running calls may finish. A connection without calls is closed after
 //!   [`DRAIN_TIMEOUT`].
 
+mod backlog;
+mod linger;
 mod resets;
 #[cfg(test)]
 mod tests;
@@ -23,7 +27,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use http::{HeaderName, HeaderValue, Request, Response, Version, header};
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use pin_project_lite::pin_project;
@@ -34,9 +38,11 @@ use tonic::body::Body;
 use tower::Service;
 use tower::util::{Oneshot, ServiceExt as _};
 
+pub(super) use self::backlog::Backlog;
+use self::linger::Linger;
 use self::resets::Resets;
 use crate::access::Connection;
-use crate::api::{self, ConnectionDraining};
+use crate::api::{self, ClientConnection, ConnectionDraining};
 use crate::config::Http2;
 
 /// Timeout for the first bytes of a connection. For HTTP/2, this covers the whole preface.
@@ -56,6 +62,10 @@ const PREFACE_BYTES: u64 = 24;
 
 /// Maximum size of one request's headers.
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
+
+/// Maximum size of an HTTP/1.1 connection's read buffer, and thus of a request's head. It fits the
+/// longest request target that hyper accepts.
+const HTTP1_BUFFER_BYTES: usize = 96 << 10;
 
 /// HTTP/2 flow-control window of each stream.
 const STREAM_WINDOW: u32 = 256 << 10;
@@ -100,7 +110,11 @@ impl Protocol {
             builder = builder.http2_only();
         }
         let timer = HeadTimer { state: Arc::clone(state), idle: self.idle_timeout };
-        builder.http1().timer(timer).header_read_timeout(self.idle_timeout);
+        builder
+            .http1()
+            .timer(timer)
+            .header_read_timeout(self.idle_timeout)
+            .max_buf_size(HTTP1_BUFFER_BYTES);
         let http2 = &self.http2;
         builder
             .http2()
@@ -131,6 +145,7 @@ pub(super) enum End {
 pub(super) async fn serve<T, S>(
     stream: T,
     caller: Option<Arc<Connection>>,
+    mut backlog: Backlog,
     service: S,
     protocol: &Protocol,
     stopping: &CancellationToken,
@@ -143,18 +158,23 @@ where
 {
     let state = Arc::new(State::default());
     let idle = format!("timeout={}", protocol.idle_timeout.as_secs());
+    let client = Arc::clone(&backlog.client);
     let service = ConnectionService {
         inner: service,
+        client: Arc::clone(&client),
         caller,
         state: Arc::clone(&state),
         keep_alive: HeaderValue::from_str(&idle).expect("digits are legal in a header"),
     };
     let builder = protocol.builder(&state);
     let resets = Resets::new(protocol.resets());
-    let io = TokioIo::new(CountingStream { stream, state: Arc::clone(&state), resets });
+    let io =
+        TokioIo::new(CountingStream { stream, state: Arc::clone(&state), resets, linger: None });
     let mut connection = pin!(builder.serve_connection(io, service));
     let mut stopped = pin!(stopping.cancelled());
     let mut look = pin!(sleep(FIRST_BYTES_TIMEOUT));
+    let mut rejected = pin!(client.rejected());
+    let mut check = pin!(sleep(backlog::CHECK_INTERVAL));
     let mut stage = Stage::Silent;
     loop {
         tokio::select! {
@@ -173,6 +193,18 @@ where
                 state.leaving.store(true, Ordering::Relaxed);
                 connection.as_mut().graceful_shutdown();
                 look.as_mut().reset(Instant::now() + DRAIN_TIMEOUT);
+            }
+            () = &mut rejected, if matches!(stage, Stage::Silent | Stage::Young) => {
+                stage = Stage::Old;
+                connection.as_mut().graceful_shutdown();
+                look.as_mut().reset(Instant::now() + DRAIN_TIMEOUT);
+            }
+            () = &mut check => {
+                if backlog.check(state.sent.load(Ordering::Relaxed)) {
+                    tracing::debug!("closing a connection with unread responses to free memory");
+                    return End::Closed;
+                }
+                check.as_mut().reset(Instant::now() + backlog::CHECK_INTERVAL);
             }
             () = &mut look, if stage != Stage::Young || protocol.http2.connection_age.is_some() => {
                 let next = match stage {
@@ -213,7 +245,7 @@ enum Stage {
     /// Waiting for the first bytes.
     Silent,
     Young,
-    /// The connection reached its maximum age, and the client was asked to reconnect.
+    /// The connection reached its maximum age or exceeds its user's share, and is being closed.
     Old,
     /// The node is shutting down.
     Leaving,
@@ -224,6 +256,10 @@ enum Stage {
 struct State {
     /// Bytes received.
     bytes: AtomicU64,
+    /// Bytes sent.
+    sent: AtomicU64,
+    /// True if the last HTTP/1.1 request was rejected, possibly before its body was read.
+    has_unread_body: AtomicBool,
     /// True once the connection is known to use HTTP/1.1.
     http1: AtomicBool,
     /// HTTP/2 calls whose responses have not been fully sent.
@@ -345,6 +381,7 @@ impl hyper::rt::Sleep for Head {}
 #[derive(Clone)]
 struct ConnectionService<S> {
     inner: S,
+    client: Arc<ClientConnection>,
     caller: Option<Arc<Connection>>,
     state: Arc<State>,
     keep_alive: HeaderValue,
@@ -362,6 +399,7 @@ where
         if let Some(caller) = &self.caller {
             request.extensions_mut().insert(Arc::clone(caller));
         }
+        request.extensions_mut().insert(Arc::clone(&self.client));
         if request.uri().path() == api::SESSION {
             request.extensions_mut().insert(ConnectionDraining(self.state.old.clone()));
         }
@@ -370,7 +408,9 @@ where
             let is_old = self.state.old.is_cancelled();
             (!is_old).then(|| self.keep_alive.clone())
         });
-        Answer { inner: self.inner.clone().oneshot(request), is_awaited, stays }
+        let has_body = stays.is_some() && !request.body().is_end_stream();
+        let with_body = has_body.then(|| Arc::clone(&self.state));
+        Answer { inner: self.inner.clone().oneshot(request), is_awaited, with_body, stays }
     }
 }
 
@@ -381,6 +421,8 @@ pin_project! {
         inner: F,
         // True if the request has an `Expect` header, so the client waits before sending its body.
         is_awaited: bool,
+        // The connection's state, if this is an HTTP/1.1 request with a body.
+        with_body: Option<Arc<State>>,
         // For HTTP/1.1: the `Keep-Alive` value, or `Some(None)` if the connection is too old.
         stays: Option<Option<HeaderValue>>,
     }
@@ -400,7 +442,13 @@ where
             // the connection. gRPC-Web reports such a rejection in the `grpc-status` header.
             let is_success =
                 answer.status().is_success() && !answer.headers().contains_key(GRPC_STATUS);
-            let is_refused = *this.is_awaited && !is_success;
+            // hyper also closes the connection if a request is rejected before its body is read.
+            // Announce that, so that the client does not send its next request on it.
+            let is_cut_short = this.with_body.as_ref().is_some_and(|state| {
+                state.has_unread_body.store(!is_success, Ordering::Relaxed);
+                is_early_rejection(answer)
+            });
+            let is_refused = *this.is_awaited && !is_success || is_cut_short;
             let headers = answer.headers_mut();
             match stays.filter(|_| !is_refused) {
                 Some(_) if headers.contains_key(header::CONNECTION) => {}
@@ -412,11 +460,30 @@ where
     }
 }
 
-/// A stream that counts received bytes, and fails if the client sends too many stream resets.
+/// True for the errors that authentication and admission control return without reading the body.
+fn is_early_rejection(response: &Response<Body>) -> bool {
+    use tonic::Code::{PermissionDenied, ResourceExhausted, Unauthenticated};
+    let code = response.headers().get(GRPC_STATUS).map(|it| tonic::Code::from_bytes(it.as_bytes()));
+    matches!(response.status().as_u16(), 401 | 403 | 429)
+        || matches!(code, Some(Unauthenticated | PermissionDenied | ResourceExhausted))
+}
+
+/// A stream that counts its bytes, and fails if the client sends too many stream resets.
 struct CountingStream<T> {
     stream: T,
     state: Arc<State>,
     resets: Resets,
+    /// Set once the sending side is closed.
+    linger: Option<Linger>,
+}
+
+impl<T> CountingStream<T> {
+    fn count_sent(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        if let Poll::Ready(Ok(bytes)) = written {
+            self.state.sent.fetch_add(bytes as u64, Ordering::Relaxed);
+        }
+        written
+    }
 }
 
 impl<T: AsyncRead + Unpin> AsyncRead for CountingStream<T> {
@@ -436,13 +503,14 @@ impl<T: AsyncRead + Unpin> AsyncRead for CountingStream<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for CountingStream<T> {
+impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for CountingStream<T> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+        let written = Pin::new(&mut self.stream).poll_write(context, bytes);
+        self.count_sent(written)
     }
 
     fn poll_write_vectored(
@@ -450,7 +518,8 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for CountingStream<T> {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+        let written = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
+        self.count_sent(written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -462,6 +531,13 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for CountingStream<T> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+        let Self { stream, state, linger, .. } = &mut *self;
+        if linger.is_none() {
+            ready!(Pin::new(&mut *stream).poll_shutdown(context))?;
+        }
+        if !state.has_unread_body.load(Ordering::Relaxed) || state.leaving.load(Ordering::Relaxed) {
+            return Poll::Ready(Ok(()));
+        }
+        linger.get_or_insert_with(Linger::new).poll(stream, context).map(Ok)
     }
 }

@@ -1,5 +1,6 @@
 //! Accepts connections, up to a limit shared by both ports, and distributes them to the worker
-//! threads until shutdown.
+//! threads until shutdown. A connection counts against the share of its address until a user
+//! authenticates on it.
 
 use std::convert::Infallible;
 use std::io;
@@ -19,11 +20,12 @@ use tonic::body::Body;
 use tower::Service;
 
 use super::Error;
-use super::connection::{self, End, Protocol};
+use super::connection::{self, Backlog, End, Protocol};
 use super::peer_streams::{PeerStreamAcceptor, is_peer_stream};
 use super::tls::{AcceptedStream, Stream, Tls};
 use super::workers::Workers;
-use crate::api::InFlight;
+use crate::api::{ClientConnection, InFlight};
+use crate::budget::{Budget, Charge, ClientId, Share};
 use crate::telemetry::{Episode, EpisodeSummary, OpenResources};
 
 /// Delay after `accept` fails. The usual cause is running out of file descriptors, so an immediate
@@ -43,7 +45,7 @@ const RECOVERY_LOG_DELAY: Duration = Duration::from_secs(10);
 /// Shared by both ports.
 #[derive(Clone)]
 pub(super) struct Shared {
-    pub(super) connections: Arc<Semaphore>,
+    pub(super) connections: Arc<Budget>,
     pub(super) in_flight: Arc<InFlight>,
     pub(super) workers: Arc<Workers>,
     /// Cancelled when the node accepts no more connections and calls.
@@ -53,6 +55,11 @@ pub(super) struct Shared {
     /// Counts connections.
     pub(super) held: OpenResources,
     pub(super) lanes: PeerStreamAcceptor,
+}
+
+/// Returns the budget for the connections of both ports.
+pub(super) fn connection_budget(max: usize) -> Arc<Budget> {
+    Budget::new("kvstore.http2.connections-max", "connections", max)
 }
 
 /// A port that is open but not served yet.
@@ -133,7 +140,7 @@ async fn work<M, S>(
     S::Future: Send + 'static,
 {
     let connections = TaskTracker::new();
-    while let Some(AcceptedConnection { stream, peer, permit, is_spare }) = accepted.recv().await {
+    while let Some(AcceptedConnection { stream, peer, slot }) = accepted.recv().await {
         let stream = match TcpStream::from_std(stream) {
             Ok(stream) => stream,
             Err(error) => {
@@ -144,6 +151,11 @@ async fn work<M, S>(
         let service = service.clone();
         let (protocol, shared) = (Arc::clone(&protocol), shared.clone());
         connections.spawn(async move {
+            let (slot, spare) = match slot {
+                Slot::Client(charge) => (Some(charge), None),
+                Slot::Spare(permit) => (None, Some(permit)),
+            };
+            let is_spare = spare.is_some();
             let greeted = greet(stream, peer, &protocol, &shared).await;
             let Some((mut stream, arrived)) = greeted.filter(|(_, it)| !is_spare || it.is_peer())
             else {
@@ -165,11 +177,14 @@ async fn work<M, S>(
             let service = service(&arrived);
             // A node without security does not need the client's identity.
             let caller = shared.tls.is_some().then_some(arrived.connection);
-            let end = connection::serve(stream, caller, service, &protocol, &shared.stopping).await;
+            let client = ClientConnection::new(ClientId::of_address(peer.ip()), slot);
+            let backlog = Backlog::new(client, Arc::clone(&shared.in_flight));
+            let end =
+                connection::serve(stream, caller, backlog, service, &protocol, &shared.stopping)
+                    .await;
             if end == End::GivenUp {
                 shared.in_flight.add_unfinished();
             }
-            drop(permit);
         });
     }
     connections.close();
@@ -233,20 +248,22 @@ async fn accept(
                 continue;
             }
         };
-        let (permit, is_spare) = match Arc::clone(&shared.connections).try_acquire_owned() {
-            Ok(permit) => (Ok(permit), false),
-            Err(_) => (Arc::clone(spare).try_acquire_owned(), true),
+        let account = shared.connections.account(&ClientId::of_address(peer.ip()));
+        let slot = if let Ok(charge) = account.charge(1, Share::SevenEighths) {
+            Slot::Client(charge)
+        } else {
+            if full.met() {
+                tracing::warn!(%peer, open = shared.connections.used(), "reached kvstore.http2.connections-max, or this address's share of it; further connections are closed immediately");
+            }
+            let Ok(permit) = Arc::clone(spare).try_acquire_owned() else { continue };
+            Slot::Spare(permit)
         };
-        if is_spare && full.met() {
-            tracing::warn!(%peer, "reached kvstore.http2.connections-max; new connections are closed immediately");
-        }
-        let Ok(permit) = permit else { continue };
         let accepted = stream.set_nodelay(true).and_then(|()| stream.into_std());
         match accepted {
             Ok(stream) => {
                 // Sending fails only if the worker has exited.
                 let _ = queues[shared.workers.next()]
-                    .send(AcceptedConnection { stream, peer, permit, is_spare })
+                    .send(AcceptedConnection { stream, peer, slot })
                     .await;
             }
             Err(error) => tracing::debug!(%peer, %error, "connection closed during setup"),
@@ -264,7 +281,12 @@ fn is_of_one_connection(error: &io::Error) -> bool {
 struct AcceptedConnection {
     stream: std::net::TcpStream,
     peer: SocketAddr,
-    permit: OwnedSemaphorePermit,
-    /// True if the connection uses a slot reserved for peers.
-    is_spare: bool,
+    slot: Slot,
+}
+
+/// The place of a connection under the limits.
+enum Slot {
+    Client(Charge),
+    /// A place that is reserved for peers.
+    Spare(OwnedSemaphorePermit),
 }

@@ -43,7 +43,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -65,7 +64,6 @@ use self::storage::Storage;
 use self::tls::{AcceptedStream, Kind, Tls};
 use self::traces::Exporter;
 use self::workers::{Threads, Workers};
-use crate::access::Secrets;
 use crate::api::{
     self, AdminApi, Admission, AdmissionLayer, Api, InFlight, NodeContext, Operations, TraceLayer,
     Web,
@@ -171,7 +169,7 @@ impl Server {
             .await
             .unwrap_or_else(|error| Err(Error::Storage(error.to_string())))?;
         if let Some(tls) = &tls {
-            secure(&storage, tls, &config, &metrics);
+            secure(&storage, tls, &metrics);
         }
         storage.cluster.service().trace_with(tracer.clone());
         let traced = TraceLayer(tracer);
@@ -216,7 +214,7 @@ impl Server {
 
         let workers = start_workers(&storage)?;
         let shared = Shared {
-            connections: Arc::new(Semaphore::new(config.http2.connections_max)),
+            connections: listen::connection_budget(config.http2.connections_max),
             in_flight,
             workers: Arc::clone(&workers),
             stopping: stopping.clone(),
@@ -356,18 +354,11 @@ fn start_workers(storage: &Storage) -> Result<Arc<Workers>, Error> {
 }
 
 /// Configures peer TLS and client authentication from the security directory, including reloads.
-fn secure(storage: &Storage, tls: &Tls, config: &Config, metrics: &Metrics) {
+fn secure(storage: &Storage, tls: &Tls, metrics: &Metrics) {
     storage.cluster.secure_with(Arc::clone(tls.security()));
     let access = storage.cluster.access();
     checks::watch_users(metrics, Arc::clone(&access));
-    let jwt = config.security.jwt.clone();
-    tls.security().listen(move |files| {
-        access.trust(Secrets::new(files.secrets().iter().map(String::as_str)));
-        // Errors cannot occur here, because the files are validated before they are used.
-        if let Ok(Some(keys)) = tls::issuer_keys(&jwt, files) {
-            access.trust_issuer(keys);
-        }
-    });
+    tls.authenticate(access);
 }
 
 /// Returns a function that selects the gRPC services for a connection. With TLS, a peer reaches

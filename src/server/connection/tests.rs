@@ -42,7 +42,10 @@ impl Client {
                 certificate: None,
                 last_token: crate::access::LastToken::default(),
             };
-            let end = serve(other, Some(Arc::new(caller)), service, &protocol, &stopped).await;
+            let client = ClientConnection::new(crate::budget::ClientId::IN_PROCESS, None);
+            let backlog = Backlog::new(client, Arc::default());
+            let end =
+                serve(other, Some(Arc::new(caller)), backlog, service, &protocol, &stopped).await;
             (end, begun.elapsed())
         });
         Self { stream, serving, stopping }

@@ -1,0 +1,52 @@
+//! Detects connections whose client has stopped reading while the node is short of memory.
+//!
+//! An unread response stays charged to its client. That harms nobody while memory is plentiful, so
+//! a client may pause a scan or a watch for any time. Under pressure the connection is closed,
+//! because hyper offers no other way to take back a response that it has queued.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::api::{ClientConnection, InFlight};
+
+/// How often a connection is checked.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A connection that sends less than this between two checks counts as stalled.
+const PROGRESS_BYTES_MIN: u64 = 20 << 10;
+
+/// The number of consecutive checks that must find a connection stalled. The first may come just
+/// after the stall began, so this allows at least 10 seconds.
+const STALLED_CHECKS: u32 = 3;
+
+/// Follows the unsent responses of one connection.
+pub(in crate::server) struct Backlog {
+    pub(super) client: Arc<ClientConnection>,
+    in_flight: Arc<InFlight>,
+    shortages: [u64; 3],
+    sent: u64,
+    stalled: u32,
+}
+
+impl Backlog {
+    pub(in crate::server) const fn new(
+        client: Arc<ClientConnection>,
+        in_flight: Arc<InFlight>,
+    ) -> Self {
+        Self { client, in_flight, shortages: [0; 3], sent: 0, stalled: 0 }
+    }
+
+    /// Returns true if the connection, which has sent `sent` bytes in total, must be closed.
+    pub(super) fn check(&mut self, sent: u64) -> bool {
+        let progress = sent - std::mem::replace(&mut self.sent, sent);
+        let is_stalled = self.client.is_backlogged() && progress < PROGRESS_BYTES_MIN;
+        self.stalled = if is_stalled { self.stalled.saturating_add(1) } else { 0 };
+        self.in_flight.was_short(&mut self.shortages) && self.stalled >= STALLED_CHECKS
+    }
+}
+
+impl Drop for Backlog {
+    fn drop(&mut self) {
+        self.client.closed();
+    }
+}
