@@ -66,6 +66,10 @@ impl Program {
         KvServiceClient::connect(self.grpc.clone()).await.expect("it listens")
     }
 
+    pub(crate) fn id(&self) -> u32 {
+        self.child.id()
+    }
+
     pub(crate) fn signal(&self, signal: &str) {
         let sent = Command::new("kill").args([signal, &self.child.id().to_string()]).status();
         assert!(sent.expect("kill is there").success());

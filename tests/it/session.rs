@@ -184,3 +184,50 @@ async fn a_node_that_stops_answers_what_it_has_and_ends_the_session() {
     assert_eq!(end.code(), tonic::Code::Unavailable, "{end:?}");
     stop.await.expect("the node stops");
 }
+
+/// The node replaces a session's decoder and encoder after each large message.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_and_small_messages_alternate_without_loss() {
+    let node = TestNode::start().await;
+    let (sender, mut answers) = open(&node).await;
+    let sizes = [1, 200_000, 3, 16_360, 16_400, 16_384, 70_000, 70_000, 2];
+    let value = |size| format!("\"{}\"", "x".repeat(size));
+    tokio::spawn(async move {
+        for (id, size) in (0..).zip(sizes) {
+            let write = operation(100, Operation::Put(put("k", value(size))));
+            sender.send(write).await.expect("it is open");
+            sender.send(operation(id, Operation::Get(get("k")))).await.expect("it is open");
+        }
+    });
+    let mut read = Vec::new();
+    while let Some((_, answer)) = next(&mut answers).await {
+        if let Answer::Get(found) = answer {
+            read.push(text(found.content).len() - 2);
+        }
+    }
+    assert_eq!(read, sizes);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_does_not_overtake_an_earlier_range() {
+    let node = TestNode::start().await;
+    let (sender, mut answers) = open(&node).await;
+    tokio::spawn(async move {
+        for id in 0..200 {
+            let write = operation(id, Operation::Put(put(format!("k/{id}"), "1")));
+            let range = operation(id, Operation::Range(RangeRequest::default()));
+            for request in [range, write] {
+                sender.send(request).await.expect("it is open");
+            }
+        }
+    });
+    let mut next_write = 0;
+    while let Some((id, answer)) = next(&mut answers).await {
+        if let Answer::Range(page) = answer {
+            assert_eq!((page.items.len() as u64, next_write), (id, id));
+        } else {
+            next_write += 1;
+        }
+    }
+    assert_eq!(next_write, 200);
+}
