@@ -170,6 +170,7 @@ async fn dump_after_kill_9_has_every_acknowledged_write() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let data = directory.path().join("data");
     // The second round begins with the data of the first.
+    let mut has_replayed = false;
     for wanted in [300, 1500] {
         let node = Program::start(directory.path(), &SMALL);
         let acknowledged = Mutex::new(BTreeMap::new());
@@ -198,12 +199,14 @@ async fn dump_after_kill_9_has_every_acknowledged_write() {
         engine(&["verify", path]).done();
         let stats = engine(&["stats", path, "-o", "json"]).json();
         let in_log = |engine: &Value| engine["logEntries"].as_u64() > Some(0);
-        assert!(stats["engines"].as_array().expect("a list").iter().any(in_log), "{stats}");
+        // A round may end just after a flush, with nothing left in the log.
+        has_replayed |= stats["engines"].as_array().expect("a list").iter().any(in_log);
         assert_eq!(listing(&data), before, "inspection is read-only");
 
         let node = Program::start(directory.path(), &SMALL);
         assert_eq!(served(&node.grpc), dump, "the next start finds the same");
     }
+    assert!(has_replayed, "no round left unflushed writes in the log");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
