@@ -2952,7 +2952,7 @@ export const NamesSchema: GenMessage<Names> = /*@__PURE__*/
  */
 export type SetUserRequest = Message<"kvstore.admin.v1.SetUserRequest"> & {
   /**
-   * The user's name: 1 to 64 characters from `A-Z a-z 0-9 . _ @ -`.
+   * The user's name: 1 to 255 printable ASCII characters.
    *
    * @generated from field: string name = 1;
    */
@@ -3577,7 +3577,7 @@ export const AdminService: GenService<{
     output: typeof SetUserResponseSchema;
   },
   /**
-   * Deletes a user and the user's tokens.
+   * Deletes a user and the user's tokens, and revokes the user's certificates.
    *
    * @generated from rpc kvstore.admin.v1.AdminService.DeleteUser
    */

@@ -5467,7 +5467,7 @@ func (x *Names) GetNames() []string {
 // Creates or updates a user. Absent fields are left unchanged.
 type SetUserRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The user's name: 1 to 64 characters from `A-Z a-z 0-9 . _ @ -`.
+	// The user's name: 1 to 255 printable ASCII characters.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Replaces the user's roles.
 	Roles *Names `protobuf:"bytes,2,opt,name=roles,proto3" json:"roles,omitempty"`

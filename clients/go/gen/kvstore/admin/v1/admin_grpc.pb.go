@@ -158,7 +158,7 @@ type AdminServiceClient interface {
 	DeleteRole(ctx context.Context, in *DeleteRoleRequest, opts ...grpc.CallOption) (*DeleteRoleResponse, error)
 	// Creates or updates a user.
 	SetUser(ctx context.Context, in *SetUserRequest, opts ...grpc.CallOption) (*SetUserResponse, error)
-	// Deletes a user and the user's tokens.
+	// Deletes a user and the user's tokens, and revokes the user's certificates.
 	DeleteUser(ctx context.Context, in *DeleteUserRequest, opts ...grpc.CallOption) (*DeleteUserResponse, error)
 	// Adds an access token to a user. The client generates the token and sends only its hash. The
 	// call is idempotent.
@@ -655,7 +655,7 @@ type AdminServiceServer interface {
 	DeleteRole(context.Context, *DeleteRoleRequest) (*DeleteRoleResponse, error)
 	// Creates or updates a user.
 	SetUser(context.Context, *SetUserRequest) (*SetUserResponse, error)
-	// Deletes a user and the user's tokens.
+	// Deletes a user and the user's tokens, and revokes the user's certificates.
 	DeleteUser(context.Context, *DeleteUserRequest) (*DeleteUserResponse, error)
 	// Adds an access token to a user. The client generates the token and sends only its hash. The
 	// call is idempotent.

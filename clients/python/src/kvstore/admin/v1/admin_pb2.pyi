@@ -2368,7 +2368,7 @@ class SetUserRequest(google.protobuf.message.Message):
     IN_FLIGHT_FIELD_NUMBER: builtins.int
     FORCE_FIELD_NUMBER: builtins.int
     name: builtins.str
-    """The user's name: 1 to 64 characters from `A-Z a-z 0-9 . _ @ -`."""
+    """The user's name: 1 to 255 printable ASCII characters."""
     disabled: builtins.bool
     """See User."""
     new_certificates: builtins.bool

@@ -270,7 +270,7 @@ class AdminServiceStub:
         kvstore.admin.v1.admin_pb2.DeleteUserRequest,
         kvstore.admin.v1.admin_pb2.DeleteUserResponse,
     ]
-    """Deletes a user and the user's tokens."""
+    """Deletes a user and the user's tokens, and revokes the user's certificates."""
 
     AddToken: grpc.UnaryUnaryMultiCallable[
         kvstore.admin.v1.admin_pb2.AddTokenRequest,
@@ -538,7 +538,7 @@ class AdminServiceAsyncStub:
         kvstore.admin.v1.admin_pb2.DeleteUserRequest,
         kvstore.admin.v1.admin_pb2.DeleteUserResponse,
     ]
-    """Deletes a user and the user's tokens."""
+    """Deletes a user and the user's tokens, and revokes the user's certificates."""
 
     AddToken: grpc.aio.UnaryUnaryMultiCallable[
         kvstore.admin.v1.admin_pb2.AddTokenRequest,
@@ -876,7 +876,7 @@ class AdminServiceServicer(metaclass=abc.ABCMeta):
         request: kvstore.admin.v1.admin_pb2.DeleteUserRequest,
         context: _ServicerContext,
     ) -> typing.Union[kvstore.admin.v1.admin_pb2.DeleteUserResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.DeleteUserResponse]]:
-        """Deletes a user and the user's tokens."""
+        """Deletes a user and the user's tokens, and revokes the user's certificates."""
 
     @abc.abstractmethod
     def AddToken(
