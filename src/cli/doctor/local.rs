@@ -58,7 +58,10 @@ pub(super) fn check_machine(config: ConfigArgs) -> Vec<Finding> {
 /// Returns a finding if a file system of type `kind` is unsuitable for data.
 fn check_file_system(data: &Path, kind: &str) -> Option<Finding> {
     let (why, remedy) = if IN_MEMORY.contains(&kind) {
-        ("the data is lost when the machine restarts", "move the data directory to a disk")
+        (
+            "the data is lost when the machine restarts",
+            "move the data directory to a file system that is backed by a disk",
+        )
     } else if REMOTE.contains(&kind) {
         (
             "fsync and file locks may be unreliable on this file system",

@@ -18,8 +18,8 @@ use uuid::Uuid;
 
 use super::tests::{config, fill, long_ago, node, now, open};
 use super::*;
-use crate::budget::{Budget, ClientId};
 use crate::api::InFlight;
+use crate::budget::{Budget, ClientId};
 use crate::cluster::{ClusterIdentity, Incarnation, MembershipState, NodeName};
 use crate::net::tls::{Authority, CallerSecurity, Subject, TOKEN, connect_secured, provider};
 use crate::net::{Endpoint, KeepAlive, connect, open_over};
