@@ -198,6 +198,12 @@ impl Steps {
     fn read(&mut self) -> io::Result<()> {
         let read = self.log.read(self.rest.clone(), Limit::STEP)?;
         let (Some(first), Some(last)) = (read.first(), read.last()) else {
+            // openraft's state machine worker outlives `shutdown` if it has entries to apply. It
+            // must fail, because it would otherwise report these entries as applied.
+            if self.log.state().forgotten {
+                let detail = format!("the replica of {} was removed from this node", self.log.id());
+                return Err(io::Error::new(io::ErrorKind::NotFound, detail));
+            }
             self.rest = 0..0;
             return Ok(());
         };

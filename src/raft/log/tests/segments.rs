@@ -108,6 +108,7 @@ fn removed_group_leaves_nothing_and_can_be_recreated() {
     let error = append(&old, vec![entry(1, 50, 1)]).err().expect("refused");
     assert!(error.to_string().contains("shard-1 was removed"), "{error}");
     assert!(now(old.set_generation(4)).is_err());
+    assert!(old.steps(10..20).next().is_some_and(|read| read.is_err()), "apply must not skip them");
     // The removal is durable: a crash does not undo it.
     for survival in 0..10 {
         let store = open(&fs.restart(survival)).expect("opened");
