@@ -136,7 +136,7 @@ mod tests {
         let before = state.clone();
         let TransitionError(why) =
             state.renew_replica(SHARD, second).expect_err("one of three is left");
-        assert!(why.contains("shard-3 has 3 voting replicas; 1 of them"), "{why}");
+        assert!(why.contains("shard-3 has 3 voting replicas, and the 1 other"), "{why}");
         assert_eq!(state, before);
         settle(&mut state);
         state.renew_replica(SHARD, second).expect("the first one was replaced");
