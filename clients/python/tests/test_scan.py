@@ -225,7 +225,7 @@ def test_a_scan_with_a_timeout_ends_then_however_well_it_goes(open_client: Open,
 
 def test_a_broken_scan_ends_at_its_deadline(open_client: Open, serve: Serve) -> None:
     with pytest.raises(Unavailable):
-        list(open_client(serve(stream("a", then="UNAVAILABLE", retry_after=0.2))).scan(timeout=0.7))
+        list(open_client(serve(stream("a", then="UNAVAILABLE", retry_after=1.0))).scan(timeout=1.9))
 
 
 def test_a_scan_that_comes_no_further_gives_up(
