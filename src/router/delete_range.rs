@@ -83,7 +83,9 @@ impl Router {
             // the parent shard before a split.
             is_uncertain |= errors.iter().any(|error| error.kind() == Kind::Unknown);
             let deleted = before + parts.iter().map(|part| part.deleted).sum::<u64>();
-            let Some(error) = errors.into_iter().next() else { return Ok(deleted) };
+            let Some(error) = errors.into_iter().next() else {
+                return if is_uncertain { Err(uncounted_error(deleted)) } else { Ok(deleted) };
+            };
             let now = self.slices();
             if now == slices {
                 return Err(if deleted > 0 || is_uncertain {
@@ -191,6 +193,15 @@ impl Part {
         self.upto = Some(upto);
         Ok(done as usize)
     }
+}
+
+/// Builds the error for a call whose count may be too low, because the parent shard was split before
+/// its response to a delete command arrived.
+fn uncounted_error(deleted: u64) -> Error {
+    let message = format!(
+        "the range is deleted, but the number of keys was lost in a shard split; it is at least {deleted}"
+    );
+    Error::new(Reason::OutcomeUnknown, message).with("deleted", deleted)
 }
 
 /// Builds the error for a call that failed after deleting at least `deleted` keys.

@@ -48,8 +48,9 @@ const TEST: &str = "everything::all_features";
 const SEEDS: u64 = 6;
 
 /// Seeds that have found bugs: the retry of a batch after a restore, a DeleteRange that was
-/// reported as not applied, and a key that expired without a watch event.
-const REGRESSIONS: &[u64] = &[110, 117, 321];
+/// reported as not applied, a DeleteRange with a wrong count, a key that expired without a watch
+/// event, and an apply from an erased log.
+const REGRESSIONS: &[u64] = &[110, 117, 317, 321, 322];
 
 /// Events that a single run may lack. [`SEEDS_FOR_RARE_EVENTS`] runs must cover all of them.
 const RARE_EVENTS: &[&str] = &[
