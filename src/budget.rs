@@ -1,5 +1,5 @@
-//! Accounting for what clients make a node hold: memory, requests, watchers, snapshots and
-//! connections. `docs/internals/memory.md` lists every use.
+//! Accounting for the resources that a node holds on behalf of clients: memory, requests, watchers,
+//! snapshots and connections. `docs/internals/memory.md` lists every use.
 //!
 //! A [`Budget`] limits one resource. Each client has an [`Account`] in it, and each allocation
 //! holds a [`Charge`], which returns its amount when dropped.
@@ -29,18 +29,21 @@ use crate::error::{Error, Result};
 /// Suggested retry delay after a rejection. A saturated node completes most requests in this time.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// A client that holds at most this fraction of a budget may take anything that is free. This lets
-/// the largest allowed request pass on a small node.
+/// A client that holds at most 1/N of a budget, where N is this value, is exempt from the
+/// per-client limit and may take everything that is free. The exemption lets a small node accept
+/// the largest allowed request.
 const EXEMPT_FRACTION: usize = 64;
 
-/// Like [`EXEMPT_FRACTION`], as an absolute amount, so that very small budgets are not divided.
+/// A client that holds at most this many units is also exempt from the per-client limit (see
+/// [`EXEMPT_FRACTION`]), so that one client can use all of a very small budget.
 const EXEMPT_MIN: usize = 7;
 
-/// A reservation takes at most this fraction of a budget, so that it fits beside the client's
-/// lasting charges and can always be granted eventually.
+/// A memory reservation for a read is capped at 1/N of the budget, where N is this value. The cap
+/// leaves space for the client's long-lived allocations, so that every reservation can eventually
+/// be granted.
 const RESERVATION_FRACTION: usize = 8;
 
-/// Who is charged.
+/// Identifies the client whose resource use is being counted.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum ClientId {
     /// An authenticated user.
@@ -50,7 +53,7 @@ pub(crate) enum ClientId {
 }
 
 impl ClientId {
-    /// The client of calls that do not arrive over a connection.
+    /// The client id for in-process calls, which have no network connection.
     pub(crate) const IN_PROCESS: Self = Self::Address(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
 
     /// Identifies a client by its address. IPv6 addresses are grouped by their /64 network, because
@@ -72,48 +75,54 @@ impl fmt::Display for ClientId {
     }
 }
 
-/// How much of a budget a lone client can get. The value is the multiple of the free amount that a
-/// client may hold. Memory uses three levels, so that a client's open streams cannot starve its own
-/// reads, and its reads cannot cause its own writes to be rejected.
+/// The fraction of a budget that a client can use when there are no other clients. Each variant's
+/// numeric value N means that a client may hold N times the amount that remains free.
+///
+/// The memory budget gives streams the smallest fraction, reads a larger one and incoming requests
+/// the largest. A client with many open streams therefore still has memory for reads, and a client
+/// with many reads still has memory for writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Share {
-    /// For what stays open until the client closes it.
+    /// The limit for resources that stay open until the client closes them, such as streams.
     Half = 1,
-    /// For reads, which can wait.
+    /// The limit for reads, which can wait until memory is free.
     TwoThirds = 2,
-    /// For requests, which are rejected if they do not fit.
+    /// The limit for incoming requests, which are rejected immediately if they exceed it.
     ThreeQuarters = 3,
-    /// For large counts, of which an eighth is plenty for other clients.
+    /// The limit for plentiful resources such as connections, where the remaining eighth is enough
+    /// for other clients.
     SevenEighths = 7,
 }
 
 /// A node-wide limit on one resource.
 #[derive(Debug)]
 pub(crate) struct Budget {
-    /// The setting that determines `max`, or another name for error messages.
+    /// The name of this limit in error messages, usually the setting that determines `max`.
     limit: &'static str,
     unit: &'static str,
     max: usize,
     used: AtomicUsize,
     accounts: Mutex<HashMap<ClientId, Weak<Account>>>,
-    /// The number of charges that did not fit.
+    /// How many times a client has requested more than was available to it.
     shortages: AtomicU64,
     /// The number of accounts that wait for `released`.
     waiting: AtomicUsize,
     released: Notify,
 }
 
-/// One client's part of a budget. It exists while something refers to it.
+/// Tracks how much of a budget one client uses. The account is removed when the last reference to
+/// it is dropped.
 #[derive(Debug)]
 pub(crate) struct Account {
     budget: Arc<Budget>,
     client: ClientId,
     used: AtomicUsize,
-    /// Queues the client's reservations in arrival order. Only the first waits for a release.
+    /// Queues the client's reservations in arrival order. Only the reservation at the head of the
+    /// queue waits for memory to be freed.
     queue: tokio::sync::Mutex<()>,
 }
 
-/// An amount that is charged to an account until this is dropped.
+/// A guard that counts an amount against a client's budget share until the guard is dropped.
 #[derive(Debug)]
 #[must_use]
 pub(crate) struct Charge {
@@ -136,7 +145,7 @@ impl Budget {
         })
     }
 
-    /// The total of all charges.
+    /// The amount that all clients together currently use.
     pub(crate) fn used(&self) -> usize {
         self.used.load(Ordering::SeqCst)
     }
@@ -156,8 +165,8 @@ impl Budget {
         })
     }
 
-    /// True if a reservation is waiting, or if a charge did not fit since the call that last
-    /// updated `seen`.
+    /// True if a reservation is waiting, or if the budget has denied an allocation since the
+    /// previous check. `seen` stores the number of denials between checks.
     pub(crate) fn was_short(&self, seen: &mut u64) -> bool {
         let shortages = self.shortages.load(Ordering::Relaxed);
         std::mem::replace(seen, shortages) != shortages || self.waiting.load(Ordering::SeqCst) > 0
@@ -176,7 +185,7 @@ impl Account {
         &self.client
     }
 
-    /// Charges `amount`.
+    /// Counts `amount` against this client's share of the budget, until the result is dropped.
     ///
     /// # Errors
     ///
@@ -187,7 +196,8 @@ impl Account {
         Ok(charge)
     }
 
-    /// Charges `amount` even if it does not fit. This is for memory that is already allocated.
+    /// Counts `amount` against the budget even if that exceeds the limit. Use this for memory that
+    /// is already allocated.
     pub(crate) fn force(self: &Arc<Self>, amount: usize) -> Charge {
         let mut charge = Charge { account: Arc::clone(self), amount: 0 };
         charge.set(amount);
@@ -213,7 +223,7 @@ impl Account {
         if let Some(charge) = self.try_reserve(bytes) {
             return Ok(charge);
         }
-        // Boxed, because every read would otherwise carry this rarely used state.
+        // Box the wait future, because it is rarely needed and would enlarge every read's future.
         let reserved = Box::pin(timeout_at(deadline, self.wait_for(bytes))).await;
         reserved.map_err(|_| self.rejection(self.reservation(bytes)))
     }
@@ -246,7 +256,7 @@ impl Account {
         self.budget.allows(own, self.budget.used(), self.reservation(bytes), Share::TwoThirds)
     }
 
-    /// Returns the error for a charge of `amount` that does not fit.
+    /// Builds the OVERLOADED error for a client that cannot be given `amount` more.
     #[cold]
     fn rejection(&self, amount: usize) -> Error {
         let Budget { limit, unit, max, .. } = *self.budget;
@@ -268,7 +278,8 @@ impl Account {
 impl Drop for Account {
     fn drop(&mut self) {
         let mut accounts = self.budget.accounts.lock();
-        // The client may already have a new account.
+        // Remove the map entry only if it is dead, because a new account of the same client may
+        // have replaced it.
         if accounts.get(&self.client).is_some_and(|account| account.strong_count() == 0) {
             accounts.remove(&self.client);
         }
@@ -280,14 +291,14 @@ impl Charge {
         &self.account
     }
 
-    /// Changes the amount.
+    /// Changes the amount that this guard counts against the budget.
     ///
     /// # Errors
     ///
-    /// As [`Account::charge`]. The charge is unchanged then.
+    /// The same errors as [`Account::charge`]. On error, the amount is unchanged.
     pub(crate) fn resize(&mut self, amount: usize, share: Share) -> Result<()> {
-        // An amount above the whole budget is accepted when nothing else is charged. Otherwise a
-        // request that is within all size limits could never succeed.
+        // Cap the amount at the size of the budget, so that an oversized request is accepted when
+        // the budget is unused. Otherwise a request within all size limits could never succeed.
         let amount = amount.min(self.account.budget.max.max(1));
         if self.try_resize(amount, share) { Ok(()) } else { Err(self.account.rejection(amount)) }
     }
@@ -311,7 +322,7 @@ impl Charge {
         true
     }
 
-    /// Changes the amount, even if it does not fit.
+    /// Changes the amount that this guard counts against the budget, even beyond the limit.
     pub(crate) fn set(&mut self, amount: usize) {
         let Account { budget, used, .. } = &*self.account;
         let before = std::mem::replace(&mut self.amount, amount);
@@ -350,7 +361,7 @@ impl Drop for Charge {
     }
 }
 
-/// Counts an account as waiting until dropped.
+/// A guard that includes an account in the budget's number of waiters until the guard is dropped.
 struct Waiting<'a>(&'a Budget);
 
 impl<'a> Waiting<'a> {

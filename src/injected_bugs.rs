@@ -35,31 +35,34 @@ pub(crate) enum Bug {
     LateRead,
     /// The log is purged up to the last applied entry, flushed or not.
     EarlyPurge,
-    /// A restarted replica votes immediately.
+    /// A restarted replica votes in elections immediately, without the usual waiting period.
     NoQuarantine,
     /// A node erases a replica just because its local copy of the cluster state does not list it.
     BlindErase,
     /// A node keeps no tombstones for the replicas that it has erased.
     NoTombstone,
-    /// A shard that a split has closed still serves reads.
+    /// A shard still serves reads after it was closed for the last phase of a split.
     ReadClosed,
     /// A split does not copy the changes made during its initial copy.
     CopyOnce,
     /// A multi-shard backup starts without a write barrier.
     NoWriteBarrier,
-    /// A range delete does not count the bytes of rows that were written earlier in its chunk.
+    /// A range delete does not count the bytes of rows that were written earlier in the same chunk
+    /// (a group of log entries that are applied together).
     ChunkDependentDelete,
-    /// Only the bytes that an entry carries are bounded, not the bytes that it writes.
+    /// The size limit covers only a log entry's own size, not the data that applying it writes.
     UnboundedEntry,
-    /// A node that has not loaded the cluster version stores a batch shard by shard.
+    /// A node that has not loaded the cluster version stores a cross-shard batch non-atomically.
     VersionNotLoaded,
-    /// A batch that waits while its shard is split is then stored shard by shard.
+    /// A batch that was waiting during a split is stored non-atomically across the child shards.
     TornBatchAtSplit,
-    /// A snapshot read of several keys that a split overtakes continues shard by shard.
+    /// If a shard is split during a multi-key snapshot read, the read continues on each child shard
+    /// separately, and no longer sees a single point in time.
     TornSnapshotAtSplit,
     /// A retried batch is not recognised once a split has made it a cross-shard transaction.
     BatchRetryAfterSplit,
-    /// A copied key's remaining lifetime counts from its arrival at the new shard.
+    /// When a split copies a key, the remaining TTL is measured from the key's arrival at the child
+    /// shard, so the key expires late.
     RelativeExpiryAtSplit,
     /// A snapshot hides a locked key whose ttl is over, although the key still exists.
     LockedKeyExpiresInSnapshot,
@@ -68,7 +71,8 @@ pub(crate) enum Bug {
     SkippedLocks,
     /// A transaction is aborted in some participants although its primary shard may commit it.
     BlindAbort,
-    /// A coordinator returns the values that the primary shard read again for a resent Commit.
+    /// After resending Commit, a coordinator returns values that the primary shard read at the time
+    /// of the resend instead of at the time of the commit.
     RereadAfterCommit,
     /// Locks expire after a timeout, regardless of the primary shard's decision.
     ExpiredLocks,
@@ -81,13 +85,14 @@ pub(crate) enum Bug {
     LateCommit,
     /// The state machine trusts that leaders propose no write of a locked key.
     TrustedLeader,
-    /// A key expires although a transaction has checked it.
+    /// A key expires while it is locked by a transaction that has checked it in a condition.
     CheckedKeyExpires,
-    /// A snapshot uses a primary shard's current decisions instead of those in its view.
+    /// A snapshot uses a primary shard's latest commit decisions instead of the decisions that
+    /// existed when the snapshot was taken.
     PresentDecisions,
     /// A watcher gets a token while its initial snapshot contains only part of a transaction.
     EarlyToken,
-    /// An AppendEntries request carries the commit index of a later leader than its sender.
+    /// An AppendEntries request carries a commit index that the sender learned from a newer leader.
     LaterCommit,
     /// A leadership transfer of an earlier leader overrides the lease of the current leader.
     StaleTransfer,
@@ -97,9 +102,10 @@ pub(crate) enum Bug {
     EarlySnapshotResponse,
     /// A standalone replica keeps committing commands after it was stopped.
     AppendAfterStop,
-    /// A replica stays quiesced although no coalesced heartbeat covers it.
+    /// A replica stays quiesced although its leader's node no longer sends heartbeats for it.
     DeepSleep,
-    /// Versions continue a fixed distance above those of a backup, however often it is restored.
+    /// Every restore of a backup starts assigning key versions at the same number, so two restores
+    /// reuse each other's versions.
     FixedVersionGap,
     /// A restore discards the request ids of the backup.
     DroppedRequestIds,
@@ -125,7 +131,7 @@ pub(crate) const fn is(_: Bug) -> bool {
     false
 }
 
-/// The time at which an entry with this stamp is applied.
+/// Returns the time that the state machine uses to apply a log entry with this timestamp.
 #[cfg(test)]
 pub(crate) fn stamp(stamp: Timestamp) -> Timestamp {
     if !is(Bug::LocalClock) {
@@ -137,7 +143,7 @@ pub(crate) fn stamp(stamp: Timestamp) -> Timestamp {
     stamp.saturating_add(BEGINNING.with(tokio::time::Instant::elapsed))
 }
 
-/// The time at which an entry with this stamp is applied.
+/// Returns the time that the state machine uses to apply a log entry with this timestamp.
 #[cfg(not(test))]
 pub(crate) const fn stamp(stamp: Timestamp) -> Timestamp {
     stamp

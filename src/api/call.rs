@@ -1,4 +1,4 @@
-//! Per-request context: the deadline, the authenticated caller and the memory charges.
+//! Per-request context: the deadline, the authenticated caller and memory accounting.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,8 @@ const TIMEOUT_HEADER: &str = "grpc-timeout";
 /// our response, which says whether a write was applied.
 const MARGIN: Duration = Duration::from_millis(2);
 
-/// Prefix of the request ids that are derived from a user name and the user's own id.
+/// Prefix of user-scoped request ids, which are hashes of a user name and the id that the user
+/// sent.
 const USER_SCOPED_PREFIX: char = '\u{1}';
 
 /// The deadline and caller of a request.
@@ -58,7 +59,7 @@ impl Call {
         }
     }
 
-    /// Charges the call's responses to `memory`.
+    /// Makes `memory` account for the memory of the call's responses.
     pub(super) fn charged_to(self, memory: CallMemory) -> Self {
         Self { memory, ..self }
     }

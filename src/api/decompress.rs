@@ -10,7 +10,7 @@ use crate::error::{Error, Reason, Result};
 /// of a few bytes could request a 128 MiB window.
 const ZSTD_WINDOW_LOG_MAX: u32 = 23;
 
-/// The output is charged in steps of this size.
+/// Decompressed output is counted against the memory budget in increments of this size.
 const STEP_BYTES: u64 = 64 << 10;
 
 /// A compression format.
@@ -21,12 +21,13 @@ pub(super) enum Compression {
 }
 
 impl Compression {
-    /// Appends the decompressed form of `encoded` to `output`, and charges it as the call's request.
+    /// Decompresses `encoded`, appends the result to `output`, and counts it against the client's
+    /// memory budget.
     ///
     /// # Errors
     ///
-    /// LIMIT_EXCEEDED above `max` bytes, OVERLOADED if the charge does not fit, and INVALID_REQUEST
-    /// if the data is malformed.
+    /// LIMIT_EXCEEDED above `max` bytes, OVERLOADED if the memory budget is exhausted, and
+    /// INVALID_REQUEST if the data is malformed.
     pub(super) fn decompress(
         self,
         encoded: &[u8],

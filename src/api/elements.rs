@@ -9,8 +9,9 @@ use super::kv::validate;
 use crate::error::Result;
 use crate::types::RequestLimits;
 
-/// Requests are decoded up to twice the batch limit, and at least up to this many elements. That
-/// leaves room for their other fields, and lets validation report the exact count in most cases.
+/// A request is rejected before decoding only if its element count exceeds both this value and
+/// twice the batch limit. The margin allows for fields other than batch entries, and lets
+/// validation report the exact entry count in most cases.
 const ELEMENTS_MIN: usize = 100_000;
 
 /// The largest number of JSON values in one entry of a batch or transaction.

@@ -32,7 +32,7 @@ pub const TARGETS: [(&str, Target); 5] = [
     ("jwt", jwt),
 ];
 
-/// The access document: users, roles and tokens.
+/// Fuzzes the parser of the access document, which holds users, roles and tokens.
 pub fn access_document(data: &[u8]) {
     let Ok(document) = Document::from_json(data) else { return };
     let again = Document::from_json(document.to_json().as_bytes());
@@ -47,14 +47,14 @@ pub fn access_document(data: &[u8]) {
     );
 }
 
-/// The names and validity period of a client certificate.
+/// Fuzzes the parser of a client certificate's names and validity period.
 pub fn certificate(data: &[u8]) {
     let Ok(facts) = facts(&CertificateDer::from(data)) else { return };
     assert!(facts.made() >= facts.begins);
     assert!(facts.names.iter().all(|name| name.contains(':')));
 }
 
-/// The `authorization` header, on a node with one token and one secret.
+/// Fuzzes the `authorization` header, on a node with one token and one secret.
 pub fn credential(data: &[u8]) {
     let Ok(value) = HeaderValue::from_bytes(data) else { return };
     let headers = HeaderMap::from_iter([(header::AUTHORIZATION, value)]);
@@ -69,7 +69,7 @@ pub fn credential(data: &[u8]) {
     assert!(!is_right || texts.any(|text| has(&text, &TOKEN) || has(&text, &PROOF)));
 }
 
-/// A JWT issuer's key set, which may contain the key that signed a fixed token.
+/// Fuzzes a JWT issuer's key set. A fixed JWT must be accepted only if the set has its signing key.
 pub fn issuer_keys(data: &[u8]) {
     let Some(access) = trusting(data) else { return };
     let found = access.identify(&CONNECTION, Some(JWT), SystemClock.now());
@@ -80,7 +80,7 @@ pub fn issuer_keys(data: &[u8]) {
     );
 }
 
-/// A JWT, on a node that trusts one issuer.
+/// Fuzzes JWT validation, on a node that trusts one issuer.
 pub fn jwt(data: &[u8]) {
     static ISSUED: LazyLock<Access> =
         LazyLock::new(|| trusting(ISSUER_KEYS.as_bytes()).expect("a key"));
@@ -122,7 +122,7 @@ static CONNECTION: LazyLock<Connection> = LazyLock::new(|| {
     }
 });
 
-/// As short as a token can be, so that a fuzzer has a chance to find it.
+/// The valid token. It is as short as possible, so that a fuzzer has a chance to find it.
 static TOKEN: LazyLock<String> = LazyLock::new(|| "kvt_a".to_owned());
 
 static PROOF: LazyLock<String> = LazyLock::new(|| make_proof("secret", &CHANNEL));

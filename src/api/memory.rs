@@ -1,5 +1,5 @@
-//! The memory charges of one call: its request until the response starts, and its response until
-//! the transport takes it.
+//! Memory accounting for one call. The request counts against the client's memory budget until the
+//! response starts, and the response counts until the transport takes it.
 
 use std::sync::Arc;
 
@@ -10,8 +10,9 @@ use tokio::time::Instant;
 use crate::budget::{Account, Charge, Share};
 use crate::error::Result;
 
-/// Charged for every call. It covers the task, the HTTP/2 stream, and a request and a response of
-/// up to [`COVERED_BYTES`] each, so that small calls need only one charge.
+/// The base amount of memory that is counted for every call. It covers the task, the HTTP/2 stream,
+/// and a request and a response of up to [`COVERED_BYTES`] each, so that a small call needs only
+/// one allocation from the budget.
 pub(super) const CALL_BYTES: usize = 4 << 10;
 
 /// The size up to which a request or a response is covered by [`CALL_BYTES`].
@@ -20,33 +21,34 @@ pub(super) const COVERED_BYTES: usize = 1 << 10;
 /// Memory that a decoded list element uses in addition to its text.
 pub(super) const ELEMENT_BYTES: usize = 96;
 
-/// The memory charges of one call. Clones share them. The default charges nothing, and is used for
-/// calls that did not pass admission control, such as those of a program that embeds the API.
+/// Tracks the memory that one call counts against its client's budget. Clones share this state. The
+/// default value counts nothing, and is used for calls that bypass admission control, such as those
+/// of a program that embeds the API.
 #[derive(Debug, Clone, Default)]
 pub(super) struct CallMemory(Option<Arc<Charges>>);
 
 #[derive(Debug)]
 struct Charges {
     account: Arc<Account>,
-    /// The part of `request` that lasts as long as the call.
+    /// The bytes of `request` that stay counted for the whole duration of the call.
     fixed: usize,
     request: Mutex<Charge>,
     response: Mutex<Option<Charge>>,
 }
 
 impl CallMemory {
-    /// Charges the `fixed` cost of a call to `account`.
+    /// Counts the `fixed` memory overhead of a call against the client's `account`.
     ///
     /// # Errors
     ///
-    /// OVERLOADED if it does not fit.
+    /// OVERLOADED if the client's share of the memory budget would be exceeded.
     pub(super) fn new(account: &Arc<Account>, fixed: usize, share: Share) -> Result<Self> {
         let request = Mutex::new(account.charge(fixed, share)?);
         let (account, response) = (Arc::clone(account), Mutex::default());
         Ok(Self(Some(Arc::new(Charges { account, fixed, request, response }))))
     }
 
-    /// Returns the charges that admission control attached to a request.
+    /// Returns the memory tracker that admission control attached to a request.
     pub(super) fn of(extensions: &Extensions) -> Self {
         extensions.get().cloned().unwrap_or_default()
     }
@@ -65,7 +67,7 @@ impl CallMemory {
             .map_or(Ok(Self(None)), |account| Self::new(account, fixed, Share::ThreeQuarters))
     }
 
-    /// Sets the charge for the request to `bytes`. Call this before allocating them.
+    /// Counts the request as `bytes` in the memory budget. Call this before allocating the memory.
     ///
     /// # Errors
     ///
@@ -82,7 +84,7 @@ impl CallMemory {
         }
     }
 
-    /// Charges memory that stays allocated until the client closes a stream.
+    /// Counts `bytes` against the budget, for memory that is held until the client closes a stream.
     ///
     /// # Errors
     ///
@@ -122,7 +124,7 @@ impl CallMemory {
         response
     }
 
-    /// Takes the charge for the response, if there is one.
+    /// Takes the guard that counts the response against the memory budget, if there is one.
     pub(super) fn take_response(&self) -> Option<Charge> {
         self.0.as_ref()?.response.lock().take()
     }

@@ -94,7 +94,8 @@ impl Router {
                     error
                 });
             }
-            // The only shard was split.
+            // The cluster's only shard was split during the deletion, so resume on its child
+            // shards.
             let done = parts[0].clone();
             parts = now.shards().map(|shard| Part { shard, deleted: 0, ..done.clone() }).collect();
             (slices, before) = (now, deleted);
@@ -199,7 +200,7 @@ impl Part {
 /// its response to a delete command arrived.
 fn uncounted_error(deleted: u64) -> Error {
     let message = format!(
-        "the range is deleted, but the number of keys was lost in a shard split; it is at least {deleted}"
+        "the range is deleted, but a concurrent shard split made the exact count unavailable; the number of deleted keys is at least {deleted}"
     );
     Error::new(Reason::OutcomeUnknown, message).with("deleted", deleted)
 }

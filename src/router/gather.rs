@@ -221,7 +221,7 @@ impl ScatterGather<'_> {
         let answer =
             decode_response(&answer).ok_or_else(|| silent("its response is malformed"))??;
         validate_response(answer, &self.request, shards, self.slices)
-            .map_err(|why| silent(&format!("its response contains {why}")))
+            .map_err(|why| silent(&format!("its response is invalid: {why}")))
     }
 
     fn encode_request(&self, shards: &[ShardId], left: Duration) -> Bytes {

@@ -43,7 +43,8 @@ pub(crate) async fn maintain_change_logs(
             shard.route().local_replica().is_some_and(|replica| replica.is_leader())
         });
         let kept = join_all(led.map(|shard| shard.keep_history(limits)));
-        // Writers already see a full queue or a failed disk as errors. The next tick retries.
+        // Only log these errors, because clients' writes already report a full queue or a failed
+        // disk. The next tick retries.
         for error in stopping.run_until_cancelled(kept).await.into_iter().flatten() {
             if let Err(error) = error {
                 tracing::debug!(%error, "change log maintenance failed; will retry");
@@ -66,7 +67,8 @@ pub(crate) async fn advance_clocks(router: Router, stopping: CancellationToken) 
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
-        // Writers already see a full queue or a failed disk as errors. The next tick retries.
+        // Ignore errors, because clients' writes already report a full queue or a failed disk. The
+        // next tick retries.
         let moved = router.shards().iter().filter_map(|shard| shard.tick().ok().flatten());
         join_all(moved).await;
     }

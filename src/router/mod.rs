@@ -75,7 +75,7 @@ pub struct Router {
     txns: Arc<Transactions>,
     snapshots: Arc<Snapshots>,
     hub: Arc<Hub>,
-    /// The account that background work for a client is charged to; see [`Self::charging`].
+    /// The client's memory budget account, for background work; see [`Self::charging`].
     account: Option<Arc<Account>>,
 }
 
@@ -136,8 +136,8 @@ impl Router {
         }
     }
 
-    /// Returns a router that charges the memory of transaction coordinators and of watchers' reads
-    /// to `account`, because they outlive the call that starts them.
+    /// Returns a router that counts the memory of transaction coordinators and of watchers' reads
+    /// against the client's `account`, because those tasks outlive the call that starts them.
     pub(crate) fn charging(&self, account: Option<&Arc<Account>>) -> Self {
         Self { account: account.cloned(), ..self.clone() }
     }

@@ -347,7 +347,7 @@ impl Router {
         blocking(move || router.read_now(&request, &handles)).await
     }
 
-    /// Reads from engines. Blocks.
+    /// Reads from the local storage engines, blocking the calling thread.
     fn read_now(
         &self,
         request: &ReadRequest,
@@ -492,7 +492,7 @@ async fn prepared(
     })
 }
 
-/// Runs up to a page of engine work on the blocking thread pool.
+/// Runs `work`, which reads at most one page of results from storage, on the blocking thread pool.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {

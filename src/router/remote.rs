@@ -176,7 +176,8 @@ pub(super) enum ReadResult {
     Changes(Vec<ShardChanges>),
     /// Commit decisions per shard.
     Decisions(Vec<Decisions>),
-    /// Metadata of each view that was taken. Empty if the step takes no views.
+    /// Metadata of each shard's new point-in-time view. Empty if the snapshot step creates no
+    /// views.
     Taken(Vec<(ShardId, ViewInfo)>),
 }
 
@@ -211,7 +212,7 @@ pub struct ShardStatistics {
     pub reads: u64,
     /// Keys that reads can see.
     pub keys: u64,
-    /// Bytes of these keys and their values.
+    /// Total bytes of the visible keys and their values.
     pub bytes: u64,
     /// The leader, or `None` if there is currently none or the shard is not replicated.
     pub leader: Option<NodeName>,

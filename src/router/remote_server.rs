@@ -22,7 +22,7 @@ use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::peers::RequestHandler;
 
-/// Memory budget for all responses in progress, on a node with the usual memory.
+/// Memory budget for all responses in progress, before scaling to the node's memory.
 const MEMORY_BUDGET_BYTES: usize = 256 << 20;
 
 /// Estimated bytes of a document.
@@ -34,7 +34,7 @@ const STATISTICS_BYTES: usize = 4 << 10;
 /// Estimated bytes of the decision about a transaction.
 const DECISION_BYTES: usize = 64;
 
-/// Estimated bytes of a view's metadata.
+/// Estimated bytes of the metadata of one shard's snapshot view.
 const VIEW_BYTES: usize = 64;
 
 /// Retry delay suggested to the peer when the memory budget is exhausted.
@@ -58,7 +58,7 @@ impl RemoteReadServer {
         Self::scaled(router, |usual| usual)
     }
 
-    /// Like [`Self::new`], but `scale` adjusts the usual memory budget to this node's memory.
+    /// Like [`Self::new`], but `scale` adjusts the default memory budget to this node's memory.
     pub(crate) fn scaled(router: Router, scale: impl FnOnce(usize) -> usize) -> Self {
         let bytes_max = scale(MEMORY_BUDGET_BYTES);
         let kibibytes = Semaphore::new(bytes_max.div_ceil(1024));

@@ -20,7 +20,8 @@ use crate::types::{REQUEST_ID_KEPT, RequestId};
 /// Number of lock stripes.
 const PARTS: usize = 16;
 
-/// Maximum ids per generation of a stripe. The whole cache takes at most 11 MiB.
+/// Maximum number of ids in each of a lock stripe's two maps, `recent` and `older`. The whole cache
+/// takes at most 11 MiB.
 const HALF_MAX: usize = 7_168;
 
 /// A lock-striped cache from request ids to write fingerprints.

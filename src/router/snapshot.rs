@@ -43,8 +43,8 @@ use crate::shard::{Freshness, ReadHandle, Shard, ViewInfo, decide};
 use crate::state_machine::locks::decision_of;
 use crate::types::{Key, ShardId};
 
-/// Maximum number of multi-shard snapshots that one node takes at a time. Each prolongs the pause
-/// that they share.
+/// Maximum number of multi-shard snapshots that one node takes at a time. Concurrent snapshots
+/// share one write pause, and each additional snapshot makes that pause longer.
 const CONCURRENT_MAX: usize = 8;
 
 /// Initial retry backoff. It doubles with each attempt.
@@ -57,8 +57,8 @@ const END_WITHIN: Duration = Duration::from_secs(1);
 /// This node's state for the snapshots that are being taken.
 pub(super) struct Snapshots {
     slots: Semaphore,
-    /// Serializes and paces this node's snapshots in a mixed cluster, because leaders of release
-    /// 0.2.0 neither share nor limit their pauses.
+    /// Serializes and rate-limits this node's snapshots in a mixed-version cluster, because leaders
+    /// that run release 0.2.0 neither share write pauses between snapshots nor limit them.
     mixed_budget: Mutex<PauseBudget>,
     /// True if the last attempt failed because a shard was unavailable.
     has_failed: AtomicBool,
@@ -107,7 +107,7 @@ impl Drop for SnapshotGuard<'_> {
 struct BarrierTurn<'a> {
     _slot: SemaphorePermit<'a>,
     mixed_budget: Option<MutexGuard<'a, PauseBudget>>,
-    /// When the gate acknowledged its barrier.
+    /// When shard 0, which is always paused first, acknowledged that its writes were paused.
     paused_since: Instant,
 }
 
@@ -124,8 +124,8 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// As [`Self::get`]. OVERLOADED if a shard has too many open snapshots, or if other snapshots
-    /// use up the time for which writes may pause until the deadline.
+    /// As [`Self::get`]. OVERLOADED if a shard has too many open snapshots, or if the deadline
+    /// passes while this snapshot waits for the rate limit on write pauses.
     pub async fn snapshot(&self, deadline: Instant) -> Result<Snapshot> {
         let mut backoff = FIRST_BACKOFF;
         loop {
@@ -347,8 +347,9 @@ impl Router {
                 .await?
                 .into_complete()?;
         }
-        // Only the gate can make a snapshot wait, so pause it before any other shard. If its leader
-        // does not respond, start again with a new id, because the barrier may have expired.
+        // Pause shard 0 (`GATE`) first, because only its leader may delay a snapshot to rate-limit
+        // write pauses. If that leader does not respond, start again with a new snapshot id,
+        // because the write barrier may have expired.
         let (pause, until) = (Read::pause_writes(id), Instant::now() + gate.ask_timeout()?);
         self.gather(&pause, (slices, [GATE].into()), fresh, until.min(deadline))
             .await?
@@ -360,7 +361,8 @@ impl Router {
         Ok(turn)
     }
 
-    /// Takes a view of every shard once all are paused, which resumes their writes.
+    /// Takes a point-in-time view of every shard while all writes are paused. Each shard resumes
+    /// writes once its view is taken.
     async fn take_paused(
         &self,
         id: Uuid,
@@ -397,7 +399,8 @@ impl Router {
             let picked = |(txn, home, vote): &(TxnId, ShardId, u64)| {
                 let told = told.iter().find(|told| told.shard == *home)?;
                 let (_, picked, votes) = told.committed.iter().find(|(other, ..)| other == txn)?;
-                // The decision applies to this lock only if it lists the lock's prepare number.
+                // The commit decision applies to this lock only if it lists the sequence number of
+                // the Prepare that took the lock.
                 votes.contains(&(shard, *vote)).then_some((*txn, *picked))
             };
             let committed = taken.held.iter().filter_map(picked).collect();

@@ -36,11 +36,11 @@ pub(super) fn validate_response(
     let mut served: BTreeSet<ShardId> = shards.iter().copied().collect();
     for missing in &answer.missing {
         if !served.remove(&missing.shard) {
-            return Err("a rejection of an unrequested shard");
+            return Err("a shard that was not requested is reported as unserved");
         }
     }
     if !answer.locks.iter().all(|lock| served.contains(&lock.shard)) {
-        return Err("locks of an unrequested or unserved shard");
+        return Err("a lock belongs to a shard that was not requested or not served");
     }
     let serves = |key: &Key| served.contains(&slices.shard_of(key.as_bytes()));
     match (&mut answer.result, request) {
@@ -48,12 +48,12 @@ pub(super) fn validate_response(
             let positions = wanted.positions_in(shards);
             let mut seen = BTreeSet::new();
             for (position, _) in documents {
-                *position = *positions.get(*position).ok_or("a document for an unrequested key")?;
+                *position = *positions.get(*position).ok_or("a returned key was not requested")?;
                 if !seen.insert(*position) {
-                    return Err("a document twice");
+                    return Err("the same document was returned twice");
                 }
                 if !serves(&wanted.keys[*position]) {
-                    return Err("a document of an unserved shard");
+                    return Err("a document belongs to a shard that is reported as unserved");
                 }
             }
         }
@@ -64,23 +64,23 @@ pub(super) fn validate_response(
         ) => {
             check_page(page, query, *limits)?;
             if !page.items.iter().all(|item| serves(&item.key)) {
-                return Err("an item of an unrequested or unserved shard");
+                return Err("a page item belongs to a shard that was not requested or not served");
             }
         }
         (ReadResult::Figures(figures), ReadRequest::Figures) => {
             let seen: BTreeSet<_> = figures.iter().map(|figures| figures.shard).collect();
             if seen != served || seen.len() != figures.len() {
-                return Err("statistics for the wrong set of shards");
+                return Err("the statistics cover the wrong set of shards");
             }
         }
         (ReadResult::Changes(told), ReadRequest::Changes { from, .. }) => {
             let seen: BTreeSet<_> = told.iter().map(|told| told.shard).collect();
             if seen != served || seen.len() != told.len() {
-                return Err("changes for the wrong set of shards");
+                return Err("the change log entries cover the wrong set of shards");
             }
             let fits = |changes: &Changes| Some(changes.from) == *from;
             if !told.iter().filter_map(|told| told.changes.as_ref()).all(fits) {
-                return Err("changes from the wrong position");
+                return Err("the change log entries do not start at the requested sequence number");
             }
         }
         (
@@ -89,20 +89,20 @@ pub(super) fn validate_response(
         ) => {
             let seen: BTreeSet<_> = told.iter().map(|told| told.shard).collect();
             if seen != served || seen.len() != told.len() {
-                return Err("transaction decisions for the wrong set of shards");
+                return Err("the transaction decisions cover the wrong set of shards");
             }
         }
         (ReadResult::Taken(taken), ReadRequest::Snapshot { step: Step::Take { .. }, .. }) => {
             let seen: BTreeSet<_> = taken.iter().map(|(shard, _)| *shard).collect();
             if seen != served || seen.len() != taken.len() {
-                return Err("snapshots for the wrong set of shards");
+                return Err("the snapshot views cover the wrong set of shards");
             }
         }
         (
             ReadResult::Taken(taken),
             ReadRequest::Snapshot { step: Step::Hold | Step::Decide(_) | Step::End { .. }, .. },
         ) if taken.is_empty() => {}
-        _ => return Err("the wrong kind of result"),
+        _ => return Err("the result type does not match the request type"),
     }
     Ok(answer)
 }
@@ -114,24 +114,24 @@ fn check_page(page: &Page, query: &Query, limits: PageLimits) -> Result<(), &'st
     for item in &page.items {
         let key = item.key.as_bytes();
         if key < start || end.is_some_and(|end| key >= end) {
-            return Err("an item outside the range");
+            return Err("a page item is outside the requested key range");
         }
         let follows = last.is_none_or(|last| match query.direction() {
             Direction::Forward => *last < item.key,
             Direction::Reverse => *last > item.key,
         });
         if !follows {
-            return Err("items out of order");
+            return Err("the page items are not in the requested key order");
         }
         if item.value.is_some() == query.keys_only() {
-            return Err("an item with a missing or unrequested value");
+            return Err("a page item lacks its value, or has a value in a keys-only read");
         }
         bytes += key.len() + item.value.as_ref().map_or(0, |value| value.bytes().len());
         last = Some(&item.key);
     }
     let full = page.items.len() > limits.items || bytes > limits.bytes;
     if full && page.items.len() > 1 {
-        return Err("a page that exceeds its limits");
+        return Err("the page exceeds the requested item or byte limit");
     }
     Ok(())
 }

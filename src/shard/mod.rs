@@ -72,13 +72,13 @@ pub struct ShardStatus {
     pub id: ShardId,
     /// The last assigned version.
     pub last_version: Version,
-    /// Commands applied since it was opened.
+    /// Commands applied since the replica was opened.
     pub writes: u64,
-    /// Reads served since it was opened; a page counts as one.
+    /// Reads served since the replica was opened. A page of a range counts as one read.
     pub reads: u64,
-    /// The status of its engine.
+    /// The status of the shard's storage engine.
     pub engine: storage::EngineStatus,
-    /// The status of its group.
+    /// The status of the shard's Raft group.
     pub group: raft::Status,
 }
 
@@ -154,7 +154,7 @@ impl Shard {
         self.id
     }
 
-    /// The route to its replicas.
+    /// Returns the route through which requests reach the shard's replicas.
     pub const fn route(&self) -> &Arc<ShardRoute> {
         &self.route
     }
@@ -398,7 +398,7 @@ pub struct DocumentScan<'a> {
 
 /// A document that is borrowed from a scan.
 pub struct ScannedDocument<'a> {
-    /// Its key.
+    /// The document's key.
     pub key: &'a [u8],
     /// The remaining TTL in seconds, as in [`Document`].
     pub ttl_seconds: Option<u32>,
@@ -414,7 +414,7 @@ impl ScannedDocument<'_> {
         self.stored.version
     }
 
-    /// Bytes of its value.
+    /// Returns the size of the document's value in bytes.
     pub fn value_bytes(&self) -> usize {
         self.stored.content_bytes()
     }

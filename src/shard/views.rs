@@ -22,7 +22,8 @@ pub(crate) struct ViewInfo {
     /// The sequence number of the next change in the change log; 0 if the change log has not
     /// started or its expiry index is still being backfilled.
     pub(crate) next_change: u64,
-    /// The prepared cross-shard transactions, each with its primary shard and prepare number.
+    /// The prepared cross-shard transactions, each with its primary shard and the sequence number
+    /// that this shard assigned to its Prepare.
     pub(crate) held: Vec<(TxnId, ShardId, PrepareNumber)>,
 }
 

@@ -109,7 +109,7 @@ async fn links_use_the_host_of_the_request() {
     for (request, href) in [
         // HTTP/2 has no Host header but an absolute address.
         (http::Request::get("https://kv.example/actuator"), "https://kv.example/actuator"),
-        // HTTP/1.0 may have neither.
+        // An HTTP/1.0 request may have neither a Host header nor an absolute URL.
         (http::Request::get("/actuator"), "/actuator"),
         (http::Request::get("/actuator").header("host", "a\"b"), "http://a\"b/actuator"),
     ] {

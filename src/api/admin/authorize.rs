@@ -15,11 +15,12 @@ use crate::error::Result;
 use crate::util::time::{Clock as _, SystemClock};
 
 impl Api {
-    /// Checks that the credential of `caller` is still valid, and grants `need` now.
+    /// Checks that the credential of `caller` is still valid and still has the permission `need`.
     pub(super) fn authorize(&self, caller: &Caller, need: Permission<'_>) -> Result<Grant> {
         let mut caller = caller.clone();
         match need {
-            // Monitoring must work without a quorum, so observers need no confirmed users.
+            // Accept a possibly stale copy of the users here, because monitoring must work without
+            // a quorum.
             Permission::Observe => self.0.node.access.renew(&mut caller, || SystemClock.now())?,
             _ => self.renew(&mut caller)?,
         }
@@ -28,7 +29,7 @@ impl Api {
 }
 
 impl AdminApi {
-    /// Authorizes a complete request that accesses the router.
+    /// Authorizes a request whose body has arrived, and returns the grant needed to use the router.
     pub(super) fn granted<T>(
         &self,
         request: &Request<T>,
@@ -37,7 +38,7 @@ impl AdminApi {
         self.api.authorize(&call::caller(request.extensions()), need).map_err(reject)
     }
 
-    /// Authorizes a complete request.
+    /// Authorizes a request whose body has arrived.
     pub(super) fn check<T>(
         &self,
         request: &Request<T>,

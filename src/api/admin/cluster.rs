@@ -159,8 +159,8 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     /// NOT_SERVING if they are not known yet.
     fn users(&self) -> Result<Arc<Document>>;
 
-    /// Resolves once this node authorizes requests with all changes to the users that were
-    /// committed before the call.
+    /// Resolves once this node's authorization checks reflect every change to users, roles and
+    /// tokens that was committed before this call.
     #[doc(hidden)]
     fn confirm_users(&self) -> ClusterFuture<()> {
         ready(Ok(())).boxed()

@@ -566,7 +566,7 @@ mod tests {
     use super::*;
     use crate::peers::TransferStatus;
 
-    /// Describes the change that adds replica 7, which lacks `lag` of 200 entries.
+    /// Describes the addition of replica 7 while it is `lag` entries behind a log of 200 entries.
     fn change_with(lag: Option<u64>, copied: Option<TransferStatus>) -> ShardChange {
         let change =
             ReplicaChange { add: Some((7, "n4".into())), remove: Some(1), cancelled: false };

@@ -210,7 +210,7 @@ fn reject(error: Error) -> Status {
     status::to_tonic(&error)
 }
 
-/// Returns the audit log's target for a call that affects one shard, or else all of `whole`.
+/// Returns the resource name for the audit log: the shard if one is given, and otherwise `whole`.
 fn shard_or(shard: Option<u32>, whole: &str) -> String {
     shard.map_or_else(|| whole.to_owned(), |shard| ShardId(shard).to_string())
 }

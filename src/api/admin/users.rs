@@ -26,8 +26,8 @@ impl Api {
     /// Commits a change of `target` to the access document, recording the caller as its author.
     ///
     /// The caller is authorized again for each version of the document that the change is applied
-    /// to. The commit is a compare-and-set on that version, so no change can follow the revocation
-    /// of its author.
+    /// to. The commit is a compare-and-set on that version, so a change cannot commit after the
+    /// caller's permission has been revoked.
     async fn change_users(
         &self,
         caller: &Caller,
@@ -138,7 +138,8 @@ impl Api {
         } else if id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             id.clone()
         } else {
-            // The text may be some other secret, such as a JWT.
+            // Keep unrecognized text out of the audit log, because it may be a secret such as a
+            // JWT.
             "(not a token id)".to_owned()
         };
         let delete: UserMutation = Box::new(move |document| document.delete_token(&id));

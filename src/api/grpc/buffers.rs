@@ -47,8 +47,8 @@ impl<T> Stream for ResponseStream<T> {
 pub(super) struct EncoderFactory {
     /// The largest buffer that the stream keeps.
     kept_bytes: usize,
-    /// Takes the message size limit. Returns `None` once the stream has ended, because the current
-    /// encoder then holds its status.
+    /// Creates an encoder for the given message size limit. Returns `None` once the stream has
+    /// ended, because the current encoder must then send the final gRPC status.
     create: Arc<dyn Fn(usize) -> Option<Body> + Send + Sync>,
 }
 
@@ -87,7 +87,7 @@ impl HttpBody for RenewedEncoder {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let frame = ready!(Pin::new(&mut self.inner).poll_frame(context));
-        // A frame holds everything that the encoder has buffered, so nothing is lost.
+        // Replacing the encoder loses no data, because each frame empties the encoder's buffer.
         if let Some(Ok(frame)) = &frame
             && frame.data_ref().is_some_and(|data| data.len() > self.factory.kept_bytes)
             && let Some(renewed) = (self.factory.create)(self.max)
@@ -141,8 +141,8 @@ impl HttpBody for SharedRequests {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let frame = ready!(Pin::new(&mut *self.0.body.lock()).poll_frame(context));
-        // A frame is either a run of small messages or one larger message, so its first length
-        // field shows which.
+        // A frame holds either several small messages or one large message, so the length of its
+        // first message distinguishes the two cases.
         let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
         if let Some(&[_, ref length @ ..]) = data.and_then(|data| data.first_chunk::<5>())
             && u32::from_be_bytes(*length) as usize > UNCHECKED_STREAM_BYTES

@@ -1,5 +1,5 @@
-//! Checks each gRPC request message before tonic decodes it: charges its memory, decompresses it
-//! and counts its elements.
+//! Checks each gRPC request message before tonic decodes it: counts its size against the client's
+//! memory budget, decompresses it and counts its list elements.
 //!
 //! tonic offers no hook between these steps, so [`RequestMessages`] wraps the request body and
 //! passes on only complete, uncompressed messages. Errors in the framing are passed on too, so that
@@ -24,11 +24,11 @@ use crate::error::Result;
 /// The size of a message's prefix: a compression flag and a 32-bit length.
 const PREFIX_BYTES: usize = 5;
 
-/// Messages up to this size are too small to need a check.
+/// Messages up to this size skip memory accounting and the limit on list elements.
 const UNCHECKED_BYTES: usize = 32;
 
-/// The same for a stream of requests, whose messages are decoded one at a time, and which charges
-/// each decoded message itself.
+/// In a request stream, messages up to this size skip the checks, because they are decoded one at a
+/// time and the stream's handler accounts for the memory of each decoded message.
 pub(super) const UNCHECKED_STREAM_BYTES: usize = 16 << 10;
 
 /// A gRPC request body whose messages are checked.
@@ -40,12 +40,13 @@ pub(super) struct RequestMessages {
     max: usize,
     compression: Option<Compression>,
     kind: Kind,
-    /// Received data that has not been looked at.
+    /// Received data that has not been parsed yet.
     received: Bytes,
     /// The beginning of a message that spans several frames, with its prefix.
     partial: Vec<u8>,
     deadline: ReceiveDeadline,
-    /// True if a message of a request stream is charged, and tonic has not asked for the next one.
+    /// True while the latest message of a request stream counts against the memory budget, which
+    /// lasts until tonic polls for the next message.
     is_charged: bool,
 }
 
@@ -129,7 +130,8 @@ impl RequestMessages {
         while !self.received.is_empty() {
             let size = self.size_of(&self.partial);
             if self.partial.capacity() < size {
-                // Charge the announced size, so that a request is rejected before it is uploaded.
+                // Count the declared message size against the memory budget now, so that a request
+                // that exceeds the budget is rejected before it is uploaded.
                 self.charge(size)?;
                 self.partial.reserve_exact(size - self.partial.len());
             }
@@ -197,7 +199,8 @@ impl HttpBody for RequestMessages {
             // Drop the empty slice, which would keep the transport's read buffer alive.
             self.received = Bytes::new();
             let Poll::Ready(frame) = Pin::new(&mut self.inner).poll_frame(context) else {
-                // A single request has a deadline for its whole body instead.
+                // A unary request needs no per-message deadline, because its whole body has a
+                // deadline.
                 if self.partial.is_empty() || self.kind == Kind::Single {
                     return Poll::Pending;
                 }

@@ -32,7 +32,8 @@ use crate::proto::v1::{
 /// many idle watches.
 const WATCH_BUFFER_BYTES: usize = 2 << 10;
 
-/// The largest buffer that a scan or a session keeps. It fits a full run of small messages.
+/// The largest buffer that a scan or a session keeps between messages. It is large enough for a
+/// full frame of small messages.
 pub(super) const STREAM_BUFFER_BYTES: usize = 64 << 10;
 
 impl Api {

@@ -46,7 +46,7 @@ use crate::util::time::{Clock as _, SystemClock};
 /// response.
 const OPERATION_OVERHEAD_BYTES: usize = 512;
 
-/// Stands for all keys among the key hashes of a range read.
+/// A sentinel key hash that means "every key". Range reads use it to block all writes.
 const ALL_KEYS: u64 = 0;
 
 /// Number of consecutive responses after which the task yields to the runtime.
@@ -67,7 +67,7 @@ struct CompletedOperation {
     bytes: usize,
     keys: Keys,
     answer: ResponseFuture,
-    /// Keeps the response charged until the session hands it to the transport.
+    /// Counts the response against the client's memory budget until the transport takes it.
     _memory: CallMemory,
 }
 
@@ -93,7 +93,7 @@ pub(in crate::api) struct Session {
     running: Option<CallPermit>,
     memory: CallMemory,
     requests: RequestStream<SessionRequest>,
-    /// An operation that was read, but waits for writes in flight.
+    /// An operation that was received, but must wait for conflicting operations in flight.
     held: Option<SessionRequest>,
     in_flight: FuturesUnordered<Pin<Box<dyn Future<Output = CompletedOperation> + Send>>>,
     bytes_in_flight: usize,

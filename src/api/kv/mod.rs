@@ -270,7 +270,8 @@ impl Api {
     }
 
     /// Reads one key, if that is possible without waiting for a quorum or for memory. The response
-    /// is not charged, so the caller must pass it to the transport without waiting.
+    /// is not counted against the memory budget, so the caller must pass it to the transport
+    /// without waiting.
     ///
     /// The call chain down to the engine is `#[inline]`, because each call would otherwise copy the
     /// document.
@@ -313,7 +314,8 @@ impl Api {
             let mut document = router.get(key.as_bytes(), freshness, call.deadline).await?;
             let bytes = value_bytes(document.as_ref());
             if !call.memory.try_reserve_response(bytes) {
-                // The size is known only after a read. Drop the value while waiting, and read again.
+                // The value's size is known only after reading it. Drop the value while waiting for
+                // that much memory, and then read the key again.
                 drop(document);
                 call.memory.reserve_response(bytes, call.deadline).await?;
                 document = router.get(key.as_bytes(), freshness, call.deadline).await?;

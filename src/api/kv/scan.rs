@@ -41,7 +41,7 @@ struct State {
     /// Number of items left until the client's limit.
     left: u64,
     ready: VecDeque<Item>,
-    /// The charge for `ready`.
+    /// Counts the items in `ready` against the client's memory budget.
     page: Option<Charge>,
 }
 

@@ -1,8 +1,8 @@
 //! Limits the snapshots that clients keep open through this node.
 //!
 //! A client has no way to close a snapshot except by reading its last page, so abandoned snapshots
-//! are normal. A client at its share therefore loses its own oldest snapshot instead of getting an
-//! error, and never affects the snapshots of other clients.
+//! are normal. When a client reaches its snapshot limit, the node therefore releases that client's
+//! oldest snapshot instead of returning an error. Other clients' snapshots are never affected.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use crate::budget::{Budget, Charge, Share};
 use crate::error::Result;
 use crate::router::{Router, Snapshot};
 
-/// Maximum number of open snapshots that were taken through one node. A lone client gets half.
+/// Maximum number of open snapshots that were taken through one node. A single client may hold at
+/// most half of them.
 const SNAPSHOTS_MAX: usize = 128;
 
 /// A snapshot's views expire after this long without a read.
@@ -26,7 +27,7 @@ pub(super) const IDLE_MAX: Duration = Duration::from_mins(1);
 /// The snapshots that were taken through this node and have not expired.
 pub(in crate::api) struct OpenSnapshots {
     budget: Arc<Budget>,
-    /// The charge and the expiry time of each snapshot.
+    /// For each snapshot, the guard that counts it against the limit, and its expiry time.
     open: Mutex<BTreeMap<Uuid, (Charge, Instant)>>,
 }
 
@@ -42,8 +43,8 @@ impl OpenSnapshots {
     ///
     /// # Errors
     ///
-    /// OVERLOADED if there is no place, and the client has no snapshot to give up. Otherwise as
-    /// [`Router::snapshot`].
+    /// OVERLOADED if the snapshot limit is reached and the client has no older snapshot to release.
+    /// Also returns the errors of [`Router::snapshot`].
     pub(super) async fn take(
         &self,
         router: &Router,

@@ -47,8 +47,9 @@ impl Api {
         }
     }
 
-    /// Validates and proposes a transaction. Returns the keys of its gets and a future of its
-    /// outcome. If there is no memory for the gets yet, the future proposes the transaction later.
+    /// Validates and proposes a transaction. Returns the keys that its Get operations read, and a
+    /// future of its outcome. If memory for the Get results cannot be reserved yet, the future
+    /// proposes the transaction later.
     fn checked_txn(
         &self,
         request: TxnRequest,
@@ -216,7 +217,7 @@ impl Gets {
         Self([keys(&txn.operations), keys(&txn.otherwise)])
     }
 
-    /// The number of gets in the list that has more.
+    /// The number of Get operations in whichever branch of the transaction has more of them.
     fn most(&self) -> usize {
         self.0[0].len().max(self.0[1].len())
     }

@@ -60,7 +60,7 @@ struct State {
     watcher: Watcher,
     until: Option<Instant>,
     ready: VecDeque<WatchResponse>,
-    /// The charge for `ready`.
+    /// Counts the responses in `ready` against the client's memory budget.
     queued: Option<Charge>,
     _place: WatchPermit,
 }
@@ -178,7 +178,7 @@ impl Api {
         self.0.cluster.check_feature(Feature::Watch)?;
         let client = memory.account().map_or(&ClientId::IN_PROCESS, |account| account.client());
         let ranges = filter.ranges().map(|range| 3 * range.start.len() + RANGE_BYTES);
-        // The request has been consumed, so it need not fit beside the filter.
+        // The request has been consumed, so release its memory before accounting for the filter.
         memory.release_request();
         let place = WatchPermit {
             _slot: self.0.watchers.account(client).charge(1, Share::SevenEighths)?,
@@ -225,7 +225,8 @@ impl State {
     async fn next(&mut self) -> Result<WatchResponse> {
         loop {
             if let Some(response) = self.ready.pop_front() {
-                // The transport charges the response that it takes.
+                // Stop counting this response's memory here, because the transport counts it from
+                // now on.
                 if let Some(queued) = &mut self.queued {
                     queued.set(self.ready.iter().map(prost::Message::encoded_len).sum());
                 }

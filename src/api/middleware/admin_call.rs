@@ -36,8 +36,8 @@ tokio::task_local! {
 pub(super) struct AdminCall {
     audit: Arc<Audit>,
     caller: Caller,
-    /// False for an anonymous client of a node that does not require authentication. Only the
-    /// changes of such a client are logged.
+    /// Whether read-only admin calls are audited too. False for an anonymous client of a node that
+    /// does not require authentication.
     logs_reads: bool,
     /// `None` once the entry is written.
     entry: Mutex<Option<Entry>>,
@@ -65,8 +65,8 @@ pub(in crate::api) fn describe_change(changes: String) {
     update(|entry| entry.changes = Some(changes));
 }
 
-/// Writes the current call's entry now, for a call that has more to wait for after its change is
-/// committed.
+/// Writes the current call's audit entry immediately. Use this when the change is committed but the
+/// handler still has to wait before it responds.
 pub(in crate::api) fn change_committed() {
     let _ = CURRENT.try_with(|call| call.log(OK));
 }
@@ -89,7 +89,7 @@ impl AdminCall {
         Self { audit, caller, logs_reads, entry, _running: running }
     }
 
-    /// Runs `handler` as this call.
+    /// Runs `handler` with this admin call as the task-local current call.
     pub(super) fn run<F, E>(self, handler: F) -> AdminFuture<E>
     where
         F: Future<Output = Result<Response<Body>, E>> + Send + 'static,

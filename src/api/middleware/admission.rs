@@ -1,5 +1,6 @@
-//! Admission control: charges each call to its client's share of the node's budgets (`budget`), and
-//! rejects it with OVERLOADED before its body is read if it does not fit.
+//! Admission control: counts each call against its client's share of the node's request and memory
+//! limits (`budget`). A call that exceeds the share is rejected with OVERLOADED before its body is
+//! read.
 //!
 //! The same layer wraps both ports, so gRPC, gRPC-Web and REST share the budgets. CORS runs before
 //! it, so that web pages can read the error.
@@ -43,8 +44,8 @@ const WATCHING: [&str; 4] =
 /// window, which fills up when the node stops reading, and the buffers of its encoder and decoder.
 const STREAM_BYTES: usize = 384 << 10;
 
-/// The reserves for monitoring and for administration are each this fraction of the clients'
-/// memory budget, and at least [`RESERVE_BYTES_MIN`].
+/// Monitoring and administration each get a separate memory budget. Its size is the clients' memory
+/// budget divided by this value, and at least [`RESERVE_BYTES_MIN`].
 const RESERVE_FRACTION: usize = 16;
 const RESERVE_BYTES_MIN: usize = 4 << 20;
 
@@ -55,7 +56,8 @@ pub struct InFlight {
     memory: Arc<Budget>,
     monitoring: Arc<Budget>,
     administration: Arc<Budget>,
-    /// Stands in for the connection of requests that have none, such as in-process calls.
+    /// A placeholder connection for requests without a network connection, such as in-process
+    /// calls.
     in_process: Arc<ClientConnection>,
     stopping: CancellationToken,
     unfinished: AtomicUsize,
@@ -106,12 +108,13 @@ impl InFlight {
         self.requests.used()
     }
 
-    /// The memory that is charged to clients.
+    /// The bytes of memory that the node currently holds on behalf of clients.
     pub fn bytes(&self) -> usize {
         self.memory.used()
     }
 
-    /// True if memory has been short since the call that last updated `seen`.
+    /// True if a memory budget has run out since the previous check. `seen` stores each budget's
+    /// shortage count between checks.
     pub(crate) fn was_short(&self, seen: &mut [u64; 3]) -> bool {
         let budgets = [&self.memory, &self.monitoring, &self.administration];
         budgets.into_iter().zip(seen).fold(false, |any, (it, seen)| it.was_short(seen) || any)
@@ -156,12 +159,13 @@ fn head_bytes<B>(request: &Request<B>) -> usize {
     target + headers.map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>()
 }
 
-/// The budgets that a call is charged to.
+/// Selects the resource budgets that a call counts against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Class {
     /// A key/value call, which takes client memory and counts as an in-flight request.
     Counted,
-    /// Takes client memory only. Sessions and watches have their own limits.
+    /// A call that uses client memory but does not count as an in-flight request. Sessions and
+    /// watches have their own limits.
     Uncounted,
     Monitoring,
     Administration,
@@ -179,7 +183,8 @@ impl Class {
             });
         }
         Some(match path.strip_prefix("/kvstore.admin.v1.AdminService/") {
-            // These methods are open to every user, or transfer too much data for the reserve.
+            // These methods use the clients' memory budget instead of the admin budget, because
+            // they are open to every user or transfer too much data.
             Some(
                 "Echo" | "EchoStream" | "WhoAmI" | "ReadBackup" | "LoadRows" | "LoadRequestIds",
             ) => Self::Uncounted,
@@ -200,7 +205,7 @@ pub(in crate::api) fn streams_requests(path: &str) -> bool {
         || path.starts_with("/grpc.reflection.")
 }
 
-/// What a call holds until its response starts.
+/// The budgeted resources that a call holds until its response starts.
 #[derive(Debug)]
 struct AdmittedCall {
     _slot: Option<Charge>,
@@ -281,7 +286,7 @@ pub(in crate::api) fn refused(error: &Error, headers: &HeaderMap) -> Response<Bo
 
 pin_project! {
     /// The response future. When the response starts, the request stops counting as in flight, and
-    /// the response body takes over the call's memory charges.
+    /// the response body becomes responsible for releasing the call's memory to the budget.
     #[derive(Debug)]
     pub struct Answer<F> {
         #[pin]

@@ -157,7 +157,8 @@ impl Audit {
         Self { node, refusals: Mutex::default(), abandoned }
     }
 
-    /// Returns a permit for an admin change to continue without its client, if one is free.
+    /// Returns a permit that lets an admin change continue after its client has disconnected, or
+    /// `None` if all permits are in use.
     pub(super) fn admit_abandoned(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.abandoned).try_acquire_owned().ok()
     }

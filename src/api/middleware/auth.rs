@@ -56,7 +56,7 @@ enum RequiredRole {
     Known,
     Observe,
     Admin,
-    /// Other nodes only. They authenticate to the peer service itself.
+    /// Only other nodes may use the path. The peer service authenticates them, not this layer.
     Peers,
 }
 

@@ -1,5 +1,5 @@
-//! What admission control keeps for each client connection: its accounts, and the number of its
-//! responses that have not been sent yet.
+//! The admission control state of each client connection: the client's resource usage, and the
+//! number of responses that have not been sent yet.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -11,7 +11,7 @@ use super::admission::InFlight;
 use crate::budget::{Account, Budget, Charge, ClientId, Share};
 use crate::error::Result;
 
-/// A client's accounts in the budgets for key/value calls.
+/// One client's usage of the request and memory budgets for key/value calls.
 #[derive(Debug)]
 pub(super) struct Accounts {
     pub(super) requests: Arc<Account>,
@@ -22,9 +22,10 @@ pub(super) struct Accounts {
 #[derive(Debug)]
 pub(crate) struct ClientConnection {
     address: ClientId,
-    /// The connection's place under `kvstore.http2.connections-max`.
+    /// Counts this connection against the limit `kvstore.http2.connections-max`.
     slot: Mutex<Option<Charge>>,
-    /// The accounts of the previous call, because most connections have only one client.
+    /// Caches the budget accounts that the previous call used, because most connections have only
+    /// one client.
     accounts: Mutex<Option<Accounts>>,
     /// Cancelled to make the server close the connection.
     closing: CancellationToken,
@@ -53,17 +54,18 @@ impl ClientConnection {
         }
     }
 
-    /// Completes when the connection exceeds its user's share and must be closed.
+    /// Completes when this connection must be closed because its user has too many connections.
     pub(crate) async fn rejected(&self) {
         self.closing.cancelled().await;
     }
 
-    /// Gives up the connection's place. Unsent responses may still refer to the connection.
+    /// Stops counting this connection against the connection limit. This cannot wait for `Drop`,
+    /// because unsent responses may still refer to the connection.
     pub(crate) fn closed(&self) {
         self.slot.lock().take();
     }
 
-    /// True if some response has been waiting to be sent ever since the previous call.
+    /// True if the connection has had unsent responses continuously since this method last ran.
     pub(crate) fn is_backlogged(&self) -> bool {
         !self.emptied.swap(false, Ordering::Relaxed) && self.unsent.load(Ordering::Relaxed) > 0
     }
@@ -73,8 +75,9 @@ impl ClientConnection {
         budget.account(&self.client(user))
     }
 
-    /// Calls `admit` with the accounts of `user`, or of the connection's address. The first user
-    /// who makes a call takes over the connection's place from its address.
+    /// Calls `admit` with the budget accounts of `user`, or of the client's IP address if there is
+    /// no user. After the first authenticated call, the connection counts against that user's
+    /// connection limit instead of the address's limit.
     ///
     /// # Errors
     ///

@@ -1,7 +1,8 @@
-//! Charges each frame of a response body until it has been written to the socket.
+//! Counts each response frame against the client's memory budget until it is written to the socket.
 //!
 //! hyper takes a frame long before the client can receive it, and keeps it in its send queue. The
-//! charge is therefore attached to the frame's bytes, and ends when hyper drops them.
+//! accounting guard is therefore attached to the frame's bytes, and is released when hyper drops
+//! them.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,17 +20,17 @@ use crate::budget::Charge;
 /// Memory that a queued frame uses in addition to its data.
 const FRAME_BYTES: usize = 256;
 
-/// A response body whose frames are charged to the client.
+/// A response body whose frames count against the client's memory budget.
 pub(super) struct ChargedBody {
     inner: Body,
     memory: CallMemory,
     connection: Arc<ClientConnection>,
-    /// The charge for a response that has been read from storage, but is not encoded yet.
+    /// Accounts for the memory of a response that has been read from storage but not yet encoded.
     unencoded: Option<(Charge, Unsent)>,
     is_first: bool,
 }
 
-/// The data of a frame, with the charges that end when it is dropped.
+/// The data of a frame, which counts against the client's memory budget until it is dropped.
 struct ChargedBytes {
     data: Bytes,
     _call: CallMemory,

@@ -25,9 +25,9 @@ const BYTES_PER_SECOND_MIN: u32 = 4 << 10;
 
 /// The deadline of a body or message that is being received.
 pub(in crate::api) struct ReceiveDeadline {
-    /// The remaining waiting time, as of the last data.
+    /// How much longer the server will wait, measured from the last time that data arrived.
     credit: Duration,
-    /// Set while waiting. Most bodies never wait, and need no timer.
+    /// The timer, which is created only while waiting for data, because most bodies need no wait.
     timer: Option<Pin<Box<Sleep>>>,
 }
 

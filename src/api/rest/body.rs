@@ -57,7 +57,7 @@ impl Incoming {
         };
         let compression = match coding(headers)?.as_str() {
             "" => return Ok(encoded),
-            // Two names for one coding (RFC 9110, section 8.4.1.3).
+            // `x-gzip` is an alias of `gzip` (RFC 9110, section 8.4.1.3).
             "gzip" | "x-gzip" => Compression::Gzip,
             "zstd" => Compression::Zstd,
             other => {
@@ -98,7 +98,8 @@ impl Incoming {
         if let Some(length) = announced.filter(|&length| length > max as u64) {
             return Err(too_large(max, length));
         }
-        // Charge the announced size, so that a request is rejected before it is uploaded.
+        // Count the declared body size against the memory budget now, so that a request that
+        // exceeds the budget is rejected before it is uploaded.
         let announced = announced.and_then(|length| usize::try_from(length).ok()).unwrap_or(0);
         self.memory.charge_request(announced)?;
         self.is_awaited = false;

@@ -250,7 +250,8 @@ fn batch(content: &[u8], limits: &RequestLimits) -> Result<()> {
             while let Some(Text(key)) = map.next_key()? {
                 map.next_value::<IgnoredAny>()?;
                 count += 1;
-                // Above the limit, entries are only counted.
+                // Once the batch exceeds the entry limit, keep counting but skip the duplicate
+                // check.
                 if count <= self.max && duplicate.is_none() && !keys.insert(key.clone()) {
                     duplicate = Some(key);
                 }

@@ -73,7 +73,8 @@ struct BufferedRequest<'a> {
 }
 
 impl BufferedRequest<'_> {
-    /// Returns a field from the query or body. The members of a plain document are not fields.
+    /// Returns a request field from the query or body. A body that is a plain JSON document is not
+    /// searched, because it is the value to store.
     fn field(&self, name: &str) -> Option<String> {
         let body = match self.target {
             Target::Document(_) => &[][..],
@@ -134,7 +135,8 @@ impl Rest {
         self.charge_fields(&asked)?;
         if matches!(asked.method, Method::GET | Method::DELETE) {
             let content = std::mem::take(&mut asked.content);
-            // Some clients send a body with every GET. Only an object can hold fields.
+            // Ignore the body of a GET unless it is a JSON object, which may hold request fields,
+            // because some clients send a body with every GET.
             if asked.method == Method::DELETE || content.trim_ascii_start().starts_with(b"{") {
                 asked.query = fields::into_query(&asked.query, &content)?.into_owned().into();
             }
@@ -146,7 +148,7 @@ impl Rest {
         Ok(response)
     }
 
-    /// Charges the memory that the fields in a request's body will use once they are parsed.
+    /// Counts the estimated size of the parsed request body against the client's memory budget.
     fn charge_fields(&self, asked: &BufferedRequest<'_>) -> Result<()> {
         let is_document =
             matches!(asked.target, Target::Document(_)) && asked.method == Method::PUT;
@@ -249,7 +251,7 @@ impl Rest {
         Ok(self.api.version(key, call).await?.0)
     }
 
-    /// Runs the request with `query` in place of its own.
+    /// Runs the request with `query` in place of the original query string.
     async fn run(&self, asked: &BufferedRequest<'_>, query: &str) -> Result<Response<Body>> {
         let BufferedRequest { method, path, target, caller, memory, headers, content, .. } = asked;
         let caller = caller.clone();

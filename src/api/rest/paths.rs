@@ -15,14 +15,15 @@ use crate::proto::v1::Consistency;
 /// Prefixes of paths that the generated router serves. The rest of the path is a key.
 const TRANSCODED: [&str; 2] = ["/api/v1/kv", "/api/v1/keys"];
 
-/// The prefix of documents, which are not transcoded. The rest of the path is a key.
+/// The URL prefix for reading and writing plain JSON documents, without gRPC transcoding. The rest
+/// of the path is a key.
 const DOCUMENTS: &str = "/api/v1/json";
 
 /// Paths that accept POST. The paths under `/api/v1/kv/` also name a key (such as `batch`), so they
 /// accept GET, HEAD, PUT and DELETE too.
 const POSTED: [&str; 5] = ["/api/v1/kv/batch", "/api/v1/kv/batch-get", TXN, DELETE_RANGE, POLL];
 
-/// The path that returns each shard's leader. It is outside the key prefixes.
+/// The endpoint that returns each shard's leader. Its path cannot be mistaken for a key.
 const RING: &str = "/api/v1/ring";
 
 /// The path that returns the caller's identity.
@@ -31,7 +32,7 @@ const WHO_AM_I: &str = "/api/v1/whoami";
 /// The root of the paths for users, roles and tokens.
 const ACCESS: &str = "/api/v1/access";
 
-/// The path of transactions, also outside the key prefixes.
+/// The endpoint that runs transactions. Its path cannot be mistaken for a key.
 const TXN: &str = "/api/v1/txn";
 
 /// The path that removes the keys of a range.
@@ -40,7 +41,7 @@ pub(in crate::api) const DELETE_RANGE: &str = "/api/v1/delete-range";
 /// The path that streams changes.
 pub(in crate::api) const WATCH: &str = "/api/v1/watch";
 
-/// The path that waits for the next changes.
+/// The endpoint that long-polls for key changes.
 pub(in crate::api) const POLL: &str = "/api/v1/poll";
 
 /// The path of the node's statistics.

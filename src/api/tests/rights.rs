@@ -1,8 +1,8 @@
 //! The authorization matrix: tests every method and path with ten kinds of caller, over gRPC,
 //! gRPC-Web, REST and sessions.
 //!
-//! A method or path without a row fails the test. A new method or path requires `admin` until the
-//! authentication middleware and this table are updated.
+//! The test fails if a method or path is missing from the tables below. A new method or path
+//! requires `admin` until the authentication middleware and the tables are updated.
 
 mod revocation;
 

@@ -26,7 +26,7 @@ struct Nodes {
     agents: Vec<Agent>,
 }
 
-/// What a shard's clients experience.
+/// The measured effect of write barriers on a shard's clients.
 #[derive(Debug)]
 struct Impact {
     slowest_put: Duration,
@@ -68,13 +68,13 @@ impl Nodes {
         Arc::clone(self.cluster.running(leader).expect("the leader is up").route(GroupId(shard)))
     }
 
-    /// Pauses a shard as a coordinator does that never releases it.
+    /// Pauses a shard's writes and never resumes them, like a coordinator that has crashed.
     async fn abandon_barrier(&self, shard: u32, id: u128, admission: Admission) -> Result<()> {
         let deadline = Instant::now() + PATIENCE;
         pause_writes(&[self.leader_route(shard)], Uuid::from_u128(id), admission, deadline).await
     }
 
-    /// Takes and ends a snapshot. Returns how long taking it took.
+    /// Takes a snapshot and releases it. Returns the time needed to take the snapshot.
     async fn snapshot(&self, node: usize) -> Duration {
         let (router, begun) = (&self.routers[node], Instant::now());
         let snapshot = Box::pin(router.snapshot(begun + PATIENCE)).await.expect("a snapshot");
@@ -167,7 +167,7 @@ fn simultaneous_snapshots_and_backups_do_not_block_each_other() {
     }
 }
 
-/// Cluster version 2 selects the rules for a cluster with exclusive barriers.
+/// Also runs at cluster version 2, where only one snapshot or backup at a time may pause writes.
 #[test]
 #[ignore = "long"]
 fn stream_of_snapshots_pauses_writes_for_a_tenth_of_the_time_and_starves_nobody() {
@@ -190,7 +190,8 @@ fn stream_of_snapshots_pauses_writes_for_a_tenth_of_the_time_and_starves_nobody(
     }
 }
 
-/// Each pause is so long that the wait for the next one exceeds the timeout of a peer request.
+/// Writes pause for so long that the rate limit delays the next snapshot beyond the timeout of a
+/// peer request.
 #[test]
 #[ignore = "long"]
 fn snapshots_on_a_slow_network_take_turns_within_the_limit() {
@@ -245,7 +246,8 @@ fn released_request_leaves_the_queue_at_the_gate() {
     });
 }
 
-/// The coordinators bypass the gate, as those of release 0.2.0 do, and never release a barrier.
+/// The coordinators bypass the rate limit at shard 0, as release 0.2.0 does, and never release
+/// their write barriers.
 #[test]
 fn leader_limits_pauses_whatever_coordinators_do() {
     run(split(1, 2), async |nodes| {

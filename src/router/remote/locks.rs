@@ -32,7 +32,7 @@ pub(in crate::router) struct Decisions {
     /// The shard's clock before and after the lookup.
     pub(in crate::router) clocks: [Timestamp; 2],
     /// The committed transactions, each with its chosen branch (true if its conditions held) and
-    /// its participants' prepare numbers.
+    /// the sequence number of each participant's Prepare.
     pub(in crate::router) committed: Vec<(TxnId, bool, PrepareNumbers)>,
 }
 

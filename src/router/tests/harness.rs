@@ -28,7 +28,7 @@ use crate::node::sim::{Cluster, Shape, disturb, shape};
 /// Keys whose history is checked.
 pub(super) const SHARED: usize = 4;
 
-/// Seeds within which a bug must be found.
+/// Maximum number of seeds to try before an injected bug counts as undetected.
 const SEEDS_OF_BUG: u64 = 40;
 
 const OPERATIONS_MAX: usize = 50_000;

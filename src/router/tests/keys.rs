@@ -211,7 +211,7 @@ async fn oversized_response_is_rejected_with_the_limit_name() {
     let entries: Vec<_> = (0..9).map(|n| (key(&format!("k/{n}")), json("1234567"))).collect();
     bench.batch_put(entries.clone()).await.expect("stored");
     let keys: Vec<_> = entries.into_iter().map(|(key, _)| key).collect();
-    // Nine keys of three bytes with values of seven.
+    // The result has nine items, each with a 3-byte key and a 7-byte value.
     let read = |max| bench.router.batch_get(keys.clone(), max, Freshness::Stale, deadline());
     assert_eq!(read(90).await.expect("just fits").len(), 9);
     let error = read(89).await.expect_err("does not");
@@ -222,7 +222,7 @@ async fn oversized_response_is_rejected_with_the_limit_name() {
     );
 }
 
-/// One entry for each of the first `shards`.
+/// Returns one batch entry for each of the first `shards` shards.
 fn one_each(bench: &Bench, shards: u32) -> Vec<(Key, Value)> {
     (0..shards).map(|shard| (bench.key_in(shard, "b"), json("1"))).collect()
 }
@@ -292,7 +292,7 @@ async fn timed_out_batch_has_an_unknown_outcome_only_if_a_shard_started_it() {
     assert_eq!(error.reason(), Reason::Overloaded);
     assert!(error.message().contains("not applied"), "{error}");
 
-    // One shard stores its part. The part of the other one is still queued.
+    // One shard stores its part of the batch, while the other shard's part is still queued.
     bench.disks[0].release();
     let batch = bench.router.batch_put(entries.clone(), None, None, deadline()).expect("room");
     let batch = tokio::spawn(batch);
@@ -331,7 +331,7 @@ async fn batch_refused_by_one_shard_after_another_took_it_is_unknown() {
     let entries = entries.map(|(shard, value)| (bench.key_in(shard, "b"), value)).to_vec();
     let error = bench.batch_put(entries.clone()).await.expect_err("no room in one");
     assert_eq!(error.reason(), Reason::OutcomeUnknown);
-    // Nothing was proposed to the shards after the full one.
+    // The router stopped proposing when it reached the shard whose queue is full.
     assert_eq!(stored(&bench, &entries).await, [true, false, false]);
     let named = error.metadata().iter().find(|(name, _)| *name == "not_applied_keys");
     let keys = [&entries[1].0, &entries[2].0].map(Key::as_str);

@@ -120,7 +120,7 @@ async fn page_respects_its_item_limit_and_reports_more() {
 async fn page_ends_at_its_bytes_but_has_one_item_at_least() {
     let bench = Bench::new(3);
     store(&bench, &["aaaa", "bbbb", "cccc"]).await;
-    // Four bytes of key, four of value.
+    // Each item has a 4-byte key and a 4-byte value.
     for (bytes, count) in [(0, 1), (15, 1), (16, 2), (23, 2), (24, 3)] {
         let page = page(&bench, Asked::all().query(), PageLimits { bytes, ..WIDE }).await;
         assert_eq!((page.items.len(), page.more), (count, count < 3), "{bytes}");

@@ -35,7 +35,8 @@ fn quiescing_groups_under_faults_stay_linearizable() {
             });
             let wrong = play.disturb(seed, Duration::from_secs(30), vec![client]).await;
             assert_eq!(wrong.or_else(|| play.verdict()), None);
-            // Leaders go back to their preferred nodes first.
+            // Wait for leadership to move back to the preferred nodes before the groups can
+            // quiesce.
             sleep(Duration::from_secs(10)).await;
             sim::wait("all groups quiesce again", all_rest).await;
             play.cluster.end().await;

@@ -319,7 +319,7 @@ fn a_node_whose_own_replica_does_not_serve_asks_the_others() {
             );
         };
         nodes.detach_replica(follower, SHARD);
-        // Without a replica the node does not know the leader. It learns it from a write.
+        // Without a replica, the node does not know the leader, so send a write to discover it.
         nodes.store(follower, vec![(key_of(keys).clone(), json(key_of(keys).as_str()))]).await;
         check("gone").await;
         nodes.attach_replica(follower, SHARD);

@@ -22,7 +22,7 @@ use crate::node::sim::{NodeIndex, PATIENCE, Shape, shape, simulate};
 use crate::raft::types::GroupId;
 use crate::storage::testing::property;
 
-/// Queries of one run.
+/// Number of range queries in one run.
 const LISTINGS: usize = 12;
 
 /// How long a client retries an unavailable request before the test fails.

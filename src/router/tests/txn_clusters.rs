@@ -51,7 +51,7 @@ fn number(value: &Value) -> i64 {
     text(value).parse().expect("clients store numbers")
 }
 
-/// The counts of a run.
+/// Counts the operations that completed in one simulation run.
 #[derive(Default)]
 struct Counts {
     /// Completed checks of the total.
@@ -198,7 +198,7 @@ impl Play {
         let _ = self.transact(random, Txn { conditions, ..always(operations) }).await;
     }
 
-    /// Stores the next number as data and flag, again and again.
+    /// Repeatedly writes an increasing number to both the data key and the flag key.
     async fn raise_flag(self: Arc<Self>) {
         let mut random = StdRng::seed_from_u64(1);
         let mut next = 1;

@@ -360,7 +360,8 @@ async fn step(router: &Router, shard: ShardId, step: TxnStep) -> TxnStepResult {
     }
 }
 
-/// A node that does not lead the shard writes a locked key several times, and other keys.
+/// A node that does not lead the shard sends several writes to a locked key, and also writes to
+/// unlocked keys.
 #[test]
 fn forwarded_writes_wait_for_a_lock_in_their_order() {
     for (seed, held) in (0..).zip([10, 50, 150, 400]) {

@@ -28,7 +28,7 @@ fn count(value: &Value) -> u64 {
     text(value).parse().expect("writers count")
 }
 
-/// A copy of the store, as of its token.
+/// A copy of the store's contents at the position of the last watch resume token.
 #[derive(Default)]
 struct Mirror {
     counts: Counts,
@@ -120,7 +120,8 @@ impl Play {
         sleep(Duration::from_millis(10)).await;
     }
 
-    /// Follows until the copy equals the store. Returns the difference if it never does.
+    /// Applies watch events until the mirror equals the store. Returns the difference if the mirror
+    /// never catches up.
     async fn catch_up(&self, mirror: &mut Mirror, random: &mut StdRng) -> Option<String> {
         let deadline = within(PATIENCE);
         loop {

@@ -67,8 +67,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// Pause before a step is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// Maximum number of decisions queued for Forget per primary shard. The primary shard's leader
-/// later deletes any decisions that did not fit.
+/// Maximum number of finished transactions per primary shard whose commit records are queued for
+/// deletion (Forget). If the queue overflows, the primary shard's leader deletes the rest later.
 const FOLLOWED_MAX: usize = 100_000;
 
 /// State shared by all coordinators on a node.
@@ -81,7 +81,7 @@ pub(in crate::router) struct Transactions {
 }
 
 impl Transactions {
-    /// Drains the decisions that can be forgotten, by primary shard.
+    /// Takes the ids of the transactions whose commit records can be deleted, by primary shard.
     pub(super) fn take_finished(&self) -> BTreeMap<ShardId, Vec<TxnId>> {
         std::mem::take(&mut *self.followed.lock())
     }
@@ -230,7 +230,7 @@ impl Coordinator {
             self.broadcast_commit(this, &outcome, votes);
             let reads_are_lost = was_resent && primary_reads[usize::from(!outcome.succeeded())];
             if reads_are_lost && !injected_bugs::is(Bug::RereadAfterCommit) {
-                let message = "the transaction was applied, but the values that it read were lost with a response between nodes";
+                let message = "the transaction was applied, but the values that it read were lost because a response between nodes did not arrive";
                 return Err(Error::new(Reason::OutcomeUnknown, message));
             }
             return Ok(Some(with_found(outcome, others)));
@@ -394,8 +394,9 @@ impl Router {
         self.take_txn_step(shard, TxnStep::Finish { id, decided }, deadline).await.map(drop)
     }
 
-    /// Resolves a transaction on its primary shard. Returns the chosen branch and the prepare
-    /// numbers if it committed, or `None` if it did not and now never will.
+    /// Resolves a transaction on its primary shard. If it committed, returns the chosen branch and
+    /// the sequence number of each participant's Prepare. Returns `None` if the transaction did not
+    /// commit, in which case it never will.
     ///
     /// # Errors
     ///

@@ -112,8 +112,8 @@ impl Router {
                     let found = decisions.committed.iter().find(|(id, ..)| *id == lock.id);
                     match found {
                         Some((_, succeeded, votes)) => {
-                            // The decision applies to this lock only if it lists the lock's prepare
-                            // number.
+                            // The commit decision applies to this lock only if it lists the
+                            // sequence number of the Prepare that took the lock.
                             if votes.contains(&(lock.shard, lock.vote)) {
                                 committed.push((*lock, *succeeded));
                                 is_right = false;

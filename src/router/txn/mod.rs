@@ -31,7 +31,8 @@ use crate::raft::types::spawn;
 use crate::state_machine::Fingerprint;
 use crate::types::RequestId;
 
-/// A coordinator keeps a transaction whole, and also split by shard.
+/// Number of copies of a transaction in a coordinator's memory: the original, and the per-shard
+/// sub-transactions.
 const TXN_COPIES: usize = 2;
 
 /// Memory that a coordinator uses in addition to its transaction.

@@ -15,7 +15,7 @@ use crate::state_machine::locks::{Decision, PreparedTxn};
 use crate::types::ShardId;
 
 /// Maximum lifetime of a coordinator, regardless of the client's deadline. A coordinator that ran
-/// longer could find its decision already forgotten and apply the transaction twice.
+/// longer could resend Commit after the commit record was deleted, and apply the transaction twice.
 pub(super) const COORDINATED_MAX: Duration = Duration::from_mins(1);
 
 /// Age of a commit decision at which the primary shard's leader starts delivering it to the

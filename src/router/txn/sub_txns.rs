@@ -12,7 +12,7 @@ use crate::types::{Key, ShardId};
 /// The part of a transaction that belongs to one shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct SubTxn {
-    /// Its conditions and operations.
+    /// The conditions and operations on this shard's keys.
     pub(super) txn: Txn,
     /// The positions of those conditions and operations in the whole transaction.
     conditions: Vec<u32>,

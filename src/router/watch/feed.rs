@@ -32,7 +32,8 @@ use crate::router::{Freshness, Router};
 use crate::state_machine::{Changes, Event, decode_events};
 use crate::types::ShardId;
 
-/// Total buffer size of the feeds of a node with the usual memory, divided evenly among all shards.
+/// Total size of a node's buffers of recent changes, before scaling to the node's memory. It is
+/// divided evenly among all shards.
 const RECENT_BYTES: usize = 64 << 20;
 
 /// Minimum buffer size of a feed.
@@ -50,7 +51,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Maximum concurrent initial-scan and catch-up reads. Further watchers queue.
 const READERS_MAX: usize = 16;
 
-/// The feeds of a node.
+/// The state that all watchers on a node share, including each shard's buffer of recent changes.
 pub(in crate::router) struct Hub {
     feeds: Mutex<BTreeMap<ShardId, Weak<Feed>>>,
     /// All watchers.
@@ -78,7 +79,7 @@ struct RecentChanges {
     bytes_max: usize,
 }
 
-/// One change row, decoded once for all watchers.
+/// One change log record, decoded once for all watchers.
 pub(super) struct Change {
     /// The events in order. If there are none, watchers must reset, that is, scan the current state
     /// again.
@@ -98,7 +99,7 @@ impl Default for Hub {
 }
 
 impl Hub {
-    /// Scales the usual buffer size of the feeds to this node's memory.
+    /// Scales the default size of the change buffers to this node's memory.
     pub(in crate::router) fn limit_cache(&self, scale: impl FnOnce(usize) -> usize) {
         self.cache_bytes.store(scale(RECENT_BYTES), Ordering::Relaxed);
     }
@@ -244,7 +245,7 @@ pub(super) fn decode(changes: &Changes) -> Vec<Change> {
 impl Router {
     /// Runs `read` under the catch-up semaphore. It runs as a separate task, because a watcher
     /// whose client stops reading is not polled and would otherwise hold its permit indefinitely.
-    /// The result is charged to `account` until the watcher takes it.
+    /// The result counts against the memory budget of `account` until the watcher takes it.
     pub(super) async fn with_read_permit<T, F>(
         &self,
         account: Option<&Arc<Account>>,

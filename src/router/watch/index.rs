@@ -23,7 +23,7 @@ use super::filter::Filter;
 use crate::storage::KeyRange;
 use crate::types::{ShardId, beyond_prefix};
 
-/// Seeds that keep the hashes of keys and of prefixes apart.
+/// Hash seeds. Keys and prefixes use different seeds, so that equal text gives different hashes.
 const KEYS: u64 = 0;
 const PREFIXES: u64 = 1;
 

@@ -70,11 +70,11 @@ const BEGIN_POLL: Duration = Duration::from_millis(100);
 /// Where a watch starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Start<'a> {
-    /// At the next change.
+    /// Start with the next change.
     Now,
-    /// With a scan of the current state.
+    /// Start with a scan of the current state.
     State,
-    /// After a resume token.
+    /// Resume after the position in this token.
     Token(&'a str),
 }
 
@@ -85,7 +85,7 @@ pub struct Message {
     pub reset: bool,
     /// A page of the state scan.
     pub state: Vec<Item>,
-    /// Changes.
+    /// The key changes that this message delivers.
     pub events: Vec<Event>,
     /// A resume token, if it is safe to resume from this point.
     pub token: Option<String>,
@@ -106,7 +106,7 @@ pub struct Watcher {
     token_due: Instant,
     /// Fires when a token is due. Reused, because a reset is cheaper than a new timer per event.
     timer: Pin<Box<Sleep>>,
-    /// The account of the client, whose share of memory must have room for each message.
+    /// The client's memory budget account, which must have enough free memory for each message.
     account: Option<Arc<Account>>,
 }
 
@@ -159,7 +159,7 @@ impl Router {
         watcher.seek_to_end(self, deadline).await?;
         if let Some(token) = token {
             watcher.seek_to_token(&token);
-            // The caller has a token already.
+            // Delay the first resume token, because the client already has one.
             watcher.token_due += TOKEN_EVERY;
         } else if start == Start::State {
             watcher.begin_state();
@@ -192,8 +192,9 @@ impl Watcher {
                 && self.cursors.iter().any(|cursor| cursor.is_unread)
                 && !account.can_reserve(MESSAGE_BYTES)
             {
-                // One change can wake thousands of watchers, and each makes a copy of it. The
-                // transport charges the copy, so it is enough to wait until there is room.
+                // One change can wake thousands of watchers, and each copies it, so wait until
+                // memory is available. The reservation need not be kept, because the transport
+                // accounts for the copy.
                 let deadline = until.unwrap_or_else(|| Instant::now() + READ_WITHIN);
                 drop(account.reserve(MESSAGE_BYTES, deadline).await?);
             }

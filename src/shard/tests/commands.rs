@@ -201,8 +201,8 @@ fn repeated_batch_may_come_in_another_order() {
 fn request_row_without_a_fingerprint_matches_any_write_of_its_kind() {
     let bench = Bench::new();
     bench.put("k", "1");
-    // Rows as older releases wrote them, without fingerprints: a put with version 7, and a mismatch
-    // of 5 and 6.
+    // Request id records in the format of older releases, which has no write fingerprint. One
+    // records a put that returned version 7, and the other a mismatch between versions 5 and 6.
     let rows: [(&str, &[u8]); 2] = [
         ("put", b"\x01\x07\0\0\0\0\0\0\0"),
         ("mismatch", b"\x04\x05\0\0\0\0\0\0\0\x06\0\0\0\0\0\0\0"),
@@ -283,7 +283,7 @@ fn life_of(bench: &Bench, key: &str) -> u64 {
 
 const HOUR: Duration = Duration::from_hours(1);
 
-/// The wall clock an hour behind, and an hour ahead.
+/// Returns two incorrect wall clock times: one an hour behind, and one an hour ahead.
 fn wrong_clocks(bench: &Bench) -> [Timestamp; 2] {
     let now = bench.clock.now();
     [Timestamp::from_millis(now.as_millis() - 3_600_000), now.saturating_add(HOUR)]

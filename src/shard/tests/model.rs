@@ -14,7 +14,7 @@ use crate::storage::testing::property;
 
 const ROUNDS_MAX: usize = 20;
 const COMMANDS_MAX: usize = 12;
-/// Commands of one case, on average.
+/// Average number of commands in one generated test case.
 const COMMANDS_EACH: u32 = 60;
 
 /// A condition of a command.

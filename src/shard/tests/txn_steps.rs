@@ -55,8 +55,8 @@ fn aborted() -> Outcome {
 }
 
 impl Bench {
-    /// Prepares a sub-transaction. Returns its prepare number, the failed conditions, and the
-    /// results of both branches.
+    /// Prepares a sub-transaction. Returns the sequence number that the shard assigned to the
+    /// Prepare, the failed conditions, and the results of both branches.
     fn prepare(&self, id: TxnId, part: Txn) -> (PrepareNumber, Vec<u32>, [Vec<PreparedResult>; 2]) {
         let prepare = Prepare { id, age: 1, home: HOME, not_after: NOT_AFTER, part };
         match self.run(step(TxnStep::Prepare(prepare))) {

@@ -33,7 +33,7 @@ pub(super) struct Services {
     pub(super) api: Api,
     pub(super) member: Arc<Member>,
     pub(super) agent: Agent,
-    /// The clients' memory. It is so small that reads have to wait for each other.
+    /// The memory budget for clients, deliberately so small that reads have to wait for each other.
     pub(super) memory: Arc<Account>,
     stopping: CancellationToken,
 }
@@ -114,7 +114,7 @@ impl Deployment {
         let facts = api::NodeContext {
             id: node.name().0.clone(),
             started: Instant::now(),
-            // Only Stats reads the environment.
+            // An empty storage environment is enough, because only the Stats RPC reads it.
             environment: Arc::new(MemoryEnvironment::new()),
             data: None,
             access: Arc::default(),

@@ -1,4 +1,4 @@
-//! Puts known bugs back, and checks that the simulation finds each of them.
+//! Injects known bugs, and checks that the simulation finds each of them.
 //!
 //! Each test starts with a seed that is known to find its bug. Any change to the simulation or the
 //! store may change what a seed does, so the test then searches further seeds. To pick a new seed,
@@ -10,7 +10,7 @@ use super::run::run;
 use crate::injected_bugs::{self, Bug};
 use crate::node::sim::seeds::selected;
 
-/// Seeds within which a bug must be found.
+/// Maximum number of seeds to try before an injected bug counts as undetected.
 const SEEDS: u64 = 60;
 
 /// Asserts that a run with `bug` reports a violation that contains one of the `symptoms`.

@@ -52,7 +52,8 @@ const SEEDS: u64 = 6;
 /// event, and an apply from an erased log.
 const REGRESSIONS: &[u64] = &[110, 117, 317, 321, 322];
 
-/// Events that a single run may lack. [`SEEDS_FOR_RARE_EVENTS`] runs must cover all of them.
+/// Events that are too rare to require in every run. Each must occur at least once in
+/// [`SEEDS_FOR_RARE_EVENTS`] runs.
 const RARE_EVENTS: &[&str] = &[
     "fault: crash",
     "fault: partition",

@@ -24,7 +24,7 @@ const BURST_THINK_MS: u64 = 6;
 /// Duration of a burst, in milliseconds.
 const BURST_MS: u64 = 80;
 
-/// A point in real-time order. No two are equal, even within one millisecond.
+/// A timestamp that orders events in real time. Each is unique, even within one millisecond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Moment {
     order: u64,
@@ -80,7 +80,7 @@ pub(super) struct World {
     pub(super) split: Cell<Option<SplitSpan>>,
     /// The operator's current phase, for failure messages.
     pub(super) phase: Cell<&'static str>,
-    /// Multiplies the pauses of all clients outside bursts.
+    /// The factor by which clients lengthen their pauses, except during load bursts.
     pub(super) slowdown: Cell<u64>,
     random: RefCell<StdRng>,
     start: Instant,

@@ -68,7 +68,7 @@ fn drain() -> Request<String> {
     grpc(&format!("{ADMIN_SERVICE}DrainNode"), "application/grpc", &drain.encode_to_vec())
 }
 
-/// Captures the log until the second result is dropped.
+/// Captures log output until the returned guard is dropped.
 fn capture() -> (Log, impl Sized) {
     let log = Log::default();
     let lines = log.clone();
@@ -182,7 +182,8 @@ async fn change_is_audited_even_if_its_client_disconnects() {
         drop(node.begin(request.map(tonic::body::Body::new)).await);
         assert!(log.take_entries().is_empty(), "the result is not known yet");
         drop(stalled);
-        // The lock is fair, so the change gets it first.
+        // Wait for the pending change: the lock is fair, so the change acquires it before this
+        // test.
         drop(node.bench.cluster.meta_group.lock().await);
         log.expect_entry(&[&parts[..], &["result=\"Ok\""]].concat());
     }
@@ -207,7 +208,8 @@ fn change_that_is_interrupted_by_shutdown_is_audited_as_unknown() {
 async fn every_denied_admin_call_is_audited() {
     let (node, (log, _guard)) = (Guarded::new(), capture());
     for letter in "Rwn".chars() {
-        // One channel has one audit log, which would suppress the repeats of other denials.
+        // Reuse one channel, and thus one audit log, to show that repeated admin denials are not
+        // rate-limited as other denials are.
         let mut channel = node.channel_for(letter);
         for _ in 0..2 {
             for (request, action) in [(enable_admin(), "SetUser"), (drain(), "DrainNode")] {

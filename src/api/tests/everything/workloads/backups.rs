@@ -1,8 +1,8 @@
 //! Backups under load. A backup that claims to be consistent must pass the checks of a snapshot.
 //!
-//! At the end one backup is restored twice, into new clusters. Each must have the backup's keys
-//! and versions, and pass every workload's `check_restored`. The clusters share the world's record
-//! of versions, so a version that one of them reuses is a violation.
+//! At the end, one backup is restored into two new clusters. Each cluster must have the backup's
+//! keys and versions, and pass every workload's `check_restored`. Observed key versions are
+//! recorded across all clusters, so the test fails if a restored cluster reuses a version.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ async fn create(client: &Client<'_>, shards: u32) -> Option<SimBackup> {
     };
     let created = client.call(async |node, _| {
         let cut = node.agent.cut().await?;
-        // A node that has crashed since the cut may have lost its checkpoints.
+        // A node that has crashed since the backup was taken may have lost its checkpoints.
         let backup = SimBackup::read(&cut, disk, COPIES.as_ref(), shards).ok();
         node.agent.end(cut.run, cut.nodes()).await;
         Ok(backup.filter(|_| cut.consistent))

@@ -1,5 +1,5 @@
-//! Transfers between accounts with `add`. The balances sum to zero in the gets of every
-//! transfer, and in every SNAPSHOT BatchGet, snapshot and backup.
+//! Transfers money between accounts with the `add` operation. The balances must sum to zero
+//! whenever they are read: within a transfer, and in every SNAPSHOT BatchGet, snapshot and backup.
 
 use futures::future::try_join_all;
 
@@ -13,7 +13,7 @@ use crate::proto::v1::{Consistency, item, operation_result};
 const PREFIX: &str = "bank/";
 const ACCOUNTS: usize = 5;
 
-/// Clients below this number transfer, and the others audit.
+/// Number of clients that transfer money. The remaining clients check the total balance.
 const WRITERS: u32 = 2;
 
 pub(super) struct Bank;
@@ -74,8 +74,8 @@ impl Workload for Bank {
                 return try_join_all(audits.map(|_| audit(client))).await.map(drop);
             }
             transfer(client).await?;
-            // Keep transferring while nodes learn that the split has ended, so that a stale read of
-            // the source shard has newer writes to miss.
+            // Keep transferring while nodes learn that the split has ended. Without new writes, a
+            // stale read from the source shard would look correct.
             let has_ended = || deployment.cluster.state().is_some_and(|it| it.whole.is_none());
             while client.number == 0 && world.is_splitting() && has_ended() {
                 world.sleep_ms(1..3).await;

@@ -6,7 +6,7 @@ use super::requests::{batch, keys};
 use super::{Profile, Step, Workload};
 use crate::proto::v1::DeleteRangeRequest;
 
-/// Keys of one step. All but the first and the last are deleted.
+/// Number of keys written in each workload step. All but the first and the last are then deleted.
 const KEYS: usize = 8;
 
 pub(super) struct DeleteRange;

@@ -26,10 +26,10 @@ const TTL_MS: u64 = 1_000;
 /// A shard's clock runs up to 0.1 % fast, and its timestamps are rounded to milliseconds.
 const TOLERANCE_MS: u64 = 10;
 
-/// Time after its expiry for which the reader keeps reading a key.
+/// How long the reader keeps polling a key after the key's expiry time.
 const POLLED_FOR_MS: u64 = 2_000;
 
-/// The life of a key, which is written once.
+/// The observed lifetime of a key that is written only once.
 #[derive(Debug)]
 struct Lifetime {
     sent: Moment,
@@ -162,7 +162,8 @@ impl Workload for Expiry {
     fn check_snapshot(&self, world: &World, snapshot: &Snapshot) -> Check {
         for key in self.keys_where(|_| true) {
             let exists = snapshot.entries.contains_key(&key);
-            // A backup omits keys that are due, even if their shard has not expired them yet.
+            // A backup omits keys whose TTL has elapsed, even if their shard has not removed them
+            // yet.
             if exists || !snapshot.is_backup {
                 self.observe(world, &key, snapshot.started, exists)?;
             }

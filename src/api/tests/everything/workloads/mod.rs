@@ -32,7 +32,7 @@ pub(super) struct Profile {
     pub(super) clients: u32,
     /// Longest pause of a client between two steps, in milliseconds.
     pub(super) think_ms: u64,
-    /// Events that every run must [count](World::count). A run without one of them fails.
+    /// Events that must be [counted](World::count) in every run. A run fails if any never occurs.
     pub(super) required: &'static [&'static str],
 }
 

@@ -21,10 +21,10 @@ use crate::proto::v1::{EventKind, WatchRequest, WatchResponse};
 
 const COUNTERS: &str = "counter/";
 
-/// Time after which the client leaves a watch that has not ended at its deadline.
+/// Time after which the client abandons a watch that the server failed to end at its deadline.
 const WATCH_MAX: Duration = Duration::from_secs(3);
 
-/// A copy of the store as of a token.
+/// A copy of the store's contents at the position of a watch resume token.
 #[derive(Default)]
 struct Mirror {
     entries: Entries,
