@@ -53,8 +53,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     pbjson_build::Builder::new()
         .register_descriptors(&descriptors)?
-        // Otherwise `{"deleted": false}` and `"items": []` are omitted from responses. Unknown
-        // fields are still errors.
+        // Emit fields that have their default value, because responses would otherwise omit
+        // `{"deleted": false}` and `"items": []`. Unknown fields in requests are still errors.
         .emit_fields()
         // Sessions are not exposed over REST, and google.protobuf.Any has no JSON form here.
         .exclude([".kvstore.v1.SessionRequest", ".kvstore.v1.SessionResponse"])

@@ -5,10 +5,10 @@
 //! start it at the same index. Changes are numbered consecutively from 1. The leader trims old
 //! changes through the Raft log too.
 //!
-//! Key expiry also produces changes. An expiry index, ordered by time, gives the keys that are due
-//! when an entry advances the clock. If many keys are due at once, their expiry is spread over
-//! several entries so that it does not delay other commands, and the clock advances only as far as
-//! expiry has progressed.
+//! Key expiry also produces changes. When a log entry advances the shard's clock, an index ordered
+//! by expiry time yields the keys that have expired. If many keys expire at once, they are
+//! processed over several log entries so that other commands are not delayed. Meanwhile, the clock
+//! advances only to the time up to which all expired keys have been processed.
 //!
 //! The row `00 68` stores the [`ChangeLogBounds`]: next change number (8), oldest retained change
 //! number (8), total bytes of all rows ever written (8), and a flag (1) that is set once the expiry
@@ -28,12 +28,12 @@ use crate::types::{Key, Value, Version};
 use crate::util::coding::Cursor;
 use crate::util::time::Timestamp;
 
-/// Maximum number of keys that expire in one entry. Keys due in the same millisecond are never
-/// split across entries.
+/// Maximum number of keys that are expired while one log entry is applied. Keys that expire in the
+/// same millisecond are always processed by the same entry.
 const EXPIRED_MAX: usize = 2_000;
 
-/// Maximum bytes of events in a row. A larger change is recorded as a row without events, which
-/// makes watchers reread the shard's state.
+/// Maximum total size of the events in one change log record. A larger change is stored as a record
+/// without events, which makes watchers reread the shard's state.
 const ROW_BYTES_MAX: usize = 24 << 20;
 
 /// The range of changes that a shard's change log retains.
@@ -57,7 +57,7 @@ pub(super) struct ChangeLogWriter {
     events: Vec<u8>,
     /// Expiry index rows that this batch has written or has read from the engine.
     expiring: BTreeMap<RowKey, Version>,
-    /// This batch has read the engine's expiry index only for times before this one.
+    /// The expiry time from which this batch has not yet read the engine's expiry index.
     unread: Timestamp,
 }
 
@@ -193,14 +193,14 @@ impl CommandBatch<'_> {
         }
     }
 
-    /// Writes the current command's change row, if the command produced any events.
+    /// Writes the current command's events, if it produced any, as one change log record.
     pub(super) fn end_change(&mut self) {
         if !self.writing.events.is_empty() {
             self.write_change();
         }
     }
 
-    /// Writes a row without events, which makes watchers reread the shard's state.
+    /// Writes a change log record without events, which makes watchers reread the shard's state.
     pub(super) fn write_resync_marker(&mut self) {
         self.writing.events.clear();
         self.write_change();
@@ -229,9 +229,9 @@ impl CommandBatch<'_> {
         self.writing.unread = Timestamp::NEVER;
     }
 
-    /// Advances the clock directly to `time`. Keys that expire in between produce no events. This
-    /// is therefore used only for a shard that is receiving copied rows, because its watchers
-    /// reread the whole state once the shard starts serving.
+    /// Advances the shard's clock directly to `time`, without producing watch events for the keys
+    /// that expire in between. Use this only on a shard that is receiving copied data: its watchers
+    /// need no events, because they reread the whole state once the shard starts serving.
     pub(super) fn skip_to(&mut self, time: Timestamp) {
         if time <= self.clock {
             return;
@@ -242,7 +242,8 @@ impl CommandBatch<'_> {
         let first_kept = expiry_key(after(time), &[]);
         self.batch.delete_range(&EXPIRY, &first_kept);
         self.writing.expiring = self.writing.expiring.split_off(&first_kept);
-        // `due` is a lower bound: `expire` reads the index and corrects it.
+        // `due` only has to be a lower bound on the next expiry time, because `expire` reads the
+        // exact time from the expiry index.
         marks.due = marks.due.max(after(time));
     }
 
@@ -365,7 +366,8 @@ pub(crate) fn read_changes(
         && let Some(row) = scan.next()?
     {
         if row.key != change_key(from + rows.len() as u64) {
-            // A gap at the start means that the rows were trimmed after the bounds were read.
+            // If the first requested change is missing, it was trimmed after the change log's
+            // bounds were read.
             return if rows.is_empty() { Ok(None) } else { Err(malformed()) };
         }
         bytes += row.value.len();

@@ -13,9 +13,9 @@
 //! | is the first | [`Outcome::TooLarge`] |
 //! | is the first, and ends a prepared transaction | it is applied, because a decided transaction must not fail; the limit on its prepare step bounds its size |
 //!
-//! All later commands of the entry are deferred too. Replicas of cluster version 2 stop with an
-//! error if a batch exceeds the same size, so every entry that they can apply has the same result
-//! in this release.
+//! All later commands of the entry are deferred too. The limit is compatible with replicas of
+//! cluster version 2, which stop with an error on a batch above the same size: every entry that
+//! those replicas can apply has the same result in this release.
 
 use super::{CommandBatch, ShardHeader};
 use crate::command::{Change, Command, Outcome, TxnStep};
@@ -66,7 +66,8 @@ pub(crate) fn apply_entry<'c>(
     stamp: Timestamp,
     commands: impl Iterator<Item = &'c Command> + Clone,
 ) -> Result<EntryEffect, ReadFailure> {
-    // A batch cannot be rolled back, so a second pass applies only the commands that fit.
+    // A command cannot be removed from a batch. If one exceeds the size limit, discard the batch
+    // and rebuild it from only the preceding commands.
     let mut fitting = usize::MAX;
     'pass: loop {
         let mut applying = CommandBatch::new(engine, head);
@@ -112,8 +113,8 @@ fn is_finish(command: &Command) -> bool {
 }
 
 impl CommandBatch<'_> {
-    /// True if the batch has crossed the limit. A command that sees this may stop early, because
-    /// [`apply_entry`] discards its writes.
+    /// True if the batch exceeds the size limit for one log entry. The current command may then
+    /// stop early, because [`apply_entry`] discards its writes.
     pub(super) fn is_full(&self) -> bool {
         self.batch.size_bytes() > ENTRY_WRITE_BYTES_MAX && !injected_bugs::is(Bug::UnboundedEntry)
     }

@@ -12,8 +12,8 @@
 //! | `1` put of JSON text, `2` put of raw bytes | key (slice), version (varint), TTL in milliseconds (varint, 0 for none), value (slice) |
 //! | `3` deleted, `4` expired | key (slice), version (varint) |
 //!
-//! A row without events marks a change that events do not describe, after which watchers must
-//! reread the state. Fixed-width numbers are little-endian. Tags are never renumbered.
+//! A row without events makes watchers reread the shard's state, for example because the change was
+//! too large to record. Fixed-width numbers are little-endian. Tags are never renumbered.
 
 use bytes::Bytes;
 

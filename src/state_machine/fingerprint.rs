@@ -43,7 +43,8 @@ impl Fingerprint {
             }
             Change::PutMany { entries, ttl } => return Self::of_many(entries, *ttl),
             Change::Tick | Change::Check { .. } => (TICK, 0, None, None),
-            // Retries of split steps are detected by their attempt and part numbers instead.
+            // Split steps need no content hash, because their attempt number and batch sequence
+            // number identify a retry.
             Change::Split(_) => (SPLIT, 0, None, None),
             // Change log updates have no request id.
             Change::History(_) => (HISTORY, 0, None, None),

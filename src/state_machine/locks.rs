@@ -11,7 +11,8 @@
 //! (slice, empty for a delete). The id is big-endian, other numbers are little-endian, and counts
 //! are varints.
 //!
-//! In a shard without such rows, the overhead is one comparison per command.
+//! While a shard has no cross-shard transactions, checking for locks costs one comparison per
+//! command.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,8 +33,8 @@ pub(super) const LOCK: [u8; 2] = [RESERVED_PREFIX, b'k'];
 pub(super) const HELD: [u8; 2] = [RESERVED_PREFIX, b'l'];
 pub(super) const HELD_END: [u8; 2] = [RESERVED_PREFIX, b'l' + 1];
 
-/// Number of random low bits in a transaction's wait-die age. The high bits are the time of its
-/// first attempt in milliseconds.
+/// Number of random low bits in a transaction's age, which is its priority in wait-die deadlock
+/// prevention. The high bits are the time of the transaction's first attempt in milliseconds.
 pub(crate) const AGE_RANDOM_BITS: u32 = 16;
 
 const ABORTED: u8 = 0;
@@ -96,7 +97,7 @@ pub(crate) struct Decision {
 }
 
 impl UnresolvedCounts {
-    /// Counts the rows in `engine`.
+    /// Counts the unresolved cross-shard transactions that are stored in `engine`.
     pub(super) fn read(engine: &dyn Reader) -> Result<Self> {
         let (mut held, mut decided) = (0, 0);
         let mut rows = engine.scan(KeyRange::new(&HELD, Some(&HELD_END)), Direction::Forward)?;
@@ -106,8 +107,9 @@ impl UnresolvedCounts {
         let decisions = KeyRange::new(&DECISION, Some(&DECISIONS_END));
         let mut rows = engine.scan(decisions, Direction::Forward)?;
         while let Some(row) = rows.next()? {
-            // Skip decision rows with an expiry time, because their transactions were aborted, or
-            // were released by a `Forget` step.
+            // A decision record with an expiry time does not count as unresolved: either its
+            // transaction aborted, or a `Forget` step confirmed that all participants have applied
+            // the decision.
             decided += u64::from(row.expires_at.is_none());
         }
         Ok(Self { held, decided })
@@ -250,7 +252,8 @@ impl Decision {
     }
 }
 
-/// The effective state of a locked document in a snapshot or backup of its shard.
+/// The state that a snapshot or backup must show for a locked key, given the outcome of the
+/// transaction that holds the lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ResolvedIntent {
     /// A committed transaction stores this value.
@@ -265,9 +268,10 @@ impl ResolvedIntent {
     /// Decodes one row of [`locked_rows`], and adds the effective state of the affected keys to
     /// `fates`. Rows must be passed in key order.
     ///
-    /// `decide` is called with a transaction's primary shard, id and prepare number. It returns
-    /// `None` unless the transaction has committed with that prepare number, and otherwise whether
-    /// its conditions held.
+    /// `decide` is called with a transaction's primary shard, its id, and the sequence number that
+    /// this shard assigned when it prepared the transaction. If the transaction has committed with
+    /// that sequence number, `decide` returns whether its conditions held. Otherwise `decide`
+    /// returns `None`.
     ///
     /// # Errors
     ///

@@ -86,7 +86,8 @@ struct CommandBatch<'a> {
     now: Timestamp,
     head: ShardHeader,
     writing: ChangeLogWriter,
-    /// True if the batch clears all documents and request rows, so that reads must ignore `engine`.
+    /// True if the batch deletes all user keys and recorded request outcomes, so that reads must
+    /// ignore `engine`.
     forgets: bool,
 }
 
@@ -106,9 +107,9 @@ impl<'a> CommandBatch<'a> {
         }
     }
 
-    /// Begins an entry with the timestamp `stamp`, and advances the shard's clock to it. The clock
-    /// never moves backwards. If too many keys expire at once, the clock advances only as far as
-    /// expiry has progressed.
+    /// Begins a log entry with the timestamp `stamp`, and advances the shard's clock to it. The
+    /// clock never moves backwards. If more keys expire than one entry may process, the clock stops
+    /// at the time up to which all expired keys have been processed.
     ///
     /// # Errors
     ///
@@ -191,7 +192,8 @@ impl<'a> CommandBatch<'a> {
         (self.batch, self.head)
     }
 
-    /// Applies a split step. Returns false if a later attempt has begun.
+    /// Applies a split step. Returns false if the step is rejected because a newer split attempt
+    /// has begun.
     fn split(&mut self, step: &Split) -> bool {
         let Some(mut mark) = SplitState::after(self.head.mark, step) else { return false };
         if let Split::AlignClock { elapsed_ms, .. } = step {

@@ -67,7 +67,8 @@ const OUTCOME_DELETE_MANY: u8 = 6;
 /// Bytes of the hash of a key.
 const KEY_HASH_BYTES: usize = 8;
 
-/// Size of the largest request row other than a transaction's, which is a version mismatch.
+/// Maximum size of the outcome recorded for a request id, except for transactions. The largest such
+/// outcome is a version mismatch.
 const REQUEST_BYTES_MAX: usize = 17 + FINGERPRINT_BYTES + KEY_HASH_BYTES;
 
 /// Bytes before a document's content.
@@ -197,8 +198,8 @@ impl RecordedOutcome {
         Self { outcome, fingerprint: Some(Fingerprint::of(change)), key_hash }
     }
 
-    /// Returns true if `change` is the recorded write. Without a fingerprint, only the kind of
-    /// write is compared.
+    /// Returns true if `change` is a retry of the write whose outcome this record stores. If the
+    /// record has no fingerprint, only the kind of write is compared.
     pub(crate) fn is_of(&self, change: &Change) -> bool {
         let Some(fingerprint) = self.fingerprint else { return same_kind(change, &self.outcome) };
         match (change, &self.outcome) {

@@ -50,7 +50,7 @@ pub(super) struct SplitState {
 pub(crate) struct CopyProgress {
     /// The attempt number.
     pub(crate) attempt: u64,
-    /// The number of parts received, if the shard is still receiving.
+    /// The number of row batches received, if the shard is still receiving copied data.
     pub(crate) parts: Option<u64>,
 }
 
@@ -152,7 +152,7 @@ pub(crate) enum RowDestination {
     At(u64),
     /// Every shard.
     Everywhere,
-    /// No shard, because the row is the source's own metadata.
+    /// The row is not copied, because it is the source shard's own metadata.
     Nowhere,
 }
 

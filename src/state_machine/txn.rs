@@ -12,8 +12,9 @@ use crate::error::Result;
 use crate::types::{Key, Value, Version};
 use crate::util::time::Timestamp;
 
-/// When a transaction is retried, its gets may return at least this many bytes. The value exceeds
-/// the default page size, so that a retry does not fail just because a document has grown a little.
+/// The minimum size limit for the get results of a retried transaction. It exceeds the default page
+/// size, so that a retry does not fail just because a value has grown a little since the first
+/// attempt.
 const RETRY_FOUND_BYTES: u64 = 16 << 20;
 
 /// A live document, including the effects of earlier commands in the batch.

@@ -8,8 +8,9 @@
 //! * In the primary shard, the first log entry that commits or aborts a transaction decides it. A
 //!   decision is retained for as long as a commit could still be accepted. A commit record is also
 //!   retained until a `Forget` step releases it.
-//! * Applying the decision releases the locks. Each prepare gets a unique prepare number from its
-//!   shard, and the prepared writes are discarded unless the decision lists that number.
+//! * Applying the decision releases the locks. A shard assigns a unique sequence number (the
+//!   prepare number) each time it prepares a transaction, and discards the prepared writes unless
+//!   the commit decision lists that number.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -32,8 +33,8 @@ use crate::types::{Key, Value, Version};
 use crate::util::time::Timestamp;
 
 /// How far ahead of the primary shard's clock a commit deadline may be, which bounds how long
-/// decisions must be retained. A commit beyond it is rejected, and the response carries the shard's
-/// clock so that the coordinator can correct its estimate.
+/// decisions must be retained. A commit with a later deadline is rejected. The response carries the
+/// shard's current time, so that the coordinator can correct its estimate of that clock.
 const AHEAD_MAX: Duration = Duration::from_mins(1);
 
 impl CommandBatch<'_> {
@@ -189,8 +190,9 @@ impl CommandBatch<'_> {
                 None => answered(TxnStepResult::Over),
             });
         }
-        // This also applies to the retry of a request id. After the deadline, the participants may
-        // have unlocked, so their reads could be older than the reads of the primary shard.
+        // Check the commit deadline even if the request is an idempotent retry. After the deadline,
+        // the participants may have released their locks, so the values that they read could be
+        // older than the values that the primary shard reads now.
         let latest = self.now.saturating_add(AHEAD_MAX);
         if !(self.now..=latest).contains(&commit.not_after) && !injected_bugs::is(Bug::LateCommit) {
             return Ok(answered(TxnStepResult::Late { clock: self.now }));

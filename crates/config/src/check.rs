@@ -15,8 +15,8 @@ const SECRET_BYTES_MAX: usize = 1_024;
 /// A violated constraint: the key that the error is reported for, and the message.
 pub(super) type Conflict = (&'static str, String);
 
-/// A constraint: the keys that it reads (the error is reported for the first), a predicate that is
-/// true on violation, and the message.
+/// A constraint on the configuration. The tuple holds the keys that the constraint reads, a
+/// predicate that is true on violation, and the error message. The error names the first key.
 type Rule = (&'static [&'static str], fn(&Config) -> bool, &'static str);
 
 const RULES: &[Rule] = &[

@@ -68,7 +68,7 @@ impl Layers {
             if !in_order || elements.len() > LIST_ITEMS_MAX {
                 self.environment_problem(
                     first,
-                    "elements of a list are numbered from _0 without gaps",
+                    "the variables of a list must be numbered from _0 without gaps",
                 );
                 return;
             }
@@ -144,7 +144,8 @@ impl Layers {
         } else if let Some(meant) = meant
             && ["SERVER_", "LOGGING_"].iter().any(|section| upper.starts_with(section))
         {
-            // Only warn, because other programs also use these prefixes.
+            // Warn instead of failing startup, because other programs also use environment
+            // variables with these prefixes.
             self.warnings.push(format!("environment {name} has no effect; did you mean {meant}?"));
         } else if ["OTEL_EXPORTER_OTLP_PROTOCOL", "OTEL_EXPORTER_OTLP_TRACES_PROTOCOL"]
             .contains(&name)

@@ -33,7 +33,8 @@ const PLATFORMS: [(&str, &str); 4] = [
     ("azureappservice", "WEBSITE_SITE_NAME"),
 ];
 
-/// One document of a file.
+/// One document of a configuration file. A file may hold several documents, which in YAML are
+/// separated by `---`.
 struct Document {
     file: PathBuf,
     entries: Vec<Entry>,
@@ -87,7 +88,7 @@ impl Layers {
             self.notes.push(format!("no {names}.yml in {directory}: defaults are used"));
         }
         choice.profiles = self.profiles(said, &plain);
-        // A profile may be defined by a document instead of its own file.
+        // A profile needs no file of its own if a document in a base file is conditional on it.
         let conditions = plain.iter().flatten().filter_map(Document::condition);
         let mut known: Vec<String> = conditions.flat_map(|(_, expressions)| expressions).collect();
         for (group, documents) in groups.iter().zip(plain) {
@@ -220,7 +221,7 @@ impl Layers {
             if !allowed {
                 let name = shown(name);
                 let message = format!(
-                    "\"{name}\" is not allowed: names of at most 64 characters of A-Z a-z 0-9 . _ -"
+                    "\"{name}\" is not allowed: use profile names of at most 64 characters of A-Z a-z 0-9 . _ -"
                 );
                 self.problem(Some(origin.clone()), "spring.profiles.active", message);
             }

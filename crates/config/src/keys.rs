@@ -28,8 +28,8 @@ pub struct Key {
     pub(super) kind: Kind,
 }
 
-/// How a value is read, which values are allowed, and where it is stored. Bounds are inclusive.
-/// Durations are bounded in milliseconds.
+/// The type of a setting: its allowed values, and the setter that stores a parsed value in the
+/// configuration. Bounds are inclusive, and the bounds of durations are in milliseconds.
 pub(super) enum Kind {
     Switch(fn(&mut Config, bool)),
     Count(u64, u64, fn(&mut Config, u64)),
@@ -153,7 +153,7 @@ pub(super) fn level(text: &str) -> Option<LogLevel> {
     }
 }
 
-/// Joins words: `lsm, sled or memory`.
+/// Formats `words` as a list of alternatives, for example `lsm, sled or memory`.
 pub(super) fn any_of(words: &[&str]) -> String {
     match words.split_last() {
         Some((last, rest)) if !rest.is_empty() => format!("{} or {last}", rest.join(", ")),

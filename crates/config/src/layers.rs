@@ -45,7 +45,7 @@ impl Target {
     }
 }
 
-/// One value of one layer.
+/// One setting as given by one configuration source, such as a file or an environment variable.
 #[derive(Debug, Clone)]
 pub(super) struct Item {
     pub target: Target,
@@ -266,7 +266,8 @@ impl Layers {
         }
     }
 
-    /// Returns the target of `path`. Reports a problem when there is none.
+    /// Resolves the property name `path` to the setting that it refers to. Reports a configuration
+    /// error if the name cannot be resolved.
     fn resolve_target(
         &mut self,
         meaning: PathKind,

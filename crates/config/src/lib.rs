@@ -287,7 +287,7 @@ fn normalize_value(
     path
 }
 
-/// Stores one value.
+/// Parses and validates the value `text` of one setting, and stores it in `config`.
 fn apply(config: &mut Config, item: &Item, text: &str) -> Result<(), String> {
     let refuse = |secret: bool, not: keys::NotAllowed| {
         let value =

@@ -17,7 +17,8 @@ pub(super) const DEFAULT: &str = "optional:./;optional:./config/;optional:./conf
 /// A location to search for configuration files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Location {
-    /// All files of the configured names in a directory.
+    /// A directory that is searched for files with the configured base names, such as
+    /// `application`.
     Directory(PathBuf),
     /// A single file, and its profile variants in the same directory: `kv.yml`, `kv-prod.yml`.
     File { path: PathBuf, must: bool },

@@ -41,20 +41,20 @@ impl Memory {
     /// The minimum that a node needs.
     pub const LEAST: u64 = 128 << 20;
 
-    /// The amount that the default budgets are sized for.
+    /// The amount of memory for which the default memtable, cache and request budgets are sized.
     pub const USUAL: u64 = 2 << 30;
 
-    /// Scales a budget down to this amount of memory, in whole MiB. `usual` is the budget for a
-    /// node with `Memory::USUAL` or more.
+    /// Scales a memory budget down to fit a node with this much memory, rounding to whole MiB.
+    /// `usual` is the budget of a node with at least `Memory::USUAL` bytes.
     pub fn share(self, usual: usize) -> usize {
         let room = u128::from(self.0.clamp(Self::LEAST, Self::USUAL) - BASE);
         let share = usual as u128 * room / u128::from(Self::USUAL - BASE);
-        let share = usize::try_from(share).expect("at most the usual budget");
+        let share = usize::try_from(share).expect("a scaled budget is at most the default budget");
         if share == usual { usual } else { usual.min((share >> 20).max(1) << 20) }
     }
 
     /// Returns the block cache budget. The cache also gets half of any memory above
-    /// `Memory::USUAL`, because the other budgets do not need more.
+    /// `Memory::USUAL`, because all other budgets stop growing at that amount.
     fn cache(self, usual: usize) -> usize {
         let more = self.0.saturating_sub(Self::USUAL) / 2 / MIB * MIB;
         self.share(usual).saturating_add(usize::try_from(more).unwrap_or(usize::MAX))
@@ -96,7 +96,8 @@ pub(super) fn derive_budgets(
         text: show_size(now as u64),
         origin: Origin::Found(KEY),
     }));
-    // Scale the count as a number of MiB, because `share` rounds to whole MiB.
+    // Treat each connection as 1 MiB while scaling the connection limit, because `share` rounds its
+    // result to whole MiB.
     let usual = config.http2.connections_max;
     let connections = memory.share(usual.saturating_mul(1 << 20)) >> 20;
     if connections != usual && !is_set(CONNECTIONS) {

@@ -79,7 +79,7 @@ words! {
         /// An operator runs `kvstore node renew`.
         #[default]
         Manual = "manual",
-        /// The member that the node contacts renews it automatically.
+        /// The cluster member that the wiped node contacts lets it rejoin automatically.
         Auto = "auto",
     }
 }
@@ -225,7 +225,7 @@ pub struct Storage {
     pub data_dir: PathBuf,
     /// `sync`.
     pub sync: SyncMode,
-    /// `sync-interval`: for `sync: interval`.
+    /// `sync-interval`: the time between syncs if `sync` is set to `interval`.
     pub sync_interval: Duration,
     /// `memtable.max-size`: maximum size of one memtable.
     pub memtable_max_size: usize,
@@ -268,7 +268,7 @@ pub struct Raft {
     /// `log-keep`: the number of entries that a shard's Raft log keeps after log compaction, so
     /// that a lagging follower can catch up without a snapshot.
     pub log_keep: u64,
-    /// `snapshot-log-size`: bytes that a shard writes between two snapshots.
+    /// `snapshot-log-size`: the bytes of Raft log that a shard writes between two snapshots.
     pub snapshot_log_size: u64,
     /// `log-max-size`: the size of the shared log above which its oldest part is compacted.
     pub log_max_size: u64,
@@ -281,7 +281,7 @@ pub struct HashRing {
     pub virtual_nodes_per_node: u32,
     /// `replication-factor`: the number of replicas of each shard.
     pub replication_factor: u32,
-    /// `shards`: fixed when the cluster is created.
+    /// `shards`: the number of shards, which is fixed when the cluster is created.
     pub shards: u32,
     /// `split-at-start`: if false, a cluster starts with one shard and splits it once there are
     /// more nodes than replicas.
@@ -412,7 +412,7 @@ pub struct Http1 {
 /// `kvstore.http2.*`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Http2 {
-    /// `max-concurrent-streams`: the limit per connection.
+    /// `max-concurrent-streams`: maximum number of concurrent requests per connection.
     pub max_concurrent_streams: u32,
     /// `keep-alive-interval`: idle time before a keepalive ping; `None` (set to 0) disables pings.
     pub keep_alive_interval: Option<Duration>,
@@ -421,7 +421,8 @@ pub struct Http2 {
     /// `connection-age`: the age at which a connection is sent GOAWAY; `None` (set to 0) means
     /// never.
     pub connection_age: Option<Duration>,
-    /// `connection-age-grace`: how long in-flight requests may continue after that GOAWAY.
+    /// `connection-age-grace`: how long in-flight requests may continue after their connection has
+    /// reached `connection-age`.
     pub connection_age_grace: Duration,
     /// `connections-max`: maximum number of open connections across both ports.
     pub connections_max: usize,

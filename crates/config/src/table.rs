@@ -1,10 +1,10 @@
 //! The table of all configuration keys, and the lists of legacy Java (Spring Boot) keys that are
 //! ignored or rejected.
 //!
-//! To add a key, add a field in `settings.rs` and a row here; no other module lists keys. The
-//! row's description appears in the generated configuration reference. Each row has a typed
-//! setter, so it cannot fill a field of the wrong type. A test applies the bounds of every row,
-//! which guarantees that [`narrow`] cannot fail.
+//! To add a key, add a field in `settings.rs` and an entry in this table; no other module lists
+//! keys. The entry's description appears in the generated configuration reference. Each entry has a
+//! typed setter, so it cannot fill a field of the wrong type. A test sets every key to its minimum
+//! and maximum, which guarantees that the integer conversion in [`narrow`] cannot fail.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -690,13 +690,13 @@ const fn key(path: &'static str, default: &'static str, about: &'static str, kin
 /// Converts `number` to the type of its field.
 fn narrow<T: TryFrom<u64>>(number: u64) -> T {
     let Ok(number) = T::try_from(number) else {
-        unreachable!("the bounds of the row fit its field")
+        unreachable!("a setting's allowed range fits the integer type of its field")
     };
     number
 }
 
 fn word<T>(word: Option<T>) -> T {
-    word.expect("the row lists the words of its type")
+    word.expect("every allowed value of the setting is a variant of its enum")
 }
 
 fn above_zero(duration: Duration) -> Option<Duration> {
@@ -716,7 +716,7 @@ impl Default for Config {
     fn default() -> Self {
         let mut config = Self::blank();
         for key in KEYS {
-            key.apply(&mut config, key.default).expect("a test applies every default");
+            key.apply(&mut config, key.default).expect("every default value is valid");
         }
         config
     }

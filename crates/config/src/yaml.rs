@@ -165,8 +165,8 @@ impl Builder {
 
     /// Adds a complete node to the enclosing list or mapping.
     fn node(&mut self, node: YamlNode, anchor: usize) -> Result<(), YamlError> {
-        // `self.nodes` counts a node again for each of its ancestors, so its limit is multiplied by
-        // the maximum depth.
+        // `self.nodes` counts each YAML node once more for each of its ancestors. The limit on that
+        // counter is therefore the node limit times the maximum depth.
         self.nodes = self.nodes.saturating_add(node.size);
         if self.nodes > NODES_MAX * DEPTH_MAX || node.size > NODES_MAX {
             return unreadable(node.line, format!("more than {NODES_MAX} values"));

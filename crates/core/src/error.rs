@@ -19,7 +19,8 @@ pub enum Kind {
     Invalid,
     /// The key does not exist.
     NotFound,
-    /// `if_version` did not hold. Read again, then decide.
+    /// The key's version does not match `if_version`. The client should read the key again before
+    /// it decides whether to retry.
     Mismatch,
     /// Definitely not applied, because the node reached a limit. Back off.
     Overloaded,
@@ -76,7 +77,7 @@ pub enum Reason {
     InvalidVersion,
     /// A field or parameter that does not exist.
     UnknownField,
-    /// Something else is malformed.
+    /// The request is malformed in a way that no other reason covers.
     InvalidRequest,
     /// A limit on size or number is exceeded.
     LimitExceeded,
@@ -448,8 +449,8 @@ impl From<storage::Error> for Error {
             // The file and offset are meant for operators (admin calls and the log). `api/` hides
             // them from other clients.
             E::Corruption { .. } => Reason::Corruption,
-            // The node ran out of space or of files. Either way the write was not applied, and may
-            // succeed later.
+            // The node ran out of disk space or file descriptors. Either way the write was not
+            // applied, and may succeed later.
             E::DiskFull { .. } | E::NoHandles { .. } => Reason::DiskFull,
             E::Poisoned { .. } => Reason::ReadOnly,
             E::Invalid(_) | E::Io { .. } | E::Locked { .. } => Reason::Internal,

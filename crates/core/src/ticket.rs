@@ -1,9 +1,9 @@
 //! A cancellable one-shot channel for an in-flight command: a [`Ticket`] for the task that waits
 //! for the outcome, and a [`Caller`] for the side that executes the command.
 //!
-//! Exactly one side claims the command: either the server, to execute it, or the waiting task, to
-//! cancel it. If the cancellation wins, the command is guaranteed not to be applied. If the server
-//! wins, the outcome is unknown until the response arrives.
+//! Execution and cancellation race to claim the command, and exactly one of them succeeds. If the
+//! waiting task cancels first, the command is guaranteed not to be applied. If the server claims
+//! the command first, the outcome is unknown until the response arrives.
 //!
 //! The response includes the write's stage timings, which the [`Ticket`] reports to the waiting
 //! call ([`stages`]).
@@ -167,7 +167,8 @@ mod tests {
         assert!(!caller.take());
     }
 
-    /// A command waits for a lock, its deadline passes, and then its node stops leading.
+    /// Simulates a command that is cancelled at its deadline while it waits for a lock, and is then
+    /// requeued because its node loses leadership. The command must stay cancelled.
     #[test]
     fn command_put_back_after_its_cancel_stays_cancelled() {
         let (caller, waiting) = ticket();

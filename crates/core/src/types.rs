@@ -79,8 +79,8 @@ pub fn beyond_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
     Some(beyond)
 }
 
-/// A per-shard write sequence number. A key has the version of its last write. Zero precedes the
-/// first write, and means "absent" in conditions.
+/// A per-shard write sequence number. A key has the version of its last write. No write has version
+/// 0, so a condition uses 0 to require that the key does not exist.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(pub u64);
 

@@ -22,7 +22,8 @@ const IN_PATH: [(&str, &str); 4] = [
     ("kvstore.admin.v1.AddTokenRequest", "user"),
 ];
 
-/// Paths under this prefix mirror those of `/api/v1/kv`, but have no reserved key names.
+/// REST paths under this prefix work like those under `/api/v1/kv`, except that no key names are
+/// reserved for other endpoints.
 const KEYS_PREFIX: &str = "/api/v1/keys/";
 
 /// Field numbers in `descriptor.proto`, which make up the source location paths of comments.
@@ -161,7 +162,8 @@ fn describe_schema(name: &str, schema: &mut Value, comments: &Comments) {
         {
             property.insert("description".to_owned(), text.into());
         }
-        // Counts are declared as protobuf doubles too, but are integers in JSON.
+        // The proto files declare both durations and counts as doubles. Document the counts as
+        // integers, which is how they appear in JSON.
         if !field.ends_with("Seconds") {
             count(property);
             property.get_mut("additionalProperties").map(count);

@@ -25,8 +25,8 @@ pub struct Connection {
     pub last_token: LastToken,
 }
 
-/// Caches the last token presented on a connection, with its caller. Most connections belong to a
-/// single user, so the token only has to be hashed once.
+/// Caches the last token presented on a connection, and the user that the token authenticates. Most
+/// connections belong to a single user, so the token only has to be hashed once.
 #[derive(Default)]
 pub struct LastToken(ArcSwapOption<(Box<str>, Caller)>);
 

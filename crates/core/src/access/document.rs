@@ -117,7 +117,7 @@ pub struct User {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Token {
-    /// Its user.
+    /// The name of the user that the token authenticates.
     pub user: String,
     /// The expiry time in milliseconds, or 0 if the token never expires.
     pub ends: u64,
@@ -283,7 +283,8 @@ impl Document {
         self.delete_user_at(name, Timestamp::BEGINNING, force)
     }
 
-    /// Like [`Self::delete_user`], but also revokes all certificates issued until `now`.
+    /// Like [`Self::delete_user`], but also revokes the user's certificates that were issued at or
+    /// before `now`.
     #[doc(hidden)]
     pub fn delete_user_at(&mut self, name: &str, now: Timestamp, force: bool) -> Result<bool> {
         let had_admin = self.has_admin();
@@ -437,8 +438,8 @@ fn check_count(what: &str, count: usize) -> Result<()> {
     refuse(format!("{count} {what} were given; at most {LIST_MAX} are allowed"))
 }
 
-/// True if `name` can name a user. The rule is the same for JWT subjects, so that every subject can
-/// be disabled.
+/// True if `name` is a valid user name. JWT subjects follow the same rule, so that an admin can
+/// block any subject by creating a disabled user with that name.
 pub(super) fn is_user_name(name: &str) -> bool {
     (1..=USER_NAME_MAX).contains(&name.len())
         && name.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ')

@@ -1,9 +1,10 @@
-//! Bounds how long a node trusts its copy of the access document.
+//! Bounds how long a node trusts its copy of the access document (the users, roles and tokens).
 //!
 //! A node that is partitioned, or that restarts without its peers, cannot learn of a revocation.
-//! The node therefore confirms its copy with a quorum at intervals (`node/users.rs`), and each
-//! confirmation extends a deadline. After the deadline, only the operator is trusted, because the
-//! operator is not defined in the document.
+//! The node therefore periodically confirms with a quorum that its copy is current
+//! (`node/users.rs`), and each confirmation extends a deadline. After the deadline, the node trusts
+//! only operators (clients that hold the cluster secret), whose permissions do not depend on the
+//! access document.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -20,14 +21,15 @@ const UNLIMITED: u64 = u64::MAX;
 pub struct Freshness(AtomicU64);
 
 impl Default for Freshness {
-    /// Trusts the document without a limit.
+    /// Trusts the access document indefinitely.
     fn default() -> Self {
         Self(AtomicU64::new(UNLIMITED))
     }
 }
 
 impl Freshness {
-    /// Trusts the document until the monotonic time `deadline`, or without a limit if it is `None`.
+    /// Trusts the access document until the monotonic time `deadline`, or indefinitely if
+    /// `deadline` is `None`.
     pub fn trust_until(&self, deadline: Option<Duration>) {
         let millis = deadline.and_then(|deadline| u64::try_from(deadline.as_millis()).ok());
         self.0.store(millis.unwrap_or(UNLIMITED), Ordering::Release);

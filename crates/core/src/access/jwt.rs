@@ -36,8 +36,9 @@ const KEYS_MAX: usize = 64;
 /// Tolerated clock skew between the issuer and this node.
 const LEEWAY: Duration = Duration::from_mins(1);
 
-/// Upper bound for a token's expiry. It is below `Timestamp::NEVER`, because a caller with that
-/// expiry skips revalidation, and would stay valid after its signing key was removed.
+/// Upper bound for a token's expiry. It is below `Timestamp::NEVER`, because a credential that
+/// never expires skips revalidation, so the token would stay valid after its signing key was
+/// removed.
 const EXPIRY_MAX: Timestamp = Timestamp::from_millis(Timestamp::NEVER.as_millis() - 1);
 
 /// Number of cache slots. The cached tokens take at most 16 MiB.
@@ -177,8 +178,9 @@ impl IssuerKeys {
         }
     }
 
-    /// Returns the caller for `token` at `now`. Uses the cached caller if `is_current` accepts it.
-    /// Otherwise calls `find` with the token's claims, or with the reason why the token is invalid.
+    /// Authenticates `token` at time `now`. Returns the cached `Caller` if `is_current` accepts it.
+    /// Otherwise returns the result of `find`, which receives either the token's claims or the
+    /// reason why the token is invalid.
     pub(super) fn caller(
         &self,
         token: &str,
@@ -187,7 +189,7 @@ impl IssuerKeys {
         find: impl FnOnce(Result<&Arc<Claims>, &'static str>) -> Result<Caller, Error>,
     ) -> Result<Caller, Error> {
         let hash = xxh3_64_with_seed(token.as_bytes(), self.seed);
-        let place = usize::try_from(hash % CACHE_SLOTS as u64).expect("a small number");
+        let place = usize::try_from(hash % CACHE_SLOTS as u64).expect("the index fits in usize");
         let before = self.remembered[place].load();
         let before = before.as_ref().filter(|it| *it.token == *token);
         if let Some(before) = before.filter(|it| is_current(&it.caller)) {
@@ -208,7 +210,8 @@ impl IssuerKeys {
     ///
     /// # Errors
     ///
-    /// Returns the reason, which is only meant for this node's log.
+    /// Returns the reason why the token is invalid. The reason is meant for this node's log, and
+    /// not for the client.
     fn read(&self, token: &str, now: Timestamp) -> Result<Claims, &'static str> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err("the JWT is too long");
@@ -274,7 +277,8 @@ fn includes(claim: &Value, expected: &str) -> bool {
 }
 
 /// Returns the claim at `path`. A dot either selects a nested field or is part of a name, as in
-/// `kubernetes.io.namespace` or a URL. Longer names take precedence.
+/// `kubernetes.io.namespace` or a URL. If `path` can be split in several ways, the longest matching
+/// field name wins.
 fn claim_at<'a>(claims: &'a Map<String, Value>, path: &str) -> Option<&'a Value> {
     claims.get(path).or_else(|| {
         let nested = |at: usize| claim_at(claims.get(&path[..at])?.as_object()?, &path[at + 1..]);

@@ -4,9 +4,9 @@
 //! permissions as key intervals. A call therefore never waits for the meta group, a lock or the
 //! disk.
 //!
-//! Permissions can be revoked while a stream is open, so each table has a generation number. Before
-//! each operation, a stream calls [`Access::renew`], which looks the caller up again if the
-//! generation has changed.
+//! Permissions can be revoked while a stream is open, so the table has a generation number, which
+//! increases each time the table is rebuilt. Before each operation, a stream calls
+//! [`Access::renew`], which authenticates the client again if the table has been rebuilt.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -70,7 +70,8 @@ pub(super) struct AuthenticatedCaller {
     pub(super) shown: CredentialKind,
     pub(super) limits: Option<Arc<Limits>>,
     pub(super) calls: Calls,
-    /// The generation of the lookup table from which these permissions were resolved.
+    /// The generation (rebuild count) of the lookup table from which these permissions were
+    /// resolved.
     number: u64,
 }
 
@@ -102,7 +103,8 @@ struct Table {
     limits: HashMap<Arc<str>, Arc<Limits>>,
     /// Call counters by user, including [`ANONYMOUS`] and [`OTHERS`].
     calls: BTreeMap<Arc<str>, Calls>,
-    /// The anonymous caller, indexed by whether the connection requires authentication.
+    /// The permissions of a client without a credential: index 1 for connections that require
+    /// authentication, and index 0 for all other connections.
     anonymous: [Caller; 2],
     number: u64,
 }
@@ -216,8 +218,8 @@ impl Table {
         caller.cloned().ok_or_else(|| self.unknown())
     }
 
-    /// Returns the caller for a certificate with this issue and expiry time, if `name` maps to a
-    /// user.
+    /// Authenticates a client certificate with the given issue and expiry times, if the certificate
+    /// name `name` maps to a user.
     fn certificate(
         &self,
         name: &str,
@@ -233,7 +235,7 @@ impl Table {
         }
     }
 
-    /// Returns the caller for a JWT's subject, with those of its roles that exist in this cluster.
+    /// Authenticates a JWT's subject. Roles that the JWT lists but this cluster lacks are ignored.
     fn signed(&self, claims: &Arc<Claims>, now: Timestamp) -> Result<Caller> {
         let Some(people) = &self.people else { return Err(self.unknown()) };
         let refused = if now >= claims.ends {
@@ -284,8 +286,8 @@ impl Table {
 /// This node's view of the cluster's users. Thread-safe.
 pub struct Access {
     table: ArcSwap<Table>,
-    /// The current generation. Stored after the table, so that a reader who sees a new generation
-    /// also sees the new table.
+    /// The lookup table's generation, which increases with each rebuild. It is updated after the
+    /// table, so that a thread that sees the new number also sees the new table.
     number: AtomicU64,
     secrets: ArcSwap<Secrets>,
     issuer: ArcSwapOption<IssuerKeys>,
@@ -458,8 +460,8 @@ impl Access {
                 found.ok_or_else(|| table.unknown())?
             }
             CredentialKind::Signed(claims) => table.signed(claims, now)?,
-            // An operator is not defined in the document, and stays valid for the connection's
-            // lifetime.
+            // Authentication with the cluster secret does not depend on the access document, so it
+            // stays valid for the connection's lifetime.
             CredentialKind::Proof => return Ok(()),
         };
         *caller = renewed;

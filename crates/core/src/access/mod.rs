@@ -56,7 +56,7 @@ use crate::storage::KeyRange;
 use crate::types::{Key, Value};
 use crate::util::time::Timestamp;
 
-/// The prefix of certificate names that map directly to the user named after the prefix.
+/// A certificate name of the form `URI:kvstore:user:NAME` authenticates the user `NAME`.
 const USER_URI_PREFIX: &str = "URI:kvstore:user:";
 
 /// The error metadata field that identifies the denied key in the audit log. See [`hash_of_key`].
@@ -139,7 +139,7 @@ impl fmt::Debug for Caller {
 /// A permission that a call requires.
 #[derive(Debug, Clone, Copy)]
 pub enum Permission<'a> {
-    /// To be authenticated, or to have at least one permission anonymously.
+    /// The client must be authenticated, unless anonymous clients have at least one permission.
     Known,
     /// To read the value under a key.
     Read(&'a Key),

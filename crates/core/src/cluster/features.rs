@@ -6,8 +6,8 @@
 //! version (`state/version`). A node uses a [`Feature`] only once the cluster has reached the
 //! version that introduces it.
 //!
-//! A release that adds a feature also adds a cluster version, unless the previous release's version
-//! has no features yet.
+//! A release that adds a feature must also add a cluster version. The exception is when no feature
+//! is gated on the previous release's cluster version yet.
 
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +23,7 @@ pub(super) const NEWEST: u32 = 3;
 pub enum Feature {
     /// Commands with conditions on many keys.
     Transactions,
-    /// Restoring a backup's rows through the log.
+    /// Restoring a backup by replicating its data through the Raft log.
     Restores,
     /// Per-shard change logs for watches.
     Watch,
@@ -37,7 +37,8 @@ pub enum Feature {
     DeterministicDeletes,
     /// Splits that carry the source shard's clock over to the new shards.
     SplitClock,
-    /// Write barriers that concurrent snapshots and backups share.
+    /// Concurrent snapshots and backups can share one write barrier (a brief pause of a shard's
+    /// writes).
     SharedBarriers,
 }
 

@@ -78,13 +78,13 @@ impl Share {
 /// A node's target load, in replicas.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Load {
-    /// Its share, rounded down.
+    /// The node's fair share of all replicas, rounded down.
     pub floor: usize,
-    /// Its share, rounded up.
+    /// The node's fair share of all replicas, rounded up.
     pub ceil: usize,
-    /// The maximum number of replicas on the node: 25 % above the share, or one more than the
-    /// rounded-up share, whichever is larger. Small clusters need the extra replica, because
-    /// replicas would otherwise have to be swapped just to free capacity.
+    /// The maximum number of replicas on the node: 25 % above its fair share, or one more than the
+    /// rounded-up share, whichever is larger. Without that extra slot, nodes in a small cluster
+    /// would have to swap replicas just to free capacity.
     pub bound: usize,
 }
 
@@ -164,8 +164,8 @@ fn zones(members: &Members) -> Vec<usize> {
     members.values().map(number).collect()
 }
 
-/// Returns the smallest per-zone limits that allow `replicas` replicas to be placed. There must be
-/// at least that many nodes.
+/// Returns the smallest per-zone limits that allow `replicas` replicas to be placed. The zones must
+/// have at least `replicas` nodes in total.
 fn zone_limits(nodes_of: &[Vec<usize>], replicas: usize) -> Vec<usize> {
     let limits = |most: usize| nodes_of.iter().map(move |nodes| nodes.len().min(most));
     let enough = (1..replicas).find(|most| limits(*most).sum::<usize>() >= replicas);
@@ -187,7 +187,8 @@ fn water_fill(total: Share, buckets: &[WeightedBucket]) -> Vec<Share> {
     let mut left = total;
     let mut weight: u128 = buckets.iter().map(|bucket| bucket.weight).sum();
     let mut full = vec![false; buckets.len()];
-    // A full bucket leaves more for the other buckets, which may then fill up too.
+    // Capping a bucket at its limit raises the shares of the other buckets, which may then reach
+    // their limits too.
     loop {
         let fills = |bucket: &WeightedBucket| {
             left.numerator * bucket.weight >= bucket.limit * weight * left.denominator

@@ -10,8 +10,8 @@
 //! * for each initial member, ordered by name: its name (varint length, then the bytes) and its
 //!   incarnation (16 bytes).
 //!
-//! The identity is thus tied to exactly these data directories, and a wiped directory belongs to no
-//! cluster. Nodes that join later adopt the identity.
+//! The cluster identity is thus tied to the data directories of the initial members, and a wiped
+//! directory belongs to no cluster. Nodes that join later adopt the identity.
 //!
 //! # Membership revisions
 //!

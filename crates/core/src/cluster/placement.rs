@@ -30,8 +30,9 @@
 //! * If a weight is lowered, the replicas above the new bound move.
 //! * If the replication factor is lowered, nothing moves, and the most loaded nodes drop replicas.
 //!
-//! The first node of each shard is its preferred leader. The order is less stable than the replica
-//! set, because a leadership transfer is cheap. It changes whenever that balances leaders better.
+//! The first node in each shard's node list is its preferred leader. The list is reordered whenever
+//! that balances leaders better, because a leadership transfer is cheap. The order therefore
+//! changes more often than the replica set.
 //!
 //! The three constraints take priority. Additional replicas move only if a bound or zone limit
 //! could not be met otherwise:
@@ -47,10 +48,11 @@
 //! by Mirrokni's theorem). The papers therefore cannot guarantee that only the new node gains
 //! replicas.
 //!
-//! A move costs a database gigabytes of transfer, whereas it costs a cache only a miss, and the
-//! meta group stores the placement anyway. We therefore take the previous placement as an input,
-//! and use the ring only to choose among the allowed nodes. This also fills nodes exactly to their
-//! share, and reserves the headroom above it for replicas that would otherwise have to move.
+//! Moving a replica transfers gigabytes, whereas reassigning a key in a cache costs only a cache
+//! miss. We therefore start from the previous placement, which the meta group stores anyway, and
+//! use the ring only to choose among the allowed nodes. This approach also fills each node exactly
+//! to its fair share. The capacity between a node's share and its load bound is reserved for
+//! replicas that would otherwise have to move.
 //!
 //! # Steps
 //!
@@ -60,13 +62,13 @@
 //! 4. `relieve` the nodes that are above their bound, and `fill` again.
 //! 5. `lead` orders the nodes of each shard.
 //!
-//! Filling picks the first node on the ring whose load is below a threshold. It tries the
-//! rounded-down share, then the rounded-up share, then the bound. Claiming uses the same thresholds
-//! in reverse order.
+//! The `fill` step picks the first node on the ring whose replica count is below a threshold. The
+//! threshold is first the node's share rounded down, then its share rounded up, and finally its
+//! load bound. The `claim` step uses the same thresholds in reverse order.
 //!
-//! If all candidate nodes for a replica are at their bound, `fill_by_chain` shifts replicas along
-//! the shortest augmenting path of the corresponding flow network. Such a path always exists,
-//! because the shares themselves form a flow that satisfies all limits.
+//! If all candidate nodes for a replica are at their load bound, `fill_by_chain` shifts replicas
+//! along the shortest augmenting path of the corresponding flow network. Such a path always exists,
+//! because giving every node exactly its fair share is a feasible flow.
 //!
 //! Used by `state`, which the meta group stores.
 
@@ -101,7 +103,7 @@ pub struct Epoch(pub u64);
 pub struct Placement {
     /// The placement's sequence number.
     pub epoch: Epoch,
-    /// The topology for which it was made.
+    /// The topology from which this placement was computed.
     pub topology: Topology,
     /// The nodes of each shard, in order of leader preference.
     pub shards: Vec<Vec<NodeName>>,
@@ -143,7 +145,7 @@ struct Plan {
     ring: Ring,
     /// The position of each shard on the ring.
     places: Vec<u64>,
-    /// The nodes of each shard; `None` where one is missing.
+    /// The nodes of each shard. `None` marks a replica that has not been assigned to a node yet.
     shards: Vec<Vec<Option<usize>>>,
     /// The shards of each node.
     held: Vec<BTreeSet<usize>>,
@@ -205,7 +207,7 @@ impl Plan {
         let nodes = &mut self.shards[shard];
         while nodes.len() > self.spread.replicas {
             let gap = nodes.iter().rposition(Option::is_none);
-            nodes.remove(gap.expect("there are more places than nodes"));
+            nodes.remove(gap.expect("a node list longer than the replica count has an empty slot"));
         }
         nodes.resize(self.spread.replicas, None);
     }
@@ -216,7 +218,7 @@ impl Plan {
         let candidates = candidates.filter(|(_, node)| among(self, *node));
         let (index, _) = candidates
             .max_by_key(|(_, node)| self.excess(*node))
-            .expect("there are more than the limit, which is not negative");
+            .expect("a shard that exceeds a replica limit has a replica to drop");
         self.put(Slot { shard, index }, None);
     }
 
@@ -285,8 +287,8 @@ impl Plan {
         }
     }
 
-    /// Lets each node that joined or gained weight take its share from nodes that exceed their
-    /// share.
+    /// Moves replicas to each node that joined or gained weight, up to that node's fair share. The
+    /// replicas come from nodes that hold more than their own share.
     fn claim(&mut self, before: &Members, now: &Members) {
         for (node, (name, member)) in now.iter().enumerate() {
             let gained = before.get(name).is_none_or(|it| it.weight < member.weight);
@@ -319,7 +321,7 @@ impl Plan {
         }
     }
 
-    /// Removes the replicas by which each node exceeds its bound.
+    /// Unassigns the excess replicas of every node that is above its load bound.
     fn relieve(&mut self) {
         for node in 0..self.held.len() {
             let excess = self.held[node].len().saturating_sub(self.spread.loads[node].bound);

@@ -67,14 +67,14 @@ pub fn key_hash(key: &[u8]) -> u64 {
 /// Returns the index of the slice that contains `hash`, out of `slices` equal slices.
 pub fn slice_of(hash: u64, slices: u32) -> u32 {
     let slice = (u128::from(hash) * u128::from(slices)) >> 64;
-    u32::try_from(slice).expect("a slice is below their number")
+    u32::try_from(slice).expect("a slice index is less than the slice count")
 }
 
-/// Returns the start of each of `shards` slices, by the arithmetic of [`slice_of`].
+/// Returns each shard's position on the ring: the lowest hash that [`slice_of`] maps to the shard.
 pub(super) fn shard_positions(shards: usize) -> Vec<u64> {
     let shards = shards as u128;
     let start = |shard: u128| u64::try_from((shard << 64).div_ceil(shards));
-    (0..shards).map(|shard| start(shard).expect("a shard is less than their number")).collect()
+    (0..shards).map(|shard| start(shard).expect("a ring position fits in 64 bits")).collect()
 }
 
 #[cfg(test)]

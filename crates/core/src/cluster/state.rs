@@ -76,8 +76,8 @@ pub const NODES_MAX: usize = 1_024;
 /// failures.
 const META_VOTERS_MAX: usize = 5;
 
-/// Maximum number of replicas that a node receives concurrently. With two, rebalancing would finish
-/// sooner, but client calls would slow down by the same factor (`benches/README.md`).
+/// Maximum number of replicas that a node receives concurrently. A limit of two would speed up
+/// rebalancing, but would slow down client calls by the same factor (`benches/README.md`).
 const ARRIVING_MAX: usize = 1;
 
 /// A replica's Raft node id.
@@ -142,7 +142,7 @@ pub struct NodeRecord {
     /// Set while the node has been unreachable for a long time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub absence: Option<Absence>,
-    /// The number of the node's meta group replica.
+    /// The Raft node id of this node's replica in the meta group.
     pub meta: ReplicaNumber,
     /// The node's release, or `None` until the node has reported it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -266,7 +266,8 @@ pub struct JoiningNode {
     pub program: Option<Release>,
     /// The node's meta group replica, if that replica has lost its data.
     pub lost_meta: Option<ReplicaNumber>,
-    /// True if the node is retrying after it has waited to rejoin under its old name.
+    /// True if this request is a retry by a wiped node that has been waiting for permission to
+    /// rejoin under its old name.
     pub returns: bool,
 }
 
@@ -348,8 +349,8 @@ impl ClusterState {
         (1..).zip(names.into_iter().cloned()).take(count).collect()
     }
 
-    /// Returns the replica number that `node`, which is one of the initial members `founders`, has
-    /// in the meta group.
+    /// Returns the Raft node id of `node` in the meta group. `node` is one of `founders`, the
+    /// cluster's initial members.
     pub fn first_meta_replica<'a>(
         founders: impl IntoIterator<Item = &'a NodeName>,
         node: &NodeName,
@@ -517,7 +518,8 @@ impl ClusterState {
             reached.contains(*node) && arriving.get(*node).copied().unwrap_or(0) < ARRIVING_MAX
         };
         let (add, remove) = if missing.is_empty() {
-            // No planned node lacks a replica, so only remove a surplus replica.
+            // Every node in the shard's planned placement already has a replica, so the change only
+            // removes a surplus replica.
             let (replica, _) = extra.first()?;
             (None, Some(**replica))
         } else {

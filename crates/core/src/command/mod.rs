@@ -175,7 +175,7 @@ pub enum Outcome {
     },
     /// The values are stored.
     PutMany {
-        /// Their number.
+        /// The number of values stored.
         count: u32,
     },
     /// The first `done` keys of the list were deleted, except for keys with a version above `upto`.
@@ -184,7 +184,7 @@ pub enum Outcome {
         done: u32,
         /// The number of keys that were removed.
         deleted: u32,
-        /// The highest version that was eligible for deletion.
+        /// The version limit that was applied: keys with a higher version were kept.
         upto: Version,
     },
     /// The outcome of a single-shard transaction.
@@ -206,7 +206,7 @@ pub enum Outcome {
     Tick,
     /// The result of a split step.
     Split {
-        /// False if a later attempt has begun.
+        /// False if the step was rejected because a newer attempt to split the shard has begun.
         done: bool,
     },
     /// The shard is closed for writes because of a split; nothing changed. The write must go to the

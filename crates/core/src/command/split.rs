@@ -12,8 +12,8 @@ use crate::types::Version;
 /// One step of a shard split, applied to the source or to a child shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Split {
-    /// Starts a copy attempt on the source. The source accepts writes during the copy, even if an
-    /// earlier attempt had closed it.
+    /// Starts an attempt to copy the source shard's data. The source shard accepts writes during
+    /// the copy, even if an earlier attempt had closed it for writes.
     Begin {
         /// The attempt.
         attempt: u64,
@@ -23,7 +23,7 @@ pub enum Split {
         /// The attempt.
         attempt: u64,
     },
-    /// A child shard discards all its rows, and waits for the rows of this attempt.
+    /// A child shard discards all its data, and waits for the data that this split attempt copies.
     Receive {
         /// The attempt.
         attempt: u64,
@@ -40,9 +40,9 @@ pub enum Split {
     /// Aligns a child shard's clock with the source's clock, so that a key which has expired in the
     /// source does not reappear in the child. Needs cluster version 3.
     ///
-    /// On the first such step of an attempt, the child records its current time as the *origin*.
-    /// The TTLs of all copied rows are measured from the origin. Every such step advances the
-    /// child's clock to at least `elapsed_ms` after the origin.
+    /// On the first `AlignClock` step of a split attempt, the child shard records its current time
+    /// as the *origin*, from which the TTLs of all copied rows are measured. Every `AlignClock`
+    /// step advances the child's clock to at least `elapsed_ms` after the origin.
     AlignClock {
         /// The attempt.
         attempt: u64,
@@ -54,7 +54,8 @@ pub enum Split {
     Serve {
         /// The attempt.
         attempt: u64,
-        /// The source's latest version. The child shard continues numbering from there.
+        /// The last key version that the source shard assigned. The child shard assigns higher
+        /// versions to its own writes.
         last_version: Version,
     },
 }
@@ -66,9 +67,9 @@ pub struct CopiedRow {
     pub key: Bytes,
     /// The value in the engine; `None`: the source has deleted the row.
     pub value: Option<Bytes>,
-    /// Milliseconds until the row expires, or `None` if it never expires. The time is measured from
-    /// the origin that [`Split::AlignClock`] recorded. If the attempt had no such step, it is
-    /// measured from the timestamp of the log entry that carries the row.
+    /// Milliseconds until the row expires, or `None` if it never expires. The TTL starts at the
+    /// time that the first [`Split::AlignClock`] step recorded. If the split attempt had no
+    /// `AlignClock` step, the TTL starts at the timestamp of the log entry that carries the row.
     pub lives_ms: Option<u64>,
 }
 

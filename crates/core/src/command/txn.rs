@@ -47,7 +47,7 @@ pub struct Condition {
 pub enum Predicate {
     /// The key has this version. [`Version::ABSENT`]: it does not exist.
     Version(Version),
-    /// The key exists, or it does not.
+    /// Requires that the key exists (`true`) or does not exist (`false`).
     Exists(bool),
     /// The key has this value, of the same kind and byte for byte.
     Value(Value),
@@ -127,7 +127,7 @@ pub enum OperationResult {
     Delete(bool),
     /// The key as it was before the transaction.
     Get(Option<FoundValue>),
-    /// The number is stored.
+    /// An add operation stored the new sum.
     Add {
         /// The sum.
         sum: i64,

@@ -9,9 +9,9 @@
 //! | settle | primary | returns the decision; if there is none yet, aborts the transaction permanently |
 //! | forget | primary | deletes the decisions that all participants have applied |
 //!
-//! The first entry about a transaction in the primary's log decides it. Any node can therefore
-//! resolve a transaction at any time, and correctness never depends on a timeout. `router/txn`
-//! describes the complete protocol.
+//! The first commit or abort of a transaction in the primary shard's log decides its outcome. Any
+//! node can therefore resolve a transaction at any time, and correctness never depends on a
+//! timeout. `router/txn` describes the complete protocol.
 //!
 //! # Encoding
 //!
@@ -41,7 +41,8 @@ pub struct TxnId(pub u128);
 /// The sequence number that a shard assigns when it prepares a transaction. It is never reused.
 pub type PrepareNumber = u64;
 
-/// The prepare number of each participant.
+/// For each participant shard, the sequence number that it assigned when it prepared the
+/// transaction.
 pub type PrepareNumbers = Vec<(ShardId, PrepareNumber)>;
 
 /// The result or error of an operation, computed during prepare.
@@ -102,7 +103,7 @@ pub struct Commit {
     pub not_after: Timestamp,
     /// The fingerprint of the entire transaction, which identifies an idempotent retry.
     pub fingerprint: [u8; 16],
-    /// The prepare numbers of all participants.
+    /// The sequence number that each participant assigned when it prepared the transaction.
     pub votes: PrepareNumbers,
     /// The conditions and operations on the primary shard's keys.
     pub part: Txn,
@@ -132,7 +133,7 @@ pub struct ParticipantResults {
 pub struct CommitDecision {
     /// True if all conditions held.
     pub succeeded: bool,
-    /// The participant's prepare number.
+    /// The sequence number that the participant assigned when it prepared the transaction.
     pub vote: PrepareNumber,
 }
 
@@ -141,7 +142,7 @@ pub struct CommitDecision {
 pub enum TxnStepResult {
     /// The keys are locked.
     Prepared {
-        /// The participant's prepare number.
+        /// The unique sequence number that the participant assigned to this prepare step.
         vote: PrepareNumber,
         /// The indexes of the failed conditions within the sub-transaction.
         failed: Vec<u32>,
@@ -156,7 +157,8 @@ pub enum TxnStepResult {
         /// The outcome of the entire transaction.
         outcome: TxnOutcome,
     },
-    /// The primary shard's clock is outside the transaction's commit window.
+    /// The commit was rejected because, by the primary shard's clock, its deadline has passed or is
+    /// too far in the future.
     Late {
         /// The primary shard's current time.
         clock: Timestamp,
@@ -168,7 +170,8 @@ pub enum TxnStepResult {
         /// For a committed transaction, whether all its conditions held. `None` if the transaction
         /// aborted.
         succeeded: Option<bool>,
-        /// The participants' prepare numbers, as recorded with the commit decision.
+        /// The sequence numbers of the participants' prepare steps, as recorded with the commit
+        /// decision.
         votes: PrepareNumbers,
     },
     /// The step was applied, either now or earlier.
@@ -363,7 +366,7 @@ impl TxnStepResult {
     }
 }
 
-/// Appends the encoded prepare numbers to `buffer`.
+/// Encodes the sequence numbers of the participants' prepare steps, and appends them to `buffer`.
 #[doc(hidden)]
 pub fn put_votes(buffer: &mut Vec<u8>, votes: &[(ShardId, PrepareNumber)]) {
     put_varint(buffer, votes.len() as u64);

@@ -51,8 +51,9 @@ const COUNTERS: [(&str, &str, f64); 17] = [
     ("stops", "stops", 1.0),
 ];
 
-/// The help text of each family, by its name without the prefix and `_total`. A counter shares the
-/// entry of its gauge, unless it has a different unit and therefore a different name.
+/// The help text of each metric family, keyed by its name without the prefix and `_total`. A
+/// statistic that is exported as both a gauge and a counter has one entry, unless the two metrics
+/// have different units and therefore different names.
 const HELP: [(&str, &str); 41] = [
     ("background_failures", "Background flushes and compactions that failed"),
     ("cache_block_bytes", "Bytes of blocks in the block cache"),
@@ -110,7 +111,8 @@ pub struct EngineCollector {
 #[derive(Default)]
 struct MonotonicCounter {
     last: f64,
-    /// The counts of closed engines, which the statistic no longer includes.
+    /// The amount that engines contributed to the statistic before they were closed. The current
+    /// statistic no longer includes this amount.
     closed: f64,
 }
 

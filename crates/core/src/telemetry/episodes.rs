@@ -37,7 +37,7 @@ struct OpenEpisode {
     last: Instant,
 }
 
-/// A finished episode.
+/// A summary of a finished episode (a period during which a condition such as a full disk held).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EpisodeSummary {
     /// How often the condition was observed.

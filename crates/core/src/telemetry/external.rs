@@ -38,8 +38,8 @@ impl HistogramState {
 }
 
 impl ExternalHistogram {
-    /// Creates an empty histogram with `bounded` finite buckets and `+Inf`. One exported unit
-    /// equals `units_in_one` recorded units.
+    /// Creates an empty histogram with `bounded` finite buckets and `+Inf`. Recorded values are
+    /// divided by `units_in_one` on export, for example by 1e6 to convert microseconds to seconds.
     pub(super) fn new(name_and_help: (&str, &str), units_in_one: f64, bounded: usize) -> Self {
         Self { desc: desc(name_and_help, &[]), units_in_one, bounded, kept: Arc::default() }
     }

@@ -65,7 +65,7 @@ pub struct ComponentHealth {
 }
 
 impl ComponentHealth {
-    /// Creates a leaf without details.
+    /// Creates a health report without details or subcomponents.
     pub fn new(status: Status) -> Self {
         Self { status, details: Map::new(), components: BTreeMap::new() }
     }

@@ -37,9 +37,9 @@ const LINES_MAX: usize = 16_384;
 /// Maximum time to wait for a blocked destination at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The openraft modules that log an error whenever a Raft group stops. They are muted because a
-/// stop during shutdown is normal, and any other stop terminates the node, which logs the cause
-/// itself.
+/// The openraft modules that log an error whenever a Raft group stops. They are muted because it is
+/// normal for groups to stop during shutdown. If a group stops at any other time, the node logs the
+/// cause itself and terminates.
 const SHUTDOWN_TARGETS: [&str; 5] = [
     "openraft::core::heartbeat::worker",
     "openraft::core::raft_core",
@@ -140,7 +140,8 @@ where
     let (output, worker) = queued(lines, "log-output");
     let dropped = vec![output.error_counter()];
     let mut guard = LogGuard { dropped, workers: vec![worker], lost, file: None };
-    // Open the main log first, so that a new directory for both logs is not private.
+    // Open the main log before the audit log. If both are in a directory that does not exist yet,
+    // opening the audit log first would create that directory with owner-only permissions.
     let file = options.file.as_ref().map(|path| LogFile::open(path, Readers::Umask)).transpose()?;
     let audit = match &options.audit {
         Some(path) => Some(guard.keep(LogFile::open(path, Readers::Owner)?, path, "log-audit")),

@@ -36,7 +36,7 @@ pub struct Subject {
 }
 
 impl Subject {
-    /// Creates the subject for a single key or a key prefix.
+    /// Creates the key summary of a call that accesses a single key or a key prefix.
     pub fn of(key: &str) -> Self {
         let length = key.floor_char_boundary(KEY_BYTES_MAX);
         let mut bytes = [0; KEY_BYTES_MAX];
@@ -44,7 +44,8 @@ impl Subject {
         Self { bytes, length, is_cut: length < key.len(), more: 0 }
     }
 
-    /// Creates the subject for `count` keys, of which `key` is the first. `count` may be zero.
+    /// Creates the key summary of a call that accesses `count` keys, of which `key` is the first.
+    /// `count` may be zero.
     pub fn first_of(key: Option<&str>, count: usize) -> Self {
         Self { more: count.saturating_sub(1), ..Self::of(key.unwrap_or_default()) }
     }
@@ -64,7 +65,7 @@ pub struct FinishedCall {
     pub started: Instant,
     /// The duration on this node.
     pub took: Duration,
-    /// The stages of the call's write, if a write was applied.
+    /// The per-stage latencies of the call's write, if a write was applied.
     pub stages: Option<Stages>,
     /// The error reason, if the call was rejected or failed.
     pub reason: Option<&'static str>,
@@ -235,7 +236,8 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// Records a call that began at `started` and took `ms` milliseconds. The key is also `ms`.
+    /// Records a call that began at `started` and took `ms` milliseconds. The call's key is its
+    /// duration as a decimal string, so that tests can identify the call.
     fn note(list: &SlowList, started: Instant, ms: u32) {
         let subject = Subject::of(&ms.to_string());
         let (op, took) = (Op::Put, MS * ms);

@@ -7,8 +7,9 @@
 //! | `majority` | the entry is durable on a quorum, and thus committed |
 //! | `apply` | the leader has applied the entry |
 //!
-//! All commands in an entry share one [`EntryTimings`] for the last three stages. Each command
-//! therefore costs one subtraction and two relaxed atomic adds, without locks or allocations.
+//! All commands in a log entry share one [`EntryTimings`] for the `log`, `majority` and `apply`
+//! stages. Recording a command's latency therefore costs one subtraction and two relaxed atomic
+//! adds, without locks or allocations.
 //!
 //! [`timed`] runs a call and returns the stage timings of the write that the call waited for. The
 //! write's `Ticket` (the future for its outcome) passes the timings through a task-local variable.
@@ -31,13 +32,14 @@ const NAMES: [&str; 4] = ["queue", "log", "majority", "apply"];
 /// The time that a write spent in each stage between being queued and being applied.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stages {
-    /// Until the leader added the write to a log entry.
+    /// Time from enqueuing the write until the leader added it to a log entry.
     pub queue: Duration,
-    /// Until the entry was durable on the leader.
+    /// Time from creating the log entry until it was durable on the leader.
     pub log: Duration,
-    /// Until the entry was durable on a quorum. Zero if the leader was the last to sync.
+    /// Time from the leader's sync until the entry was durable on a quorum. Zero if the leader was
+    /// the last to sync.
     pub majority: Duration,
-    /// Until the leader had applied the entry.
+    /// Time from the commit until the leader had applied the entry.
     pub apply: Duration,
 }
 
@@ -126,8 +128,8 @@ impl Default for StageTimings {
 }
 
 impl StageTimings {
-    /// Records the stages of an entry's commands. `queued` yields each enqueue time with the number
-    /// of commands that were enqueued then.
+    /// Records the stage latencies of all commands in a log entry. `queued` yields pairs of an
+    /// enqueue time and the number of commands enqueued at that time.
     pub fn count(&self, entry: &EntryTimings, queued: impl Iterator<Item = (Instant, u64)>) {
         let [queue, log, majority, apply] = &*self.timings;
         let mut all = 0;

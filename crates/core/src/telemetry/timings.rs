@@ -68,7 +68,7 @@ impl Timings {
         self.record_many(duration, 1);
     }
 
-    /// Records `duration` with a count of `times`.
+    /// Records `times` samples that each have the value `duration`.
     #[inline]
     pub fn record_many(&self, duration: Duration, times: u64) {
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);

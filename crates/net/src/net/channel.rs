@@ -34,8 +34,8 @@ pub async fn open(endpoint: &Endpoint, keep_alive: KeepAlive) -> Result<Channel,
 }
 
 /// Creates a gRPC channel over `stream`, an open connection to `endpoint`. Once the connection
-/// closes, calls fail with [`ChannelClosed`], because a connection that tonic reopened would not be
-/// authenticated.
+/// closes, calls fail with [`ChannelClosed`]. The channel does not let tonic reconnect, because the
+/// new connection would not be authenticated.
 pub async fn open_over<S>(
     endpoint: &Endpoint,
     keep_alive: KeepAlive,

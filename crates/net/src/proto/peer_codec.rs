@@ -1,8 +1,9 @@
 //! Decodes the messages between nodes, with a limit on the number of list elements.
 //!
-//! A size limit does not bound the memory of a decoded message: an empty frame takes 2 bytes on the
-//! wire and 72 bytes in memory. [`decode`] therefore counts a message's fields before it allocates
-//! anything. Both gRPC and direct lanes use it.
+//! A limit on the encoded size does not bound the memory of a decoded message: an empty frame takes
+//! 2 bytes on the wire and 72 bytes in memory. [`decode`] therefore counts a message's fields
+//! before it allocates anything. It is used both for gRPC and for the direct peer connections that
+//! bypass gRPC.
 
 use std::marker::PhantomData;
 
@@ -18,27 +19,28 @@ use super::raft;
 /// A message of the peer protocol.
 pub trait PeerMessage: Message + Default + 'static {
     /// Maximum number of fields, counting each list element as a field. The default is four times
-    /// the largest valid batch of frames or list of members.
+    /// the length of the longest valid list of frames or cluster members.
     const FIELDS_MAX: usize = 4 << 10;
 
-    /// The number of the field whose embedded message has a list, and is therefore counted too.
+    /// The protobuf field number of an embedded message that contains a list. The fields of that
+    /// message also count toward `FIELDS_MAX`.
     const NESTED_LIST: Option<u32> = None;
 }
 
 impl PeerMessage for raft::HandshakeRequest {
-    /// `hello`, with the member names.
+    /// Field 1 is the `hello` message, which lists the member names.
     const NESTED_LIST: Option<u32> = Some(1);
 }
 
 impl PeerMessage for raft::HandshakeResponse {
-    /// `welcome`, with the members.
+    /// Field 2 is the `welcome` message, which lists the cluster members.
     const NESTED_LIST: Option<u32> = Some(2);
 }
 
 impl PeerMessage for raft::SendFilesRequest {
     /// A transfer has up to 100,000 files.
     const FIELDS_MAX: usize = 128 << 10;
-    /// `list`, with the files.
+    /// Field 1 is the `list` message, which lists the files to transfer.
     const NESTED_LIST: Option<u32> = Some(1);
 }
 
@@ -56,8 +58,9 @@ pub fn decode<M: PeerMessage>(encoded: Bytes) -> Option<M> {
     M::decode(encoded).ok()
 }
 
-/// Subtracts the number of fields in `encoded`, and in its embedded message `nested`, from `left`.
-/// Returns `None` if there are more, or if the encoding is invalid.
+/// Counts the fields in `encoded`, including those of the embedded message with field number
+/// `nested`, and subtracts the count from `left`. Returns `None` if the count exceeds `left`, or if
+/// the encoding is invalid.
 fn count_fields(mut encoded: &[u8], nested: Option<u32>, left: &mut usize) -> Option<()> {
     while !encoded.is_empty() {
         *left = left.checked_sub(1)?;

@@ -1,12 +1,12 @@
 //! Tombstones of deleted users, which keep their certificates revoked if the name is used again.
 //!
 //! A certificate names its user, so without a tombstone it would be valid for any later user of
-//! that name. The number of tombstones is bounded: the oldest are merged into one that applies to
-//! every new user.
+//! that name. To bound the number of tombstones, the oldest are merged into a single catch-all
+//! tombstone, which applies to every newly created user regardless of name.
 //!
-//! A tombstone is stored as a disabled user named `(deleted) NAME`. Release 0.2.0 rejects a
-//! document with unknown fields, but preserves such a user, so tombstones need no cluster version,
-//! and backups stay readable by that release.
+//! A tombstone is stored as a disabled user named `(deleted) NAME`, because release 0.2.0 preserves
+//! disabled users but rejects an access document with unknown fields. Tombstones therefore work
+//! without raising the cluster version, and release 0.2.0 can still read backups.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,8 @@ pub(super) const PREFIX: &str = "(deleted) ";
 /// Maximum number of tombstones. They take about 90 KB with typical names.
 const TOMBSTONES_MAX: usize = 512;
 
-/// The name of the tombstone that applies to every new user.
+/// The name of the catch-all tombstone, which revokes old certificates for every newly created
+/// user.
 const EVERYONE: &str = "";
 
 /// For each deleted user, the time in milliseconds up to which its certificates are revoked.

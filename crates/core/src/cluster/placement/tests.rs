@@ -11,7 +11,8 @@ use proptest::prelude::*;
 use super::super::members::{Member, Zone};
 use super::*;
 
-/// One change of a cluster. Nodes are chosen by a number modulo their count.
+/// One change of a cluster's topology. A random number, modulo the node count, selects the affected
+/// node.
 #[derive(Debug, Clone)]
 enum Change {
     Add { name: u8, weight: u16, zone: u8 },
@@ -286,9 +287,9 @@ proptest! {
             }
             if after.topology.members.len() < before.topology.members.len() {
                 let all_stayed = given_up(before, after) == 0;
-                // Replicas on the remaining nodes must stay exactly if the maximum flow shows that
-                // they can. The flow is expensive to compute, so if all replicas stayed, it is only
-                // checked for small shard counts.
+                // The replicas on the remaining nodes must all stay in place if and only if the
+                // maximum flow shows that this is possible. The flow is expensive to compute, so
+                // skip it if all replicas stayed and there are many shards.
                 if !all_stayed || shards < 16 {
                     prop_assert_eq!(all_stayed, all_could_stay(before, after));
                 }

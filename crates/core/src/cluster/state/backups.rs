@@ -33,7 +33,7 @@ pub struct BackupPlan {
     /// there is none.
     #[serde(default)]
     pub made_ms: u64,
-    /// The duration of that backup, in milliseconds.
+    /// The duration of the latest completed backup, in milliseconds.
     #[serde(default)]
     pub took_ms: u64,
     /// The bytes that the backup added to the backup target.

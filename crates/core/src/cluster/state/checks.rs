@@ -1,5 +1,6 @@
-//! The record of each group's last consistency check. The schedule and the alarms follow from these
-//! records, so both survive restarts and are the same on every node.
+//! The result of each Raft group's last consistency check, stored in the cluster state. The check
+//! schedule and the alarms are derived from these results, so they survive restarts and are the
+//! same on every node.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,10 +10,11 @@ use crate::types::ShardId;
 /// The key of the meta group's check record. A shard's record uses the shard id as its key.
 const META: u32 = u32::MAX;
 
-/// A check that did not pass is repeated after the interval divided by this number.
+/// A consistency check that did not pass is retried after 1/`RETRY_DIVISOR` of the normal check
+/// interval.
 const RETRY_DIVISOR: u64 = 8;
 
-/// The outcome of a check, as far as the cluster records it.
+/// The summary of a consistency check's outcome that is stored in the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[doc(hidden)]
 pub enum CheckOutcome {
@@ -25,7 +27,8 @@ pub enum CheckOutcome {
     Incomplete,
 }
 
-/// The checks of one group. Times are milliseconds since 1970, and 0 means never.
+/// The consistency check status of one Raft group. Times are milliseconds since 1970, and 0 means
+/// never.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CheckRecord {
     /// The start of the last check.
@@ -34,8 +37,8 @@ pub(super) struct CheckRecord {
     passed_ms: u64,
     /// The log index of the last check that passed or found a mismatch.
     index: u64,
-    /// Set from a mismatch until a later check passes: the nodes whose replicas differed from the
-    /// majority, or no nodes if there was no majority.
+    /// The nodes whose replicas differed from the majority, or an empty list if no majority agreed
+    /// on one state. A mismatch sets this field, and the next successful check clears it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     diverged: Option<Vec<NodeName>>,
     #[serde(flatten)]
@@ -119,8 +122,8 @@ impl ClusterState {
         })
     }
 
-    /// Returns the oldest of the groups' last passed checks, as its start time. Returns 0 if some
-    /// group has never passed a check.
+    /// Returns the latest time since which every Raft group has started and passed a consistency
+    /// check. Returns 0 if some group has never passed a check.
     #[doc(hidden)]
     pub fn all_checked_since_ms(&self) -> u64 {
         let passed = |group| self.checks.get(&group).map_or(0, |record| record.passed_ms);

@@ -1,10 +1,11 @@
 //! Replacement of a replica that lost its data by a new replica on the same node.
 //!
-//! A replica that lost its log or its vote has forgotten promises that Raft's safety depends on.
-//! Under its old number, it could vote for a leader that lacks entries which the replica helped to
-//! commit. Its number is therefore **retired** (`void` in the code): the node never recreates that
-//! replica, and it counts as down. [`ClusterState::plan`] then adds a replica with a new number on
-//! the same node, and removes the retired replica in the same change.
+//! A replica that lost its log or its vote has forgotten promises that Raft's safety depends on. If
+//! it kept its replica number (its Raft node id), it could vote for a candidate that lacks entries
+//! which the replica helped to commit. The replica number is therefore **retired** (`void` in the
+//! code): the node never recreates that replica, and the replica counts as down.
+//! [`ClusterState::plan`] then adds a replica with a new Raft node id on the same node, and removes
+//! the retired replica in the same membership change.
 //!
 //! | step | done by |
 //! |---|---|
@@ -12,8 +13,9 @@
 //! | [`ClusterState::plan`] starts the change that swaps the replicas | the leader of the meta group |
 //! | [`ClusterState::report`] drops the retired number once no membership contains it | the shard's leader |
 //!
-//! A number can only be retired if the group has a quorum without it, because the change could not
-//! commit otherwise. Without that quorum, the request fails with an error that explains this.
+//! A replica can only be retired if the other replicas form a quorum, because the membership change
+//! could not commit otherwise. If they do not, the request fails with an error that reports the
+//! missing quorum.
 //!
 //! Used by `node/corruption`.
 
@@ -58,9 +60,10 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Assigns a new number to the node's meta group replica, if the number is still `replica`. The
-    /// meta group's leader then swaps the two replicas. The caller must check with the meta group
-    /// that the other replicas form a quorum, because this state does not record that.
+    /// Assigns a new Raft node id to the node's meta group replica, if its id is still `replica`.
+    /// The meta group's leader then replaces the old replica with the new one. The caller must
+    /// check that the meta group's other replicas form a quorum, because the cluster state lacks
+    /// the information to do so.
     ///
     /// # Errors
     ///
@@ -86,7 +89,8 @@ impl Shard {
         self.voters.keys().copied().filter(|replica| !self.void.contains(replica))
     }
 
-    /// Drops the retired numbers that appear in neither the membership nor the pending change.
+    /// Forgets the ids of retired replicas that appear in neither the Raft membership nor the
+    /// pending membership change.
     pub(super) fn prune_retired(&mut self) {
         let named: BTreeSet<ReplicaNumber> =
             self.all_replicas().map(|(replica, _)| replica).collect();

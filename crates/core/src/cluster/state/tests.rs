@@ -292,7 +292,7 @@ fn settle_unsplit(state: &mut ClusterState) {
     }
 }
 
-/// An event in the life of a cluster. Numbers are modulo the number of nodes.
+/// A random event that the test applies to a cluster. Node indexes are taken modulo the node count.
 #[derive(Debug, Clone)]
 enum Event {
     Join(u8),

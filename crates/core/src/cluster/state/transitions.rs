@@ -159,7 +159,7 @@ impl ClusterState {
     ///
     /// # Errors
     ///
-    /// When a value is out of range.
+    /// Fails if a setting is out of range.
     pub fn set(&mut self, settings: Settings) -> Result<(), TransitionError> {
         if !(1..=9).contains(&settings.replication_factor) {
             return refuse(format!(

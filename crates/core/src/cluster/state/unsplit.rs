@@ -10,9 +10,10 @@
 //! | [`ClusterState::claim_split`] assigns a number to an attempt to copy all rows | the leader of the unsplit shard |
 //! | [`ClusterState::end_split`] removes the unsplit shard once the children have all rows | the leader of the unsplit shard |
 //!
-//! Claiming a new attempt number fences off all earlier attempts: [`ClusterState::end_split`]
-//! rejects them. The unsplit shard can therefore accept writes again as soon as a new attempt is
-//! claimed. `node/controller/splitting` performs the copy.
+//! Starting a new copy attempt fences off all earlier attempts: [`ClusterState::end_split`] rejects
+//! their attempt numbers. As soon as the new attempt has started, the unsplit shard can accept
+//! writes again, because no outdated copy can complete the split. `node/controller/splitting`
+//! performs the copy.
 
 use std::collections::BTreeSet;
 
@@ -88,9 +89,10 @@ impl ClusterState {
         }
     }
 
-    /// Reserves 2^32 copy attempt numbers for importing rows from outside the cluster, as a restore
-    /// does, and returns the first number. The reserved numbers are above `newest` and all earlier
-    /// split attempts, and below all later split attempts.
+    /// Reserves 2^32 attempt numbers (the fencing tokens for copying data into shards) for an
+    /// import such as a restore, and returns the first. The reserved numbers are greater than
+    /// `newest` and the numbers of all earlier split attempts. Later split attempts get still
+    /// greater numbers.
     ///
     /// # Errors
     ///

@@ -6,8 +6,9 @@
 //! | a node that does not support the version tries to join | unchanged, and the join is rejected |
 //! | all nodes support a newer version, and have been up for an hour | the newer version (`node/controller/reconcile`) |
 //!
-//! Until the version is raised, any node can be rolled back to its previous release. Afterwards
-//! that release is rejected, so operators can choose to raise the version only manually
+//! Until the cluster version is raised, any node can be rolled back to its previous release. Once
+//! it is raised, the cluster rejects nodes that run the previous release. To keep rollback
+//! possible, operators can disable the automatic raise
 //! ([`Settings::upgrade_by_hand`](super::Settings)).
 
 use super::{ClusterState, JoiningNode, TransitionError, refuse};

@@ -1,8 +1,8 @@
 //! Lets a node that lost its data directory rejoin under its old name with an empty directory.
 //!
-//! A wiped node has forgotten its Raft votes and the entries that it acknowledged. It therefore
-//! gets replicas with new numbers, and the same write retires the old numbers. No replica can vote
-//! twice in a term, because numbers are never reused.
+//! A wiped node has forgotten its Raft votes and the entries that it acknowledged. Its replicas
+//! therefore get new Raft node ids, and the same update of the cluster state retires the old ids.
+//! No replica can vote twice in a term, because Raft node ids are never reused.
 //!
 //! | step | done by |
 //! |---|---|
@@ -11,13 +11,15 @@
 //! | [`ClusterState::admit`] assigns the name to the next data directory that requests it | the member that the node contacts |
 //! | [`ClusterState::plan`] adds the new replicas, one at a time | the leader of the meta group |
 //!
-//! A lost directory is indistinguishable from a temporarily unreachable one. A name is therefore
-//! released only after a long absence, and the release is cancelled if the node responds with its
-//! old directory. If the old directory returns after the name was reassigned, the members reject it
-//! because its incarnation no longer matches.
+//! The cluster cannot distinguish a node that lost its data directory from a node that is
+//! temporarily unreachable. A node's name is therefore released for reuse only after a long
+//! absence, and the release is cancelled if the node responds with its old directory. If a node
+//! starts with the old directory after the name was reassigned, the members reject it because the
+//! directory's random id (its incarnation) no longer matches.
 //!
-//! A node can only be renewed if each of its groups has a quorum without it. The meta group needs
-//! no such check, because committing the write proves that it has a quorum.
+//! A wiped node may only rejoin if each of its Raft groups has a quorum without it. The meta group
+//! needs no such check, because committing the update of the cluster state proves that the meta
+//! group has a quorum.
 
 use std::collections::BTreeSet;
 
@@ -34,9 +36,11 @@ use crate::types::ShardId;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Absence {
-    /// The node may return with its data, or an operator may renew it.
+    /// The node may come back with its data, or an operator may let it rejoin with an empty data
+    /// directory.
     Silent,
-    /// The node's name is released: the next data directory that requests the name gets it.
+    /// The node's name is released for reuse: the next node that joins under this name is accepted,
+    /// even with a new data directory.
     Open,
 }
 
@@ -86,7 +90,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Assigns a member's name to a new data directory, if the name has been released.
+    /// Lets a member rejoin with a new data directory, if its name has been released for reuse.
     pub(super) fn readmit(&mut self, newcomer: &JoiningNode) -> Result<(), TransitionError> {
         let name = &newcomer.name;
         let node = self.node(name)?;

@@ -32,9 +32,9 @@ const TEXT_CHARS_MAX: usize = 300;
 /// How soon an operator has to act, with the most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// Now.
+    /// An operator must act immediately.
     Page,
-    /// Within days.
+    /// An operator should act within days.
     Warn,
 }
 

@@ -93,8 +93,9 @@ pub struct AlarmDefinition {
     pub severity: Severity,
     /// How long the condition must hold before the alarm is raised.
     pub after: Duration,
-    /// Returns the alarm's text if the condition holds. The flag is true if the alarm is already
-    /// raised, which selects the threshold for hysteresis.
+    /// Returns the alarm's text if the condition holds. The `bool` argument is true if the alarm is
+    /// already raised, in which case the function uses the threshold for clearing the alarm
+    /// (hysteresis).
     pub(super) condition: fn(&AlarmInputs, bool) -> Option<String>,
     pub remedy: &'static str,
 }

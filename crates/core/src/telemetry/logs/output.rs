@@ -1,7 +1,8 @@
 //! Log destinations: standard output, and a file that may be rotated at any time.
 //!
-//! A line that cannot be written is dropped and counted. The start and end of such a failure are
-//! logged as an [`Episode`], so that they appear in the other destination.
+//! A line that cannot be written is dropped and counted. One message is logged when a destination
+//! starts failing and one when it recovers ([`Episode`]), so that a failure of the log file shows
+//! up on standard output, and vice versa.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};

@@ -3,8 +3,8 @@
 //! The parsers do no I/O and are as strict as the specification. A malformed header is ignored and
 //! never causes an error.
 //!
-//! A peer message lists the sampled calls on whose behalf it is sent. Each call takes one line: its
-//! `traceparent`, then a space and its `tracestate`.
+//! A message between nodes carries the trace contexts of the traced client calls that it serves.
+//! Each call takes one line: its `traceparent`, then a space and its `tracestate`.
 
 use std::collections::HashSet;
 use std::fmt::{self, Write as _};

@@ -210,7 +210,8 @@ mod tests {
         };
         assert_eq!(sampled(0), 0);
         assert_eq!(sampled(u64::MAX), 10_000);
-        // 2,500 are expected; 20 standard deviations are 866.
+        // About 2,500 calls should be sampled. The tolerance of 900 exceeds 20 standard deviations
+        // (866).
         assert!((1_600..3_400).contains(&sampled(u64::MAX / 4)));
         let (tracer, _queue, _) = tracer(u64::MAX);
         assert!(!tracer.samples(Some(&parent(false))), "its caller has decided");

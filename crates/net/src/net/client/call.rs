@@ -194,8 +194,9 @@ impl Peer {
             let shown = security.and_then(|security| security.authorization(endpoint, None));
             (open(endpoint, KEEP_ALIVE).await.map_err(failed)?, shown)
         };
-        // The header is not marked sensitive, because HPACK would then send it in full with each
-        // call. HPACK indexing only reveals the value to an attacker who guesses all of it.
+        // The `authorization` header is not marked sensitive, because HPACK would then send it in
+        // full with each call. Compressing the header is safe, because an attacker who probes the
+        // HPACK table would have to guess the entire credential at once.
         let authorization = shown.map(MetadataValue::try_from).transpose();
         let authorization = authorization.map_err(|error| failed(error.to_string()))?;
         Ok(OpenConnection { channel, authorization })
@@ -213,7 +214,8 @@ impl Client {
         (turn, &self.peers[turn % self.peers.len()])
     }
 
-    /// Advances to the next endpoint, unless a concurrent call has already advanced past `turn`.
+    /// Fails over to the next endpoint, unless a concurrent call has already done so. `turn` is the
+    /// value that the failover counter had when the caller chose its endpoint.
     fn advance_from(&self, turn: usize) {
         let (next, order) = (turn.wrapping_add(1), Ordering::Relaxed);
         let _ = self.turn.compare_exchange(turn, next, order, order);

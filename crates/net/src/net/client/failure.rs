@@ -117,8 +117,8 @@ impl Failure {
         match self.code {
             Code::Unavailable | Code::ResourceExhausted => true,
             Code::DeadlineExceeded => self.reason == "OUTCOME_UNKNOWN",
-            // A broken connection produces these codes without a reason, whereas a node always sets
-            // a reason.
+            // These status codes indicate a broken connection if `ErrorInfo.reason` is empty,
+            // because an error from a node always has a reason.
             Code::Unknown | Code::Internal | Code::Cancelled => self.reason.is_empty(),
             _ => false,
         }

@@ -12,8 +12,8 @@ use super::call::{Backoff, CallPolicy};
 use super::{Client, Failure, kv};
 use crate::proto::v1::{WatchRequest, WatchResponse};
 
-/// Time without messages after which a stream is considered broken. Nodes send a token every 30
-/// seconds.
+/// Time without messages after which a stream is considered broken. Nodes send a resume token every
+/// 30 seconds, even if no key changes.
 const SILENCE_MAX: Duration = Duration::from_secs(90);
 
 /// An open watch.
@@ -23,7 +23,8 @@ pub struct Watch<'a> {
     stream: Option<Streaming<WatchResponse>>,
     /// True once a stream has been opened. After that, transient failures to reopen it are retried.
     has_begun: bool,
-    /// True if part of the initial snapshot has been received, but not the token that completes it.
+    /// True if part of the watch's initial snapshot has been received, but not yet the resume token
+    /// that marks the snapshot's end.
     is_partial: bool,
     waits: Backoff,
 }

@@ -170,7 +170,7 @@ pub(super) fn builder(
 ) -> rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert> {
     ClientConfig::builder_with_provider(Arc::clone(provider()))
         .with_safe_default_protocol_versions()
-        .expect("the provider has suites for both versions")
+        .expect("the crypto provider has cipher suites for TLS 1.2 and 1.3")
         .with_root_certificates(roots)
 }
 

@@ -171,8 +171,9 @@ impl NodeFiles {
         &self.earliest
     }
 
-    /// Returns the entries of [`Self::ends`] with less than a sixth of their lifetime left at `now`.
-    /// Only these can raise an alarm, because short-lived certificates are always near their expiry.
+    /// Returns the entries of [`Self::ends`] with less than a sixth of their lifetime left at
+    /// `now`. Expiry alarms consider only these certificates, because a fixed threshold alone would
+    /// keep the alarm raised permanently for short-lived certificates.
     #[doc(hidden)]
     pub fn overdue(&self, now: Timestamp) -> Vec<(&'static str, Timestamp)> {
         let all = self.earliest.iter();
@@ -188,8 +189,8 @@ impl NodeFiles {
         Ok(Arc::new(builder(roots).with_no_client_auth()))
     }
 
-    /// True if peers that have the same `ca.crt` accept this node's certificate, apart from its
-    /// validity period.
+    /// True if peers with the same `ca.crt` would accept this node's certificate. The check ignores
+    /// the certificate's validity period.
     #[doc(hidden)]
     pub fn trusts_itself(&self, now: Timestamp) -> bool {
         let CertificateInfo { begins, ends, .. } = self.identity.facts;
@@ -433,7 +434,8 @@ impl NodeSecurity {
         self.authorities_replaced.load().child_token()
     }
 
-    /// Uses `files` for new connections from now on, and closes the connections of removed CAs.
+    /// Uses `files` for new connections, and closes open connections whose remote certificate was
+    /// signed by a CA that is no longer trusted.
     pub fn exchange(&self, files: NodeFiles) {
         let files = Arc::new(files);
         let before = self.current.swap(Arc::clone(&files));

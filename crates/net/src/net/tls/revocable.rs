@@ -76,7 +76,8 @@ struct Guard {
     watch: TrustWatch,
     /// Wakes the reader of an idle connection when the CAs are replaced.
     wakeup: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// The time for which the certificate is verified, so that only a change of CAs has an effect.
+    /// The time at which the connection opened. The certificate is always verified as of this time,
+    /// so that removing its CA closes the connection, but its expiry does not.
     opened: UnixTime,
 }
 
@@ -106,7 +107,8 @@ pub struct Revocable<S> {
 }
 
 impl<S: Certified> Revocable<S> {
-    /// Checks before a write, because a connection that streams a response may never read again.
+    /// Checks that the remote certificate is still trusted. This also runs before writes, because a
+    /// connection that streams a response may never read again.
     fn check(&mut self) -> io::Result<()> {
         self.guard.as_mut().map_or(Ok(()), |guard| guard.check(&self.stream))
     }
