@@ -21,8 +21,8 @@ const SOURCES: [&str; 4] = ["src", "crates/core/src", "crates/net/src", "crates/
 /// Crates that consist of one module, which has the name of the crate.
 const SINGLE_MODULE_CRATES: [&str; 3] = ["bench", "config", "peers"];
 
-/// Modules and their ranks. A module may import only lower ranks. `lib.rs` and `main.rs` are
-/// exempt.
+/// Modules and their ranks (layer numbers). A module may import only modules of a lower rank.
+/// `lib.rs` and `main.rs` are exempt.
 const RANKS: [(&str, u32); 27] = [
     ("util", 0),
     ("proto", 0),
@@ -130,7 +130,7 @@ fn install_from_git_finds_one_package_with_binaries() {
         if has_programs(&directory) {
             packages.push(directory.strip_prefix(root).expect("it is below the root").to_owned());
         }
-        // cargo and git skip these.
+        // Skip the directories that cargo and git also skip.
         let skipped = |path: &PathBuf| {
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             name.starts_with('.') || ["target", "node_modules", "data"].contains(&name)

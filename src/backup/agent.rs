@@ -43,15 +43,15 @@ pub const PART_BYTES: usize = 1 << 20;
 /// Idle time after which a run's checkpoints are removed.
 const IDLE_MAX: Duration = Duration::from_mins(10);
 
-/// Timeout for the write barrier on the first shard. It exceeds the longest wait for that shard's
-/// pause budget.
+/// Timeout for raising the write barrier on shard 0. The shard's leader limits how much of the time
+/// writes may be paused, and this timeout exceeds the longest delay that the limit can cause.
 const GATE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Timeout for a node to create a checkpoint, which takes a flush and some hard links.
 const TAKE_MAX: Duration = Duration::from_mins(2);
 
-/// Maximum concurrent runs, because each pins SSTables that compaction would otherwise delete.
-/// Starting another run evicts the least recently used one.
+/// Maximum number of concurrent backup runs. The number is limited because each run pins SSTables
+/// that compaction would otherwise delete. Starting another run evicts the least recently used run.
 const RUNS_MAX: usize = 8;
 
 /// A node's backup and restore service. Clones share the same state.
@@ -85,7 +85,7 @@ pub struct ShardCheckpoint {
     pub last_version: u64,
     /// The shard's clock, in milliseconds since the Unix epoch. Used to compute remaining TTLs.
     pub now_ms: u64,
-    /// The files.
+    /// The files of the checkpoint.
     pub files: Vec<CheckpointFileInfo>,
 }
 
@@ -105,7 +105,7 @@ pub struct CheckpointFileInfo {
 pub(super) struct RestoreState {
     /// The number of the last attempt to load rows, or 0 if there was none.
     pub(super) attempt: u64,
-    /// The number of parts received, if the shard is waiting for more.
+    /// The number of parts (batches of restored rows) received, if the shard is waiting for more.
     pub(super) parts: Option<u64>,
     /// True if the shard has no documents.
     pub(super) is_empty: bool,
@@ -116,7 +116,7 @@ pub(super) struct RestoreState {
 pub struct FilePart {
     /// The CRC-32C of `data`.
     pub crc32c: u32,
-    /// At most [`PART_BYTES`]; empty at the end of the file.
+    /// The bytes of the chunk: at most [`PART_BYTES`], and none at the end of the file.
     pub data: Bytes,
 }
 
@@ -188,8 +188,8 @@ impl Agent {
         Ok(FilePart { crc32c: u32::from_le_bytes(*crc32c), data: answer.slice(4..) })
     }
 
-    /// Removes a run's checkpoints on `nodes`. Unreachable nodes remove theirs when the run
-    /// expires.
+    /// Removes the checkpoints of a backup run on `nodes`. An unreachable node removes its own
+    /// checkpoints when the run expires.
     pub async fn end(&self, run: Uuid, nodes: impl IntoIterator<Item = NodeName>) {
         let end = async |node: NodeName| {
             if let Err(error) = self.ask(&node, BackupRequest::End { run }).await {
@@ -245,14 +245,16 @@ impl Agent {
         pause_writes(&routes, run, admission, Instant::now() + timeout).await
     }
 
-    /// Registers or refreshes a run, and schedules its removal after the idle timeout.
+    /// Registers a backup run or resets its idle timer, and schedules the run's removal after the
+    /// idle timeout.
     fn begin(&self, id: Uuid) {
         let mut runs = self.0.runs.lock();
         if let Some(run) = runs.get_mut(&id) {
             run.used = Instant::now();
             return;
         }
-        // Evict instead of failing, so that runs of killed commands cannot block new backups.
+        // Evict an old run instead of failing, so that runs left behind by killed backup commands
+        // cannot block new backups.
         let idlest = runs.iter().min_by_key(|(_, run)| run.used).map(|(id, _)| *id);
         let replaced = idlest.filter(|_| runs.len() >= RUNS_MAX);
         runs.insert(id, Run { used: Instant::now() });
@@ -261,7 +263,7 @@ impl Agent {
         if let Some(replaced) = replaced {
             self.remove(replaced);
         }
-        // Weak, so that the task does not keep the node alive during shutdown.
+        // Hold a weak reference, so that the task does not keep the node alive during shutdown.
         let inner = Arc::downgrade(&self.0);
         tokio::spawn(async move {
             loop {
@@ -293,7 +295,8 @@ impl Agent {
             };
             let of_run = names.iter().filter(|name| name.starts_with(&run.to_string()));
             of_run.into_iter().try_for_each(|name| remove_files(&**fs, &directory.join(name)))?;
-            // This fails harmlessly if other runs still have checkpoints.
+            // Removing the directory fails harmlessly if other backup runs still have checkpoints
+            // in it.
             let _ = fs.remove_dir(directory);
             Ok(())
         };
@@ -354,7 +357,7 @@ impl Agent {
         self.node().is_ok_and(|node| node.routes().iter().any(|it| it.barrier().is_held_by(run)))
     }
 
-    /// Releases a shard's write barrier. Returns true if it was in effect until now.
+    /// Releases a shard's write barrier. Returns true if the barrier was still in effect.
     fn release(&self, run: Uuid, shard: u32) -> bool {
         self.route(shard).is_ok_and(|route| route.barrier().release(run))
     }
@@ -416,7 +419,8 @@ impl Agent {
     }
 }
 
-/// Returns how a backup's request to pause `shards` is admitted, and its timeout.
+/// Returns the admission policy and the timeout for a backup's request to pause writes on `shards`.
+/// Only a request for shard 0 alone waits until the leader's limit on pause time allows a pause.
 fn admission(shards: &[u32]) -> (Admission, Duration) {
     if shards == [GATE.0] { (Admission::Wait, GATE_TIMEOUT) } else { (Admission::Force, PAUSE_MAX) }
 }

@@ -19,14 +19,14 @@ use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
 
 use crate::error::{Error, Reason, Result};
 
-/// Bytes of a key file.
+/// The required size of a key file, in bytes.
 const KEY_BYTES: usize = 32;
 
 pub(super) const MAGIC: &[u8; 8] = b"KVBACKUP";
 
 const SALT_BYTES: usize = 32;
 
-/// Bytes before the first segment.
+/// The size in bytes of the file header, which precedes the first encrypted segment.
 const HEADER_BYTES: usize = MAGIC.len() + SALT_BYTES;
 
 /// Plaintext bytes per segment.

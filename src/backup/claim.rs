@@ -20,7 +20,7 @@ use crate::error::{Error, Reason, Result};
 
 const FOLDER: &str = "running";
 
-/// Time between two renewals.
+/// The interval at which a running backup or prune renews its claim file.
 const RENEW_AFTER: Duration = Duration::from_secs(30);
 
 /// Maximum time that a backup waits for a prune.
@@ -39,8 +39,8 @@ pub(super) enum ClaimKind {
 }
 
 impl ClaimKind {
-    /// The age at which a claim expires. A killed prune's claim expires before a backup gives up
-    /// waiting for it.
+    /// The age at which a claim file expires. If a prune is killed, its claim expires before a
+    /// backup that waits for the prune times out.
     const fn expires_after(self) -> Duration {
         match self {
             Self::Create => Duration::from_mins(30),
@@ -104,7 +104,8 @@ impl Claim {
                 sleep(RENEW_AFTER).await;
                 match place.write(&self.0, b"").await {
                     Ok(()) => renewed = Instant::now(),
-                    // Abort well before other processes consider the claim expired.
+                    // Renewals keep failing, so abort the work well before other processes consider
+                    // the claim expired.
                     Err(error) if renewed.elapsed() > self.1.expires_after() / 2 => return error,
                     Err(_) => {}
                 }

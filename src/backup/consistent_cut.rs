@@ -146,8 +146,9 @@ impl Agent {
         })
     }
 
-    /// Returns the likely leader of each of `shards`. If a shard has no local replica, which would
-    /// know its leader, the other nodes are asked which shards they lead.
+    /// Returns the likely leader of each of `shards`. A local replica knows the leader of its
+    /// shard. If a shard has no local replica, this node asks the other nodes which shards they
+    /// lead.
     async fn leaders(&self, shards: &[u32]) -> Result<Vec<(u32, NodeName)>> {
         let is_remote = |shard: u32| self.route(shard).is_ok_and(|it| it.local_replica().is_none());
         let mut claims = BTreeMap::new();
@@ -195,7 +196,7 @@ impl Agent {
         Err(why)
     }
 
-    /// Checkpoints all shards under a write barrier on all of them.
+    /// Pauses writes on all shards with a write barrier, and then checkpoints each shard.
     async fn take_together(&self, run: Uuid, shards: &[u32]) -> Result<Vec<ShardCheckpoint>> {
         let leaders = self.leaders(shards).await?;
         let (mut gate, mut others) = (BTreeMap::<_, Vec<u32>>::new(), BTreeMap::new());
@@ -215,7 +216,8 @@ impl Agent {
             }
             held
         };
-        // Only the gate can make a backup wait, so pause it before any other shard.
+        // Pause shard 0 (`gate`) first. Only its leader may delay a pause request, and the other
+        // shards must not be paused during that delay.
         try_join_all(gate.into_iter().map(hold)).await?;
         // Every shard must be paused before the first checkpoint is taken.
         try_join_all(others.into_iter().map(hold)).await?;

@@ -52,7 +52,8 @@ const MANIFEST: &str = "backup.json";
 /// Maximum manifest size, enough for about half a million files. Larger manifests are corrupt.
 const MANIFEST_BYTES_MAX: u64 = 64 << 20;
 
-/// Serializes backups, because two with the same name would write into one directory.
+/// Allows only one backup at a time, because two backups with the same name would write into the
+/// same directory.
 static MAKING: Mutex<()> = Mutex::new(());
 
 /// Bytes that are read at a time for a checksum.
@@ -61,9 +62,9 @@ const READ_BYTES: usize = 1 << 20;
 /// A finished backup.
 #[derive(Debug)]
 pub struct CopySummary {
-    /// Its directory.
+    /// The directory that holds the backup.
     pub path: PathBuf,
-    /// Bytes of its files.
+    /// The total size of the backup's files, in bytes.
     pub bytes: u64,
     /// The number of files.
     pub files: u32,
@@ -79,11 +80,11 @@ pub struct Manifest {
     version: u32,
     /// The node that was backed up.
     pub node: String,
-    /// The kind of engine that wrote it.
+    /// The kind of storage engine that wrote the backup.
     pub engine: String,
-    /// Number of its shards.
+    /// The number of shards in the backup.
     pub shards: u32,
-    /// The cluster's access document, or `None` if it is the default.
+    /// The cluster's roles, users and tokens, or `None` if they are the defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub users: Option<Document>,
     files: Vec<BackupFile>,
@@ -98,7 +99,7 @@ struct BackupFile {
 }
 
 impl Manifest {
-    /// Returns the bytes of all files.
+    /// Returns the total size of all files, in bytes.
     pub fn bytes(&self) -> u64 {
         self.files.iter().map(|file| file.bytes).sum()
     }
@@ -165,13 +166,15 @@ pub fn create(
     made
 }
 
-/// Checks that `unfinished` is absent or has only the entries that an interrupted copy leaves.
+/// Checks that the directory `unfinished` either does not exist or contains only entries that an
+/// interrupted backup leaves behind.
 fn check_leftover(unfinished: &Path) -> Result<()> {
     let is_own = |name: &str| {
         let shard = name.strip_prefix("shard-").is_some_and(|number| number.parse::<u32>().is_ok());
         shard || name.strip_suffix(".tmp").unwrap_or(name) == MANIFEST
     };
-    // If the directory cannot be listed, removing it reports the error.
+    // Ignore a failure to list the directory, because the later attempt to remove it reports the
+    // error.
     let names = RealFileSystem.list(unfinished).unwrap_or_default();
     let Some(foreign) = names.iter().find(|name| !is_own(name)) else { return Ok(()) };
     let message = format!(
@@ -189,7 +192,8 @@ fn unwritable(directory: &Path, error: &io::Error) -> Error {
     Error::new(Reason::FailedPrecondition, message)
 }
 
-/// Rejects the backup unless all shards are on this node, because a restore would lose the rest.
+/// Rejects the backup unless all shards are on this node, because a restore would lose the data of
+/// the other shards.
 fn check_all_here(shards: &[Shard]) -> Result<()> {
     let here: Vec<_> = shards
         .iter()
@@ -337,7 +341,7 @@ fn check_file(path: &Path, is_there: bool, listed: &BackupFile) -> Result<()> {
         return Ok(());
     }
     let detail = format!(
-        "the file has {bytes} bytes and checksum {crc32c:08x}; the backup was made with {} and {:08x}",
+        "the file has {bytes} bytes and checksum {crc32c:08x}; the backup was made with {} bytes and checksum {:08x}",
         listed.bytes, listed.crc32c
     );
     Err(damaged(path, detail))

@@ -36,9 +36,9 @@ const UNSYNCED_BYTES_MAX: usize = 2 << 20;
 /// A finished backup.
 #[derive(Debug)]
 pub struct BackupSummary {
-    /// Its name.
+    /// The name of the backup.
     pub name: String,
-    /// Its manifest.
+    /// The manifest of the backup.
     pub contents: BackupManifest,
     /// The number of files that were transferred.
     pub new_files: u64,
@@ -54,7 +54,8 @@ struct MissingFile {
     path: String,
 }
 
-/// Creates a backup in `place`, called `name` or, by default, after the current time.
+/// Creates a backup in the target `place`. The backup is called `name`, or is named after the
+/// current time if no name is given.
 ///
 /// # Errors
 ///
@@ -156,7 +157,8 @@ async fn store(
     Ok(BackupSummary { name, contents, new_files, new_bytes })
 }
 
-/// Returns the backup's files that the target's listing `there` lacks, without duplicates.
+/// Returns the backup's files that the target does not have yet, without duplicates. `there` lists
+/// the files that the target already has.
 fn missing(
     name: &str,
     contents: &BackupManifest,

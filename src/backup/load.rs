@@ -50,11 +50,11 @@ pub struct RestoreProgress {
 /// A document from a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoadRow {
-    /// Its key.
+    /// The document's key.
     pub key: Key,
-    /// Its value.
+    /// The document's value.
     pub value: Value,
-    /// Its version.
+    /// The document's version.
     pub version: Version,
     /// The remaining TTL in milliseconds, or `None` if the document does not expire.
     pub lives_ms: Option<u64>,
@@ -102,8 +102,8 @@ impl Agent {
         let open = shards.iter().zip(&looked).filter(|(_, looked)| looked.parts.is_none());
         let open: Vec<_> = open.map(|(shard, _)| *shard).collect();
         self.step_all(&open, &Split::Begin { attempt: first }).await?;
-        // Check for keys before closing the shards, because a cluster that is in use would stay
-        // closed if the restore client died at that point.
+        // Check for keys before closing the shards to clients. Otherwise a cluster that is in use
+        // would stay closed if the restore client died between closing and reopening the shards.
         if looked.iter().any(|looked| looked.parts.is_none() && !looked.is_empty) {
             return Err(holds_keys());
         }
@@ -116,7 +116,8 @@ impl Agent {
         Ok(RestoreProgress { run, parts: vec![Some(0); shards.len()] })
     }
 
-    /// Loads part `number` of a hash slice. Idempotent.
+    /// Loads one numbered batch of documents (part `number`) into the shard that owns a hash slice.
+    /// Idempotent.
     ///
     /// # Errors
     ///
@@ -125,9 +126,11 @@ impl Agent {
         self.load_part(run, slice, number, rows.into_iter().map(CopiedRow::from).collect()).await
     }
 
-    /// Like [`Self::load`], for request ids. An empty list does not count as a part.
+    /// Like [`Self::load`], but loads request ids instead of documents. An empty list does not use
+    /// up a part number.
     ///
-    /// This needs no new cluster version, because a split copies request ids with the same command.
+    /// Loading request ids needs no new cluster version, because it uses the Raft command with
+    /// which a shard split already copies them.
     pub(crate) async fn load_request_ids(
         &self,
         run: u64,
@@ -180,8 +183,8 @@ impl Agent {
                 let message = "the restore cannot be aborted, because it has finished or is in its final step; run the restore again to complete it";
                 return Err(Error::new(Reason::FailedPrecondition, message));
             }
-            // Abort by starting a new, empty attempt, with the highest attempt number that is
-            // reserved for this run.
+            // Abort the restore by starting a new load attempt that has no rows. That attempt uses
+            // the highest attempt number reserved for this restore.
             attempt = run | u64::from(u32::MAX);
             self.step_all(&shards, &Split::Receive { attempt }).await?;
         }

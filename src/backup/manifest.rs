@@ -37,10 +37,10 @@ pub struct BackupManifest {
     pub made_ms: u64,
     /// True if the backup is consistent across shards.
     pub consistent: bool,
-    /// The cluster's access document, or `None` if it is the default.
+    /// The cluster's roles, users and tokens, or `None` if they are the defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub users: Option<Document>,
-    /// The shards that owned keys.
+    /// The shards that owned keys when the backup was created.
     pub shards: Vec<ManifestShard>,
 }
 
@@ -50,7 +50,7 @@ pub struct BackupManifest {
 pub struct ManifestShard {
     /// The shard id.
     pub shard: u32,
-    /// The node that it was copied from.
+    /// The node from which the shard was copied.
     pub node: String,
     /// The number of keys, as counted by the engine.
     pub keys: u64,
@@ -58,7 +58,7 @@ pub struct ManifestShard {
     pub last_version: u64,
     /// The shard's clock, in milliseconds since the Unix epoch.
     pub now_ms: u64,
-    /// Its files.
+    /// The files of the shard's checkpoint.
     pub files: Vec<ManifestFile>,
 }
 
@@ -67,7 +67,7 @@ pub struct ManifestShard {
 pub struct ManifestFile {
     /// The file name within the checkpoint.
     pub name: String,
-    /// Its size.
+    /// The file size in bytes.
     pub bytes: u64,
     /// The unique id of an SSTable, which other backups may share. `None` for other files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -107,12 +107,13 @@ impl BackupManifest {
         self.shards.iter().map(|shard| shard.keys).sum()
     }
 
-    /// Returns the bytes of all files.
+    /// Returns the total size of all files, in bytes.
     pub fn bytes(&self) -> u64 {
         self.shards.iter().flat_map(|shard| &shard.files).map(|file| file.bytes).sum()
     }
 
-    /// Returns the newest version of all shards.
+    /// Returns the highest `last_version` of any shard, an upper bound on the backup's key
+    /// versions.
     pub fn last_version(&self) -> u64 {
         self.shards.iter().map(|shard| shard.last_version).max().unwrap_or(0)
     }
@@ -125,7 +126,7 @@ impl BackupManifest {
     ///
     /// # Errors
     ///
-    /// A description of the problem.
+    /// Returns a message that explains why the manifest is invalid.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
         let json = unseal(bytes)?;
         let read = serde_json::from_slice::<Self>(json);

@@ -82,7 +82,8 @@ pub trait Progress: Send + Sync {
     /// Reports that `done` more bytes or keys were processed.
     fn advance(&self, done: u64);
 
-    /// Reports that the work continues with a weaker guarantee. Logs a warning by default.
+    /// Reports that the operation continues although it cannot provide one of its usual guarantees.
+    /// Logs a warning by default.
     fn warn(&self, message: &str) {
         tracing::warn!("{message}");
     }

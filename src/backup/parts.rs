@@ -39,20 +39,21 @@ use crate::util::time::Timestamp;
 /// number would get different rows, so that an interrupted restore starts over.
 pub(super) const SCHEME: u32 = 1;
 
-/// Bytes of rows in a part.
+/// The target size in bytes of one part, the batch of rows that one restore request carries.
 const PART_BYTES: usize = 1 << 20;
 
-/// Bytes of all parts that are being filled. With many slices the parts are smaller.
+/// The total size in bytes of the rows buffered for all hash slices. A cluster with many slices
+/// gets smaller parts, so that the buffers fit.
 const BUFFERED_BYTES: usize = 64 << 20;
 
-/// Minimum bytes of rows in a full part.
+/// The lower bound on the target size of a part, in bytes, however many hash slices there are.
 const PART_BYTES_MIN: usize = 64 << 10;
 
 /// The rows of one restore request.
 #[derive(Debug, Clone)]
 pub(super) struct RestorePart {
     pub(super) slice: u32,
-    /// The position among the parts of the slice, from 0.
+    /// The zero-based sequence number of this part within its hash slice.
     pub(super) number: u64,
     pub(super) rows: PartRows,
 }
@@ -153,7 +154,7 @@ impl HashSlice {
         let scaled = |index: u32| u64::from(index) * u64::from(count);
         let start = scaled(self.index) / u64::from(self.count);
         let end = scaled(self.index + 1).div_ceil(u64::from(self.count));
-        let narrow = |index: u64| u32::try_from(index).expect("it is at most count");
+        let narrow = |index: u64| u32::try_from(index).expect("a slice index fits in u32");
         narrow(start)..narrow(end)
     }
 

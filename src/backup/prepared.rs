@@ -25,24 +25,24 @@ const LISTS_MAX: usize = 16;
 /// An open backup whose files are all present and fully verified.
 #[derive(Debug)]
 pub struct VerifiedBackup {
-    /// Its name.
+    /// The name of the backup.
     pub name: String,
-    /// Its manifest.
+    /// The manifest of the backup.
     pub contents: BackupManifest,
     /// The manifest's checksum, which identifies the backup.
     pub(super) checksum: u32,
     /// Each shard's checkpoint, in manifest order.
     pub(super) shards: Vec<Checkpoint>,
-    /// Holds the files while they are read.
+    /// The temporary directory that holds the backup's files while they are read.
     _files: TempDir,
 }
 
 /// One entry in the listing of a target.
 #[derive(Debug)]
 pub struct BackupListing {
-    /// Its name.
+    /// The name of the backup.
     pub name: String,
-    /// Its manifest, or the error from reading the manifest.
+    /// The backup's manifest, or the error from reading the manifest.
     pub contents: Result<BackupManifest>,
 }
 
@@ -51,9 +51,9 @@ pub struct BackupListing {
 pub struct VerifyReport {
     /// The number of backups checked.
     pub backups: u64,
-    /// The number of distinct files in those backups.
+    /// The number of distinct files in the checked backups.
     pub files: u64,
-    /// The total size of those files.
+    /// The total size of the distinct files, in bytes.
     pub bytes: u64,
     /// The missing and corrupt files.
     pub damage: Vec<CorruptFile>,
@@ -209,7 +209,8 @@ async fn check_file(place: &BackupTarget, path: &str, uid: u64) -> Result<(), St
     })
 }
 
-/// Verifies a shard's unshared file: the checkpoint's table list, or a dump.
+/// Verifies a file that belongs to only one backup: a checkpoint's list of SSTables, or a dump of a
+/// shard.
 async fn check_shard(
     place: &BackupTarget,
     name: &str,

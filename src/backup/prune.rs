@@ -93,14 +93,14 @@ pub async fn prune(
     pruned
 }
 
-/// Runs the prune. Without a claim, this is a dry run.
+/// Runs the prune. If the caller passes no claim (lease file), this is a dry run.
 async fn prune_now(
     place: &BackupTarget,
     keep: RetentionPolicy,
     claim: Option<&Claim>,
 ) -> Result<PruneSummary> {
-    // Check claims before listing manifests. A backup that is not seen here either has finished, or
-    // waits until this prune releases its claim.
+    // Check the claim files before listing the manifests. A backup whose claim is not found here
+    // has either finished, or will wait until this prune releases its own claim.
     let postponed = match claim {
         Some(claim) => claim.sees(place, ClaimKind::Create).await?,
         None => false,

@@ -46,7 +46,7 @@ use crate::storage::{EntryRef, KeyRange};
 use crate::types::{Value, Version, beyond_prefix};
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
-/// Maximum queued parts per slice.
+/// Maximum number of parts (batches of rows) that wait to be sent to one target shard.
 const WAITING_MAX: usize = 2;
 
 /// Maximum in-flight writes of a prefix restore.
@@ -59,7 +59,7 @@ pub enum ConflictPolicy {
     Refuse,
     /// Keep the existing values.
     Keep,
-    /// Overwrite them with the backup's values.
+    /// Overwrite the existing values with the backup's values.
     Replace,
 }
 
@@ -68,7 +68,7 @@ pub enum ConflictPolicy {
 pub struct PrefixRestore {
     /// The key prefix in the backup.
     pub prefix: String,
-    /// The prefix that replaces it in the restored keys.
+    /// The prefix that replaces the original prefix in the restored keys.
     pub to: String,
     /// How to treat existing keys.
     pub existing: ConflictPolicy,
@@ -111,7 +111,8 @@ pub(super) fn read(
             visit(Row { key, value, version: version.0, lives_ms })
         };
         rows.read(range, |entry: EntryRef<'_>| {
-            // First emit the committed intents for new keys that sort before this row.
+            // Before this row, emit the new keys that sort before it and exist only as write
+            // intents of committed transactions.
             while let Some(first) = fates.first_entry()
                 && &document_key(first.key().as_bytes())[..] < entry.key
             {
@@ -195,9 +196,9 @@ pub async fn restore(
 /// The release of the node that receives a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TargetRelease {
-    /// The node loads request ids and chooses the version floor.
+    /// The node loads request ids and chooses the lower bound for new key versions.
     Current,
-    /// The node neither loads request ids nor chooses the version floor.
+    /// The node neither loads request ids nor chooses the lower bound for new key versions.
     Earlier,
 }
 
@@ -227,8 +228,8 @@ async fn begin(
     }
 }
 
-/// Queues the parts that the slices lack, and warns about request ids that cannot be restored.
-/// Returns the number of documents. Blocks.
+/// Queues the parts of the backup that the target shards have not loaded yet, and warns about
+/// request ids that cannot be restored. Returns the number of documents. Blocks.
 fn queue_parts(
     prepared: &VerifiedBackup,
     slices: &[RestoredSlice],
@@ -307,8 +308,8 @@ async fn ensure_newer_versions(client: &Client, prepared: &VerifiedBackup) -> Re
             .to_owned());
     }
     let raise = async {
-        // Probe with a read, which fails while a full restore is in progress, because `give_up`
-        // would discard that restore's progress.
+        // Check that no full restore is in progress, because `give_up` would discard its progress.
+        // A read serves as the check, because reads fail during a full restore.
         let probe = RangeRequest { limit: Some(1), keys_only: true, ..RangeRequest::default() };
         client.range(probe).await?;
         give_up(client, prepared).await

@@ -5,7 +5,7 @@
 //! state, so every node can report them and a new leader continues the schedule. Two leaders may
 //! overlap briefly and create one extra backup.
 //!
-//! Intervals missed while a long backup runs are skipped, not made up.
+//! If a backup runs past further scheduled times, the backups due at those times are skipped.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use crate::util::time::{Clock as _, SystemClock};
 /// Interval between checks of the schedule.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Pause after a failure.
+/// The delay before a failed scheduled backup is retried.
 const RETRY_AFTER: Duration = Duration::from_mins(5);
 
 /// The background task that runs scheduled backups while this node leads the meta group.
@@ -109,8 +109,8 @@ impl Scheduler {
         }
     }
 
-    /// Creates a backup and prunes. A failed prune is reported, but does not fail the backup, so it
-    /// causes no early retry.
+    /// Creates a backup, and then prunes old backups. A failed prune is reported, but the backup
+    /// still counts as successful and is not retried early.
     async fn make_and_prune(&self, keep: RetentionPolicy) -> (Option<u64>, Option<String>) {
         let (place, added) = match self.make().await {
             Ok(made) => made,

@@ -96,7 +96,7 @@ fn document(LoadedRow { key, value, version, lives_ms }: LoadedRow) -> LoadRow {
         LoadedValue::Raw(bytes) => Value::Raw(bytes),
     };
     LoadRow {
-        key: Key::new(key).expect("a stored key"),
+        key: Key::new(key).expect("a stored key is valid"),
         value,
         version: Version(version),
         lives_ms,

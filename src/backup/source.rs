@@ -119,7 +119,7 @@ impl Parts<'_> {
                         format!("a chunk of file {file} from node {node} failed its checksum");
                     return Err(Error::new(Reason::Corruption, message).into());
                 }
-                // The first part that is not full is the last.
+                // A chunk that is shorter than the maximum size is the last chunk of the file.
                 *offset = (data.len() == PART_BYTES).then_some(at + PART_BYTES as u64);
                 Ok(Some(data))
             }

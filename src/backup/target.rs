@@ -135,7 +135,8 @@ impl BackupTarget {
         };
         let own = |(path, mut stored): (String, StoredFile)| {
             if self.key.is_some() {
-                // An invalid size means corruption. Keep the raw size, so that size checks fail.
+                // A size that no encrypted file can have means corruption. Report the stored size
+                // unchanged, so that later size checks fail.
                 stored.bytes = contents_bytes(stored.bytes).unwrap_or(stored.bytes);
             }
             Some((path.strip_prefix(&self.folder)?.to_owned(), stored))
@@ -209,7 +210,8 @@ impl BackupTarget {
             Kind::Directory(directory) => blocking(|| directory.store(&path, file)),
             Kind::Bucket(bucket) => {
                 bucket.store(&path, file).await?;
-                // Free the space early. The staging directory's cleanup covers a failure.
+                // Remove the file now to free its space. If that fails, the file is removed later
+                // with the staging directory.
                 let _ = std::fs::remove_file(file);
                 Ok(())
             }

@@ -36,7 +36,7 @@ use crate::util::fs::FileSystem;
 /// Default number of seeds.
 const SEEDS: u64 = 2;
 
-/// Clients that write numbers, each under keys of its own.
+/// The number of writing clients. Each client writes a counter to its own keys.
 const WRITERS: usize = 3;
 
 /// Write timeout.

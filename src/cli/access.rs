@@ -390,8 +390,8 @@ fn check_replaceable(directory: &Path, authorities: Option<&[u8]>) -> Result<()>
         Some(String::from_utf8_lossy(&content).into_owned())
     };
     let (token, header) = (read("token"), read("header"));
-    // If the directory has a token from an earlier run, kvstore also wrote its CA file. Do not
-    // compare that file, because the CA may have been rotated since.
+    // If the directory has a token from an earlier run of this command, kvstore also wrote the CA
+    // file there. Do not compare that file with the current CA, which may have been rotated since.
     let ca = read(CA).zip(authorities).filter(|_| token.is_none());
     let foreign = if token.is_some_and(|text| !text.starts_with(TOKEN)) {
         "token"

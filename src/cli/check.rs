@@ -18,7 +18,7 @@ use crate::proto::admin::{
 /// Pause after a poll that returned nothing new.
 const POLL_PAUSE: Duration = Duration::from_millis(200);
 
-/// The result of a group that has passed.
+/// The result that the report gives for a Raft group that passed the consistency check.
 const CONSISTENT: &str = "consistent";
 
 /// Runs the command. Fails unless every group is consistent.

@@ -24,8 +24,8 @@ Secrets are shown as ******.";
 pub(super) struct Args {
     #[command(flatten)]
     config: ConfigArgs,
-    // Not read from the environment, because a `KVSTORE_ENDPOINTS` that is set for other commands
-    // must not change this command's output.
+    // This option is not read from the environment, because a `KVSTORE_ENDPOINTS` that is set for
+    // other commands must not change this command's output.
     /// Show the configuration of the running node at this address
     #[arg(long, value_name = "URL", conflicts_with = "set")]
     endpoint: Option<Endpoint>,
@@ -95,8 +95,8 @@ fn show(output: &mut Output, values: &[ConfigRow], json: bool) -> Result<()> {
     let heading = ["KEY", "VALUE", "ORIGIN"].map(str::to_owned).to_vec();
     let rows = values.iter().map(|shown| {
         let ignored = shown.ignored.map(|why| format!(" (ignored: {why})")).unwrap_or_default();
-        // Print an empty value as `""`, because the origin after a blank cell would look like the
-        // value.
+        // Print an empty value as `""`. If the value column were blank, a reader could mistake the
+        // next column, the setting's origin, for the value.
         let value = if shown.value.is_empty() { "\"\"" } else { &shown.value };
         vec![shown.key.clone(), value.to_owned(), format!("{}{ignored}", shown.origin)]
     });

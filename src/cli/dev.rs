@@ -23,7 +23,7 @@ use crate::proto::admin::StatusRequest;
 
 const HOST: &str = "127.0.0.1";
 
-/// Time for all nodes to become ready, and for all of them to stop.
+/// Timeout for all nodes to become ready. The same timeout applies to stopping them.
 const TIMEOUT: Duration = Duration::from_mins(1);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -221,7 +221,7 @@ async fn wait_until_ready(nodes: &mut [DevNode]) -> Result<()> {
 async fn stop(nodes: &mut Vec<DevNode>) -> Result<()> {
     nodes.retain_mut(|node| node.exit_status().is_none());
     for node in &*nodes {
-        // The process may have exited just now.
+        // Ignore a failure to send the signal, because the process may have just exited.
         let _ = kill_process(Pid::from_child(&node.process), Signal::TERM);
     }
     let deadline = Instant::now() + TIMEOUT;

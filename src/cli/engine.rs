@@ -318,7 +318,7 @@ fn report_uncommitted(found: &CatchUpReport, is_wanted: impl Fn(&str) -> bool) {
     for (name, &entries) in found.uncertain.iter().filter(|(name, _)| is_wanted(name)) {
         let entries = count(entries, "entry", "entries");
         print_message(&format!(
-            "{name}: skipped {entries} at the end of the Raft log, not known to be committed"
+            "{name}: skipped {entries} at the end of the Raft log, because their commit status is unknown"
         ));
     }
 }

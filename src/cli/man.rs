@@ -16,7 +16,7 @@ use super::error::{Error, Result};
 
 const SECTION: &str = "1";
 
-/// Where the rest of the documentation is.
+/// The text with which a manual page refers to the rest of the documentation.
 const MANUAL: &str = "the manual in the docs directory of the kvstore source tree";
 
 /// Writes a page for `command` and for each visible command below it into `directory`.

@@ -197,7 +197,7 @@ pub fn run() -> ExitCode {
     match done.and_then(|()| output.finish()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Print the results from before the failure.
+            // Flush any output that the command produced before it failed.
             let _ = output.finish();
             if !error.is_quiet() {
                 print_message(&error.to_string());

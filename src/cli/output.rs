@@ -21,7 +21,8 @@ use super::error::{Error, Result};
 /// Size of the output buffer.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Standard output of this process. It is not locked, because the log of `serve` goes there too.
+/// Standard output of this process. This type does not hold the stdout lock, because `serve` also
+/// writes its log there.
 pub(super) struct Output {
     writer: BufWriter<Stdout>,
     /// Whether control characters are escaped, because the output is a terminal.
@@ -44,7 +45,8 @@ impl Output {
         self.writer.write_all(bytes).map_err(|error| failed(&error))
     }
 
-    /// Writes untrusted bytes: escaped on a terminal, and exact anywhere else.
+    /// Writes untrusted bytes. Control characters are escaped on a terminal, while a pipe or file
+    /// receives the bytes unchanged.
     pub(super) fn data(&mut self, bytes: &[u8]) -> Result<()> {
         if self.escapes { self.bytes(for_terminal(bytes).as_bytes()) } else { self.bytes(bytes) }
     }

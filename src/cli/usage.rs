@@ -137,7 +137,8 @@ fn bench(line: &Invocation<'_>) -> Result<()> {
         return Err(Error::Usage(format!("--set {key} would have no effect: {why}")));
     }
     // Accept `--endpoint` together with `--http-endpoint`, because a script may pass both addresses
-    // regardless of the transport. Reject only the unused address on its own.
+    // regardless of the transport. Reject an address that the transport does not use only if the
+    // other address is not given.
     let (endpoints, connections) = if line.is("transport", &[Transport::Rest]) {
         line.reject(&["connections"], "REST opens one connection per --in-flight operation")?;
         line.reject(&["security"], "REST is measured without TLS and credentials")?;
@@ -218,7 +219,8 @@ impl<'a> Invocation<'a> {
         self.values::<String>("place").any(|place| backup::is_copy(Path::new(place)))
     }
 
-    /// Fails if one of `options` was typed. `why` explains why the option would have no effect.
+    /// Fails if one of `options` was given on the command line. `why` explains why the option would
+    /// have no effect.
     fn reject(&self, options: &[&str], why: &str) -> Result<()> {
         match options.iter().find(|name| self.source(name) == Some(ValueSource::CommandLine)) {
             Some(name) => Err(Error::Usage(format!("--{name} would have no effect: {why}"))),

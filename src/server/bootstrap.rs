@@ -50,9 +50,9 @@ pub(super) fn local(identity: &Identity, config: &Config) -> Result<Arc<LocalPee
 /// Waits until the cluster of `data` is formed, persists the result, and only then publishes it to
 /// peers. Returns immediately if the cluster was formed earlier.
 ///
-/// Returns no cluster if the cluster was formed with a previous incarnation of this data directory,
-/// which has since been wiped. The node must then [`join`]. If `rejoins` is set, a node that is no
-/// longer a member also gets no cluster and must join.
+/// Returns `None` as the cluster identity if this node's data directory was wiped after the cluster
+/// was formed. The node must then [`join`]. If `rejoins` is set, the same applies to a node that is
+/// no longer a member.
 ///
 /// The peer service must be running until this returns, which requires contact with all initial
 /// members. The caller may drop the future and call again.
@@ -287,7 +287,8 @@ mod tests {
             config
         }
 
-        /// Starts a node as the server does: directory, port, cluster.
+        /// Starts a node as the server does: opens the data directory, listens on the port, and
+        /// then forms or joins the cluster.
         fn start(&self, index: usize) -> Running {
             let config = self.config(index);
             let data = DataDirectory::open(&RealFileSystem, &config).expect("its own directory");
@@ -316,7 +317,7 @@ mod tests {
                     .serve_with_incoming(TcpListenerStream::new(listener));
                 tokio::spawn(serving);
                 let (data, result) = settle(data, &local, &config, port).await?;
-                // The directory is held for as long as the node runs.
+                // The data directory stays locked for as long as the node runs.
                 tokio::spawn(async move {
                     let _data = data;
                     std::future::pending::<()>().await;
@@ -412,7 +413,7 @@ mod tests {
     #[tokio::test]
     async fn a_cluster_is_formed_once_and_stays_over_restarts() {
         let world = World::new(3);
-        // A node that is killed while it waits returns as the same member.
+        // A node that is killed while it waits for the other members restarts as the same member.
         let waits = world.start(2);
         assert!(!waits.outcome.is_finished());
         waits.kill();
@@ -422,7 +423,7 @@ mod tests {
             assert_eq!(node.formed().await.expect("the same cluster"), first);
         }
         nodes.into_iter().for_each(Running::kill);
-        // From here on each node finds its cluster on its own disk.
+        // Once the cluster is formed, each node reads the cluster identity from its own disk.
         let mut alone = world.start(1);
         assert_eq!(alone.formed().await.expect("it is on its disk"), first);
     }

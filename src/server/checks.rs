@@ -142,7 +142,7 @@ pub(super) fn watch(
     metrics.register(Box::new(figures)).expect("metric names are valid and unique");
 }
 
-/// Exports request counts per user. Nodes without security count none.
+/// Exports request counts per user. A node with security disabled does not count requests by user.
 pub(super) fn watch_users(metrics: &Metrics, access: Arc<Access>) {
     let help = "Authorized requests and session operations, by user";
     let calls =

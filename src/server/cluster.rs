@@ -55,7 +55,7 @@ const LOG_SENT_BYTES: u64 = 256 << 10;
 /// Maximum bytes of in-flight commands across all groups, at the default memory size.
 const BUDGET_BYTES: usize = 256 << 20;
 
-/// The divisor for the share of the disk reserve (the minimum free space) that an engine keeps
+/// A storage engine keeps only the disk reserve (the minimum free space) divided by this number
 /// free. The leader already rejects new commands when free space falls below the full reserve, so
 /// the engine's lower limit leaves space to apply committed commands.
 const ENGINE_RESERVE_PART: u64 = 4;
@@ -84,7 +84,7 @@ const USERS_UNCONFIRMED: &str = "this node has not confirmed the cluster's users
 pub(super) struct Cluster {
     config: Config,
     fs: Arc<dyn FileSystem>,
-    /// Set until `join` takes it. The membership task owns the directory afterwards.
+    /// The data directory, until `join` takes it and hands it to the membership task.
     directory: Mutex<Option<DataDirectory>>,
     local: Arc<LocalPeer>,
     transport: Arc<PeerTransport>,
@@ -104,7 +104,8 @@ pub(super) struct Cluster {
     serves: AtomicBool,
 }
 
-/// The staging directory for backup checkpoints, next to those for snapshot transfers.
+/// The staging directory for backup checkpoints. It is next to the staging directories for snapshot
+/// transfers.
 const COPIES: &str = "backup";
 
 impl Cluster {
@@ -147,8 +148,8 @@ impl Cluster {
         let service = PeerService::new(Arc::clone(&local), Arc::clone(&fs), age, stopping.clone());
         let rate = config.cluster.move_rate;
         let transport = Arc::new(PeerTransport::new(Arc::clone(&local), Arc::clone(&fs), rate));
-        // One route per hash slice, plus a last route for the single unsplit shard with which a
-        // cluster starts.
+        // Create one route for each range of key hashes, plus a last route for the single unsplit
+        // shard with which a cluster starts.
         let slices = config.hash_ring.shards;
         let routes: Vec<_> = (0..=slices).map(|id| ShardRoute::new(GroupId(id))).collect();
         let shard = |route: &Arc<ShardRoute>| Shard::new(ShardId(route.id().0), Arc::clone(route));
@@ -196,7 +197,7 @@ impl Cluster {
         self.agent.clone()
     }
 
-    /// Returns the observer of the cluster's nodes.
+    /// Returns the observer, which collects load statistics and alarms from the cluster's nodes.
     pub(super) fn observer(&self) -> Observer {
         self.observer.clone()
     }
@@ -506,8 +507,8 @@ impl Cluster {
         }
     }
 
-    /// Calls `tell` with whether the cluster has other members, immediately and after every change
-    /// of the cluster state.
+    /// Calls `tell` now and after every change of the cluster state. The argument is true if the
+    /// cluster has members other than this node.
     pub(super) async fn watch_has_peers(&self, tell: impl Fn(bool)) {
         let Some(node) = self.node.get() else { return };
         loop {

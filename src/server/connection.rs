@@ -78,7 +78,8 @@ const CONNECTION_WINDOW: u32 = 64 << 20;
 
 /// Stream resets allowed per second, for each concurrent stream that a client may open. If the node
 /// stalls, many calls time out and the node later reads all their cancellations at once, so the
-/// limit must allow bursts. An attack ([`resets`]) sends hundreds of thousands.
+/// limit must allow bursts. A rapid reset attack ([`resets`]) still exceeds the limit, because it
+/// sends hundreds of thousands of resets.
 const RESETS_PER_STREAM: usize = 4;
 
 /// Lower and upper bounds on the stream count that is used to compute the reset limit.
@@ -245,7 +246,8 @@ enum Stage {
     /// Waiting for the first bytes.
     Silent,
     Young,
-    /// The connection reached its maximum age or exceeds its user's share, and is being closed.
+    /// The connection is being closed, because it reached its maximum age or its user has too many
+    /// connections.
     Old,
     /// The node is shutting down.
     Leaving,
@@ -299,7 +301,7 @@ where
     fn execute(&self, call: F) {
         self.0.calls.fetch_add(1, Ordering::Relaxed);
         let running = CallGuard(Arc::clone(&self.0));
-        // Box the future to avoid copying it at each step on the way into its task.
+        // Box the future, so that it is not copied each time it is moved while its task is spawned.
         let call = Box::pin(call);
         tokio::spawn(async move {
             let _running = running;
@@ -443,7 +445,7 @@ where
             let is_success =
                 answer.status().is_success() && !answer.headers().contains_key(GRPC_STATUS);
             // hyper also closes the connection if a request is rejected before its body is read.
-            // Announce that, so that the client does not send its next request on it.
+            // Send `Connection: close`, so that the client does not reuse the connection.
             let is_cut_short = this.with_body.as_ref().is_some_and(|state| {
                 state.has_unread_body.store(!is_success, Ordering::Relaxed);
                 is_early_rejection(answer)

@@ -455,7 +455,8 @@ fn said(names: &BTreeSet<NodeName>) -> String {
 /// an interrupted restore.
 fn check_empty(fs: &dyn FileSystem, directory: &Path) -> Result<(), Error> {
     let names = fs.list(directory).map_err(|source| Error::file("list", directory, source))?;
-    // An interrupted first start may leave the identity's temporary file or mirror copy.
+    // An interrupted first start may leave behind a temporary version or the redundant copy of the
+    // identity file.
     let is_expected =
         |name: &str| name.starts_with(FILE) || [LOCK_FILE, "lost+found"].contains(&name);
     match names.iter().find(|name| !is_expected(name)) {

@@ -1,6 +1,6 @@
 //! Accepts connections, up to a limit shared by both ports, and distributes them to the worker
-//! threads until shutdown. A connection counts against the share of its address until a user
-//! authenticates on it.
+//! threads until shutdown. Until a user authenticates on a connection, the connection counts
+//! against the limit for its remote address.
 
 use std::convert::Infallible;
 use std::io;
@@ -42,7 +42,7 @@ const ACCEPTED_MAX: usize = 64;
 /// How long `accept` must run without errors or rejected connections before the recovery is logged.
 const RECOVERY_LOG_DELAY: Duration = Duration::from_secs(10);
 
-/// Shared by both ports.
+/// The state that the HTTP and gRPC listeners share.
 #[derive(Clone)]
 pub(super) struct Shared {
     pub(super) connections: Arc<Budget>,
@@ -50,14 +50,14 @@ pub(super) struct Shared {
     pub(super) workers: Arc<Workers>,
     /// Cancelled when the node accepts no more connections and calls.
     pub(super) stopping: CancellationToken,
-    /// `None` on a node without a security directory.
+    /// The TLS state, or `None` on a node without a security directory.
     pub(super) tls: Option<Arc<Tls>>,
     /// Counts connections.
     pub(super) held: OpenResources,
     pub(super) lanes: PeerStreamAcceptor,
 }
 
-/// Returns the budget for the connections of both ports.
+/// Returns the limiter for the total number of connections on the HTTP and gRPC ports.
 pub(super) fn connection_budget(max: usize) -> Arc<Budget> {
     Budget::new("kvstore.http2.connections-max", "connections", max)
 }
@@ -284,9 +284,9 @@ struct AcceptedConnection {
     slot: Slot,
 }
 
-/// The place of a connection under the limits.
+/// The slot that an open connection occupies, which counts against a connection limit.
 enum Slot {
     Client(Charge),
-    /// A place that is reserved for peers.
+    /// One of the extra slots that are reserved for peers.
     Spare(OwnedSemaphorePermit),
 }

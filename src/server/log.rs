@@ -14,8 +14,8 @@ pub(super) const LOG: &str = "raft";
 
 /// Opens the shared Raft log. Blocks.
 ///
-/// If the log is corrupt, any group may have lost its vote. A node with peers then discards all its
-/// replicas and starts with an empty log.
+/// If the log is corrupt, any local replica may have lost its persisted Raft vote. A node with
+/// peers then discards all its replicas and starts with an empty log.
 pub(super) fn open(
     config: &Config,
     fs: &Arc<dyn FileSystem>,

@@ -214,7 +214,7 @@ impl Membership {
                 let stored = stored.and_then(|()| members());
                 (directory, stored)
             });
-            let (kept, stored) = stored.await.expect("storing does not panic");
+            let (kept, stored) = stored.await.expect("saving the membership does not panic");
             directory = kept;
             if let Err(error) = stored {
                 tracing::error!(%error, "cannot save the cluster membership in the data directory");
@@ -253,7 +253,8 @@ impl Membership {
         about
     }
 
-    /// Announces this node's address, weight, zone and release whenever the cluster state differs.
+    /// Announces this node's address, weight, zone and release whenever they differ from the values
+    /// in the cluster state.
     ///
     /// The node sends the update to other members rather than to its own meta replica, because a
     /// node that has moved receives no replication traffic. If it has no cluster state, it also

@@ -168,7 +168,7 @@ fn to_count(figure: f64) -> u64 {
 #[expect(clippy::cast_precision_loss, reason = "Prometheus counts in f64")]
 fn shard_metrics(status: &raft::Status) -> (String, [Option<f64>; OF_SHARD.len()]) {
     let leads = status.leads && status.leader.is_some();
-    // Assume that a replica that has not responded to the leader yet lacks the whole log.
+    // If a replica has not responded to the leader yet, assume that it has no log entries.
     let lag = status.lag.values().map(|lag| lag.unwrap_or(status.last_index)).max();
     let figures = [
         Some(status.term as f64),

@@ -271,7 +271,8 @@ impl Server {
     pub async fn joined(&mut self) -> Result<(), Error> {
         let Some(joining) = &mut self.joining else { return Ok(()) };
         let joined = joining.await;
-        // Clear this even on failure, because `stop` must not await a finished task again.
+        // Clear the task handle even on failure, because `stop` must not await a finished task
+        // again.
         self.joining = None;
         joined.unwrap_or_else(|error| Err(Error::Storage(error.to_string())))?;
         self.health.set_accepting(true);

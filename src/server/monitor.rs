@@ -87,8 +87,8 @@ impl Monitor {
         let mut running = true;
         while running {
             running = stopping.run_until_cancelled(ticks.tick()).await.is_some();
-            // A disk failure stops the node between two samples, so take a final one to log the
-            // alarm.
+            // A disk failure can stop the node between two samples, so take a final sample to log
+            // the alarm for that failure.
             if !running && !monitor.is_read_only() {
                 return;
             }

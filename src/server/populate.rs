@@ -7,8 +7,9 @@
 //! | the identity is written | a node can start, and [`classify`] reports that the directory is filled |
 //! | the marker is removed | the directory is a normal data directory |
 //!
-//! The marker's name alone proves nothing, because users have directories called `recovery` too. A
-//! directory is cleared only if all its entries are ones that an interrupted run writes.
+//! A directory named `recovery` does not prove that a run was interrupted, because a user may have
+//! created it. The data directory is therefore cleared only if it contains nothing but entries that
+//! an interrupted run writes.
 
 use std::io;
 use std::path::Path;
@@ -24,14 +25,14 @@ use crate::util::fs::{FileSystem as _, LOCK_FILE, RealFileSystem};
 /// The subdirectory for unfinished files, which also marks a run as in progress.
 const SCRATCH: &str = "recovery";
 
-/// The state of a directory that is to be filled.
+/// The state of a data directory that a restore or recovery is about to populate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DirectoryState {
-    /// It is missing, empty, or partially filled by an interrupted run.
+    /// The directory is missing, empty, or partially filled by an interrupted run.
     Free,
-    /// It was filled, and only [`finish`] is left to do.
+    /// The directory has all its data, and only the call to [`finish`] remains.
     Filled,
-    /// It has other files.
+    /// The directory has files that no interrupted restore or recovery wrote.
     Taken,
 }
 
@@ -81,7 +82,7 @@ fn is_numbered(name: &str, prefix: &str, suffix: &str) -> bool {
     number.is_some_and(|number| number.parse::<u64>().is_ok())
 }
 
-/// Strips the suffixes of temporary files and second copies.
+/// Strips the suffixes `.tmp` (a temporary file) and `.copy` (a redundant copy) from a file name.
 fn base_name(name: &str) -> &str {
     let name = name.strip_suffix(".tmp").unwrap_or(name);
     name.strip_suffix(".copy").unwrap_or(name)
@@ -116,7 +117,8 @@ pub(super) fn fill(
     clear(&scratch).map_err(failed)
 }
 
-/// Removes the marker, after the identity has been written.
+/// Removes the directory that marks a restore or recovery as in progress. Call this after writing
+/// the identity file.
 pub(super) fn finish(data: &Path) -> Result<(), Error> {
     let scratch = data.join(SCRATCH);
     std::fs::remove_dir(&scratch).map_err(|error| Error::file("remove", &scratch, error))

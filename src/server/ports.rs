@@ -1,4 +1,5 @@
-//! Checks the ports before anything is written. An error names the settings that change the port.
+//! Checks that the node's ports can be bound, before the node writes any file. An error message
+//! names the settings with which to choose another port.
 
 use std::io;
 use std::net::SocketAddr;

@@ -27,7 +27,8 @@ pub(crate) const FILES_BESIDE_TABLES: u64 = 500;
 /// node was removed from its cluster, or its configuration is invalid.
 pub const NO_RESTART_HELPS: u8 = 4;
 
-/// Exit code of a node that cannot trust its disk or memory. A restart helps.
+/// Exit code of a node that stopped because the state on its disk or in its memory may be wrong.
+/// Restarting the node recovers from the data on disk.
 const RESTART_HELPS: u8 = 5;
 
 /// Time allowed for a failed node to transfer leadership and stop.
@@ -182,7 +183,7 @@ async fn give_up(server: Server, error: Error) -> Result<(), Error> {
 }
 
 impl Error {
-    /// Returns the exit code for this error: [`NO_RESTART_HELPS`] or [`RESTART_HELPS`].
+    /// Returns the exit code for this error: [`NO_RESTART_HELPS`], [`RESTART_HELPS`], or 1.
     pub const fn exit_code(&self) -> u8 {
         match self {
             Self::Foreign(_) | Self::Unsupported(_) => NO_RESTART_HELPS,

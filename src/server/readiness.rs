@@ -18,8 +18,9 @@ pub(super) const DAMAGED: &str =
 /// The name of the meta group in the node's health.
 pub(super) const META: &str = "meta group";
 
-/// Maximum number of unapplied log entries for a replica to count as ready. This is more than the
-/// backlog under any load, and few enough to be applied within a second.
+/// Maximum number of unapplied log entries for a replica to count as ready. The limit is higher
+/// than the backlog that load alone causes, and low enough that the entries are applied within a
+/// second.
 pub(super) const APPLY_LAG_MAX: u64 = 10_000;
 
 /// Counts the shards on `node` by state. Each shard is exactly one of `led`, `leaderless`, `behind`

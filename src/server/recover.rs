@@ -85,7 +85,7 @@ pub fn recover(
     let room = populate::classify(data)?;
     if room == DirectoryState::Taken {
         return Err(Error::Foreign(format!(
-            "{} is not empty; a cluster is recovered into an empty data directory: set another kvstore.storage.data-dir",
+            "{} is not empty; a cluster must be recovered into an empty data directory: set another kvstore.storage.data-dir",
             data.display()
         )));
     }

@@ -13,7 +13,8 @@ use std::task::{Context, Poll, Wake, Waker};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Wakers queued by other threads. A call is added once each time it waits.
+/// Wakers that other threads have queued. A call's waker is queued once for each time that the call
+/// waits.
 #[derive(Default)]
 struct Relay {
     woken: Mutex<Vec<Waker>>,

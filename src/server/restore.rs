@@ -43,7 +43,7 @@ pub fn restore(path: &Path, config: &Config) -> Result<Manifest, Error> {
     let manifest = backup::verify(path).map_err(|error| Error::Foreign(error.to_string()))?;
     let directory = &config.storage.data_dir;
     if config.cluster.is_set() {
-        let message = "a backup is restored into a standalone node; unset kvstore.cluster.members and kvstore.cluster.join";
+        let message = "a single-node backup can only be restored into a standalone node; unset kvstore.cluster.members and kvstore.cluster.join";
         return Err(Error::Unsupported(message.to_owned()));
     }
     if Engine::from_word(&manifest.engine) != Some(config.storage.engine) {

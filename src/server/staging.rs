@@ -24,7 +24,8 @@ pub(super) fn reset(fs: &dyn FileSystem, directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// True for `GROUP-REPLICA`, the name of a snapshot transfer, and `RUN-SHARD`, that of a backup.
+/// True if the name has the form `GROUP-REPLICA` (a checkpoint for a snapshot transfer) or
+/// `RUN-SHARD` (a checkpoint for a backup).
 fn is_checkpoint(name: &str) -> bool {
     let is_number = |text: &str| text.parse::<u64>().is_ok_and(|it| it.to_string() == text);
     name.rsplit_once('-').is_some_and(|(first, second)| {

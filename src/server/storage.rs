@@ -61,7 +61,7 @@ impl Storage {
             ChangeLogLimits { time: config.watch.history_time, bytes: config.watch.history_size };
         let (cluster, router) = (Arc::clone(&self.cluster), self.router.clone());
         if matches!(config.storage.engine, Engine::Lsm) {
-            // Snapshots may retain as much as the live memtables may use.
+            // Snapshot reads may pin as much memory as the live memtables are allowed to use.
             router.limit_snapshot_memory((4 * config.storage.memtable_max_size).max(16 << 20));
         }
         let allows = move |feature| cluster.allows(feature);
@@ -139,7 +139,8 @@ fn lsm_options(config: &Config) -> LsmOptions {
         log: false,
         compaction: config.compaction.enabled,
         compaction_interval: config.compaction.interval,
-        // Raft leaders enforce the full reserve, and the engines only a fraction of it.
+        // Raft leaders reject writes when free disk space falls below the reserve. The engines keep
+        // only a fraction of the reserve free, so that they can still apply committed writes.
         disk_reserve_bytes: engine_reserve(storage.disk_free_min),
         ..LsmOptions::new(rand::random())
     }

@@ -62,7 +62,8 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// replaced by swapping symlinks, which produces no event for the files.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Delay before invalid files are read again, because they may have been partway through a copy.
+/// Delay before invalid security files are read again. The files may have been invalid only because
+/// they were still being copied.
 const RELOAD_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The first byte of a TLS connection: a handshake.
@@ -86,7 +87,7 @@ pub(super) type Stream = Either<TcpStream, Box<Revocable<TlsStream<TcpStream>>>>
 /// Information about an accepted connection.
 #[derive(Debug, Clone)]
 pub(super) struct AcceptedStream {
-    /// True if it came in on a loopback address.
+    /// True if the connection arrived on a loopback address.
     pub(super) on_loopback: bool,
     pub(super) connection: Arc<Connection>,
     pub(super) kind: Kind,
@@ -165,7 +166,7 @@ impl KeySource {
     }
 }
 
-/// The ports' TLS configurations for one version of the directory.
+/// The TLS configurations of both ports, built from one load of the security directory.
 struct Ports {
     http: Arc<ServerConfig>,
     grpc: Arc<ServerConfig>,
@@ -424,8 +425,9 @@ impl Tls {
     fn reload(&self, now: Timestamp) -> bool {
         let read = Files::read(&self.directory);
         let mut watched = self.watched.lock();
-        // An emptied file revokes everything in it, but a file is also empty for a moment while it
-        // is overwritten. Read it a second time before acting.
+        // An empty `ca.crt` or `jwks.json` revokes all the CAs or keys that it held, but a file is
+        // also briefly empty while it is overwritten. Read the file a second time before revoking
+        // anything.
         let is_emptied = read.as_ref().is_ok_and(|files| files.has_emptied(&watched.used));
         let was_emptied = std::mem::replace(&mut watched.was_emptied, is_emptied);
         if is_emptied && !was_emptied {
@@ -498,8 +500,9 @@ impl Tls {
             return Err(unfit("is not signed by a CA in ca.crt, so peers would reject this node"));
         }
         let ports = Ports::new(&checked).map_err(|why| unfit(&why))?;
-        // Replace the ports first: a handshake that starts after `exchange` is not verified again,
-        // so it must already use the new CAs.
+        // Replace the ports' TLS configurations first. A connection whose handshake starts after
+        // the call to `exchange` is not verified again, so that handshake must already use the new
+        // CAs.
         self.ports.store(Arc::new(ports));
         self.security.exchange(checked);
         Ok(())

@@ -46,7 +46,7 @@ const BATCH_MAX: usize = 512;
 /// Timeout for one export, including connecting.
 const SEND_MAX: Duration = Duration::from_secs(5);
 
-/// Pause after a failure.
+/// The delay before the next export after an export has failed.
 const REST: Duration = Duration::from_secs(1);
 
 /// Timeout for exporting the remaining spans at shutdown.

@@ -35,7 +35,7 @@ pub(super) struct Threads {
 }
 
 impl Threads {
-    /// Returns the numbers for this machine.
+    /// Returns the thread counts for this machine.
     pub(super) fn new() -> Self {
         Self::on(thread::available_parallelism().map_or(1, std::num::NonZero::get))
     }
@@ -68,7 +68,7 @@ impl Workers {
             let run = move || {
                 runtime.spawn(super::relay::run());
                 runtime.block_on(stopping.cancelled());
-                // A read that blocks on a disk must not delay the end of the node.
+                // A read that blocks on a disk must not delay the node's shutdown.
                 runtime.shutdown_background();
             };
             let named = thread::Builder::new().name(format!("serve-{number}"));
@@ -150,7 +150,8 @@ mod tests {
             threads.push(before);
         }
         workers.stop();
-        // All tasks are gone, and none has sent twice.
+        // The channel is empty and disconnected, so all tasks were dropped and no task sent a
+        // second message.
         let cut_off = receiver.recv_timeout(Duration::from_secs(20));
         assert_eq!(cut_off, Err(RecvTimeoutError::Disconnected));
     }

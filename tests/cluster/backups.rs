@@ -128,7 +128,8 @@ async fn backups_preserve_write_order_while_leaders_are_killed() {
     }
 }
 
-/// Three nodes are upgraded, lose a volume, are backed up and destroyed, all under load.
+/// Under load, a three-node cluster is upgraded, loses one node's data directory, is backed up, and
+/// is then destroyed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn destroyed_cluster_is_restored_into_clusters_of_other_sizes() {

@@ -46,7 +46,8 @@ async fn wait_for_alarm(cluster: &Cluster, node: usize, name: &str, severity: &s
     eventually(cluster, &series, is_raised).await;
 }
 
-/// Runs `kvstore cluster check`, and returns its JSON report. The exit code must agree with it.
+/// Runs `kvstore cluster check`, and returns its JSON report. Asserts that the exit code matches
+/// the report's result.
 async fn check(cluster: &Cluster) -> Value {
     let mut command = cluster.command(&["cluster", "check", "--output", "json"]);
     let output = tokio::task::spawn_blocking(move || command.output()).await;
@@ -103,7 +104,7 @@ async fn alter(cluster: &mut Cluster, node: usize, group: &str) {
     let name = names.iter().find(|name| name.starts_with(group)).expect("the engine exists");
     let engine = environment.open(name).expect("it opens");
     let mut batch = WriteBatch::new();
-    // A document row: kind, version, content.
+    // The stored encoding of a document consists of its kind, its version and its content.
     batch.put(&[b"\x01planted"], &[&[2], &1_u64.to_le_bytes(), &node.to_le_bytes()], None);
     engine.write(&batch, Durability::None).expect("it writes");
     engine.flush().expect("it flushes");

@@ -58,7 +58,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Creates a client that tries node `first` first.
+    /// Creates a client whose first connection attempt goes to the node with index `first`.
     pub(crate) fn new(nodes: watch::Receiver<Vec<Reach>>, first: usize) -> Self {
         Self { nodes, first, node: first, connection: None }
     }

@@ -39,7 +39,7 @@ const fn kind(ending: &'static str, from: u64, bytes: u64) -> Kind {
     Kind { ending, from, bytes }
 }
 
-/// Mirrored files, which survive the corruption of one copy.
+/// Files that are stored in two copies, so that a node tolerates the corruption of one copy.
 const MIRRORED_FILES: [Kind; 3] =
     [kind("identity.json", 0, 60), kind("replicas.json", 0, 60), kind("catalogue", 0, 30)];
 

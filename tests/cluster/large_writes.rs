@@ -59,8 +59,8 @@ async fn answered<T>(call: impl AsyncFn() -> Result<T, tonic::Status>) -> Result
     }
 }
 
-/// If `KVSTORE_TEST_EARLIER` is set, the request is first sent to nodes of the previous release,
-/// which exit because of it. The current binary then has to replay their logs.
+/// If `KVSTORE_TEST_EARLIER` is set, the large request is first sent to nodes of the previous
+/// release, and makes those nodes exit. The current binary then has to replay their logs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn transaction_that_would_write_too_much_is_rejected() {

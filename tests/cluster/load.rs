@@ -32,7 +32,7 @@ const REPEATING: u32 = 4;
 /// Keys that all clients share.
 const KEYS: usize = 10;
 
-/// One operation in this many is a write of a fresh key.
+/// One out of this many operations writes a new key, which is never written again.
 const FRESH_ONE_IN: u32 = 10;
 
 /// Maximum number of operations in a run. Clients stop when it is reached.

@@ -218,7 +218,8 @@ async fn a_node_that_is_lost_for_good_is_replaced() {
     assert_no_repeated_operation_failed(&shared);
 }
 
-/// Two nodes lose their disks. The first one is replaced by command, the second one automatically.
+/// Two nodes lose their disks. An operator command replaces the first node, and the cluster
+/// replaces the second node automatically.
 async fn lose_and_replace(scene: &mut Scene<'_>) -> Result<(), Void> {
     let cluster = &mut *scene.cluster;
     let lost = scene.random.random_range(0..cluster.nodes.len());

@@ -47,7 +47,7 @@ pub(crate) struct MixedLoad {
     rounds: RefCell<Vec<Round>>,
     /// Keys that will not change again, and their values; `None` if they were deleted or expired.
     finals: RefCell<BTreeMap<String, Option<String>>>,
-    /// Keys with a ttl that no snapshot has found expired yet.
+    /// Keys with a TTL whose expiry no snapshot read has observed yet.
     expiring: RefCell<Vec<String>>,
     stops: Cell<bool>,
 }
@@ -146,7 +146,7 @@ impl MixedLoad {
         assert_eq!(values[&format!("{PREFIX}bank/payee")], rounds.to_string(), "{BROKEN}");
     }
 
-    /// Returns a client of the current nodes, which tries the node `first` first.
+    /// Returns a client for the current nodes, which starts with the node at index `first`.
     fn client(&self, first: usize) -> Client {
         let nodes = self.nodes.borrow();
         let endpoints = nodes.iter().cycle().skip(first % nodes.len()).take(nodes.len());

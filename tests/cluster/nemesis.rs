@@ -136,8 +136,8 @@ pub(crate) async fn rolling_restart(scene: &mut Scene<'_>) -> Result<(), Void> {
     Ok(())
 }
 
-/// Number of operations that a node misses. With [`SMALL_LOG`], the other nodes compact their logs
-/// in that time.
+/// Number of operations that complete while a node is down. With [`SMALL_LOG`], the other nodes
+/// compact their logs in that time.
 const MISSED: u64 = 3_000;
 
 /// Settings that make nodes compact their logs early.

@@ -61,10 +61,10 @@ const SCALE: Scale = if cfg!(debug_assertions) {
     Scale { shards: 64, mebibytes: 200, rate: 1_000, calls: 15_000 }
 };
 
-/// Bytes of a value that is stored before the measurement.
+/// The size in bytes of each value that is stored before the measurement.
 const VALUE_BYTES: usize = 4 << 10;
 
-/// Values that are stored with one call.
+/// The number of values that one request stores while the cluster is being filled.
 const BATCH: usize = 256;
 
 /// Number of clients. Each sends requests on a fixed schedule.
@@ -90,7 +90,8 @@ const SENT_MAX_OF_LITTLE: f64 = 1.5;
 /// after them. A join lasts until the node leads its share of the shards.
 const SLOWER_MAX: f64 = 3.0;
 
-/// Maximum relative deviation of a node's share of the writes from an even share.
+/// Maximum relative difference between the number of writes that a node handles and the average per
+/// node.
 const UNEVEN_MAX: f64 = 0.15;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

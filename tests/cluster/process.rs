@@ -68,7 +68,7 @@ impl Process {
         self.http = (ip, free_port()).into();
     }
 
-    /// Changes a setting for its next start.
+    /// Changes a setting for the node's next start.
     pub(crate) fn set(&mut self, name: &str, value: &str) {
         self.environment.retain(|(other, _)| other != name);
         self.environment.push((name.to_owned(), value.to_owned()));
@@ -79,7 +79,7 @@ impl Process {
         self.environment.clone()
     }
 
-    /// Removes all its data.
+    /// Removes all of the node's data.
     pub(crate) fn wipe(&self) {
         assert!(self.child.is_none(), "{} runs", self.name);
         std::fs::remove_dir_all(self.directory.join("data")).expect("it has been started before");
@@ -147,7 +147,7 @@ impl Process {
         self.child.is_some()
     }
 
-    /// Kills the process as a crash would. It is gone when this returns.
+    /// Kills the process to simulate a crash, and waits until it has exited.
     pub(crate) fn kill(&mut self) {
         self.signal(Signal::KILL);
         self.wait();
@@ -175,7 +175,7 @@ impl Process {
         child.try_wait().expect("it is ours").is_some()
     }
 
-    /// Returns the path of a file in its working directory.
+    /// Returns the path of a file in the node's working directory.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
@@ -216,7 +216,7 @@ impl Process {
         self.directory.join(format!("log.{}", self.starts))
     }
 
-    /// True if a word is in the newest log.
+    /// True if the log of the node's most recent start contains the given text.
     pub(crate) fn has_logged(&self, word: &str) -> bool {
         std::fs::read_to_string(self.log()).is_ok_and(|log| log.contains(word))
     }
@@ -266,7 +266,8 @@ pub(crate) fn free_port() -> u16 {
     let (first, last) = PORTS;
     let count = last - first + 1;
     for _ in 0..count {
-        // Concurrent test processes start at different offsets.
+        // Concurrent test processes start searching at different offsets in the port range, to
+        // avoid choosing the same port.
         let offset = std::process::id().wrapping_mul(97) % u32::from(count);
         let offset = u16::try_from(offset).expect("it is below a u16");
         let port = first + (offset + NEXT.fetch_add(1, Ordering::Relaxed)) % count;

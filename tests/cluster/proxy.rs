@@ -25,7 +25,7 @@ use tokio::time::Instant;
 /// Maximum size of a forwarded chunk.
 const CHUNK_BYTES: usize = 16 * 1024;
 
-/// Most chunks in flight in one direction of a connection.
+/// Maximum number of chunks in flight in one direction of a connection.
 const CHUNKS_MAX: usize = 256;
 
 /// The state of the network from one node to another.
@@ -33,16 +33,16 @@ const CHUNKS_MAX: usize = 256;
 pub(crate) struct Link {
     /// True if the link is partitioned.
     pub(crate) cut: bool,
-    /// Shortest delay of each byte.
+    /// The minimum delay that the link adds to forwarded data.
     pub(crate) delay: Duration,
-    /// Longest additional delay.
+    /// The maximum random delay that the link adds on top of the minimum delay.
     pub(crate) jitter: Duration,
 }
 
 /// All links between the nodes of a cluster, and the proxies.
 pub(crate) struct Network {
     shared: Arc<Shared>,
-    /// The address of each node for the other nodes.
+    /// The proxy address at which the other nodes reach each node.
     pub(crate) addresses: Vec<SocketAddr>,
     _proxies: JoinSet<()>,
 }
@@ -52,7 +52,7 @@ struct Shared {
     by_sender: Vec<Vec<watch::Sender<Link>>>,
     /// The process id of each node, used to identify the node that opened a connection.
     pids: Mutex<Vec<Option<u32>>>,
-    /// Changes when connections are to be closed.
+    /// A change of this value makes the proxies close their open connections.
     resets: watch::Sender<u64>,
     /// Number of chunks and connections that partitions have blocked.
     held: AtomicU64,
@@ -113,7 +113,7 @@ async fn serve(listener: TcpListener, to: usize, node: SocketAddr, shared: Arc<S
         let pids = shared.pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let Some(from) = pids.iter().position(|pid| pid.is_some_and(|pid| owns(pid, peer.port())))
         else {
-            // The process is gone already.
+            // The process that opened this connection has already exited.
             continue;
         };
         while connections.try_join_next().is_some() {}

@@ -21,8 +21,8 @@ use crate::scenario::TURN;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Time limit for a fail-fast rejection; waiting for a leader would take four seconds. It allows
-/// for one request in flight to a dead leader.
+/// Time limit for a node to reject a request without waiting for a leader, which would take four
+/// seconds. The limit leaves time for one request that is still in flight to a dead leader.
 const AT_ONCE: Duration = Duration::from_secs(2);
 
 /// Client deadline.
@@ -77,7 +77,7 @@ pub(crate) async fn get(grpc: SocketAddr, key: &str) -> Result<(), Status> {
     client(grpc).await?.get(request).await.map(drop)
 }
 
-/// Writes twenty keys, which reach about every shard.
+/// Writes twenty keys, which is enough to write to nearly every shard.
 async fn puts_all(grpc: SocketAddr) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     for number in 0..20 {

@@ -12,8 +12,8 @@ use crate::scenario::{OPERATIONS_BETWEEN, Scene, run};
 
 const SHARDS: u32 = 4;
 
-/// Short Raft timeouts. A node can be renewed only after 30 election timeouts without contact,
-/// which is 18 seconds with these settings.
+/// Short Raft timeouts. A wiped node may rejoin under its old id only after 30 election timeouts
+/// without contact, which is 18 seconds with these settings.
 pub(crate) const QUICK: [(&str, &str); 2] =
     [("KVSTORE_RAFT_ELECTIONTIMEOUT", "600ms"), ("KVSTORE_RAFT_HEARTBEATINTERVAL", "90ms")];
 
@@ -66,7 +66,8 @@ async fn wipe_one_after_the_other(scene: &mut Scene<'_>) -> Result<(), Void> {
     scene.load.wait_for_ops(OPERATIONS_BETWEEN).await
 }
 
-/// Renews a node as soon as that is allowed, and waits until it has its replicas again.
+/// Lets a wiped node rejoin under its old id as soon as the cluster allows that, and waits until
+/// the node has its replicas again.
 pub(crate) async fn renew(cluster: &mut Cluster, node: usize) {
     let name = cluster.nodes[node].name.clone();
     cluster.kvstore_until_ok(&["node", "renew", &name]).await;

@@ -59,7 +59,7 @@ pub(crate) async fn run(
     let mut cluster = Cluster::start(&setup).await;
     match act(name, &mut cluster, fault).await {
         Ok(shared) => shared,
-        // Panic while the cluster is still there, so that its logs are shown.
+        // Panic before the cluster is dropped, so that the nodes' logs are printed.
         Err(wrong) => panic!("{name}: {wrong}"),
     }
 }

@@ -1,4 +1,4 @@
-//! Upgrades a cluster node by node, and back.
+//! Tests rolling upgrades and rollbacks of a cluster.
 //!
 //! `KVSTORE_TEST_EARLIER` names the binary of the previous release, which supports cluster version
 //! 2; `scripts/earlier-program` builds it. Without the variable, the current binary stands in with

@@ -411,7 +411,7 @@ async fn malformed_protobuf_is_an_invalid_argument() {
     let node = TestNode::start().await;
     let http = Client::builder().http2_prior_knowledge().build().expect("a client");
     for (message, expected) in [
-        // Field 1, two bytes that are not UTF-8.
+        // Protobuf field 1 contains two bytes that are not valid UTF-8.
         (&b"\x0a\x02\xff\xfe"[..], "INVALID_KEY"),
         // Field 1, with a declared length of five bytes but only three present.
         (&b"\x0a\x05abc"[..], "INVALID_REQUEST"),

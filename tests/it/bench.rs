@@ -68,7 +68,7 @@ async fn missing_and_wrong_answers_are_errors_and_fail_the_run() {
         assert!(matches!(error, Error::TooManyErrors { errors, max: 0 } if errors > 0), "{error}");
         let allowed = [&missing[..], &["--errors-max", "100000000"]].concat();
         assert!(run(&node, &allowed).await.is_ok(), "{transport}");
-        // These keys have values of another size.
+        // The values of these keys have a different size than the benchmark expects.
         let other = ["--transport", transport, "--value-size", "60", "--workload", "put"];
         run(&node, &other).await.expect("stored");
         let wrong = ["--transport", transport, "--no-preload", "--value-size", "61"];

@@ -576,7 +576,7 @@ fn version_help_and_completions_are_printed() {
         for word in ["move-leader", "replace", "settings", "replication-factor"] {
             assert!(script.contains(word), "{shell}: {word}");
         }
-        // Without bash the script for bash is not checked.
+        // Skip the check of the bash completion script if bash is not installed.
         if shell == "bash" && Command::new("bash").arg("--version").output().is_ok() {
             let checked = run(Command::new("bash").arg("-n"), script.as_bytes());
             assert_eq!((checked.code, checked.err.as_str()), (0, ""));

@@ -50,7 +50,8 @@ impl Program {
         fs::read_to_string(self.directory.path().join("log")).unwrap_or_default()
     }
 
-    /// Waits until the log has `text`, and checks that it is there `times` times.
+    /// Waits until the log contains `text`, and checks that the number of occurrences equals
+    /// `times`.
     async fn logs(&self, text: &str, times: usize) {
         eventually(text, || async { self.log().contains(text) }).await;
         assert_eq!(self.log().matches(text).count(), times, "{}", self.log());

@@ -130,7 +130,7 @@ async fn sent(node: &TestNode, text: &str) -> TcpStream {
 /// Returns everything received until the connection ends.
 async fn rest(mut stream: TcpStream) -> String {
     let mut came = Vec::new();
-    // A reset counts as an end.
+    // Treat a connection reset like a normal close.
     let _ = stream.read_to_end(&mut came).await;
     String::from_utf8_lossy(&came).into_owned()
 }
@@ -170,7 +170,7 @@ async fn shutdown_does_not_wait_for_stalled_requests() {
     assert!(lasted < Duration::from_secs(10), "{lasted:?}");
     let answer = rest(body).await;
     assert!(answer.starts_with("HTTP/1.1 503") && answer.contains("NOT_SERVING"), "{answer}");
-    // The idle connection is closed after the body of its only response.
+    // The node closes the idle connection without sending a second response on it.
     assert!(!rest(idle).await.contains("HTTP/1.1"));
     assert_eq!((rest(silent).await, rest(head).await), (String::new(), String::new()));
 }

@@ -58,7 +58,8 @@ fn options_of_serve_stand_for_settings() {
     }
 }
 
-/// Users often try one node before three, or forget the join setting on one of the nodes.
+/// Users often run a standalone node before they set up a cluster, or forget the join setting on
+/// one of the nodes.
 #[tokio::test]
 async fn empty_standalone_node_can_join_a_cluster_later() {
     let [first, second] = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"));

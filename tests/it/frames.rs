@@ -20,7 +20,7 @@ pub(crate) const END_STREAM: u8 = 1;
 const ACK: u8 = 1;
 const END_HEADERS: u8 = 4;
 
-/// A connection that was opened and sent only its settings.
+/// An HTTP/2 connection on which the client has sent only the preface and its SETTINGS frame.
 pub(crate) struct Frames(TcpStream);
 
 pub(crate) struct Frame {

@@ -57,7 +57,8 @@ impl Interceptor for User {
 
 pub(crate) type UserClient = KvServiceClient<InterceptedService<Channel, User>>;
 
-/// A node process that knows every [`User`]. Requests without a credential administer it.
+/// A node process on which every [`User`] exists. Requests without a credential have administrator
+/// permissions.
 pub(crate) struct SharedNode {
     pub(crate) program: Program,
     _directory: TempDir,

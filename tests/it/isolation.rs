@@ -1,5 +1,5 @@
-//! Tests that one user cannot use up what other users need, and that a revoked user cannot finish a
-//! request.
+//! Tests that one user cannot exhaust the resources that other users need, and that a revoked user
+//! cannot finish a request.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

@@ -52,7 +52,8 @@ fn big_range() -> RangeRequest {
     RangeRequest { prefix: Some("big/".to_owned()), ..RangeRequest::default() }
 }
 
-/// One kind of greedy call, which is made `calls` times on each of `connections`.
+/// One kind of call that ties up the node's memory. `connections` is the number of connections, and
+/// `calls` is the number of calls on each connection.
 struct Load {
     user: Option<User>,
     path: &'static str,
@@ -118,7 +119,8 @@ async fn greedy_loads_together_leave_the_node_and_other_users_unharmed() {
     let greedy = async {
         let open = join_all(loads.map(|load| load.run(&node, factor))).await;
         eventually("the loads take memory", || async { node.charged_bytes().await > 2e7 }).await;
-        // Keep the loads up until the deadlines of unread responses and bodies have passed too.
+        // Keep the greedy connections open until the node's timeouts for unread responses and
+        // incomplete request bodies have expired too.
         tokio::time::sleep(Duration::from_secs(20)).await;
         drop(open);
         is_over.store(true, Ordering::Relaxed);
@@ -154,7 +156,8 @@ async fn idle_watchers_keep_no_copy_of_a_large_change() {
         watch.message().await.expect("the first token");
         watches.push(watch);
     }
-    // Use another connection, because the unread changes fill this one's flow-control window.
+    // Use a new connection, because the unread watch events fill the flow-control window of the
+    // watch's connection.
     let mut writer = node.client(User::Good).await;
     writer.put(put("big/0", large_value())).await.expect("stored");
     let changes = watches.iter_mut().map(async |watch| {

@@ -60,7 +60,7 @@ impl TestNode {
         server.stop().await.expect("it stops cleanly");
     }
 
-    /// Returns its data directory.
+    /// Returns the node's data directory.
     pub(crate) fn data(&self) -> std::path::PathBuf {
         self.directory.path().join("data")
     }

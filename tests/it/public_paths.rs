@@ -1,5 +1,5 @@
-//! Every public path of the releases still resolves. This file only has to compile. Never remove or
-//! rename a path here: add an alias to the crate's `compat.rs` instead.
+//! Checks that every Rust item path that a release made public still resolves. This file only has
+//! to compile. Never remove or rename a path here: add an alias to the crate's `compat.rs` instead.
 
 #![allow(deprecated, unused_imports, reason = "the imports are the test")]
 

@@ -21,7 +21,7 @@ use tempfile::TempDir;
 
 use crate::node::WAIT_TIMEOUT;
 
-/// The releases whose directories are kept, named by their commits.
+/// The releases whose data directories are kept as fixtures, identified by commit hash.
 pub(crate) const RELEASES: [&str; 2] = ["b71431e", "1ecc62f"];
 
 /// The shard count of the fixtures, which cannot change after a directory is created.

@@ -22,8 +22,9 @@ async fn only_stop_signals_terminate_a_node() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let program = Program::start(directory.path(), &[]);
     let mut client = program.client().await;
-    // From SIGHUP to the first and last real-time signal. Leaves out faults, TERM, INT, QUIT and
-    // signals that pause the process.
+    // Send the signals from SIGHUP upwards, including the first and the last real-time signal. Skip
+    // the signals that report a program fault, SIGTERM, SIGINT, SIGQUIT, and the signals that pause
+    // the process.
     for signal in [1, 10, 12, 13, 14, 16, 24, 25, 26, 27, 29, 30, 34, 64] {
         program.signal(&format!("-{signal}"));
         let stored = client.put(put(format!("k{signal}"), "1")).await;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::cli::kvstore;
 use crate::node::{TestNode, put, reason};
 
-/// Bootstraps the node with all shards instead of one.
+/// Makes the node start with its full number of shards instead of one unsplit shard.
 const SPLIT: &str = "kvstore.hash-ring.split-at-start=true";
 
 async fn get(node: &TestNode, path: &str) -> (u16, Value) {

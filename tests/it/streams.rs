@@ -90,8 +90,7 @@ async fn client_disconnect_ends_its_scan_without_leaks() {
 async fn a_scan_ends_at_its_deadline() {
     let node = TestNode::start().await;
     let mut client = node.client().await;
-    // This is more than the buffers of HTTP/2 hold, so the scan still runs when its deadline
-    // passes.
+    // The data exceeds the HTTP/2 buffers, so the scan is still running when its deadline expires.
     let value = format!("\"{}\"", "x".repeat(100_000));
     for number in 0..300 {
         client.put(put(format!("k/{number}"), value.as_str())).await.expect("stored");

@@ -131,7 +131,8 @@ async fn programs_reach_both_ports_over_tls() {
     assert!(String::from_utf8_lossy(&shown.stdout).contains("URI:kvstore:user:admin"), "{shown:?}");
 }
 
-/// Writes until `stop`, and returns the number of writes. None may fail.
+/// Writes keys until `stop` is signalled, and returns the number of writes. Every write must
+/// succeed.
 async fn write(client: impl Fn() -> Client, stop: &AtomicBool) -> u64 {
     let mut count = 0;
     while !stop.load(Ordering::Relaxed) {

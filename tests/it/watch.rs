@@ -135,7 +135,7 @@ async fn slow_watcher_blocks_no_other_client() {
     let mut client = node.client().await;
     let mut slow = watch(&node, below("", "")).await;
     next(&mut slow).await;
-    // This is more than the buffers of HTTP/2 hold.
+    // Write more data than the HTTP/2 buffers can hold.
     let value = format!("\"{}\"", "x".repeat(100_000));
     for number in 0..200 {
         client.put(put(format!("k/{number}"), value.as_str())).await.expect("stored");

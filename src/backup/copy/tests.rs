@@ -252,7 +252,7 @@ fn missing_foreign_and_swapped_files_are_refused() {
     names_it(&backup, "shard-9/dump");
     fs::remove_dir_all(backup.join("shard-9")).expect("removes");
 
-    // A link is refused, whatever its target.
+    // Verification rejects a symlink, regardless of what it points to.
     fs::rename(&first, &aside).expect("renames");
     std::os::unix::fs::symlink(&aside, &first).expect("links");
     names_it(&backup, &dump(0));
@@ -303,7 +303,7 @@ fn manifest_must_list_each_file_once_and_each_shard() {
         assert_eq!(refused(&backup).reason(), Reason::Corruption);
         fs::write(backup.join(MANIFEST), &whole).expect("writes");
     }
-    // Remove a shard from the backup and from its list.
+    // Remove a shard's files from the backup and from the manifest.
     fs::remove_dir_all(backup.join("shard-1")).expect("removes");
     forge(&backup, |manifest| manifest.files.retain(|file| !file.path.starts_with("shard-1/")));
     let error = refused(&backup);

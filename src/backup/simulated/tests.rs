@@ -29,7 +29,8 @@ struct TestCluster {
 }
 
 impl TestCluster {
-    /// Starts a cluster whose wall clocks continue those of clusters that started at `epoch`.
+    /// Starts a cluster with its wall clocks advanced by the time elapsed since `epoch`, so that
+    /// wall time continues from that of the test's earlier clusters.
     async fn start(shards: u32, seed: u64, epoch: Instant) -> Self {
         let offset = i64::try_from(epoch.elapsed().as_millis()).expect("a short time");
         let play = Play::start(Shape { groups: shards, ..shape() }, seed).await;
@@ -79,7 +80,7 @@ impl TestCluster {
         outcomes
     }
 
-    /// Sends one shard its part of a `per_shard` batch of all keys.
+    /// Sends one shard its share of a non-atomic (`per_shard`) batch that writes all keys.
     async fn put_batch_part(&self, shard: u32) -> Outcome {
         let keys = (0..KEYS).map(key).filter(|key| self.shard_of(key) == shard);
         let entries = keys.map(|key| (key, Value::Json("1".into()))).collect();
@@ -109,7 +110,7 @@ fn restore_repeatedly(seed: u64) -> Result<(), String> {
         for _ in 0..2 {
             let shards = random.random_range(1..=4);
             let backup = cluster.back_up(shards).await;
-            // These writes are lost, but clients have seen their versions.
+            // The restore loses these writes, but clients have already seen their versions.
             let mut newest = cluster.put_all().await;
             for _ in 0..2 {
                 cluster.play.cluster.end().await;
@@ -189,7 +190,7 @@ fn malformed_request_ids_are_rejected() {
     simulate(1, async || {
         let cluster = TestCluster::start(1, 1, Instant::now()).await;
         let run = cluster.agent().begin_load(7).await.expect("it is empty").run;
-        // The result of a delete that found its key.
+        // `[2, 1]` is the encoded result of a delete whose key existed.
         let valid = LoadedRequestId { id: "id".to_owned(), result: vec![2, 1].into(), lives_ms: 9 };
         for invalid in [
             LoadedRequestId { id: String::new(), ..valid.clone() },

@@ -52,7 +52,7 @@ const PIECES_MAX: usize = 2;
 /// A kind of object store.
 struct Kind {
     scheme: &'static str,
-    /// The prefix of its environment variables.
+    /// The prefix of the environment variables that configure this kind of store.
     variables: &'static str,
     /// Alternative sets of credential variables. Any one complete set is enough.
     credentials: &'static [&'static [&'static str]],
@@ -239,7 +239,8 @@ impl Bucket {
             Ok(())
         };
         if let Err(error) = sent.await {
-            // Abandoned parts would cost money without appearing in any listing.
+            // Abort the multipart upload, because the provider would bill for its parts although
+            // they appear in no listing.
             let _ = upload.abort().await;
             return Err(error);
         }
@@ -289,7 +290,7 @@ impl Bucket {
                 format!("cannot {operation} {shown}: there is no such bucket")
             }
             Failure::PermissionDenied { .. } => format!(
-                "cannot {operation} {shown}: the credentials are wrong or do not allow it; they need to list, read, write and delete there"
+                "cannot {operation} {shown}: the credentials are wrong or do not allow it; backups need permission to list, read, write and delete objects there"
             ),
             Failure::Unauthenticated { .. } => {
                 format!("cannot {operation} {shown}: the credentials are wrong or have expired")
@@ -300,7 +301,7 @@ impl Bucket {
     }
 }
 
-/// Reads the next piece of a file. Only the last one is shorter, or empty.
+/// Reads the next chunk of a file to upload. Only the last chunk may be short or empty.
 async fn read_piece(file: &mut tokio::fs::File) -> io::Result<Vec<u8>> {
     let mut piece = Vec::new();
     file.take(PIECE_BYTES as u64).read_to_end(&mut piece).await?;
@@ -362,7 +363,7 @@ impl Kind {
 mod tests {
     use super::*;
 
-    /// Opens an address. Nothing is sent before the first use.
+    /// Opens a bucket URL. Opening sends no request to the object store.
     fn open(address: &str, variables: &[(&str, &str)]) -> Result<Bucket> {
         let (scheme, rest) = address.split_once("://").expect("an address");
         let own = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());

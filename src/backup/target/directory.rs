@@ -17,7 +17,7 @@ use crate::util::fs::{FileSystem as _, RealFileSystem, private};
 /// Name prefix of staging directories. A prune removes those left by a crash.
 const UNFINISHED: &str = ".unfinished-";
 
-/// Random characters that follow [`UNFINISHED`] in such a name.
+/// The number of random characters that follow [`UNFINISHED`] in the name of a staging directory.
 const RANDOM_CHARACTERS: usize = 6;
 
 /// Age after which a staging directory is considered abandoned.

@@ -49,8 +49,8 @@ pub(super) enum EntryFormat {
         /// True if the page is not the last one of its range read.
         more: bool,
     },
-    /// A map from keys to JSON text. Accepted only if it is the sole object in the input, because a
-    /// record without a key can look the same.
+    /// A map from keys to JSON text. This format is accepted only if the map is the sole object in
+    /// the input, because a record that lacks its `key` field can look like such a map.
     Map(Vec<Entry>),
 }
 
@@ -152,7 +152,7 @@ impl Line<'_> {
     fn entry(self) -> Result<Entry, String> {
         let ttl = self.ttl.as_ref().map(seconds).transpose()?;
         let of_rest = self.version.is_some_and(|version| version.get().starts_with('"'));
-        // Some programs write null for each member that is not set.
+        // Some programs write `null` for each JSON field that is not set.
         let unset = |value: &str| value == "null" && (of_rest || self.raw.is_some());
         let value = self.value.map(RawValue::get).filter(|value| !unset(value));
         let content = match (value, self.text, self.raw) {

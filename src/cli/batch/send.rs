@@ -21,7 +21,8 @@ use crate::proto::v1::{BatchPutRequest, PutRequest, put_request};
 /// node's group commit.
 const REQUESTS_MAX: usize = 64;
 
-/// Maximum entries in flight. Even a slow disk stores this many well within the request deadline.
+/// Maximum number of entries in flight. Even a node with a slow disk can store this many entries
+/// long before the request deadline.
 const ENTRIES_MAX: usize = 8_000;
 
 /// Maximum bytes in flight.
@@ -213,8 +214,8 @@ async fn send_batch(
     (stored, None)
 }
 
-/// Returns true if the batch, rather than a single entry, exceeded a limit. Lowers the size of
-/// later batches to that limit.
+/// Returns true if the node rejected the batch as a whole, rather than a single entry, for
+/// exceeding a limit. In that case, also caps later batches at that limit.
 fn is_too_large(failure: &Failure, sizes: &Sizes) -> bool {
     let fact = |name: &str| failure.metadata.get(name).map(String::as_str);
     if failure.reason != "LIMIT_EXCEEDED" || fact("key").is_some() {
@@ -228,7 +229,7 @@ fn is_too_large(failure: &Failure, sizes: &Sizes) -> bool {
     match fact("limit") {
         Some("kvstore.limits.batch-entries") => keep(&sizes.entries, 1),
         Some("kvstore.limits.batch-size") => keep(&sizes.bytes, 1),
-        // Leave a margin, because this limit also counts each entry's framing.
+        // Leave a margin, because the node's limit also counts the encoding overhead of each entry.
         Some("kvstore.limits.request-size") => keep(&sizes.bytes, 2),
         _ => false,
     }
@@ -243,8 +244,8 @@ fn halves(batch: Batch) -> [Batch; 2] {
         half.lines += 1;
         half.entries.insert(key, text);
     }
-    // A line whose key was repeated later in the batch has no entry of its own. Count such lines in
-    // the first half, so that the total stays the same.
+    // An input line whose key was repeated later in the batch has no entry of its own. Count such
+    // lines in the first half of the split batch, so that the total line count stays the same.
     let lines: u64 = halves.iter().map(|half| half.lines).sum();
     halves[0].lines += batch.lines - lines;
     halves

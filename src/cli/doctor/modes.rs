@@ -19,13 +19,14 @@ const GROUP: u32 = 0o070;
 /// The permission bits of all other users.
 const OTHERS: u32 = 0o007;
 
-/// The bit with which a directory passes its group on to new files.
+/// The setgid bit, which makes new files in a directory inherit the directory's group.
 const SETGID: u32 = 0o2000;
 
 /// The directory within the data directory in which sled creates files with the default mode.
 const SLED_FILES: &str = "sled/sled";
 
-/// Returns one finding for each of the node's locations that has files with too wide a mode.
+/// Returns one finding for each data, backup or audit location that has files which other users can
+/// access.
 pub(super) fn check(config: &Config) -> Vec<Finding> {
     let data = &config.storage.data_dir;
     let target = config.backup.url.as_deref().filter(|url| !url.contains("://")).map(Path::new);
@@ -41,7 +42,7 @@ pub(super) fn check(config: &Config) -> Vec<Finding> {
     for (name, path) in locations {
         let Some(path) = path.and_then(|path| path.canonicalize().ok()) else { continue };
         findings.extend(check_location(name, &path, &skipped));
-        // Locations may be nested, and each file is reported once.
+        // One checked directory may be inside another, so avoid reporting the same file twice.
         skipped.push(path);
     }
     findings

@@ -1,8 +1,9 @@
 //! Detects connections whose client has stopped reading while the node is short of memory.
 //!
-//! An unread response stays charged to its client. That harms nobody while memory is plentiful, so
-//! a client may pause a scan or a watch for any time. Under pressure the connection is closed,
-//! because hyper offers no other way to take back a response that it has queued.
+//! A response counts against its client's memory limit until the client reads it. That is harmless
+//! while memory is plentiful, so a client may pause a scan or a watch indefinitely. Under memory
+//! pressure the node closes the connection, because hyper offers no other way to free a response
+//! that it has queued.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,14 +13,15 @@ use crate::api::{ClientConnection, InFlight};
 /// How often a connection is checked.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A connection that sends less than this between two checks counts as stalled.
+/// A connection with queued responses counts as stalled if it sends fewer bytes than this between
+/// two checks.
 const PROGRESS_BYTES_MIN: u64 = 20 << 10;
 
-/// The number of consecutive checks that must find a connection stalled. The first may come just
-/// after the stall began, so this allows at least 10 seconds.
+/// The number of consecutive checks that must find a connection stalled before it is closed. The
+/// first check may run just after the stall began, so a client can stall for at least 10 seconds.
 const STALLED_CHECKS: u32 = 3;
 
-/// Follows the unsent responses of one connection.
+/// Tracks whether the client of one connection is reading its queued responses.
 pub(in crate::server) struct Backlog {
     pub(super) client: Arc<ClientConnection>,
     in_flight: Arc<InFlight>,

@@ -12,10 +12,10 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
-/// Lingering ends after this long without input.
+/// The node closes a lingering connection after it has received no input for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
-/// Lingering ends after this long in any case.
+/// The node closes a lingering connection after this long, even if the client is still sending.
 const TOTAL_MAX: Duration = Duration::from_secs(10);
 
 /// Discards the input of a connection that is being closed.
@@ -29,7 +29,7 @@ impl Linger {
         Self { timer: Box::pin(sleep(SILENCE_MAX)), ends: Instant::now() + TOTAL_MAX }
     }
 
-    /// Ready when the client has closed its side, or the time is over.
+    /// Returns `Ready` when the client has closed its side of the connection, or a timeout expires.
     pub(super) fn poll(
         &mut self,
         stream: &mut (impl AsyncRead + Unpin),

@@ -33,7 +33,7 @@ enum FramePosition {
     Head(usize, [u8; 9]),
     /// This many bytes of a frame's payload are still to come.
     Payload(usize),
-    /// Not HTTP/2.
+    /// The connection does not use HTTP/2.
     Other,
 }
 
@@ -105,7 +105,7 @@ impl Resets {
 mod tests {
     use super::*;
 
-    /// Returns frames of other kinds with `resets` resets among them.
+    /// Returns HTTP/2 input with `resets` RST_STREAM frames, mixed with frames of other types.
     fn frames(resets: usize) -> Vec<u8> {
         let mut bytes = PREFACE.to_vec();
         for _ in 0..resets {

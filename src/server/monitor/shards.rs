@@ -48,8 +48,8 @@ pub(super) fn describe(
     statuses.iter().filter(|status| status.leads && is_led(status)).count()
 }
 
-/// Formats a release. Includes the cluster version, because development builds between two releases
-/// differ only in that.
+/// Formats a release number together with the newest cluster version that the binary supports,
+/// because only that version distinguishes development builds between two releases.
 fn release(program: &Release) -> String {
     format!("{} (cluster version {})", program.release, program.newest)
 }
@@ -58,8 +58,9 @@ fn shard(status: &Status) -> ShardId {
     ShardId(status.group.0)
 }
 
-/// True if only `up` of a group's `all` voters are up, and one more failure would lose the quorum.
-/// A healthy group of two does not count as at risk, because it could never tolerate a failure.
+/// True if a group with `all` voters, of which only `up` are running, would lose its quorum after
+/// one more failure. A healthy group of two voters does not count as at risk, because it could
+/// never tolerate a failure.
 const fn is_at_risk(up: usize, all: usize) -> bool {
     up < all && up == all / 2 + 1
 }

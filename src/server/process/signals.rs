@@ -47,7 +47,7 @@ pub(super) fn handle(log: Option<LogFile>) -> io::Result<watch::Receiver<bool>> 
     let mut hangup = listen(Known::HUP)?;
     let [(terminate, _), (interrupt, _), (quit, _)] = STOPS;
     let mut stops = [listen(terminate)?, listen(interrupt)?, listen(quit)?];
-    // A handler stays for the life of the process, even without a listener.
+    // A signal handler stays installed until the process exits, even if its listener is dropped.
     for known in IDLE {
         drop(listen(known)?);
     }

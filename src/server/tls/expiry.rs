@@ -14,15 +14,15 @@ const DAY: Duration = Duration::from_hours(24);
 /// How close a certificate is to its expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Urgency {
-    /// Less than 30 days and a quarter of the lifetime are left.
+    /// The remaining validity is below both 30 days and a quarter of the certificate's lifetime.
     Warning,
-    /// Less than 7 days and a twelfth of the lifetime are left.
+    /// The remaining validity is below both 7 days and a twelfth of the certificate's lifetime.
     Error,
     Expired,
 }
 
-/// The state of an expiring certificate. Each change is logged, which is at least once a day until
-/// the certificate has expired.
+/// The state of an expiring certificate. The node logs each change of this state, and the state
+/// changes at least once a day until the certificate has expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ExpiryNotice {
     pub(super) urgency: Urgency,

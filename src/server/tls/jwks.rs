@@ -50,7 +50,8 @@ pub(super) struct JwksUrl {
 }
 
 impl JwksUrl {
-    /// Parses `text`. Error messages omit it, because an invalid URL may contain a password.
+    /// Parses the URL `text`. Error messages do not quote the URL, because it may contain a
+    /// password.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let uri: Uri = text.parse().map_err(|error| format!("is not a URL: {error}"))?;
         let (Some(scheme @ ("https" | "http")), Some(authority)) =
@@ -117,7 +118,7 @@ pub(super) struct KeyFetcher {
     access: Arc<Access>,
     /// The key set in use, and the time of the last successful fetch.
     current: Option<(Bytes, Instant)>,
-    /// 1 if the last fetch failed.
+    /// A gauge that is 1 if the last fetch of the keys failed.
     failed: IntGauge,
 }
 
@@ -151,7 +152,8 @@ impl KeyFetcher {
             || self.current.as_ref().is_none_or(is_old)
     }
 
-    /// Fetches the keys once. Logs only the first failure in a row.
+    /// Fetches the keys once. If several consecutive fetches fail, only the first failure is
+    /// logged.
     async fn refresh(&mut self, now: Instant) {
         let fetched = self.fetch(now).await;
         let had_failed = self.failed.get() > 0;

@@ -155,7 +155,8 @@ async fn three(collector: &str) -> Vec<(Server, TempDir)> {
     join_all(start).await
 }
 
-/// Returns the positions of the node that leads the only shard, and of another one.
+/// Returns the indexes of two nodes: the leader of the only shard, and a node that is not its
+/// leader.
 async fn leader_and_follower(nodes: &[(Server, TempDir)]) -> (usize, usize) {
     let until = Instant::now() + TIMEOUT;
     loop {

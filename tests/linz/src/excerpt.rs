@@ -11,10 +11,11 @@ use crate::history::{Action, Answer, Operation, Outcome};
 use crate::plan::{Forgotten, plan};
 use crate::search::{Found, search};
 
-/// Maximum number of searches per violation. At the limit the result is correct, but not minimal.
+/// Maximum number of searches used to shrink one violation. If the limit is reached, the reported
+/// operations still contradict each other, but may not be a minimal set.
 const SEARCHES_MAX: usize = 2_000;
 
-/// State limit for each of these searches.
+/// Maximum number of states that each search may visit while a violation is being shrunk.
 const STATES_MAX: usize = 100_000;
 
 /// A key whose operations contradict each other.

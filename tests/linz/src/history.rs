@@ -70,15 +70,15 @@ impl Action {
 /// The response to a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Answer {
-    /// To a Get: the key's value and version.
+    /// A Get returned this value and version.
     Found(Value, Version),
-    /// To a Get: there is no such key.
+    /// A Get found that the key does not exist.
     Missing,
-    /// To a Put: the new version.
+    /// A Put stored its value with this new version.
     Stored(Version),
-    /// To a Delete: true if the key was there.
+    /// A Delete succeeded. The flag is true if the key existed.
     Deleted(bool),
-    /// To a conditional Put or Delete: the condition did not hold.
+    /// A conditional Put or Delete found that its condition did not hold.
     Mismatch,
 }
 
@@ -104,7 +104,8 @@ pub struct Operation {
     pub outcome: Outcome,
     /// Position of the call among all calls and returns.
     pub called: u64,
-    /// Position of the return. `u64::MAX`: it has not returned.
+    /// Position of the return among all calls and returns, or `u64::MAX` if the operation has not
+    /// returned.
     pub returned: u64,
     /// Timestamp of the call, for reports.
     pub called_at: u64,
@@ -123,11 +124,11 @@ pub struct Call {
 /// Operation counts by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Completed with a response.
+    /// The number of operations that completed with a response.
     pub ok: usize,
-    /// Certainly not applied.
+    /// The number of operations that were certainly not applied.
     pub failed: usize,
-    /// Unknown, or not returned.
+    /// The number of operations that have an unknown outcome or have not returned.
     pub unknown: usize,
 }
 
@@ -140,7 +141,7 @@ pub struct History {
 
 #[derive(Debug)]
 struct Records {
-    /// Calls and returns so far.
+    /// The number of calls and returns recorded so far.
     events: u64,
     /// Remaining capacity, in operations.
     room: usize,

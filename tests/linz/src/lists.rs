@@ -39,7 +39,7 @@ pub struct Transaction {
 enum Ending {
     Unknown,
     Failed,
-    /// Committed before the transaction with this index began.
+    /// The transaction committed before the transaction with the given index began.
     Before(usize),
 }
 
@@ -52,7 +52,8 @@ pub enum Anomaly {
     Repeated(String, u64),
     /// A list has an element that was never appended, or whose transaction failed.
     Unwritten(String, u64),
-    /// Each of these transactions comes before the next, and the last before the first.
+    /// A dependency cycle: each listed transaction must precede the next one, and the last must
+    /// precede the first.
     Cycle(Vec<Transaction>),
 }
 

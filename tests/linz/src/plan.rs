@@ -35,9 +35,9 @@ pub(crate) enum Condition {
 /// The precondition and effect of a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// Read this version, or found the key absent.
+    /// The operation read this version, or found the key absent.
     Saw(Option<Version>),
-    /// Found that the condition does not hold.
+    /// The operation found that its version condition did not hold.
     Mismatch(Condition),
     /// Stored a value with this version.
     Put(Version, Condition),
@@ -77,8 +77,9 @@ pub(crate) struct Optional {
     pub(crate) forgotten_deletes: Windows,
 }
 
-/// The call-to-return intervals of writes whose responses are ignored. Unlike other optional
-/// writes, the search does not count their uses, because each may explain many responses.
+/// The call-to-return intervals of writes whose responses are ignored. The search does not count
+/// how often it applies these writes, as it does for other optional writes, because each of them
+/// may explain many responses.
 #[derive(Debug, Default)]
 pub(crate) struct Windows {
     /// For each write, its call time and the latest return time among this write and all earlier
@@ -87,7 +88,7 @@ pub(crate) struct Windows {
 }
 
 impl Windows {
-    /// Adds a write that was called after all others.
+    /// Adds a write, which must have been called after all the writes added so far.
     fn push(&mut self, called: u64, returned: u64) {
         let latest = self.windows.last().map_or(returned, |(_, latest)| returned.max(*latest));
         self.windows.push((called, latest));
@@ -119,7 +120,7 @@ pub(crate) struct Contradiction {
 
 /// The known facts about a value.
 struct Write {
-    /// The operation that stored it.
+    /// The operation that stored the value.
     operation: usize,
     /// The value's version, and the operation whose response contains that version.
     version: Option<(Version, usize)>,
@@ -127,7 +128,7 @@ struct Write {
     read_by: Option<u64>,
 }
 
-/// Makes the plan for a key.
+/// Builds the ordering constraints for the operations on one key.
 pub(crate) fn plan(operations: &[Operation], forgotten: &Forgotten) -> Result<Plan, Contradiction> {
     let writes = writes(operations, forgotten)?;
     let told = known_versions(&writes)?;

@@ -37,11 +37,13 @@ pub(crate) enum Found {
 enum Register {
     Absent,
     Version(Version),
-    /// The value of an optional write, which was never read.
+    /// The register holds a value that no client read, from a write that may or may not have been
+    /// applied.
     Unread,
 }
 
-/// The numbers of optional writes used, by kind.
+/// The number of optional (possibly applied) writes of each kind that the search has linearized so
+/// far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 struct Used {
     puts: u32,
@@ -50,7 +52,7 @@ struct Used {
     guesses: u32,
 }
 
-/// The state of a search, except for the taken steps.
+/// The state of a search, apart from the set of steps that are already linearized.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct State {
     register: Register,
@@ -71,7 +73,7 @@ type Seen = HashSet<(State, usize, Box<[u64]>)>;
 /// A backtracking point.
 struct Frame {
     state: State,
-    /// The number of steps taken.
+    /// The number of steps that were linearized at this point.
     depth: usize,
     moves: Vec<Move>,
 }
@@ -120,7 +122,7 @@ struct Search<'a> {
     left: Events,
     /// Versions of the Puts, in order.
     versions: Vec<Version>,
-    /// The number of Puts taken.
+    /// The number of Puts linearized so far.
     puts: usize,
 }
 
@@ -170,7 +172,7 @@ impl<'a> Search<'a> {
         self.state = state;
     }
 
-    /// Takes every read-only step that matches the current state.
+    /// Linearizes every read-only step whose response matches the current state of the register.
     fn take_matching_reads(&mut self) {
         let (steps, register) = (&self.plan.steps, self.state.register);
         loop {
@@ -219,7 +221,8 @@ impl<'a> Search<'a> {
         moves
     }
 
-    /// False for a Put whose version is not the next one.
+    /// Returns false for a Put that cannot be linearized yet, because Puts must be linearized in
+    /// version order.
     fn has_its_turn(&self, effect: Effect) -> bool {
         match effect {
             Effect::Put(version, _) => self.versions.get(self.puts) == Some(&version),
@@ -248,7 +251,7 @@ impl Wanted {
     }
 }
 
-/// True if a step changes nothing and fits the register.
+/// True if a step is read-only and its response matches the register's current content.
 fn is_matching_read(effect: Effect, register: Register) -> bool {
     matches!(effect, Effect::Saw(_) | Effect::Mismatch(_)) && after(effect, register).is_ok()
 }
@@ -361,7 +364,7 @@ impl Able<'_> {
     }
 }
 
-/// The set of taken steps.
+/// The set of steps that are already linearized.
 struct Bits {
     words: Vec<u64>,
 }

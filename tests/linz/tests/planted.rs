@@ -210,7 +210,7 @@ fn a_condition_that_held_must_not_be_refused() {
         &["put 2 if version 0 -> version mismatch"],
     );
     fine(&["[put 1 = 5] [put 2 if 4 = mismatch] [delete if 0 = mismatch]"]);
-    // A write whose value was never read came between.
+    // A write whose value was never read took effect between the other operations.
     fine(&["[put 1 = 5] [put 9 ? [put 2 if 5 = mismatch]"]);
     fine(&["[put 1 = 5] [put 9 if 5 ? [put 2 if 5 = mismatch]"]);
     fine(&["[put 1 = 5] [delete if 5 ? [put 2 if 5 = mismatch] [put 3 if 0 = 8]"]);
@@ -243,7 +243,7 @@ fn write_of_unknown_outcome_takes_effect_at_most_once_and_after_its_call() {
         &["delete -> deleted: true", "delete -> deleted: true"],
     );
     fine(&["[put 1 ? [put 2 if 0 ? [delete = yes] [delete = yes]"]);
-    // The write was called too late for the first Delete.
+    // The write started too late to have created the value that the first Delete removed.
     wrong("no order explains", &["[delete = yes] [put 1 ?"], &["delete -> deleted: true"]);
     wrong(
         "no order explains",
@@ -261,7 +261,8 @@ fn write_of_unknown_outcome_takes_effect_at_most_once_and_after_its_call() {
         &["put 1 -> version 5", "put 2 if version 5 -> version mismatch"],
     );
     fine(&["[put 1 = 5] [delete ? [put 2 if 0 ? [put 4 if 7 = 8]"]);
-    // A Delete that requires an unknown version removes an unread value, once.
+    // A Delete that is conditional on a version which appears in no response can remove a value
+    // that was never read, but can take effect only once.
     fine(&["[put 1 ? [put 2 ? [delete if 9 ? [delete if 0 = mismatch] [get = missing]"]);
     wrong(
         "no order explains",
@@ -271,7 +272,8 @@ fn write_of_unknown_outcome_takes_effect_at_most_once_and_after_its_call() {
         ],
         &["delete if version 0", "get -> missing", "delete if version 0", "get -> missing"],
     );
-    // The key is removed, then created, by two unread writes.
+    // Two writes with unknown outcomes first delete the key and then recreate it with a value that
+    // is never read.
     fine(&["[put 1 = 5] [delete ? [put 2 if 0 ? [put 3 if 5 = mismatch] [put 4 if 7 = 8]"]);
 }
 

@@ -137,7 +137,8 @@ impl Oracle<'_> {
         match content {
             None => wanted.0 == 0,
             Some((_, Some(version))) => version == wanted,
-            // An unknown version may fulfil any condition, except one on a known version.
+            // If the key's version is unknown, it may match any required version that appears in no
+            // response.
             Some((_, None)) => wanted.0 != 0 && !self.told.values().any(|told| *told == wanted),
         }
     }

@@ -114,8 +114,8 @@ pub(crate) fn run(shape: Shape, decisions: &mut Decisions<'_>, fault: Fault) -> 
             let (key, action) = world.late.swap_remove(world.decisions.below(world.late.len()));
             world.apply(key, action);
         }
-        // Choose among the clients that can make progress. Once the bytes run out, choose the
-        // first.
+        // Choose among the clients that can make progress. Once the list of random bytes is
+        // exhausted, always choose the first such client.
         let start = world.decisions.below(clients.len());
         let can_go_on = |at: &usize| clients[*at].is_some() || begun < shape.operations;
         let Some(number) =
