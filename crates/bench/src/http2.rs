@@ -9,11 +9,11 @@ use super::tally::Failure;
 use crate::net::Endpoint;
 use crate::net::tls::{CallerSecurity, connect_as};
 
-/// Large enough that flow control never delays a response.
+/// The HTTP/2 flow control windows are large enough that they never delay a response.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
 
-/// The concurrent stream limit that is assumed until the server sends its own.
+/// The limit on concurrent streams that the client assumes until the server announces its limit.
 const STREAMS_MAX: usize = 1 << 20;
 
 /// An open connection. Clones share it.
@@ -79,8 +79,8 @@ impl Connection {
         }
     }
 
-    /// Checks that the server allows `streams` concurrent calls. Its limit is known only after the
-    /// first response.
+    /// Checks that the server allows `streams` concurrent calls. The server's limit is known only
+    /// after the first response.
     pub(super) fn check_streams(&self, streams: usize) -> Result<(), Error> {
         let max = self.sender.current_max_send_streams();
         if streams <= max {
@@ -129,7 +129,7 @@ impl Method {
     }
 }
 
-/// Returns the response body, or the error if the headers already contain one.
+/// Returns the response body. Fails if the response headers already report an error.
 pub(super) fn accept(response: Response<h2::RecvStream>) -> Result<h2::RecvStream, Failure> {
     if response.status() != http::StatusCode::OK {
         return Err(Failure::Http(response.status().as_u16(), String::new()));

@@ -17,11 +17,13 @@ use super::Distribution;
 /// YCSB's skew constant.
 const THETA: f64 = 0.99;
 
-/// The number of ranks in the scrambled distribution, and YCSB's precomputed zeta for it.
+/// The number of ranks in the scrambled distribution, and YCSB's precomputed zeta (the Zipfian
+/// normalization constant) for that number.
 const SCRAMBLED_RANKS: f64 = 10_000_000_000.0;
 const SCRAMBLED_ZETA: f64 = 26.469_028_201_783_02;
 
-/// The number of zeta terms that are summed directly. The rest is approximated by an integral.
+/// How many terms of zeta, the Zipfian normalization sum, are added up directly. An integral
+/// approximates the remaining terms.
 const ZETA_SUMMED: u64 = 10_000;
 
 /// Draws key numbers for one worker.
@@ -38,7 +40,8 @@ pub(super) enum Chooser {
 }
 
 impl Chooser {
-    /// Creates the chooser for worker number `lane` out of `lanes`, over `keys` keys.
+    /// Creates a chooser that draws from `keys` keys. `lane` is the worker's index, and `lanes` is
+    /// the number of workers.
     pub(super) fn new(distribution: Distribution, keys: u64, lane: u64, lanes: u64) -> Self {
         match distribution {
             Distribution::Uniform => Self::Uniform,
@@ -50,7 +53,8 @@ impl Chooser {
         }
     }
 
-    /// Returns the number of the next key, below `known`, which is at least 1.
+    /// Returns the number of the next key, in `0..known`. `known` is the number of existing keys,
+    /// and must be at least 1.
     pub(super) fn next(&mut self, random: &mut SmallRng, known: u64) -> u64 {
         match self {
             Self::Uniform => random.random_range(0..known),

@@ -147,7 +147,8 @@ fn measure(plan: &Plan, server: Option<ServerCpu>, stop: &AtomicBool) -> Result<
     }
     let mut report = Report::new(plan);
     for round in 1..=plan.rounds {
-        // Alternate which side goes first, so that drift in machine performance favours neither.
+        // Alternate whether the workload or its baseline runs first, so that drift in machine
+        // performance favours neither.
         let mut measured: Vec<(Contestant, RoundResult)> = Vec::new();
         let order = rivals.iter().copied();
         let order: Vec<Contestant> =
@@ -166,8 +167,8 @@ fn measure(plan: &Plan, server: Option<ServerCpu>, stop: &AtomicBool) -> Result<
     Ok(report)
 }
 
-/// Handles Ctrl-C and SIGTERM. The first signal stops the run and reports the results so far. The
-/// second exits immediately.
+/// Handles Ctrl-C and SIGTERM. The first signal stops the run and reports the results so far. A
+/// second signal exits the process immediately.
 #[derive(Clone, Default)]
 struct Interrupt {
     stop: Arc<AtomicBool>,

@@ -24,7 +24,7 @@ const BATCHES_IN_FLIGHT: usize = 4;
 /// The interval between progress updates.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Stores keys 0 to `plan.keys`.
+/// Writes the keys with the numbers `0..plan.keys` to the server.
 pub(super) fn run(plan: &Plan, messages: &Messages, stop: &AtomicBool) -> Result<(), Error> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -47,7 +47,9 @@ async fn store(plan: &Plan, messages: &Messages, stop: &AtomicBool) -> Result<()
     let mut told = Instant::now();
     while stored < plan.keys {
         if stop.load(Ordering::Relaxed) {
-            return Err(Error::Server("interrupted before anything was measured".to_owned()));
+            return Err(Error::Server(
+                "the benchmark was interrupted before anything was measured".to_owned(),
+            ));
         }
         while calls.len() < BATCHES_IN_FLIGHT && next < plan.keys {
             let end = plan.keys.min(next + batch);
@@ -69,7 +71,7 @@ async fn store(plan: &Plan, messages: &Messages, stop: &AtomicBool) -> Result<()
     Ok(())
 }
 
-/// Stores the keys of `range` in one call. Returns their number.
+/// Writes the keys in `range` with one call, and returns how many were stored.
 async fn put(
     method: &Method,
     messages: &Messages,

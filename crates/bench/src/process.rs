@@ -106,8 +106,8 @@ impl OwnServer {
             "kvstore.grpc.port=0".to_owned(),
             "kvstore.storage.engine=memory".to_owned(),
             format!("kvstore.storage.data-dir={}", directory.join("data").display()),
-            // Set this even without TLS. Otherwise the server would inherit `KVSTORE_SECURITY_DIR`,
-            // which names the client's directory.
+            // Set the security directory even without TLS. Otherwise the server would inherit
+            // `KVSTORE_SECURITY_DIR`, which names the client's directory.
             format!("kvstore.security.dir={}", node.display()),
             "kvstore.security.required=false".to_owned(),
         ];
@@ -125,10 +125,10 @@ impl OwnServer {
             system("to start the server")(error)
         })?;
         // From here on, `Drop` cleans up on failure.
-        let nowhere: Endpoint = Endpoint::DEFAULT.parse().expect("the default is legal");
+        let nowhere: Endpoint = Endpoint::DEFAULT.parse().expect("the default endpoint is valid");
         let mut server =
             Self { child, directory, grpc: nowhere.clone(), http: nowhere, security: None };
-        let log = server.child.stdout.take().expect("it was asked for");
+        let log = server.child.stdout.take().expect("the server's stdout is piped");
         let (ready, is_ready) = sync_channel(1);
         let named = thread::Builder::new().name("server log".to_owned());
         named.spawn(move || watch(log, &ready)).map_err(system("a thread"))?;
@@ -170,8 +170,8 @@ fn run(program: &Path, security: &Path, words: &[&OsStr]) -> Result<(), Error> {
     Err(Error::Server("failed to set up the server's security; see the error above".to_owned()))
 }
 
-/// Sends the server's addresses once it is ready, and keeps draining its log so that the pipe never
-/// fills.
+/// Reads the server's log, and sends the server's addresses to `ready` once the server is ready.
+/// Then keeps draining the log, so that the pipe never fills.
 fn watch(log: ChildStdout, ready: &SyncSender<(Endpoint, Endpoint)>) {
     for line in BufReader::new(log).lines().map_while(Result::ok) {
         if let Some(addresses) = addresses(&line) {

@@ -22,10 +22,10 @@ pub(super) struct Report {
     product: Side,
     /// The results for the no-op endpoint (`--echo`), which uses the same network stack.
     echo: Option<Side>,
-    /// The same load without TLS.
+    /// The results for the same load without TLS (`--secure`).
     #[serde(skip_serializing_if = "Option::is_none")]
     plain: Option<Side>,
-    /// The ratios of the `product` results to the `echo` or `plain` results.
+    /// The ratios of the real workload's results to the baseline's results (`echo` or `plain`).
     ratio: Option<Ratios>,
 }
 
@@ -46,21 +46,21 @@ struct Settings {
     warmup_seconds: f64,
 }
 
-/// The results for one side of the comparison.
+/// The results for one side of the comparison: either the real workload or its baseline.
 #[derive(Debug, Clone, Default, Serialize)]
 struct Side {
     operations: u64,
     errors: BTreeMap<String, FailureCount>,
     conflicts: u64,
-    /// The number of operations that were due but never sent. Their wait is recorded as latency,
-    /// but they do not count as completed.
+    /// The number of operations that were due but never sent. The time that they waited is recorded
+    /// as latency, but they do not count as completed.
     unsent: u64,
     /// Operations per second.
     rate: Spread,
     /// CPU microseconds per operation.
     client_cpu_us: Spread,
     server_cpu_us: Option<Spread>,
-    /// The latencies of all rounds together, by kind.
+    /// The latencies of all rounds combined, by operation kind.
     latency_us: BTreeMap<&'static str, Latency>,
     rounds: Vec<RoundFigures>,
     #[serde(skip)]
@@ -140,7 +140,7 @@ impl Report {
         }
     }
 
-    /// Adds one round's results for each side.
+    /// Adds one round's results for the workload and for its baseline, if any.
     pub(super) fn add(&mut self, measured: Vec<(Contestant, RoundResult)>) {
         for (rival, measured) in measured {
             match rival {
@@ -163,13 +163,13 @@ impl Report {
         echo.or(self.plain.as_ref().map(|plain| ("plain", plain)))
     }
 
-    /// Returns the number of failed operations of both sides.
+    /// Returns the total number of failed operations in the workload and its baseline.
     pub(super) fn errors(&self) -> u64 {
         self.product.tally.errors() + self.other().map_or(0, |(_, other)| other.tally.errors())
     }
 
     pub(super) fn to_json(&self) -> String {
-        serde_json::to_string_pretty(self).expect("names are strings")
+        serde_json::to_string_pretty(self).expect("all map keys in the report are strings")
     }
 
     pub(super) fn to_text(&self) -> String {

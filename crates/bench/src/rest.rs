@@ -72,7 +72,7 @@ async fn open(endpoint: &Endpoint) -> std::io::Result<SendRequest<Full<Bytes>>> 
 }
 
 impl<'a> Rest<'a> {
-    /// Opens a connection to each of `endpoints`, which may repeat.
+    /// Opens one connection per entry of `endpoints`. An endpoint may be listed several times.
     pub(super) async fn new(endpoints: &[Endpoint], messages: &'a Messages) -> Result<Self, Error> {
         let mut idle = Vec::with_capacity(endpoints.len());
         for endpoint in endpoints {

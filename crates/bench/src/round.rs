@@ -32,7 +32,7 @@ pub(super) struct Bench<'a> {
     known: KnownKeys,
 }
 
-/// The sides of a comparison, which run in alternating rounds.
+/// The variants of the load that a benchmark compares. They run in alternating rounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Contestant {
     /// The real workload.
@@ -64,9 +64,10 @@ pub(super) struct RoundResult {
 
 /// The barriers that synchronize the start of a round's threads.
 struct RoundBarrier {
-    /// Opens once every thread has connected or failed to connect.
+    /// Releases the threads once every thread has connected or failed to connect.
     ready: Barrier,
-    /// Opens once the main thread has sampled the start time and CPU times, and starts the load.
+    /// Releases the threads to start the load, once the main thread has sampled the start time and
+    /// CPU times.
     go: Barrier,
     began: OnceLock<Instant>,
     failed: AtomicBool,
@@ -110,7 +111,7 @@ impl<'a> Bench<'a> {
         &self.messages
     }
 
-    /// Runs one round of `duration` for `rival`.
+    /// Runs one round that lasts `duration`. `rival` selects the real workload or a baseline.
     pub(super) fn round(
         &self,
         rival: Contestant,
@@ -196,7 +197,8 @@ impl<'a> Bench<'a> {
         let (plan, messages) = (self.plan, &self.messages);
         let places = &plan.addresses.grpc;
         let mut endpoint = places[number % places.len()].clone();
-        // The plain side uses neither TLS nor credentials, so the ratio shows the cost of both.
+        // The plaintext baseline uses neither TLS nor credentials, so the comparison shows their
+        // combined cost.
         let security = plan.security.as_ref().filter(|_| rival != Contestant::Plain);
         if plan.secure && rival != Contestant::Plain {
             endpoint = endpoint.secured();
@@ -220,7 +222,7 @@ impl<'a> Bench<'a> {
         let rest = plan.transport == Transport::Rest;
         let lanes = if rest { plan.threads } else { plan.connections } as u64;
         let number = lane.number as u64;
-        let began = *round.meeting.began.get().expect("set before the threads go");
+        let began = *round.meeting.began.get().expect("the main thread has set the start time");
         let pace = Source::pace(plan, number, lanes);
         let schedule = Schedule::new(began, round.duration, pace, self.stop);
         let source = Source::new(plan, &self.known, schedule, round.number, number, lanes);

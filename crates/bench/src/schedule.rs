@@ -21,9 +21,9 @@ const OVERDUE_GROUPS_MAX: u64 = 10_000;
 pub(super) enum NextStep {
     /// Start an operation that was due at this time.
     Since(Instant),
-    /// Start nothing before this time.
+    /// Wait, because no operation may start before this time.
     At(Instant),
-    /// Start nothing more.
+    /// Stop starting operations, because the schedule has ended.
     Over,
 }
 
@@ -32,7 +32,7 @@ pub(super) enum NextStep {
 pub(super) struct Schedule<'a> {
     began: Instant,
     ends: Instant,
-    /// The open-loop pace; `None` for a closed loop.
+    /// This worker's share of the request rate in an open loop; `None` in a closed loop.
     pace: Option<Pace>,
     issued: u64,
     stop: &'a AtomicBool,

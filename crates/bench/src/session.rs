@@ -166,8 +166,8 @@ impl<'a> Slots<'a> {
         None
     }
 
-    /// Handles a response. For a read-modify-write, a successful read is followed by encoding the
-    /// write.
+    /// Handles a response. If it completes the read of a read-modify-write successfully, also
+    /// encodes the write request.
     fn answer(
         &mut self,
         target: Target,
@@ -182,7 +182,7 @@ impl<'a> Slots<'a> {
         let Some(place @ Some(_)) = self.jobs.get_mut(slot) else {
             return Err(InvalidResponse("the response matches no in-flight operation"));
         };
-        let mut job = place.take().expect("it was just seen");
+        let mut job = place.take().expect("the slot was checked to be occupied");
         let outcome = match answer.body {
             SessionOutcome::Status(code, text) => {
                 Err(Failure::Status(code, String::from_utf8_lossy(text).into_owned()))

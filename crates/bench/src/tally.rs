@@ -16,7 +16,7 @@ const LATENCY_MIN: u64 = 64;
 /// of `kvstore.limits.deadline-max`.
 const LATENCY_MAX: u64 = 120_000_000_000;
 
-/// Significant digits of a latency.
+/// The precision of the latency histograms, in significant decimal digits.
 const DIGITS: u8 = 3;
 
 /// Maximum length of an example failure message, in characters.
@@ -99,7 +99,7 @@ fn code_name(code: i32) -> String {
     name
 }
 
-/// The number of failures of one kind, and the first example.
+/// The number of failures of one kind, and the message of the first such failure.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub(super) struct FailureCount {
     pub(super) count: u64,
@@ -113,8 +113,8 @@ pub(super) struct Tally {
     pub(super) failures: BTreeMap<String, FailureCount>,
     /// The number of failed version conditions. These still count as completed operations.
     pub(super) conflicts: u64,
-    /// The number of operations that were due but never sent. Their wait until the end of the round
-    /// is recorded as latency, but they do not count as completed.
+    /// The number of operations that were due but never sent. The time that they waited until the
+    /// end of the round is recorded as latency, but they do not count as completed.
     pub(super) unsent: u64,
 }
 
@@ -137,8 +137,8 @@ impl Tally {
         histogram.saturating_record(nanos);
     }
 
-    /// Records operations that were due but never sent. Their wait so far is a lower bound on their
-    /// latency.
+    /// Records operations that were due but never sent. The time that they have waited so far is a
+    /// lower bound on their latency.
     pub(super) fn record_unsent(&mut self, kind: Kind, wait: Duration, count: u64) {
         let nanos = u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX);
         self.unsent += count;
@@ -194,14 +194,14 @@ impl Tally {
         self.failures.values().map(|failed| failed.count).sum()
     }
 
-    /// Returns the latencies of each kind that occurred.
+    /// Returns the latency histogram of each operation kind that occurred.
     pub(super) fn kinds(&self) -> impl Iterator<Item = (Kind, &Histogram<u64>)> {
         Kind::ALL
             .into_iter()
             .filter_map(|kind| Some((kind, self.latencies[kind as usize].as_ref()?)))
     }
 
-    /// Returns the latencies of all kinds together.
+    /// Returns one latency histogram that combines all operation kinds.
     pub(super) fn all(&self) -> Histogram<u64> {
         let mut all = histogram();
         for (_, latencies) in self.kinds() {

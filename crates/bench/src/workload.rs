@@ -40,7 +40,8 @@ impl Kind {
     }
 }
 
-/// An operation mix: two kinds, and the percentage of the first.
+/// An operation mix: two operation kinds, and the percentage of operations that are of the first
+/// kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Mix {
     first: Kind,
@@ -181,7 +182,8 @@ pub(super) enum Next {
 }
 
 impl<'a> Source<'a> {
-    /// Creates the generator for worker number `lane` out of `lanes`, in round `round`.
+    /// Creates a worker's operation generator for benchmark round `round`. `lane` is the worker's
+    /// index, and `lanes` is the number of workers.
     pub(super) fn new(
         plan: &Plan,
         known: &'a KnownKeys,
@@ -206,7 +208,8 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Returns the open-loop pace of worker number `lane` out of `lanes`; `None` in a closed loop.
+    /// Returns one worker's share of the open-loop request rate; `None` in a closed loop. `lane` is
+    /// the worker's index, and `lanes` is the number of workers.
     pub(super) fn pace(plan: &Plan, lane: u64, lanes: u64) -> Option<Pace> {
         plan.rate.map(|rate| Pace { rate, lane, lanes })
     }

@@ -27,7 +27,8 @@ use super::local::LocalPeer;
 use super::rejection::{PeerRejection, Reason};
 use crate::cluster::{ClusterIdentity, MembershipState, NodeName};
 
-/// Maximum delay between rounds. The actual delay is random, between half of this and all of it.
+/// Maximum delay between rounds of handshakes. The actual delay is random, from 50 % to 100 % of
+/// this value.
 const ROUND_WAIT: Duration = Duration::from_millis(300);
 
 /// Contacts the other initial members until the cluster is formed, without a timeout. Dropping the
@@ -78,7 +79,8 @@ async fn handshake_round(local: &LocalPeer, members: &BTreeSet<NodeName>) -> Rou
     .collect()
 }
 
-/// Returns the cluster, if this round's results are enough to form or adopt it.
+/// Returns the cluster's identity if this round of handshakes allows this node to form the cluster,
+/// or to adopt the identity from a peer.
 fn conclude(
     local: &LocalPeer,
     members: &BTreeSet<NodeName>,

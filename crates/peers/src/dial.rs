@@ -36,7 +36,8 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// without incoming data.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
-/// HTTP/2 keepalive settings that detect an unresponsive node as quickly as a direct lane does.
+/// HTTP/2 keepalive settings that detect an unresponsive node as quickly as a direct lane (a peer
+/// connection without HTTP/2) does.
 const KEEP_ALIVE: KeepAlive = KeepAlive {
     interval: Duration::from_secs(1),
     timeout: Duration::from_secs(1),
@@ -49,7 +50,7 @@ pub(super) struct PeerConnection {
     pub(super) peer: Peer,
 }
 
-/// A direct lane whose stream is open.
+/// A direct lane (a peer connection without HTTP/2) that is ready to carry messages.
 pub(super) struct DirectStream {
     pub(super) reader: Reader,
     pub(super) writer: Writer,
@@ -112,8 +113,8 @@ pub(super) async fn dial(
     .await
 }
 
-/// Opens a mutually authenticated direct lane to `node`. Returns `None` if the server at `endpoint`
-/// does not support direct lanes.
+/// Opens a mutually authenticated direct lane (a peer connection without HTTP/2) to `node`. Returns
+/// `None` if the server at `endpoint` does not support direct lanes.
 pub(super) async fn dial_direct(
     local: &LocalPeer,
     node: &NodeName,
@@ -180,7 +181,7 @@ impl Steps for (Reader, Writer) {
     }
 }
 
-/// Handshake messages over the `Handshake` RPC, which is started by the first message.
+/// Sends handshake messages over the `Handshake` RPC. Sending the first message starts the RPC.
 struct GrpcSteps {
     client: RaftServiceClient<Channel>,
     steps: mpsc::Sender<HandshakeRequest>,

@@ -17,13 +17,16 @@ use crate::proto::peer_codec::{PeerMessage, decode};
 use crate::proto::raft::{ExchangeRequest, HandshakeRequest, HandshakeResponse, handshake_request};
 use crate::wire::{GREETING, greet};
 
-/// The size of the pieces in which the input arrives the second time. It splits length prefixes.
+/// The input is read a second time in pieces of this size, which is small enough to split the
+/// 4-byte length prefixes.
 const PIECE_BYTES: usize = 3;
 
-/// The messages that a reader returned, and its error unless it reached an end packet.
+/// The messages that a reader returned, and the error that stopped it. There is no error if the
+/// reader reached an end packet.
 type Outcome<M> = (Vec<M>, Option<String>);
 
-/// Reads `data` as each side of a handshake, and as an authenticated lane.
+/// Decodes `data` as handshake requests, as handshake responses, and as messages from an
+/// authenticated peer.
 pub fn peer_lane(data: &[u8]) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.expect("a runtime starts").block_on(async {
@@ -31,7 +34,8 @@ pub fn peer_lane(data: &[u8]) {
         check::<HandshakeResponse>(data, false).await;
         for request in check::<HandshakeRequest>(data, false).await {
             if let Some(handshake_request::Step::Hello(hello)) = request.step {
-                // The server validates the hello before the client has proven anything.
+                // The server parses the hello message before the client is authenticated, so it
+                // must handle arbitrary input.
                 let _ = ServerHandshake::new(hello, false);
             }
         }

@@ -86,7 +86,8 @@ impl PeerTransport {
         &self.sent
     }
 
-    /// Returns the recent round-trip time to each node, measured on the control lane.
+    /// Returns the recent round-trip time to each node, measured on the connection that carries
+    /// heartbeats and votes.
     pub fn round_trips(&self) -> Vec<(NodeName, Duration)> {
         self.of_each_node(Link::round_trip)
     }
@@ -102,7 +103,7 @@ impl PeerTransport {
         control.filter_map(|((node, _), link)| Some((node.clone(), figure(link)?))).collect()
     }
 
-    /// Sends a message over the link of its node and lane.
+    /// Sends a message over the connection for the given node and lane (traffic class).
     fn send(
         &self,
         node: &NodeName,
@@ -130,7 +131,7 @@ impl PeerTransport {
 }
 
 impl Transport for PeerTransport {
-    /// Also starts connecting if no stream is open or being opened.
+    /// As a side effect, starts connecting to `node` if no stream is open or being opened.
     fn reaches(&self, node: &NodeName) -> bool {
         let (idle, open, down) = {
             let links = self.links.lock();

@@ -92,7 +92,7 @@ pub struct Secret {
 }
 
 impl Secret {
-    /// The secret `text`; an empty text means that there is none.
+    /// Creates a secret from `text`. An empty string means that no secret is configured.
     pub fn new(text: impl Into<String>) -> Self {
         Self { text: text.into(), channel: None }
     }
@@ -238,8 +238,8 @@ impl ClientHandshake {
         Ok(Proof { proof: Bytes::copy_from_slice(&proof) })
     }
 
-    /// Verifies the welcome: the server must know the secret, be the intended node, and belong to
-    /// this cluster.
+    /// Verifies the welcome, which is the server's last handshake message: the server must know the
+    /// secret, be the intended node, and belong to this cluster.
     pub(super) fn check(
         &self,
         secret: &Secret,
@@ -332,7 +332,8 @@ impl ServerHandshake {
             let cluster = read_uuid(&hello.cluster).ok_or_else(malformed)?;
             Claims::Formed { cluster, revision: hello.revision }
         } else if hello.members.is_empty() {
-            // A joining node knows only addresses, so it cannot name a target.
+            // A joining node knows only the addresses of the members, so its hello does not contain
+            // the server's node name.
             if !hello.to.is_empty() {
                 return Err(malformed());
             }
@@ -425,7 +426,7 @@ impl ServerHandshake {
         }
     }
 
-    /// True if the client named its target node.
+    /// True if the client's hello contains the name of the node that it intended to reach.
     pub(super) const fn is_addressed(&self) -> bool {
         !self.hello.to.is_empty()
     }
@@ -447,7 +448,7 @@ impl ServerHandshake {
                 (uuid_bytes(formed.cluster), members, formed.revision)
             }
         };
-        // 0 means no limit, so round shorter ages up to 1 ms.
+        // A stream age of 0 means no limit, so round an age below 1 ms up to 1 ms.
         let age = stream_age.map_or(0, |age| u64::try_from(age.as_millis()).unwrap_or(0).max(1));
         let mut welcome = Welcome {
             node: who.node.0.clone(),
@@ -465,8 +466,8 @@ impl ServerHandshake {
     }
 }
 
-/// Checks the role and the incarnation that the peer `node` claims against this node's member list,
-/// `ours`.
+/// Checks the role and the incarnation (data directory id) that the peer `node` claims against this
+/// node's member list, `ours`.
 pub(super) fn check(
     ours: &ClusterIdentity,
     node: &NodeName,

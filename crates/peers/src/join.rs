@@ -26,7 +26,8 @@ use crate::cluster::{ClusterIdentity, MembershipState, NodeName, Release};
 use crate::net::Endpoint;
 use crate::proto::raft::{self, JoinRequest, JoinResponse};
 
-/// Maximum delay between rounds. The actual delay is random, between half of this and all of it.
+/// Maximum delay between rounds of join requests. The actual delay is random, from 50 % to 100 % of
+/// this value.
 const ROUND_WAIT: Duration = Duration::from_millis(500);
 
 /// The response timeout: the server's admission timeout plus an allowance for network delay.
@@ -75,7 +76,8 @@ pub async fn join(
     about: &JoinInfo,
 ) -> Result<JoinResult, PeerRejection> {
     let mut told = String::new();
-    // True once a member has reported that this node's name belongs to another incarnation.
+    // True once a member has reported that this node's name is registered with a different data
+    // directory.
     let mut returns = false;
     loop {
         let mut waits = Vec::new();
@@ -140,12 +142,13 @@ fn is_permanent(local: &LocalPeer, refusal: &PeerRejection) -> bool {
     }
 }
 
-/// True if the cluster has a different incarnation on record for this node's name.
+/// True if the rejection says that this node's name is registered with a different incarnation
+/// (data directory id).
 fn is_wiped(refusal: &PeerRejection) -> bool {
     refusal.reason == Reason::AnotherIncarnation
 }
 
-/// Connects to `endpoint` and returns whether it reaches this node itself, or `None` on timeout.
+/// Connects to `endpoint` and returns whether it is this node's own address, or `None` on timeout.
 pub async fn leads_here(local: &LocalPeer, endpoint: &Endpoint) -> Option<bool> {
     match dial(local, Some(&local.who.node), endpoint).await {
         Ok(_) => Some(true),

@@ -60,7 +60,8 @@ const BACKOFF_INITIAL: Duration = Duration::from_millis(50);
 /// The maximum reconnect backoff.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// A lane to one node. Dropping it closes the lane, and in-flight calls fail as lost.
+/// A lane (ordered channel) to one node. Dropping the link closes the lane, and in-flight calls
+/// fail with `Failure::Lost`.
 pub(super) struct Link {
     shared: Arc<Shared>,
     task: AbortHandle,
@@ -87,7 +88,8 @@ struct State {
     in_flight: HashMap<u64, (Reply, usize)>,
     in_flight_bytes: usize,
     next_id: u64,
-    /// The generation number of the current stream, incremented whenever a stream ends.
+    /// A counter that identifies the current stream. It is incremented whenever a stream ends, so
+    /// that an old stream can detect that it must stop writing.
     streams: u64,
     /// The start of the current period in which calls have been in flight but no reply has arrived.
     silent_since: Instant,
@@ -189,8 +191,8 @@ impl Link {
         self.shared.state.lock().round_trip.get()
     }
 
-    /// Returns how many seconds the peer's clock is ahead of this node's. Only available on a
-    /// direct lane.
+    /// Returns how many seconds the peer's clock is ahead of this node's. The offset is only
+    /// measured on a direct lane (a peer connection without HTTP/2).
     pub(super) fn clock_offset(&self) -> Option<f64> {
         self.shared.state.lock().clock_offset
     }
@@ -234,7 +236,8 @@ struct Waiter {
 }
 
 impl Waiter {
-    /// Returns the failure for a call that timed out, and signals a stalled stream.
+    /// Returns the failure for a call that timed out. If the stream has stalled, also signals the
+    /// link's task to close it.
     fn timeout_failure(&self, timeout: Duration) -> Failure {
         let mut state = self.shared.state.lock();
         if state.remove_queued(self.id) {
@@ -465,7 +468,8 @@ impl Stream for Outgoing {
 
 /// How a stream ended.
 enum StreamEnd {
-    /// The stream was drained. A new one may follow at once.
+    /// The stream ended after all outstanding replies had arrived. A new stream may be opened
+    /// immediately.
     Drained,
     /// The stream broke for the given reason. The flag is true if it delivered at least one reply.
     Broken(String, bool),
@@ -530,7 +534,8 @@ async fn run(shared: Arc<Shared>) {
 
 type Replies = BoxStream<'static, Result<ExchangeResponse, Status>>;
 
-/// Opens a stream and returns its replies. Prefers a direct lane, and falls back to gRPC.
+/// Opens a stream and returns its replies. Prefers a direct lane (no HTTP/2), and falls back to
+/// gRPC.
 async fn connect(shared: &Arc<Shared>, endpoint: &Endpoint) -> Result<Replies, DialError> {
     let outgoing = |age: Option<Duration>| Outgoing {
         shared: Arc::clone(shared),

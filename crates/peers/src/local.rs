@@ -64,9 +64,10 @@ pub struct LocalPeer {
     /// The reason, as given by a member, why this node has not been admitted yet.
     waits: Mutex<Option<String>>,
     /// Members that appear to have lost their data directory: since this node last reached the
-    /// member, a node has connected under the member's name with a different incarnation.
+    /// member, a node has connected under the member's name with a different incarnation (data
+    /// directory id).
     wiped: Mutex<BTreeSet<NodeName>>,
-    /// Set on a node with a security directory.
+    /// The TLS configuration. It is only set if the node has a security directory.
     security: OnceLock<Arc<NodeSecurity>>,
 }
 
@@ -101,7 +102,7 @@ impl LocalPeer {
     /// Enables TLS for peer connections. Must be called at most once, before any peer is contacted.
     pub fn secure_with(&self, security: Arc<NodeSecurity>) {
         let first = self.security.set(security).is_ok();
-        assert!(first, "a node has one security directory");
+        assert!(first, "secure_with must be called at most once");
     }
 
     /// Returns the TLS configuration, if the node has a security directory.
@@ -109,9 +110,9 @@ impl LocalPeer {
         self.security.get()
     }
 
-    /// Returns the secrets that are accepted on a connection. As a client, this node uses the
-    /// first. Plaintext connections have a separate secret, so that the two can differ while a
-    /// cluster migrates to TLS.
+    /// Returns the cluster secrets that are accepted on a connection. As a client, this node uses
+    /// the first secret. Plaintext and TLS connections have separate secrets, which may differ
+    /// while a cluster migrates to TLS.
     pub(super) fn secrets(&self, secured: Option<&TlsInfo>) -> Vec<Secret> {
         match (self.security.get(), secured) {
             (Some(security), Some(secured)) => {
@@ -213,7 +214,7 @@ impl LocalPeer {
 
     /// Returns once [`Self::is_expelled`] is true.
     pub async fn expelled(&self) {
-        // Cannot fail, because `self` owns the sender.
+        // The wait cannot fail, because `self` owns the watch channel's sender.
         let _ = self.expelled.subscribe().wait_for(Option::is_some).await;
     }
 
@@ -227,7 +228,8 @@ impl LocalPeer {
     /// different incarnation for that name, marks the member as wiped (it has lost its data
     /// directory).
     pub(super) fn note_incarnation(&self, node: &NodeName, incarnation: Incarnation) {
-        // Only members are recorded, which bounds the set.
+        // Record only the names of members, so that the set of wiped nodes cannot grow without
+        // bound.
         if let MembershipState::Formed(formed) = &*self.standing.borrow()
             && formed.members.get(node).is_some_and(|known| *known != incarnation)
         {
@@ -270,7 +272,7 @@ impl LocalPeer {
     /// Waits until `endpoint` is no longer an address of `node`.
     pub(super) async fn wait_for_address_removal(&self, node: &NodeName, endpoint: &Endpoint) {
         let mut places = self.places.subscribe();
-        // Cannot fail, because `self` owns the sender.
+        // The wait cannot fail, because `self` owns the watch channel's sender.
         let _ = places.wait_for(|now| !now.of(node).contains(endpoint)).await;
     }
 
@@ -281,7 +283,7 @@ impl LocalPeer {
             let now = now.of(node);
             now.len() != known.len() || now.iter().any(|place| !known.contains(place))
         };
-        // Cannot fail, because `self` owns the sender.
+        // The wait cannot fail, because `self` owns the watch channel's sender.
         let _ = places.wait_for(differ).await;
     }
 

@@ -15,7 +15,7 @@ const DOMAIN: &str = "kvstore";
 pub enum Reason {
     /// The message does not follow the protocol.
     Malformed,
-    /// A handshake proof is invalid.
+    /// The peer failed to prove in the handshake that it knows the cluster secret.
     SecretsDiffer,
     /// The node did not present a certificate for its name, which the peer requires.
     NoCertificate,
@@ -157,12 +157,13 @@ impl PeerRejection {
         Some(Self::new(Reason::named(&info.reason)?, status.message()))
     }
 
-    /// Encodes the rejection for a direct lane: the reason's name, a space, and the message.
+    /// Encodes the rejection for a direct lane (a peer connection without HTTP/2): the reason's
+    /// name, a space, and the message.
     pub(super) fn encode(&self) -> String {
         format!("{} {}", self.reason.as_str(), self.message)
     }
 
-    /// Reads the text of [`Self::encode`].
+    /// Parses a rejection that was encoded by [`Self::encode`].
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (name, message) = str::from_utf8(bytes).ok()?.split_once(' ')?;
         Some(Self::new(Reason::named(name)?, message))

@@ -111,19 +111,19 @@ impl PeerService {
     /// Starts accepting messages and passing them to `receiver`. Must be called at most once.
     pub fn receive_with(&self, receiver: Arc<dyn Receiver>) {
         let first = self.0.receiver.set(receiver).is_ok();
-        assert!(first, "a node has one receiver");
+        assert!(first, "receive_with must be called at most once");
     }
 
     /// Starts passing join requests to `admits`. Must be called at most once.
     pub fn admit_with(&self, admits: Arc<dyn AdmissionHandler>) {
         let first = self.0.admits.set(admits).is_ok();
-        assert!(first, "a node has one list of members");
+        assert!(first, "admit_with must be called at most once");
     }
 
     /// Starts recording spans for forwarded requests with `tracer`. Must be called at most once.
     pub fn trace_with(&self, tracer: Tracer) {
         let first = self.0.tracer.set(tracer).is_ok();
-        assert!(first, "a node has one tracer");
+        assert!(first, "trace_with must be called at most once");
     }
 
     /// Converts this into a tonic service.
@@ -153,8 +153,8 @@ impl PeerService {
         Ok((session, Arc::clone(receiver)))
     }
 
-    /// Opens an exchange for the incoming `messages` and returns its stream of replies. Fails
-    /// unless the session `token` authorizes a stream.
+    /// Starts handling the incoming `messages` and returns the stream of replies. Fails unless the
+    /// session `token` authorizes a stream.
     fn replies<M>(&self, token: &[u8], messages: M) -> Result<Exchange<M>, PeerRejection>
     where
         M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin,
@@ -230,7 +230,7 @@ impl Inner {
             tokio::select! {
                 () = this.stopping.cancelled() => this.stopping_rejection(),
                 Ok(now) = standing.wait_for(|now| session.check(now).is_err()) => {
-                    session.check(&now).expect_err("that was waited for")
+                    session.check(&now).expect_err("the wait ends only when this check fails")
                 }
             }
         })

@@ -31,8 +31,8 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Checks the peer's claimed role and incarnation against the current member list, which may
-    /// have changed since the handshake.
+    /// Checks the peer's claimed role and incarnation (data directory id) against the current
+    /// member list, which may have changed since the handshake.
     pub(super) fn check(&self, standing: &MembershipState) -> Result<(), PeerRejection> {
         match standing {
             MembershipState::Formed(ours) => check(ours, &self.node, self.incarnation, self.claim),

@@ -28,7 +28,7 @@ use crate::cluster::NodeName;
 pub use crate::compat::transport::*;
 use crate::progress::Progress;
 
-/// Maximum total size of the requests awaiting replies, per node and lane.
+/// Maximum total size of the requests awaiting replies, per node and lane (traffic class).
 pub const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
 
 /// An independent ordered channel to a peer. Separate lanes avoid head-of-line blocking between

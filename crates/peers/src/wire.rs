@@ -57,8 +57,8 @@ const BLOCKED_MAX: Duration = Duration::from_secs(10);
 /// The initial capacity of the buffers. The write buffer shrinks back to this size.
 const BUFFER_BYTES: usize = 32 << 10;
 
-/// After a larger packet, the read buffer is replaced, so that a lane does not keep the memory of
-/// its largest packet. A full batch of frames is smaller.
+/// The read buffer is replaced after a packet larger than this, so that a connection does not keep
+/// the memory of its largest packet. A normal full batch of frames stays below this size.
 const KEPT_PACKET_BYTES_MAX: usize = 2 << 20;
 
 /// A connection, plain or with TLS.
@@ -199,7 +199,7 @@ impl Writer {
     /// Sends one message.
     pub(super) async fn send(&mut self, message: &impl Message) -> Result<(), Status> {
         self.begin(MESSAGE, message.encoded_len());
-        message.encode(&mut self.buffer).expect("a vector grows");
+        message.encode(&mut self.buffer).expect("the buffer grows to fit any message");
         self.write().await
     }
 
@@ -242,7 +242,7 @@ impl Writer {
     fn begin(&mut self, kind: u8, body_bytes: usize) {
         self.buffer.clear();
         self.buffer.reserve(5 + body_bytes);
-        // A length that overflows is saturated, and the reader rejects it.
+        // If the length does not fit in 32 bits, send the maximum value, which the reader rejects.
         self.buffer.put_u32(u32::try_from(1 + body_bytes).unwrap_or(u32::MAX));
         self.buffer.put_u8(kind);
     }

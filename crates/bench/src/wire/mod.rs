@@ -27,7 +27,7 @@ const MARK_BYTES: usize = 16;
 /// poorly.
 const NOISE_BYTES: usize = 64 << 10;
 
-/// A single request: a whole operation, or one half of a read-modify-write.
+/// A single request: either a complete operation, or the read or the write of a read-modify-write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BenchOp {
     Get { key: u64 },
@@ -38,9 +38,9 @@ pub(super) enum BenchOp {
 /// The target of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Target {
-    /// The real operation.
+    /// The real key/value operation on the store.
     Product,
-    /// The no-op that returns its input.
+    /// The no-op echo endpoint, which returns its input.
     Echo,
 }
 

@@ -110,7 +110,7 @@ pub(crate) struct Transfer {
 enum Phase {
     /// Waiting for the file list.
     Begin,
-    /// The file at this position of the list is next.
+    /// The file at this index of the file list is the next to be received.
     Next(Staging, usize),
     /// Receiving the chunks of a file.
     Chunks(Staging, StagedFile),
@@ -132,9 +132,9 @@ struct StagedFile {
     /// The file's index in the transfer's file list.
     position: usize,
     file: Arc<dyn File>,
-    /// The checksum of all bytes so far.
+    /// The running checksum of the bytes that the file contains so far.
     hasher: Box<Xxh3>,
-    /// Number of bytes so far.
+    /// The number of bytes that the file contains so far.
     offset: u64,
     unsynced: u64,
 }
@@ -176,7 +176,7 @@ impl Transfer {
                         self.phase = Phase::Next(staging, position + 1);
                         continue;
                     };
-                    let file = u32::try_from(position).expect("there are fewer files");
+                    let file = u32::try_from(position).expect("the file count is limited");
                     let wanted = Wanted { file, offset: staged.offset };
                     self.phase = Phase::Chunks(staging, staged);
                     return Ok(Some(Step::Wanted(wanted)));
@@ -204,7 +204,7 @@ impl Transfer {
         }
     }
 
-    /// Waits for the sender's next step.
+    /// Waits for the sender's next message.
     async fn next(&mut self) -> Result<send_files_request::Step, PeerRejection> {
         let late = |_| {
             PeerRejection::new(Reason::Busy, format!("no file data received for {STEP_TIMEOUT:?}"))

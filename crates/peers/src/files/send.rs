@@ -27,8 +27,8 @@ use crate::proto::raft::{
 use crate::transport::Failure;
 use crate::util::fs::{File, FileSystem};
 
-/// The timeout for the receiver's next step. It is long because the receiver may have to checksum
-/// or sync a file first.
+/// The timeout for the receiver's next message. It is long because the receiver may have to
+/// checksum or sync a file first.
 const STEP_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Maximum number of chunks that are read from disk ahead of being sent.
@@ -69,7 +69,7 @@ impl OutgoingTransfers {
         progress: Arc<Progress>,
     ) -> Result<Bytes, Failure> {
         let unreachable = |why: &str| Failure::Unreachable(format!("node {node}: {why}"));
-        let _permit = self.permits.acquire().await.expect("it is never closed");
+        let _permit = self.permits.acquire().await.expect("the semaphore is never closed");
         let fs = Arc::clone(&self.fs);
         let opened = tokio::task::spawn_blocking(move || {
             Files::open(&*fs, &directory)
@@ -144,7 +144,7 @@ struct Steps {
 }
 
 impl Steps {
-    /// Sends `step`. Returns false if the receiver has gone.
+    /// Sends the message `step`. Returns false if the receiver has disconnected.
     async fn send_step(&self, step: send_files_request::Step) -> bool {
         let said = self.outgoing.send(SendFilesRequest { step: Some(step) });
         matches!(timeout(STEP_TIMEOUT, said).await, Ok(Ok(())))

@@ -29,7 +29,8 @@ struct Talk {
 }
 
 impl Talk {
-    /// Returns n2's result for a hello that `change` modified in transit.
+    /// Returns the result of the server n2's checks, after `change` has modified the client's hello
+    /// message in transit.
     fn server_result(&self, change: impl Fn(&mut Hello)) -> Result<ServerHandshake, PeerRejection> {
         let mut hello = self.calling.hello();
         change(&mut hello);
@@ -38,7 +39,8 @@ impl Talk {
         called.check(&self.secret, &self.n2, &formed(), &proof).map(|()| called)
     }
 
-    /// Returns the client's result for a welcome that `change` modified in transit.
+    /// Returns the result of the client's checks, after `change` has modified the server's welcome
+    /// message in transit.
     fn welcomed(&self, change: impl Fn(&mut Welcome)) -> Result<Peer, PeerRejection> {
         let called = self.server_result(|_| {})?;
         let age = Some(Duration::from_secs(9));

@@ -13,7 +13,8 @@ use crate::proto::raft::{ExchangeResponse, handshake_response};
 use crate::tls_info::TlsInfo;
 use crate::wire::{Io, Reader, Writer, greet};
 
-/// The idle time after which a lane is closed. The client times out much earlier.
+/// The server closes a connection that has been idle for this long. The client's idle timeout is
+/// much shorter.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// How long to wait for the client to read the last packets and disconnect.

@@ -83,8 +83,8 @@ impl Handshake {
         ReceiverStream::new(responses)
     }
 
-    /// Reads the client's next step and returns the response. Returns `None` once the welcome has
-    /// been sent.
+    /// Reads the client's next handshake message and returns the response. Returns `None` once the
+    /// last response, the welcome, has been sent.
     pub(super) async fn answer(
         &mut self,
         steps: &mut (impl Stream<Item = Result<HandshakeRequest, Status>> + Unpin),

@@ -69,7 +69,8 @@ async fn late_member_adopts_the_bootstrap_result() {
     let (third, third_formed) = start(forming("n3", 3, &THREE), &ports);
     assert_eq!(outcome(first_formed).await.expect("it decides"), three());
     assert_eq!(outcome(second_formed).await.expect("a cluster"), three());
-    // Kill n3, which may or may not have learned the result, and n1, which made the decision.
+    // Kill n1, which decided the cluster's identity, and n3, which may or may not have learned that
+    // identity.
     third_formed.abort();
     third.kill();
     first.kill();

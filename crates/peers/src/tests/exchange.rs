@@ -42,7 +42,8 @@ async fn older_node_is_reached_by_grpc_and_a_newer_one_directly() {
         sender.knows(&[&receiving]);
         let reply = sender.call("n2", Lane::Control, "hello", TEST_TIMEOUT).await;
         assert_eq!(reply.expect("the first call gets through"), "re: hello");
-        // Only a direct lane reports a clock offset, which comes from its keepalives.
+        // Only a direct lane (a connection without HTTP/2) reports a clock offset, because the
+        // offset is computed from its keepalive packets.
         let until = Instant::now() + TEST_TIMEOUT;
         while sender.transport.clock_offsets().len() != usize::from(has_direct_lanes) {
             assert!(Instant::now() < until, "{:?}", sender.transport.clock_offsets());

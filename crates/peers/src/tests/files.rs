@@ -213,7 +213,7 @@ async fn flipped_byte_is_found() {
     let world = World::with(&[("a", 100_000)]);
     let a = content(100_000);
     let path = world.incoming().join("a");
-    // A byte changes on the wire.
+    // Corrupt one byte in transit.
     let mut hand = world.by_hand("snapshot 7", vec![info("a", &a)]).await.expect("let in");
     assert_eq!(hand.wanted().await.expect("all of it"), (0, 0));
     hand.chunk(0, &a[..50_000]).await;
@@ -236,7 +236,7 @@ async fn flipped_byte_is_found() {
     assert_eq!(failure, Failure::Lost(format!("node n2: {wrong}")));
     assert_eq!(std::fs::metadata(&path).expect("it is there").len(), 0);
 
-    // A byte changes in a complete file.
+    // Corrupt one byte of a file that was already received completely.
     assert_eq!(world.send().await.expect("a reply"), "installed");
     assert_eq!(world.installed(), read_all(world.source.path()));
     let mut there = a.clone();

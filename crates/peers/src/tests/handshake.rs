@@ -74,7 +74,8 @@ async fn rejected_peer_gets_the_reason_and_instructions() {
 
 #[tokio::test]
 async fn callee_has_to_prove_the_secret_too() {
-    // The cluster id matches but the incarnation does not, which the client detects.
+    // The cluster id matches, but the client detects that the server has an unexpected incarnation
+    // (data directory id).
     let replaced = formed(&[("n1", 1), ("n2", 8), ("n3", 3)]);
     let mut table = three();
     table.members = replaced.members;
@@ -235,7 +236,8 @@ async fn malformed_handshake_is_refused() {
         Hello { to: "n".repeat(65), ..good.clone() },
         Hello { cluster: Bytes::new(), members: vec!["n2".into()], ..good.clone() },
         Hello { cluster: Bytes::new(), members: vec!["n1".into(); 2_000], ..good.clone() },
-        // A joining node must not name a target, and a bootstrapping node must name one.
+        // The hello of a joining node must not contain the server's node name, and the hello of a
+        // bootstrapping node must contain it.
         Hello { cluster: Bytes::new(), ..good.clone() },
         Hello {
             cluster: Bytes::new(),
@@ -265,7 +267,7 @@ async fn malformed_handshake_is_refused() {
     let mut answers = client.handshake(steps).await.expect("the steps follow").into_inner();
     let refused = answers.message().await.expect_err("it is large");
     assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
-    // A proof without a hello, and an empty message.
+    // Start the handshake with an invalid message: a proof instead of a hello, or an empty message.
     for step in [Some(handshake_request::Step::Proof(Proof::default())), None] {
         let steps = futures::stream::iter([HandshakeRequest { step }]);
         let mut answers = client.handshake(steps).await.expect("the steps follow").into_inner();

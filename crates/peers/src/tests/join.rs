@@ -325,7 +325,8 @@ async fn returning_node_accepts_peers_with_a_newer_member_list() {
         ..founders()
     };
     let mut newer = Setup { standing: MembershipState::Formed(newer), ..member("n1", 9) };
-    // While n2 was down, n1 got a new incarnation and n2 was removed. n2 cannot know that yet.
+    // While n2 was down, n1 got a new data directory and n2 was removed from the cluster. n2 cannot
+    // know that yet.
     let came = Node::start(newer.clone(), &Double::new());
     came.knows(&[&away]);
     let why = came.refusal("n2").await;
@@ -415,8 +416,8 @@ async fn token_of_a_joining_node_allows_one_join_only() {
     let refused = call_join(&mut client, Some(&welcome.token)).await.expect_err("used");
     assert_eq!(refused.code(), Code::Unauthenticated);
 
-    // A member that did not name the target node may join but not open a stream. A member that
-    // named it may do both.
+    // If a member's handshake did not name the server node, the member may send a join request but
+    // may not open a stream. If the handshake named the server, both are allowed.
     for (to, streams) in [(None, false), (Some(name("n2")), true)] {
         let mut tokens = Vec::new();
         for _ in 0..2 {

@@ -22,7 +22,7 @@ fn server() -> PeerServer {
 
 #[tokio::test(start_paused = true)]
 async fn join_without_a_token_is_rejected_before_its_body_arrives() {
-    // Any streaming call has a body that never ends. Redirect it to `Join`.
+    // To get a `Join` request whose body never ends, start a streaming call and rewrite its path.
     let to_join = tower::service_fn(|mut request: http::Request<tonic::body::Body>| {
         *request.uri_mut() = http::Uri::from_static("/kvstore.raft.v1.RaftService/Join");
         tower::Service::call(&mut server(), request)

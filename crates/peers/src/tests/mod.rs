@@ -85,7 +85,7 @@ fn fs() -> Arc<dyn FileSystem> {
     Arc::new(RealFileSystem)
 }
 
-/// A member of [`three`].
+/// Returns the setup of a member of the three-node test cluster, [`three`].
 fn member(name: &'static str, incarnation: u128) -> Setup {
     let standing = MembershipState::Formed(three());
     let (connection_age, has_direct_lanes) = (None, true);

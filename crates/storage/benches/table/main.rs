@@ -264,7 +264,7 @@ fn slots(operations: usize) {
     let cache = BlockCache::new(8 << 30);
     let slots: Slots<Vec<u8>> = Slots::new(&cache, BLOCKS, Priority::Data);
     for index in 0..BLOCKS {
-        slots.get_or_read(index, || Ok((vec![1; 8192], 8192))).expect("no error is made");
+        slots.get_or_read(index, || Ok((vec![1; 8192], 8192))).expect("the read succeeds");
     }
     let mut random = Random(3);
     let indexes: Vec<u32> =

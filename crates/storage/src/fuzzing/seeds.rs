@@ -18,7 +18,7 @@ const MUTATIONS: u64 = 3_000;
 /// Maximum size of a mutated input.
 const BYTES_MAX: usize = 64 << 10;
 
-/// The directory with the seeds of a target.
+/// Returns the directory that holds the seed inputs of the fuzz target `name`.
 fn corpus(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus").join(name)
 }
@@ -61,7 +61,7 @@ pub fn run_sample((name, target): (&str, Target), number: usize, bytes: &[u8]) {
     }
 }
 
-/// Runs every seed of `targets`.
+/// Runs each fuzz target in `targets` on all of its seed inputs.
 pub fn run_seeds(targets: &[(&str, Target)]) {
     for &(name, target) in targets {
         let seeds = seeds(name);
@@ -72,7 +72,7 @@ pub fn run_seeds(targets: &[(&str, Target)]) {
     }
 }
 
-/// Runs mutations of the seeds of `targets`.
+/// Runs each fuzz target in `targets` on random mutations of its seed inputs.
 pub fn run_mutations(targets: &[(&str, Target)]) {
     let seed = number("KVSTORE_TEST_SEED", 1);
     for &(name, target) in targets {

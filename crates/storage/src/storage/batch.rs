@@ -89,8 +89,8 @@ impl WriteBatch {
         &self.encoded
     }
 
-    /// Returns the batch's last sequence number, given its `first`. A batch uses one sequence
-    /// number per operation, and a batch without operations still uses one.
+    /// Returns the batch's last sequence number, given that its first sequence number is `first`. A
+    /// batch uses one sequence number per operation, and a batch without operations still uses one.
     pub(crate) fn last_seqno(&self, first: Seqno) -> Seqno {
         Seqno(first.0 + self.count.max(1) as u64 - 1)
     }
@@ -110,13 +110,13 @@ impl WriteBatch {
         self.is_unlimited = true;
     }
 
-    /// True after [`Self::lift_size_limit`].
+    /// True if [`Self::lift_size_limit`] has exempted this batch from the size limit.
     pub(super) const fn is_unlimited(&self) -> bool {
         self.is_unlimited
     }
 
-    /// Stores a value under a key. Both are passed as parts to concatenate, which saves the caller
-    /// a copy.
+    /// Stores a value under a key. The key and the value are each passed as a list of slices that
+    /// this method concatenates, which saves the caller a copy.
     pub fn put(&mut self, key: &[&[u8]], value: &[&[u8]], expires_at: Option<Timestamp>) {
         if let Some(expires_at) = expires_at {
             self.encoded.push(TAG_PUT_EXPIRING);
@@ -127,7 +127,7 @@ impl WriteBatch {
         self.put_pair(key, value);
     }
 
-    /// Removes a key, passed as parts to concatenate.
+    /// Removes a key. The key is passed as a list of slices that this method concatenates.
     pub fn delete(&mut self, key: &[&[u8]]) {
         self.encoded.push(TAG_DELETE);
         put_varint(&mut self.encoded, total(key) as u64);

@@ -112,7 +112,8 @@ pub(super) fn write(directory: &Path, header: Header, scan: &mut dyn Scan) -> Re
 
 /// Fsyncs `directory`, which makes its entries durable.
 pub(super) fn sync_directory(directory: &Path) -> Result<()> {
-    // The parent of a relative path of one component is empty.
+    // Use the current directory for an empty path, which is what `Path::parent` returns for a
+    // relative path such as `data`.
     let directory = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };
     File::open(directory)
         .and_then(|file| file.sync_all())
@@ -279,7 +280,7 @@ impl DumpReader {
     fn read_header(&mut self, kind: Kind) -> Result<Header> {
         let bytes: [u8; HEADER_BYTES] = self.read_array()?;
         if bytes[..8] != *MAGIC {
-            return Err(self.corruption("not a dump: wrong magic"));
+            return Err(self.corruption("the file is not a dump: wrong magic number"));
         }
         let mut cursor = Cursor::new(&bytes[8..]);
         let mut u32_field = || cursor.u32().expect("the header was read in full");

@@ -77,8 +77,8 @@ pub enum Durability {
     Sync,
 }
 
-/// A sequence number that orders an engine's batches as they were applied. Zero precedes the first
-/// batch.
+/// A sequence number that orders an engine's batches as they were applied. Zero means that no batch
+/// has been applied yet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Seqno(pub u64);
 
@@ -127,16 +127,18 @@ pub struct EntryRef<'a> {
     pub key: &'a [u8],
     /// The value.
     pub value: &'a [u8],
-    /// The expiry time, or `None` if the entry never expires. Always later than the read's clock.
+    /// The expiry time, or `None` if the entry never expires. It is always later than the engine's
+    /// clock at the time of the read, because reads hide expired entries.
     pub expires_at: Option<Timestamp>,
 }
 
-/// One value with its expiry, owned.
+/// An owned copy of a value, with its expiry time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// The value.
     pub value: Bytes,
-    /// The expiry time, or `None` if the entry never expires. Always later than the read's clock.
+    /// The expiry time, or `None` if the entry never expires. It is always later than the engine's
+    /// clock at the time of the read, because reads hide expired entries.
     pub expires_at: Option<Timestamp>,
 }
 
@@ -256,8 +258,9 @@ pub trait StorageEngine: Reader + 'static {
     /// Returns the sequence number of the newest batch that would survive a power loss.
     fn durable(&self) -> Seqno;
 
-    /// Returns a lower bound for the next expiry that is later than the clock, or `None` if nothing
-    /// will expire. The caller uses it to decide when to write a batch that advances the clock.
+    /// Returns a lower bound for the earliest expiry time after the engine's current clock, or
+    /// `None` if nothing will expire. The caller uses it to decide when to write a batch that
+    /// advances the clock.
     fn next_expiry(&self) -> Option<Timestamp>;
 
     /// Returns the first corruption that a call or background work has detected since the engine
@@ -293,13 +296,13 @@ pub trait Scrub: Send {
 pub struct EngineStatus {
     /// Number of visible entries, excluding reserved keys.
     pub keys: u64,
-    /// Total key and value bytes of those entries.
+    /// Total key and value bytes of the visible entries, excluding reserved keys.
     pub bytes: u64,
     /// Bytes of files that belong to this engine alone.
     pub disk_bytes: u64,
     /// Bytes of main memory that belong to this engine alone.
     pub memory_bytes: u64,
-    /// True if the engine accepts writes, false once it is poisoned.
+    /// True if the engine accepts writes, false once a failed write or sync has poisoned it.
     pub writable: bool,
     /// Additional statistics by name, with the unit as part of the name. Not a stable interface.
     pub figures: BTreeMap<&'static str, f64>,

@@ -8,11 +8,11 @@ use parking_lot::Mutex;
 
 use super::{Error, Result, check_name};
 
-/// The names in use. Clones share them.
+/// The set of engine names that are in use. Clones share the same set.
 #[derive(Debug, Clone, Default)]
 pub(super) struct NamesInUse(Arc<Mutex<BTreeSet<String>>>);
 
-/// Keeps a name in use until it is dropped.
+/// A guard that marks an engine name as in use until the guard is dropped.
 #[derive(Debug)]
 pub(super) struct NameGuard {
     names: NamesInUse,

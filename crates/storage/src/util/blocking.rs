@@ -12,7 +12,8 @@ static SCHEDULER: OnceLock<Scheduler> = OnceLock::new();
 /// The functions through which the storage layer cooperates with an async runtime.
 #[derive(Debug, Clone, Copy)]
 pub struct Scheduler {
-    /// Returns true if the current thread may have other tasks that `block` can move.
+    /// Returns true if the current thread may be running other async tasks, which `block` can move
+    /// to another thread.
     pub is_thread_shared: fn() -> bool,
     /// Moves the other tasks off the current thread, and calls its argument once on this thread.
     /// Called only if `is_thread_shared` returns true.
@@ -31,7 +32,8 @@ pub(crate) fn is_thread_shared() -> bool {
     SCHEDULER.get().is_some_and(|scheduler| (scheduler.is_thread_shared)())
 }
 
-/// Runs `work`, which waits for the disk or for a thread that does, on the current thread.
+/// Runs `work` on the current thread, after the scheduler has moved any other tasks off it. Use
+/// this for work that waits for the disk, either directly or through another thread.
 pub(crate) fn may_block<T>(work: impl FnOnce() -> T) -> T {
     let Some(scheduler) = SCHEDULER.get().filter(|_| is_thread_shared()) else { return work() };
     let (mut work, mut result) = (Some(work), None);

@@ -46,35 +46,35 @@ impl<'a> Cursor<'a> {
         self.rest.is_empty()
     }
 
-    /// The next `count` bytes.
+    /// Reads the next `count` bytes.
     pub fn bytes(&mut self, count: usize) -> Option<&'a [u8]> {
         let (head, tail) = self.rest.split_at_checked(count)?;
         self.rest = tail;
         Some(head)
     }
 
-    /// One byte.
+    /// Reads one byte.
     pub fn u8(&mut self) -> Option<u8> {
         let (&head, tail) = self.rest.split_first()?;
         self.rest = tail;
         Some(head)
     }
 
-    /// Four bytes, little-endian.
+    /// Reads a little-endian `u32`.
     pub fn u32(&mut self) -> Option<u32> {
         let (head, tail) = self.rest.split_first_chunk()?;
         self.rest = tail;
         Some(u32::from_le_bytes(*head))
     }
 
-    /// Eight bytes, little-endian.
+    /// Reads a little-endian `u64`.
     pub fn u64(&mut self) -> Option<u64> {
         let (head, tail) = self.rest.split_first_chunk()?;
         self.rest = tail;
         Some(u64::from_le_bytes(*head))
     }
 
-    /// A LEB128 varint; `None` also when it does not fit 64 bits.
+    /// Reads a LEB128 varint. Returns `None` if it is truncated or does not fit in 64 bits.
     pub fn varint(&mut self) -> Option<u64> {
         let mut value = 0u64;
         for shift in (0..64).step_by(7) {
@@ -91,7 +91,7 @@ impl<'a> Cursor<'a> {
         None
     }
 
-    /// A varint length, then that many bytes.
+    /// Reads a varint length, and then that many bytes.
     pub fn slice(&mut self) -> Option<&'a [u8]> {
         let length = usize::try_from(self.varint()?).ok()?;
         self.bytes(length)

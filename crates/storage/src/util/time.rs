@@ -12,13 +12,13 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 pub struct Timestamp(u64);
 
 impl Timestamp {
-    /// Before every real time.
+    /// A sentinel that is earlier than every real timestamp.
     pub const BEGINNING: Self = Self(0);
 
-    /// After every real time.
+    /// A sentinel that is later than every real timestamp.
     pub const NEVER: Self = Self(u64::MAX);
 
-    /// From milliseconds since 1970-01-01 UTC.
+    /// Creates a timestamp from milliseconds since 1970-01-01 UTC.
     pub const fn from_millis(millis: u64) -> Self {
         Self(millis)
     }
@@ -35,7 +35,7 @@ impl Timestamp {
         Self(self.0.saturating_add(millis))
     }
 
-    /// Returns the time from `earlier` to this; zero if this is not later.
+    /// Returns the time elapsed from `earlier` to `self`, or zero if `self` is not later.
     pub fn saturating_since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
@@ -83,7 +83,7 @@ pub struct ManualClock {
 }
 
 impl ManualClock {
-    /// A clock that shows `now`.
+    /// Creates a test clock whose wall-clock time is `now`.
     pub fn new(now: Timestamp) -> Self {
         let clock = Self::default();
         clock.set(now);

@@ -16,7 +16,8 @@ use super::state::{Shared, State};
 use super::{Background, Level, Position};
 use crate::util::blocking::may_block;
 
-/// A function to call with the outcome.
+/// A function that is called once a record has reached the requested durability level, or with an
+/// error if the record cannot reach it.
 pub(super) type Callback = Box<dyn FnOnce(Result<()>) + Send>;
 
 /// Pending callbacks. Guarded by `state`.
@@ -193,7 +194,8 @@ impl Shared {
             }
             state.files_work = false;
             drop(state);
-            // A failure is reported by the next append, in the status, or by poisoning the log.
+            // Ignore the error here, because a maintenance failure also fails the next append,
+            // appears in the log's status, or poisons the log.
             let _ = self.maintain();
         }
     }

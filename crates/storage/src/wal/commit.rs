@@ -8,10 +8,11 @@
 //!
 //! # Protocol
 //!
-//! There are two **turns**, one for writing and one for syncing. Each is held by at most one
-//! thread, its **leader**. Taking a turn fixes its **target**: the end of the buffer for a write,
-//! or the end of the written records for a sync. The leader does the I/O without holding the lock,
-//! and then advances `written` or `synced` to the target. To commit a position, a thread:
+//! A **turn** is the exclusive right to run one round of group commit. There is one turn for
+//! writing and one for syncing. Each turn is held by at most one thread, its **leader**. Taking a
+//! turn fixes its **target**: the end of the buffer for a write, or the end of the written records
+//! for a sync. The leader does the I/O without holding the lock, and then advances `written` or
+//! `synced` to the target. To commit a position, a thread:
 //!
 //! 1. Returns if the position has been reached.
 //! 2. Waits if the turn is taken. It joins that turn's **group** if the target covers its position,
@@ -53,8 +54,8 @@ use super::sync::{Condvar, MutexGuard};
 use super::{Background, Level, Position};
 use crate::util::fs::Operation;
 
-/// A sync leader waits for more requests for up to 1/`GATHER_FRACTION` of the previous sync's
-/// duration, capped at `GATHER_MAX`.
+/// Before it syncs, a group commit leader waits for more requests. The wait lasts up to
+/// 1/`GATHER_FRACTION` of the previous sync's duration, capped at `GATHER_MAX`.
 const GATHER_FRACTION: u32 = 8;
 const GATHER_MAX: Duration = Duration::from_millis(1);
 
@@ -63,31 +64,31 @@ const GATHER_MAX: Duration = Duration::from_millis(1);
 #[derive(Debug, Default)]
 pub(super) struct CommitTurn {
     target: Option<Position>,
-    /// Index of the [`Turnstile`] group that belongs to the current turn, or to the last turn if
-    /// none is running.
+    /// Selects which of the two [`Turnstile`] condition variables belongs to the current group
+    /// commit round, or to the last round if none is running.
     parity: usize,
-    /// Number of requests that joined the turn while it was running.
+    /// Number of requests that joined this group commit round while it was running.
     joined: u64,
 }
 
-/// The condition variables that followers wait on, indexed by the parity of the turn that serves
-/// them.
+/// The two condition variables on which threads wait for a group commit leader: one for the current
+/// round and one for the next round. They swap roles whenever a round starts.
 #[derive(Debug, Default)]
 pub(super) struct Turnstile {
     groups: [Condvar; 2],
 }
 
 impl CommitTurn {
-    /// Reserves the turn, so that no other thread can become leader. A reserved turn has no target
-    /// position yet, so threads that arrive meanwhile wait in the next group, which this leader
-    /// serves once it calls `take`.
+    /// Makes the caller the leader of the next group commit round, without starting the round. The
+    /// round has no target position yet, so threads that arrive meanwhile wait, and become part of
+    /// the round when the leader calls `take`.
     fn reserve(&mut self) {
         debug_assert!(self.target.is_none(), "only one thread leads a group commit at a time");
         self.target = Some(Position::BEGINNING);
     }
 
-    /// Starts the turn, which will write or sync the log up to `target`. The turn must be free or
-    /// reserved by the caller.
+    /// Starts a group commit round, which will write or sync the log up to `target`. No other
+    /// thread may be leading a round or have reserved one.
     fn take(&mut self, target: Position) {
         debug_assert!(self.target.is_none_or(|at| at == Position::BEGINNING), "one leader");
         self.target = Some(target);
@@ -105,8 +106,8 @@ impl CommitTurn {
 }
 
 impl Turnstile {
-    /// Waits until the turn that covers `position` ends, or until this thread is woken to lead the
-    /// next turn.
+    /// Waits until the group commit round that includes `position` ends, or until this thread is
+    /// woken to lead the next round.
     fn wait(
         &self,
         state: &mut MutexGuard<'_, State>,
@@ -236,8 +237,8 @@ impl Shared {
         }
     }
 
-    /// Returns once everything before `target`, the beginning of a segment, is on stable storage.
-    /// Does not wait for later records.
+    /// Blocks until all records before `target` are on stable storage. `target` must be the start
+    /// of a segment. Does not wait for later records.
     pub(super) fn sync_segments_before(
         &self,
         state: &mut MutexGuard<'_, State>,
@@ -257,7 +258,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Writes the whole buffer as the write leader. The write turn must be free.
+    /// Writes the whole buffer on behalf of all waiting threads. No other thread may be writing.
     fn write_buffer(&self, state: &mut MutexGuard<'_, State>) -> Result<()> {
         let target = state.end;
         let chunks = std::mem::take(&mut state.chunks);
@@ -276,8 +277,8 @@ impl Shared {
         }
     }
 
-    /// Syncs everything before `target`, which must already be written, as the sync leader. The
-    /// sync turn must be free or reserved by the caller.
+    /// Syncs all records before `target` on behalf of all waiting threads. The records must already
+    /// be written, and no other thread may be leading a sync or have reserved the next sync.
     fn sync_files(&self, state: &mut MutexGuard<'_, State>, target: Position) -> Result<()> {
         debug_assert!(target <= state.written, "only what is written can be synced");
         let before_target =
@@ -321,8 +322,8 @@ impl Shared {
         poison
     }
 
-    /// Runs a leader's unlocked work, and poisons the log if it panics. Otherwise the turn would
-    /// stay taken, and the followers would wait forever.
+    /// Runs the work that a group commit leader does outside the lock, and poisons the log if the
+    /// work panics. Otherwise the round would never end, and the other threads would wait forever.
     fn guarded<T>(&self, work: impl FnOnce() -> T) -> T {
         let guard = PoisonOnPanic(self);
         let result = work();

@@ -144,8 +144,8 @@ impl Shared {
         self.roll_to_small_segment();
         self.sync_full_segments()?;
         let removed = self.remove_released();
-        // Retry, because the removal may have freed the disk space or descriptor that the first
-        // attempt lacked.
+        // Retry the preallocation, because removing segments may have freed the disk space or file
+        // descriptor that the first attempt lacked.
         let made = self.prepare_next();
         let mut state = self.state.lock();
         state.removal = match &removed {
@@ -172,7 +172,7 @@ impl Shared {
             state.next_number = large.number;
             large
         };
-        // If the removal fails, the next segment overwrites the file.
+        // If the removal fails, the file is overwritten when the next segment is created.
         let _ = self.fs.remove(&large.path);
         Ok(())
     }
@@ -214,8 +214,8 @@ impl Shared {
         self.sync_segments_before(&mut state, target)
     }
 
-    /// Removes released segments, oldest first. Each removal is made durable before the next, so
-    /// that a crash cannot leave a gap.
+    /// Removes the segments whose records are no longer needed, oldest first. Each removal is made
+    /// durable before the next, so that a crash cannot leave a gap.
     fn remove_released(&self) -> Result<()> {
         let _files = self.files.lock();
         loop {

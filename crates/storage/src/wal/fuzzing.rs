@@ -35,7 +35,7 @@ fn check_record(bytes: &[u8]) {
     let mut again = header.encode(crc32c::crc32c(body), 0).to_vec();
     again.extend_from_slice(body);
     again.resize(whole.len(), 0);
-    assert_eq!(again, whole, "a record is written as it was read");
+    assert_eq!(again, whole, "re-encoding a record must produce the same bytes");
     if header.kind == KIND_BEGIN
         && let Some(begin) = SegmentLink::decode(body)
     {
@@ -95,14 +95,15 @@ fn check_log(segments: &[Vec<u8>]) {
     for (bytes, number) in segments.iter().zip(1u32..).filter(|(bytes, _)| !bytes.is_empty()) {
         let path = Path::new(DIRECTORY).join(segment_name(number));
         let file = fs.create(&path).expect("a file");
-        // Sync the file, because anything that a record claims to be durable must have been synced.
+        // Sync the file, because a record's sync watermark may state that earlier data is durable,
+        // and the simulated disk must match that statement.
         file.write_at(bytes, 0).and_then(|()| file.sync_data()).expect("written");
     }
     fs.sync_dir(Path::new(DIRECTORY)).expect("synced");
     let (wal, seen) = match open(&fs) {
         Ok(opened) => opened,
         Err(Error::Corruption { .. } | Error::Invalid(_)) => return,
-        Err(error) => panic!("neither opened nor refused: {error}"),
+        Err(error) => panic!("opening the log failed with an unexpected kind of error: {error}"),
     };
     let added = Record { owner: Owner(1), kind: Kind::FIRST, body: b"added".to_vec() };
     let position = wal.append(added.owner, added.kind, &[&added.body]).expect("appended");

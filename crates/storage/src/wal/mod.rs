@@ -117,7 +117,7 @@ use self::callbacks::Callback;
 use self::state::Shared;
 use crate::util::fs::{DirLock, FileSystem, Operation};
 
-/// The owner of a record. Callers assign the ids.
+/// Identifies the engine or Raft group that a record belongs to. Callers assign the ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Owner(pub u64);
 
@@ -157,13 +157,13 @@ impl Position {
         dir.join(segment::segment_name(self.segment))
     }
 
-    /// Returns the segment that the position is in. Later positions have the same number or a
-    /// higher one.
+    /// Returns the number of the segment that contains this position. Segment numbers never
+    /// decrease along the log.
     pub const fn segment(self) -> u32 {
         self.segment
     }
 
-    /// Returns the offset in that file, in bytes.
+    /// Returns the byte offset of this position within its segment file.
     pub const fn offset(self) -> u64 {
         self.offset as u64
     }
@@ -188,38 +188,38 @@ pub enum Level {
     Sync,
 }
 
-/// A record that was read.
+/// A record that was read from the log, with a borrowed body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordRef<'a> {
-    /// Its position.
+    /// The record's position in the log.
     pub position: Position,
-    /// Its owner.
+    /// The engine or Raft group that appended the record.
     pub owner: Owner,
-    /// Its kind.
+    /// The record's type.
     pub kind: Kind,
-    /// Its content.
+    /// The record's payload.
     pub body: &'a [u8],
 }
 
-/// A record that was read, owned.
+/// A record that was read from the log, with its own copy of the body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
-    /// Its owner.
+    /// The engine or Raft group that appended the record.
     pub owner: Owner,
-    /// Its kind.
+    /// The record's type.
     pub kind: Kind,
-    /// Its content.
+    /// The record's payload.
     pub body: Vec<u8>,
 }
 
 /// Selects what runs the log's background work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Background {
-    /// The log's own threads.
+    /// The log starts its own threads for the background work.
     Threads,
-    /// The caller, through [`Wal::drive`] and [`Wal::maintain`], for single-threaded simulations.
-    /// If these are never called no data is lost, but callbacks stay pending, segments are created
-    /// on demand, and no segment is removed.
+    /// The caller runs the background work through [`Wal::drive`] and [`Wal::maintain`], for
+    /// single-threaded simulations. If these are never called no data is lost, but callbacks stay
+    /// pending, segments are created on demand, and no segment is removed.
     Caller,
 }
 
@@ -227,8 +227,8 @@ pub enum Background {
 #[derive(Debug, Clone)]
 pub struct Options {
     /// Segment size, a multiple of 8 from [`SEGMENT_BYTES_MIN`] to [`SEGMENT_BYTES_MAX`]. A small
-    /// log uses smaller segments, down to an eighth of this size, and a larger record gets a
-    /// segment that fits it. The size may change between opens.
+    /// log uses smaller segments, down to an eighth of this size, and a record that exceeds this
+    /// size gets a segment large enough to hold it. The size may change between opens.
     pub segment_bytes: u32,
     /// Maximum size of the write buffer. A single record may exceed it, and is then the only record
     /// in the buffer.
@@ -250,7 +250,8 @@ pub const SEGMENT_BYTES_MIN: u32 = 1 << 10;
 pub const SEGMENT_BYTES_MAX: u32 = 1 << 30;
 
 impl Options {
-    /// The defaults: segments of 64 MiB, 16 MiB of buffer, 65,536 callbacks, own threads.
+    /// Returns the default options: 64 MiB segments, a 16 MiB write buffer, at most 65,536 pending
+    /// callbacks, and background work on the log's own threads.
     pub const fn new(salt_seed: u64) -> Self {
         Self {
             segment_bytes: 64 << 20,
@@ -394,7 +395,7 @@ impl Wal {
         self.shared.state.lock().end
     }
 
-    /// Returns the first position that has not reached `level`.
+    /// Returns the first position that has not reached the durability level `level`.
     pub fn reached(&self, level: Level) -> Position {
         self.shared.state.lock().reached(level)
     }
@@ -411,8 +412,8 @@ impl Wal {
         self.shared.read(position)
     }
 
-    /// Releases the records of `owner` before `position`. The release point never moves backwards.
-    /// Released segments are removed later, in the background.
+    /// Marks the records of `owner` before `position` as no longer needed. The release point never
+    /// moves backwards. Released segments are removed later, in the background.
     pub fn release(&self, owner: Owner, position: Position) {
         self.shared.release(owner, position);
     }
@@ -451,9 +452,9 @@ impl Wal {
         &self.shared.dir
     }
 
-    /// Makes everything durable, runs the pending callbacks, and writes a final sync watermark that
-    /// covers the last records. Dropping the log without `close` does not sync, and fails the
-    /// pending callbacks whose level has not been reached.
+    /// Makes everything durable, runs the pending callbacks, and writes a final marker which shows
+    /// recovery that the last records were synced. Dropping the log without `close` does not sync,
+    /// and fails the pending callbacks whose level has not been reached.
     pub fn close(mut self) -> Result<()> {
         let closed = self.shared.close();
         self.stop();
@@ -463,8 +464,8 @@ impl Wal {
     fn stop(&mut self) {
         self.shared.stop();
         for thread in self.threads.drain(..) {
-            // A callback may drop the last handle to the log. Its thread cannot join itself, and
-            // exits after the callback.
+            // A callback may drop the last handle to the log. This code then runs on the callback
+            // thread, which cannot join itself and exits once the callback returns.
             if thread.thread().id() != std::thread::current().id() {
                 // A panic has already been reported by the panic hook, and has poisoned the log.
                 let _ = thread.join();

@@ -1,4 +1,5 @@
-//! Tracks the records that each owner still needs, which determines when a segment can be removed.
+//! Tracks the records that each owner (an engine or Raft group) still needs, which determines when
+//! a segment can be removed.
 
 use std::collections::BTreeMap;
 
@@ -20,12 +21,12 @@ pub(super) struct Owners {
     retained: BTreeMap<Owner, RetainedRange>,
 }
 
-/// Invariant: `needed <= last`.
+/// The range of records that one owner still needs. Invariant: `needed <= last`.
 #[derive(Debug, Clone, Copy)]
 struct RetainedRange {
-    /// The first position that is needed.
+    /// The first log position that the owner still needs.
     needed: Position,
-    /// The last record.
+    /// The position of the owner's last record.
     last: Position,
 }
 

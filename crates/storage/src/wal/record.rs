@@ -65,7 +65,7 @@ pub(super) const MARK_RECORD_BYTES: u32 = record_bytes(0);
 const _: () =
     assert!(record_bytes(4) == MARK_RECORD_BYTES, "the reserved space must fit a next link");
 
-/// Bytes of a [`KIND_BEGIN`] record.
+/// The size of a [`KIND_BEGIN`] record, in bytes.
 pub(super) const BEGIN_RECORD_BYTES: u32 = record_bytes(SegmentLink::BODY_BYTES);
 
 /// Returns the bytes that a record with a body of this length takes in a segment. Bodies are at
@@ -74,7 +74,7 @@ pub(super) const fn record_bytes(body_bytes: u32) -> u32 {
     (RECORD_HEADER_BYTES + body_bytes).next_multiple_of(ALIGNMENT)
 }
 
-/// The fields in front of a body.
+/// The header fields that precede a record's body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RecordHeader {
     pub(super) body_bytes: u32,
@@ -163,7 +163,8 @@ pub(super) struct SegmentLink {
     pub(super) previous: u32,
     /// The end offset of the previous segment's last record.
     pub(super) previous_end: u32,
-    /// The previous segment's sync watermark when this link was written, as in `synced_upto`.
+    /// The offset up to which the previous segment had been synced when this link was written. It
+    /// has the same meaning as `synced_upto` in a record header.
     pub(super) previous_synced: u32,
 }
 

@@ -52,13 +52,13 @@ use crate::util::fs::{FileSystem, Operation, write_again};
 /// A summary of what recovery found.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Recovery {
-    /// Records that were handed to the visitor.
+    /// The number of records that were replayed to the caller.
     pub records: u64,
-    /// Bytes of their bodies.
+    /// The total size of the replayed records' bodies, in bytes.
     pub body_bytes: u64,
-    /// Segments that were replayed.
+    /// The number of segments that were replayed.
     pub segments: usize,
-    /// The records of each owner.
+    /// A summary of the replayed records for each owner (an engine or Raft group).
     pub owners: Vec<OwnerSummary>,
     /// The torn tail that was truncated, if the log did not end cleanly.
     pub torn: Option<TornTail>,
@@ -67,11 +67,11 @@ pub struct Recovery {
 /// The records of one owner in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OwnerSummary {
-    /// The owner.
+    /// The engine or Raft group that appended the records.
     pub owner: Owner,
-    /// Number of its records.
+    /// The number of records that this owner has in the log.
     pub records: u64,
-    /// Bytes of their bodies.
+    /// The total size of this owner's record bodies, in bytes.
     pub body_bytes: u64,
     /// Position of the first record.
     pub first: Position,
@@ -79,7 +79,7 @@ pub struct OwnerSummary {
     pub last: Position,
 }
 
-/// The end of a log that a crash has torn.
+/// A torn tail: incompletely written data that a crash left at the end of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TornTail {
     /// The segment with the torn tail.
@@ -93,8 +93,8 @@ pub struct TornTail {
 /// A segment found on disk during recovery.
 struct DiscoveredSegment {
     segment: Segment,
-    /// The link in the segment's first record, or why that record is invalid. In the latter case,
-    /// the segment was never used or its start is torn.
+    /// The link to the previous segment, read from this segment's first record. If that record is
+    /// invalid, because the segment was never used or its start is torn, this holds the error.
     begin: Result<SegmentLink, String>,
 }
 
@@ -107,7 +107,7 @@ struct Files {
 }
 
 impl Files {
-    /// Returns the highest number that was ever used.
+    /// Returns the highest segment number that was ever used.
     fn newest(&self) -> u32 {
         let temporary = self.temporary.iter().filter_map(|name| reserved_number(name));
         let found = self.found.iter().map(|found| found.segment.number);
@@ -254,8 +254,8 @@ fn replay<E: From<Error>>(
                 break;
             }
             None => {
-                // If a next segment exists but its first record is invalid, report that segment as
-                // corrupt instead.
+                // If this segment is truncated and the next segment's first record is invalid,
+                // report the next segment as the corrupt file.
                 check_size(segment).or_else(|error| {
                     next.map_or(Err(error), |next| Err(invalid_link_error(next)))
                 })?;
@@ -269,8 +269,8 @@ fn replay<E: From<Error>>(
     Ok(replayed)
 }
 
-/// Checks that the successor named by the last record exists, or that an earlier recovery discarded
-/// it.
+/// Checks that the next segment, whose number is stored in the last replayed record, either exists
+/// or was discarded by an earlier recovery.
 fn check_next(
     dir: &Path,
     found: &[DiscoveredSegment],
@@ -412,7 +412,8 @@ fn repair(
     };
     let Files { mut found, temporary } = files;
     let recovery = replayed.report(&found);
-    // If no new segment was created, keep the temporary file that reserves the highest number.
+    // If no new segment was created, keep the temporary file that reserves the highest segment
+    // number.
     let goes = |name: &String| ready.is_some() || reserved_number(name) != Some(newest);
     for name in temporary.into_iter().filter(goes) {
         remove(&*fs, &dir, &dir.join(name))?;

@@ -132,7 +132,7 @@ impl Segment {
         Ok((header, bytes))
     }
 
-    /// Returns up to `count` bytes from `offset` on.
+    /// Returns up to `count` bytes, starting at `offset`.
     fn read_bytes(&self, offset: u32, count: u32) -> Result<Vec<u8>> {
         let mut bytes = vec![0; count as usize];
         let read = self.read_at(&mut bytes, offset)?;
@@ -140,7 +140,8 @@ impl Segment {
         Ok(bytes)
     }
 
-    /// Fills `buffer` from `offset` on, as far as the file goes. Returns the number of bytes.
+    /// Reads into `buffer`, starting at `offset` and stopping at the end of the file. Returns the
+    /// number of bytes read.
     pub(super) fn read_at(&self, buffer: &mut [u8], offset: u32) -> Result<usize> {
         let read = self.file.read_at(buffer, u64::from(offset));
         read.map_err(|error| Error::io(Operation::Read, &self.path, error))
@@ -207,7 +208,7 @@ fn check_header(bytes: &[u8], path: &Path, number: u32) -> Result<(u32, u32, u32
         return Err(damaged(0, "the file ends inside the header of the segment".to_owned()));
     };
     if magic != MAGIC {
-        return Err(damaged(0, "not a log segment: wrong magic".to_owned()));
+        return Err(damaged(0, "the file is not a log segment: wrong magic number".to_owned()));
     }
     if checksum != crc32c::crc32c(&bytes[..28]) {
         return Err(damaged(0, "the checksum of the header does not match".to_owned()));

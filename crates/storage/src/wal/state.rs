@@ -42,18 +42,18 @@ pub(super) struct Shared {
     /// concurrent grows from overwriting records. Acquired before `state`.
     pub(super) growing: Mutex<()>,
     pub(super) state: Mutex<State>,
-    /// Followers that wait for another thread's write or sync.
+    /// Where threads wait for a group commit leader to finish its write or sync.
     pub(super) writes: Turnstile,
     pub(super) syncs: Turnstile,
-    /// Wakes `wal-callbacks`: there may be something to do.
+    /// Wakes the `wal-callbacks` thread when it may have work to do.
     pub(super) callbacks_due: Condvar,
     /// Wakes threads that are blocked on registering a callback, after some callbacks have run.
     pub(super) callbacks_called: Condvar,
-    /// Wakes `wal-files`: there may be something to do.
+    /// Wakes the `wal-files` thread when it may have work to do.
     pub(super) files_due: Condvar,
 }
 
-/// Guarded by [`Shared::state`].
+/// The log's mutable state, guarded by [`Shared::state`].
 ///
 /// Invariants: `synced <= written <= end`. The buffer holds `written..end`, except for the part
 /// that is being written. The active segment and the one before it, while the log writes, are in
@@ -83,7 +83,7 @@ pub(super) struct State {
 
     /// Chunks that wait to be written, in order.
     pub(super) chunks: Vec<Chunk>,
-    /// Bytes of chunks that wait or are being written.
+    /// The total size of the chunks that are waiting to be written or are being written.
     pub(super) chunk_bytes: usize,
     pub(super) spares: Vec<Vec<u8>>,
     /// Segments that were written to since their last sync, in order.
@@ -95,8 +95,9 @@ pub(super) struct State {
     pub(super) sync_requests: u64,
     /// The segment that was active when a sync was last requested.
     pub(super) last_sync_request_segment: Option<u32>,
-    /// The expected size of the next sync group: the requests that the last sync served, plus those
-    /// waiting when it ended. `last_sync` is that sync's duration.
+    /// How many requests the next sync is expected to serve: the number that the last sync served,
+    /// plus the number that were waiting when it ended. `last_sync` is the duration of the last
+    /// sync.
     pub(super) expected_requests: u64,
     pub(super) last_sync: Duration,
     pub(super) callbacks: Callbacks,
@@ -107,7 +108,7 @@ pub(super) struct State {
     pub(super) closed: bool,
     /// True once the background threads have been signalled to exit.
     pub(super) stopping: bool,
-    /// True if there is something for `wal-files` to do.
+    /// True if the `wal-files` thread has work to do.
     pub(super) files_work: bool,
     pub(super) counts: Counts,
 }
@@ -273,7 +274,7 @@ impl State {
         }
     }
 
-    /// Returns the oldest segment, if no owner needs it.
+    /// Returns the oldest segment, if all of its records have been released.
     pub(super) fn removable(&self) -> Option<Arc<Segment>> {
         let (&number, segment) = self.segments.first_key_value()?;
         // Always keep the newest segment, because the next segment links to its end.
@@ -321,8 +322,8 @@ impl State {
         let takes = |segment: &mut Arc<Segment>| segment.bytes >= segment_bytes_for(bytes);
         let Some(segment) = self.ready.take_if(takes) else { return false };
         if self.active.is_some() {
-            // Append a forward link in the reserved space, so that recovery can detect a missing
-            // next segment.
+            // Append the next segment's number in the space reserved for this segment's final
+            // record, so that recovery can detect a missing next segment.
             let next = segment.number.to_le_bytes();
             let body = Body::new(&[&next]).map(|body| self.push(OWNER_LOG, KIND_NEXT, body));
             body.expect("a 4-byte body is within the size limit");

@@ -2,14 +2,14 @@
 
 use super::{Error, Pin, Position};
 
-/// Buckets of a [`Histogram`].
+/// The number of buckets in a [`Histogram`].
 pub const BUCKETS: usize = 32;
 
 /// A histogram with power-of-two buckets. Bucket `n` counts the values above the previous bucket's
 /// bound, up to and including `2^n`. The last bucket also counts all larger values.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Histogram {
-    /// Values in each bucket.
+    /// The number of values in each bucket.
     pub buckets: [u64; BUCKETS],
     /// Sum of all values.
     pub sum: u64,
@@ -31,7 +31,7 @@ impl Histogram {
 /// The log's current state, and its counters since it was opened.
 #[derive(Debug, Clone)]
 pub struct Status {
-    /// Segments with records, the active one included.
+    /// The number of segments that contain records, including the active segment.
     pub segments: usize,
     /// Total size of all segments on disk, including the preallocated segment.
     pub disk_bytes: u64,
@@ -60,15 +60,15 @@ pub struct Status {
 pub struct Counts {
     /// Records appended.
     pub records: u64,
-    /// Their bytes, headers and padding included.
+    /// The total size of the appended records in bytes, including headers and padding.
     pub record_bytes: u64,
-    /// Write system calls.
+    /// The number of write system calls.
     pub writes: u64,
     /// Segments that an append had to create itself, because none was preallocated.
     pub segments_late: u64,
     /// Segments removed.
     pub segments_removed: u64,
-    /// Times an append had to write because the buffer was full.
+    /// How many times an append had to write the buffer to the file because the buffer was full.
     pub buffer_full: u64,
     /// The number of commits and callbacks served per sync. The histogram's count is the number of
     /// syncs.

@@ -78,7 +78,7 @@ mod model {
         type Target = T;
 
         fn deref(&self) -> &T {
-            match self.held.as_ref().expect("held outside of unlocked and wait") {
+            match self.held.as_ref().expect("the guard must hold the lock") {
                 InnerGuard::Real(guard) => guard,
                 InnerGuard::Model(guard) => guard,
             }
@@ -87,7 +87,7 @@ mod model {
 
     impl<T> DerefMut for MutexGuard<'_, T> {
         fn deref_mut(&mut self) -> &mut T {
-            match self.held.as_mut().expect("held outside of unlocked and wait") {
+            match self.held.as_mut().expect("the guard must hold the lock") {
                 InnerGuard::Real(guard) => guard,
                 InnerGuard::Model(guard) => guard,
             }
@@ -112,7 +112,7 @@ mod model {
 
     impl Condvar {
         pub(in crate::wal) fn wait<T>(&self, guard: &mut MutexGuard<'_, T>) {
-            let held = guard.held.take().expect("held outside of unlocked and wait");
+            let held = guard.held.take().expect("the guard must hold the lock");
             guard.held = Some(match (self, held) {
                 (Self::Real(condvar), InnerGuard::Real(mut held)) => {
                     condvar.wait(&mut held);
@@ -121,7 +121,7 @@ mod model {
                 (Self::Model(condvar), InnerGuard::Model(held)) => {
                     InnerGuard::Model(condvar.wait(held).unwrap_or_else(PoisonError::into_inner))
                 }
-                _ => unreachable!("a log is made on one thread"),
+                _ => unreachable!("shuttle locks and real locks are never mixed in one log"),
             });
         }
 

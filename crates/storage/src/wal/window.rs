@@ -72,7 +72,7 @@ impl<'a> Window<'a> {
             if bytes.iter().any(|&byte| byte != 0) {
                 return Ok(false);
             }
-            offset += u32::try_from(bytes.len()).expect("at most a window");
+            offset += u32::try_from(bytes.len()).expect("the window size fits in a u32");
         }
     }
 }

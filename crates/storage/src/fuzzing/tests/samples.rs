@@ -44,7 +44,7 @@ fn samples() -> Samples {
         fill(&fs, &root, seed, &mut samples);
         gather(&fs, Path::new(&root), &mut samples);
     }
-    // A log of two segments, and its records.
+    // Add samples for the WAL fuzz targets: a log of two segments, and its individual records.
     let log = Path::new("/data-1/wal");
     let [first, second] = ["0000000001.wal", "0000000002.wal"].map(|name| {
         let mut bytes = read_file(&fs, &log.join(name), u64::MAX).expect("there are two segments");

@@ -94,7 +94,8 @@ impl Environment for MemoryEnvironment {
 
 struct MemoryEngine {
     state: Arc<RwLock<State>>,
-    /// Keeps the name claimed while the engine or any of its views is alive.
+    /// Keeps the engine's name marked as in use while the engine or any of its views (snapshots)
+    /// exists.
     name: Arc<NameGuard>,
 }
 
@@ -166,7 +167,7 @@ impl StorageEngine for MemoryEngine {
 
     fn compact(&self, _range: KeyRange<'_>) -> Result<()> {
         // Deleted and overwritten entries are removed immediately, so only expired entries need to
-        // be reclaimed. The lock is released between rounds.
+        // be reclaimed. They are removed in chunks, and the lock is released between chunks.
         while self.state.write().reclaim(RECLAIM_PER_WRITE_MAX) == RECLAIM_PER_WRITE_MAX {}
         Ok(())
     }

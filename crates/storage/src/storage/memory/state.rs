@@ -84,7 +84,7 @@ impl PartialEq for RowKey {
 
 impl Eq for RowKey {}
 
-/// Must hash like the underlying bytes, because lookups use byte slices.
+/// A `RowKey` must have the same hash as its bytes, because lookups use byte slices.
 impl Hash for RowKey {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         (**self).hash(hasher);
@@ -137,7 +137,8 @@ pub(super) fn range<'a>(
 #[derive(Debug, Default)]
 pub(super) struct State {
     map: Map,
-    /// Serves a point read with one or two cache misses, compared to about a dozen for the tree.
+    /// A hash index, which serves a point read with one or two CPU cache misses. A lookup in the
+    /// ordered map takes about a dozen.
     index: HashMap<RowKey, Row>,
     expiries: BTreeSet<(Timestamp, RowKey)>,
     clock: Timestamp,

@@ -77,7 +77,7 @@ impl<'a> Changes<'a> {
             .map(|(key, change)| (key.clone(), change.before.clone()))
     }
 
-    /// Returns the sled batch to apply, including the state row.
+    /// Returns the sled batch to apply, including the row that stores the engine's metadata.
     pub(super) fn rows(&self) -> Result<sled::Batch> {
         let mut batch = sled::Batch::default();
         for (key, Change { before, after }) in &self.entries {

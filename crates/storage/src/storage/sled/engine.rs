@@ -34,7 +34,7 @@ use crate::util::time::Timestamp;
 
 /// The state that an engine and its views share.
 pub(super) struct Core {
-    // Immutable.
+    // These two fields are never reassigned.
     pub(super) store: Arc<Store>,
     pub(super) tree: sled::Tree,
     // Lock order: `writer`, the locks of the store, `versions`, `progress`.
@@ -42,17 +42,19 @@ pub(super) struct Core {
     writer: Mutex<State>,
     pub(super) versions: RwLock<Versions>,
     progress: Mutex<Progress>,
-    // Dropped last, so that the name is only released after everything else.
+    // This field is dropped last, so that the engine's name stays in use until all other fields
+    // have been dropped.
     _name: NameGuard,
 }
 
 /// Tracks which batches are durable.
 struct Progress {
     durable: Seqno,
-    /// For each sync round that has not finished, the newest batch that the round will make
-    /// durable. The length is at most one more than the number of syncs that can overlap.
+    /// For each unfinished sync, its group commit round number and the newest batch that it will
+    /// make durable. The queue's length is at most one more than the number of syncs that can
+    /// overlap.
     pending: VecDeque<(Round, Seqno)>,
-    /// The flush round and the sync round that will include the newest batch.
+    /// The group commit rounds that will flush and sync the newest batch.
     cover: CoveringRounds,
 }
 
@@ -76,8 +78,8 @@ impl Progress {
 }
 
 impl Core {
-    /// Reads an entry's row as of the sequence number `moment`. The caller holds the overlay's read
-    /// lock.
+    /// Reads an entry's row as of the sequence number `moment`. The caller holds the read lock on
+    /// `versions`.
     fn read(&self, versions: &Versions, entry_key: &IVec, moment: Seqno) -> Result<Option<IVec>> {
         if let Some(image) = versions.image(entry_key, moment) {
             return Ok(image.clone());
@@ -145,8 +147,9 @@ impl SledEngine {
         Ok(SledView { core: self.core.clone(), state })
     }
 
-    /// Runs steps 1 to 4 of a write. Returns the new state, the sync rounds that cover the write,
-    /// and the number of expired entries reclaimed.
+    /// Applies `batch` and makes it visible, without waiting for durability (steps 1 to 4 in the
+    /// module documentation). Returns the new state, the group commit rounds that will include the
+    /// write, and the number of expired entries reclaimed.
     fn apply(&self, batch: &WriteBatch) -> Result<(State, CoveringRounds, usize)> {
         let core = &*self.core;
         let mut writer = core.writer.lock();
@@ -258,7 +261,7 @@ impl StorageEngine for SledEngine {
         EngineStatus {
             keys,
             bytes,
-            // All engines share one log file; see the environment's status.
+            // All engines share one log file, so only the environment's status reports disk usage.
             disk_bytes: 0,
             memory_bytes: versions.bytes() as u64,
             writable: self.core.store.check_writable().is_ok(),

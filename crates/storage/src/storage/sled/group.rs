@@ -8,14 +8,15 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::storage::Result;
 
-/// The number of a sync round. Zero precedes the first round.
+/// The sequence number of a group commit round, which performs one shared sync. Zero means that no
+/// round has run yet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Round(u64);
 
 #[derive(Debug, Default)]
 struct Rounds {
     begun: Round,
-    /// The latest round that succeeded.
+    /// The latest group commit round that succeeded.
     ended: Round,
     running: bool,
 }
@@ -28,12 +29,12 @@ pub(super) struct GroupSync {
 }
 
 impl GroupSync {
-    /// Returns the first round that covers everything written before this call.
+    /// Returns the first group commit round that will include everything written before this call.
     pub(super) fn next_round(&self) -> Round {
         Round(self.rounds.lock().begun.0 + 1)
     }
 
-    /// Returns the newest round that succeeded.
+    /// Returns the latest group commit round that succeeded.
     pub(super) fn ended(&self) -> Round {
         self.rounds.lock().ended
     }

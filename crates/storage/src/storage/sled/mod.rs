@@ -75,7 +75,8 @@ pub struct SledOptions {
 }
 
 impl Default for SledOptions {
-    /// 256 MiB of cache, 16 MiB of reserve, 256 MiB for views.
+    /// Returns the defaults: a 256 MiB page cache, a 16 MiB reserve of free disk space, and 256 MiB
+    /// for the overwritten rows that open views need.
     fn default() -> Self {
         Self {
             cache_bytes: 256 * 1024 * 1024,

@@ -23,20 +23,20 @@ pub(super) const STATE_KEY: &[u8] = &[0];
 const STATE_VERSION: u8 = 1;
 const EXPIRY_PREFIX: u8 = 1;
 const ENTRY_PREFIX: u8 = 2;
-/// The exclusive upper bound of the row keys of all entries.
+/// A sled key that sorts after all entry rows, used as the exclusive end of scans.
 const BEYOND_ENTRIES: &[u8] = &[ENTRY_PREFIX + 1];
 const FLAG_EXPIRES: u8 = 1;
 
-/// An engine's metadata as of one batch.
+/// An engine's metadata after a given batch was applied.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct State {
     /// The sequence number of the newest batch.
     pub(super) seqno: Seqno,
-    /// The clock.
+    /// The engine's clock, which determines which entries have expired.
     pub(super) clock: Timestamp,
     /// Number of entries, excluding reserved keys. Expired entries count until they are reclaimed.
     pub(super) keys: u64,
-    /// Total key and value bytes of those entries.
+    /// Total key and value bytes of the entries that `keys` counts.
     pub(super) bytes: u64,
 }
 
@@ -64,7 +64,7 @@ impl State {
         cursor.is_empty().then_some(state)
     }
 
-    /// Adds the entry `value` under `entry_key` to the counts.
+    /// Adds an entry to the `keys` and `bytes` counters.
     pub(super) fn count(&mut self, entry_key: &[u8], value: &[u8]) {
         if let Some(size) = counted_bytes(entry_key, value) {
             self.keys += 1;
@@ -72,7 +72,7 @@ impl State {
         }
     }
 
-    /// Subtracts the entry `value` under `entry_key` from the counts.
+    /// Subtracts an entry from the `keys` and `bytes` counters.
     pub(super) fn discount(&mut self, entry_key: &[u8], value: &[u8]) {
         if let Some(size) = counted_bytes(entry_key, value) {
             self.keys = self.keys.saturating_sub(1);
@@ -91,7 +91,7 @@ pub(super) fn entry_key(key: &[u8]) -> IVec {
     [&[ENTRY_PREFIX], key].concat().into()
 }
 
-/// Returns the exclusive row key bound for a user key range that ends at `end`.
+/// Converts the exclusive `end` of a user key range to the corresponding sled key.
 pub(super) fn entry_end(end: Option<&[u8]>) -> IVec {
     end.map_or_else(|| BEYOND_ENTRIES.into(), entry_key)
 }
@@ -125,14 +125,15 @@ pub(super) fn decode_entry<'a>(entry_key: &'a [u8], row: &'a [u8]) -> Option<Ent
     Some(EntryRef { key: user_key(entry_key), value: cursor.rest(), expires_at })
 }
 
-/// The key of the expiry row of an entry.
+/// Returns the key under which an entry is listed in the expiry index.
 pub(super) fn expiry_key(expires_at: Timestamp, entry_key: &[u8]) -> Vec<u8> {
     let mut key = expiry_bound(expires_at);
     key.extend_from_slice(user_key(entry_key));
     key
 }
 
-/// Returns the first key of the expiry rows that expire at `expires_at` or later.
+/// Returns the key at which to start scanning the expiry index for entries that expire at
+/// `expires_at` or later.
 pub(super) fn expiry_bound(expires_at: Timestamp) -> Vec<u8> {
     let mut key = vec![EXPIRY_PREFIX];
     key.extend_from_slice(&expires_at.as_millis().to_be_bytes());

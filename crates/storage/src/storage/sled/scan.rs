@@ -16,8 +16,8 @@ use super::store::Store;
 use super::versions::Image;
 use crate::storage::{Direction, EntryRef, KeyRange, Result, Scan};
 
-/// A chunk ends at whichever limit it reaches first. The limits bound the lock hold time, and the
-/// work wasted if the scan is dropped early.
+/// A scan reads in chunks, each limited in both rows and bytes. The limits bound the lock hold
+/// time, and the work wasted if the scan is dropped early.
 const CHUNK_ROWS: usize = 64;
 const CHUNK_BYTES: usize = 1024 * 1024;
 

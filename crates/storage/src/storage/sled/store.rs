@@ -73,7 +73,7 @@ pub(super) struct CoveringRounds {
 }
 
 impl CoveringRounds {
-    /// Returns the sync that makes the write durable.
+    /// Returns the group commit round whose sync makes the write durable.
     pub(super) const fn synced(self) -> Round {
         self.synced
     }
@@ -83,7 +83,8 @@ impl CoveringRounds {
 pub(super) struct Store {
     // Fields are dropped in declaration order, so the lock is released last.
     database: sled::Db,
-    /// Used for `fdatasync`, and to see writeback errors that sled's own handle has swallowed.
+    /// A separate handle to sled's log file. It is used for `fdatasync`, and to detect writeback
+    /// errors that sled does not report.
     log_file: File,
     /// The blob files that have already been synced.
     blobs: Mutex<HashSet<OsString>>,
@@ -245,12 +246,13 @@ impl Store {
         result
     }
 
-    /// Returns the rounds that cover everything written so far.
+    /// Returns the group commit rounds that will flush and sync everything written so far.
     pub(super) fn cover(&self) -> CoveringRounds {
         CoveringRounds { written: self.written.next_round(), synced: self.synced.next_round() }
     }
 
-    /// Waits until the writes that are included in the rounds `cover` have reached `durability`.
+    /// Waits until the writes in the group commit rounds given by `cover` have reached
+    /// `durability`.
     pub(super) fn wait_durable(&self, cover: CoveringRounds, durability: Durability) -> Result<()> {
         match durability {
             Durability::None => Ok(()),
@@ -259,12 +261,12 @@ impl Store {
         }
     }
 
-    /// The newest sync that succeeded.
+    /// Returns the latest group commit round whose sync succeeded.
     pub(super) fn synced(&self) -> Round {
         self.synced.ended()
     }
 
-    /// Bytes of all files.
+    /// Returns the total size of the database's files, in bytes.
     pub(super) fn disk_bytes(&self) -> u64 {
         self.call("size", || self.database.size_on_disk()).unwrap_or(0)
     }

@@ -27,13 +27,13 @@ use sled::IVec;
 use super::rows::State;
 use crate::storage::{Error, Result, Seqno};
 
-/// Estimated memory overhead per image.
+/// Estimated memory overhead per before-image (the saved previous value of a row).
 const IMAGE_OVERHEAD_BYTES: usize = 96;
 
 /// A row before a batch changed it; `None` if it did not exist.
 pub(super) type Image = Option<IVec>;
 
-/// The overlay of one engine.
+/// One engine's overlay of before-images: the previous row values that snapshot reads still need.
 #[derive(Debug)]
 pub(super) struct Versions {
     /// The state that new readers see.
@@ -41,7 +41,7 @@ pub(super) struct Versions {
     /// The before-images of each row, oldest first, each with the sequence number of the batch that
     /// overwrote it.
     images: BTreeMap<IVec, Vec<(Seqno, Image)>>,
-    /// The keys of the rows that each batch recorded images for, in batch order.
+    /// For each batch, in order, the keys of the rows whose previous values were saved.
     touched: VecDeque<(Seqno, Vec<IVec>)>,
     /// The number of open views at each sequence number.
     views: BTreeMap<Seqno, usize>,
@@ -68,7 +68,7 @@ impl Versions {
         self.now
     }
 
-    /// Bytes of main memory that the images take.
+    /// Returns the memory that the saved before-images use, in bytes.
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }
@@ -78,7 +78,7 @@ impl Versions {
         self.views.values().sum()
     }
 
-    /// Pins the snapshot at `moment`. Each call must be paired with a `release`.
+    /// Pins the snapshot at sequence number `moment`. Each call must be paired with a `release`.
     pub(super) fn pin(&mut self, moment: Seqno) -> Result<()> {
         self.check(moment)?;
         *self.views.entry(moment).or_insert(0) += 1;
@@ -96,7 +96,7 @@ impl Versions {
         }
     }
 
-    /// Fails if the view at `moment` has been invalidated.
+    /// Fails if the view at sequence number `moment` has been invalidated.
     pub(super) fn check(&self, moment: Seqno) -> Result<()> {
         if moment >= self.oldest_valid {
             return Ok(());
@@ -152,7 +152,7 @@ impl Versions {
         self.collect();
     }
 
-    /// Drops the images that no view or new reader needs.
+    /// Drops the before-images that neither an open view nor a new reader can need.
     fn collect(&mut self) {
         let oldest = self.views.keys().next().map_or(self.now.seqno, |view| *view);
         while let Some((seqno, _)) = self.touched.front()

@@ -39,7 +39,7 @@ fn set(batch: &mut WriteBatch, number: usize, amount: u64, expires: bool) {
     batch.put(&[&account(number)], &[&amount.to_le_bytes(), &[7; 40]], expires_at);
 }
 
-/// The sum over all accounts by a scan in either direction.
+/// Sums all account balances with one scan in the given direction.
 fn scanned(reader: &dyn Reader, direction: Direction) -> u64 {
     let range = KeyRange::new(b"account/", Some(b"account0"));
     let mut scan = reader.scan(range, direction).expect("scans");

@@ -171,8 +171,8 @@ fn killed_process_leaves_a_prefix_of_its_writes(subject: &'static Subject) {
         if durability != Durability::None {
             safe[which] = histories[which].len() - 1;
         }
-        // Copy right after a write that must survive, because a later write could mask a bug by
-        // flushing it.
+        // Copy the files right after a write that must survive a crash, because a later write could
+        // flush that write and so mask a bug.
         if durability == Durability::None && round % 9 != 8 {
             continue;
         }

@@ -29,7 +29,8 @@ pub(crate) struct Subject {
     pub(crate) open: fn(&Path) -> Result<Arc<dyn Environment>>,
     /// True if the environment keeps its data when it is reopened.
     pub(crate) keeps_files: bool,
-    /// True if `keys` and `bytes` of a status are exact once a write has returned.
+    /// True if the engine's status reports exact `keys` and `bytes` counts as soon as a write has
+    /// returned.
     pub(crate) counts_exactly: bool,
 }
 

@@ -174,7 +174,7 @@ impl Model {
         self.rows(KeyRange::ALL).find(|row| row.0 == key)
     }
 
-    /// Compares one read.
+    /// Checks that `reader` returns the same result as the model for one read.
     fn check(&self, reader: &dyn Reader, read: &Read) {
         match read {
             Read::Get(key) => {
@@ -212,7 +212,7 @@ impl Model {
         }
     }
 
-    /// Compares the whole content.
+    /// Checks that `reader` contains the same entries as the model.
     fn check_all(&self, reader: &dyn Reader) {
         assert_eq!(reader.clock().as_millis(), self.clock, "clock");
         for reverse in [false, true] {
@@ -224,7 +224,7 @@ impl Model {
         self.check(reader, &Read::GetMany(self.entries.keys().cloned().collect()));
     }
 
-    /// Compares the status of an engine.
+    /// Checks the engine's status against the model.
     fn check_status(&self, engine: &dyn StorageEngine, exactly: bool) {
         let earliest = self.rows(KeyRange::ALL).filter_map(|row| row.2).min();
         let next = engine.next_expiry().map(Timestamp::as_millis);
@@ -259,7 +259,7 @@ fn scan(reader: &dyn Reader, range: KeyRange<'_>, direction: Direction, limit: u
     rows
 }
 
-/// An engine with its model.
+/// An engine under test, and the reference model of its expected contents.
 struct Run {
     home: Home,
     name: String,

@@ -71,9 +71,9 @@ enum Command {
         start: Text,
         end: Text,
     },
-    /// Moves the clock.
+    /// Advances the engine's clock.
     Clock(u64),
-    /// Collects the following changes until `write`.
+    /// Starts a batch, which collects the following changes until the `write` command.
     Batch,
     Write {
         #[arg(key)]
@@ -81,7 +81,8 @@ enum Command {
     },
     Get(Text),
     GetMany(Vec<Text>),
-    /// `scan b d reverse=true limit=3`: from `b` to before `d`.
+    /// Scans a key range. For example, `scan b d reverse=true limit=3` covers the keys from `b`,
+    /// inclusive, to `d`, exclusive.
     Scan {
         start: Option<Text>,
         end: Option<Text>,
@@ -90,7 +91,7 @@ enum Command {
         #[arg(key)]
         limit: Option<usize>,
     },
-    /// Shows the clock.
+    /// Prints the engine's clock.
     Now,
     /// Prints `yes` if the engine's next expiry is at or before `by`, and `no` otherwise.
     Expiring {

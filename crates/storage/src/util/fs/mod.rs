@@ -137,8 +137,8 @@ pub trait File: fmt::Debug + Send + Sync {
         false
     }
 
-    /// Writes all of `bytes` at `offset`. The file grows if they reach past its end. After an error
-    /// any part of them may have been written, and the size may have changed accordingly.
+    /// Writes all of `bytes` at `offset`, growing the file if necessary. After an error, any part
+    /// of the data may have been written, and the file size may have changed accordingly.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
     /// Makes the content and size durable. A failure must not be retried, because the state of the
@@ -267,7 +267,8 @@ pub fn replace_file(fs: &dyn FileSystem, dir: &Path, name: &str, bytes: &[u8]) -
     }
     let file = fs.create(&temporary)?;
     file.write_at(bytes, 0)?;
-    // Synced before the rename: a name must never become durable ahead of its content.
+    // Sync before the rename, because the file's new name must never become durable before its
+    // content.
     file.sync_data()?;
     // Close the file to free a descriptor for the directory sync.
     drop(file);

@@ -151,7 +151,8 @@ impl File for RealFile {
     #[cfg(target_os = "linux")]
     fn try_read_cached(&self, buffer: &mut [u8], offset: u64) -> bool {
         use rustix::io::{ReadWriteFlags, preadv2};
-        // Any error or short read counts as a miss, because some file systems reject the flag.
+        // Treat any error or short read as a page cache miss, because some file systems reject the
+        // `RWF_NOWAIT` flag.
         let length = buffer.len();
         let buffers = &mut [io::IoSliceMut::new(buffer)];
         preadv2(&self.file, buffers, offset, ReadWriteFlags::NOWAIT) == Ok(length)

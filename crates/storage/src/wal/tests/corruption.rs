@@ -233,8 +233,8 @@ fn record_after_the_stated_end_of_its_segment_is_refused() {
     let bytes = content(&fs).remove(&files[0]).expect("there");
     let last = records.iter().rfind(|seen| seen.position.segment == 1).expect("some");
     let (from, to) = (last.position.offset as usize, bytes.len());
-    // Duplicate the last record. The copy is valid, but lies beyond the end that the next segment
-    // records.
+    // Duplicate the last record. The copy is valid, but lies beyond this segment's end offset,
+    // which is stored in the next segment.
     let copy = &bytes[from..to - (to - from) % 8];
     let damaged = fs.restart(0);
     let file = damaged.open_write(&files[0]).expect("opened");

@@ -67,8 +67,8 @@ fn check_log_is_usable(fs: &SimFileSystem, opened: Opened, acks: &Acknowledgemen
 #[ignore = "long"]
 fn crash_while_opening_loses_nothing_for_the_next_opening() {
     for workload in 0..WORKLOADS / 2 {
-        // Every third step is enough here, because each is combined with about twenty recovery
-        // steps.
+        // Crashing at every third workload step is enough here, because each crash is combined with
+        // about twenty crash points during recovery.
         for step in (0..=steps_of(workload)).step_by(3) {
             let (fs, acks) = crashed_at(workload, Some(step));
             for survival in 0..2 {

@@ -314,7 +314,8 @@ fn failure_while_the_log_shrinks_keeps_later_records_durable() {
         for effect in [Effect::Io, Effect::DiskFull, Effect::NoHandles] {
             let (fs, wal) = spent();
             fs.inject(Fault::at_step(step, effect));
-            // The outcome does not matter here. Only later acknowledgements do.
+            // Ignore the result of the maintenance, because this test only checks the commits that
+            // are acknowledged afterwards.
             let _ = wal.maintain();
             let later: Vec<_> = (0..100u8).map(|number| vec![number; 300]).collect();
             let taken = |body: &Vec<u8>| wal.append(ONE, Kind::FIRST, &[body]).is_ok();

@@ -46,7 +46,8 @@ fn copy_at_any_moment_holds_all_acknowledged_records() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let wal = real(dir.path()).wal;
     let acked: Mutex<Vec<Seen>> = Mutex::default();
-    // Committers hold the read lock. The copier takes the write lock to get a consistent copy.
+    // Committing threads hold the read lock. The thread that copies the log's files takes the write
+    // lock, so that the copy is consistent.
     let gate = RwLock::new(());
     let done = AtomicU64::new(0);
     std::thread::scope(|scope| {
@@ -133,7 +134,7 @@ fn commits_that_wait_for_a_sync_share_the_next_one() {
             scope.spawn(commit);
         }
         wait_until("all have asked", || wal.shared.state.lock().sync_requests == 15);
-        // A commit that needs no sync does not wait for one.
+        // A buffered commit does not wait for another thread's sync.
         let position = append(&wal, TWO, b"buffered");
         wal.commit(position, Level::Buffered).expect("written");
         fs.hold_syncs(false);

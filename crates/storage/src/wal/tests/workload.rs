@@ -143,7 +143,7 @@ fn commit_one(wal: &Wal, random: &mut Random, acks: &mut Acknowledgements, level
     if count == 0 {
         return;
     }
-    // Mostly commits the newest record.
+    // Commit up to one of the four newest records, chosen at random.
     let index = count - 1 - usize::try_from(random.below(4)).expect("small").min(count - 1);
     let outcome = wal.commit(acks.records[index].position, level);
     if outcome.is_ok() {

@@ -11,18 +11,18 @@ use crate::util::fs::Operation;
 /// Selects the calls that a fault applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Trigger {
-    /// At the mutating call with this number, counted from zero.
+    /// Fails the mutating file system call with this number, counted from zero.
     Step(u64),
-    /// At calls of this kind on paths that contain `path`. The first `skip` calls succeed, and the
-    /// next `times` calls fail.
+    /// Fails calls of `operation` on paths that contain `path`. The first `skip` calls succeed, and
+    /// the next `times` calls fail.
     Calls {
         /// The kind of call.
         operation: Operation,
         /// A substring of the path. Empty matches any path.
         path: String,
-        /// How many matching calls succeed first.
+        /// The number of matching calls that succeed before the first failure.
         skip: u64,
-        /// How many fail after that.
+        /// The number of matching calls that fail, after the first `skip` calls have succeeded.
         times: u64,
     },
 }
@@ -30,10 +30,10 @@ pub enum Trigger {
 /// The way in which the call fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
-    /// `EIO`. As on Linux, after a sync fails this way it is permanently unknown which bytes
-    /// reached the disk.
+    /// The call fails with `EIO`. As on Linux, after a sync fails this way it is permanently
+    /// unknown which bytes reached the disk.
     Io,
-    /// `ENOSPC`, nothing changed.
+    /// The call fails with `ENOSPC` and changes nothing.
     DiskFull,
     /// A write stores a random prefix of its bytes, then fails with `EIO`. Other calls fail as with
     /// [`Effect::Io`].
@@ -114,18 +114,18 @@ impl Fault {
     }
 }
 
-/// One call, for failure messages.
+/// A record of one file system call, which is printed when a test fails.
 #[derive(Debug, Clone)]
 pub struct LogEntry {
-    /// The number of steps before this call.
+    /// The number of mutating calls that preceded this call.
     pub step: u64,
     /// The call.
     pub operation: Operation,
     /// The path that the call operated on.
     pub path: Arc<Path>,
-    /// Position in the file, in bytes; zero where the call has none.
+    /// The byte offset in the file, or zero if the call takes no offset.
     pub offset: u64,
-    /// Length or size in bytes; zero where the call has none.
+    /// The length or size in bytes, or zero if the call takes neither.
     pub length: u64,
     /// The fault that was injected.
     pub fault: Option<Effect>,

@@ -23,10 +23,10 @@ pub(super) struct FileImage {
     /// Bytes that [`FileImage::allocate`] reserved, from the start of the file.
     reserved: u64,
     durable_size: u64,
-    /// Before images of sectors that the next sync makes durable.
+    /// The previous durable content of each modified sector that the next sync will write.
     unsynced: BTreeMap<u64, Sector>,
-    /// Before images of sectors that a *failed* sync left behind. Their new content is readable,
-    /// but is marked clean, so no later sync writes it.
+    /// The previous durable content of each sector whose sync *failed*. The sector's new content is
+    /// readable, but is marked clean, so no later sync writes it.
     failed_writeback: BTreeMap<u64, Sector>,
 }
 
@@ -155,7 +155,8 @@ impl FileImage {
         image
     }
 
-    /// An unsynced size change is kept, lost or partially applied.
+    /// Picks the file size after a power loss, in which an unsynced size change may be kept, lost
+    /// or partially applied.
     fn surviving_size(&self, random: &mut Random) -> u64 {
         let (low, high) = (self.size.min(self.durable_size), self.size.max(self.durable_size));
         match random.below(3) {
@@ -165,7 +166,8 @@ impl FileImage {
         }
     }
 
-    /// Returns the live sector for modification, after saving its before image.
+    /// Returns a sector's current content for modification, after saving the durable content that a
+    /// power loss may restore.
     fn touch(&mut self, sector: u64) -> &mut Sector {
         let live = self.sectors.entry(sector).or_insert(ZEROS);
         let failed_writeback = &mut self.failed_writeback;

@@ -81,7 +81,7 @@ enum BlockedSyncs {
     All,
     /// The next sync of a file whose path contains this string.
     Next(String),
-    /// Only the sync that is already blocked.
+    /// The sync that is already blocked stays blocked, and all other syncs proceed.
     One,
 }
 
@@ -151,12 +151,12 @@ impl SimFileSystem {
         self.shared.state.lock().crashed
     }
 
-    /// Mutating calls so far.
+    /// Returns the number of mutating calls made so far.
     pub fn steps(&self) -> u64 {
         self.shared.state.lock().step
     }
 
-    /// Calls of one kind so far.
+    /// Returns how many times `operation` has been called so far.
     pub fn count(&self, operation: Operation) -> u64 {
         self.shared.state.lock().counts.get(&operation).copied().unwrap_or(0)
     }
@@ -181,7 +181,7 @@ impl SimFileSystem {
         self.shared.state.lock().capacity = bytes;
     }
 
-    /// Simulates file descriptor exhaustion if `are_there` is false, and ends it if true.
+    /// Sets whether file descriptors are available. Pass false to simulate running out of them.
     pub fn set_handles(&self, are_there: bool) {
         self.shared.state.lock().no_handles = !are_there;
     }
@@ -223,12 +223,12 @@ impl SimFileSystem {
         }
     }
 
-    /// The last calls, oldest first.
+    /// Returns the most recent file system calls, oldest first.
     pub fn log(&self) -> Vec<LogEntry> {
         self.shared.state.lock().log.iter().cloned().collect()
     }
 
-    /// The last calls as lines, for failure messages.
+    /// Formats the most recent file system calls, one per line, for test failure messages.
     pub fn log_text(&self) -> String {
         let mut text = String::new();
         for entry in &self.shared.state.lock().log {
@@ -466,7 +466,8 @@ impl FileSystem for SimFileSystem {
     }
 
     fn lock_to_read(&self, dir: &Path) -> io::Result<Option<DirLock>> {
-        // One reader at a time, which is enough for tests.
+        // The simulator takes an exclusive lock instead of a shared lock, because tests need only
+        // one reader at a time.
         if self.exists(&dir.join(LOCK_FILE))? { self.lock(dir).map(Some) } else { Ok(None) }
     }
 }
@@ -595,12 +596,12 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `bound`; zero when the bound is zero.
+    /// Returns a random number below `bound`, or zero if `bound` is zero.
     fn below(&mut self, bound: u64) -> u64 {
         self.next().checked_rem(bound).unwrap_or(0)
     }
     /// Like [`Self::below`], but for `usize` indexes.
     fn index(&mut self, bound: usize) -> usize {
-        usize::try_from(self.below(bound as u64)).expect("below a usize")
+        usize::try_from(self.below(bound as u64)).expect("the result is below a usize bound")
     }
 }

@@ -25,7 +25,7 @@ fn read(fs: &SimFileSystem, name: &str) -> io::Result<Vec<u8>> {
     read_file(fs, &path(name), u64::MAX)
 }
 
-/// A durable file `a` of four sectors of ones.
+/// Returns a file system with a durable file `a`, whose four sectors are filled with the byte 1.
 fn with_durable_file() -> (SimFileSystem, Arc<dyn File>) {
     let fs = new_fs();
     let file = fs.create(&path("a")).expect("created");
@@ -35,7 +35,8 @@ fn with_durable_file() -> (SimFileSystem, Arc<dyn File>) {
     (fs, file)
 }
 
-/// Returns all outcomes of a power loss over many seeds, as `observe` sees them.
+/// Simulates a power loss with many different seeds, and returns the distinct results of calling
+/// `observe` afterwards.
 fn outcomes<T: Ord>(fs: &SimFileSystem, observe: impl Fn(&SimFileSystem) -> T) -> BTreeSet<T> {
     (0..SEEDS).map(|seed| observe(&fs.restart(seed))).collect()
 }

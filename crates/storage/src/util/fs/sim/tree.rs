@@ -152,8 +152,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Records a failed sync of `dir`. The changes that it should have made durable remain in
-    /// doubt.
+    /// Records a failed sync of `dir`. The changes that it should have made durable may or may not
+    /// survive a power loss.
     pub(super) fn fail_sync_dir(&mut self, dir: NodeId) {
         for change in &mut self.unsynced {
             if change.updates.iter().any(|update| update.dir == dir) {
@@ -162,7 +162,8 @@ impl Tree {
         }
     }
 
-    /// Sectors of disk space in use: files with a live name or an open handle.
+    /// Returns the number of sectors used by files that still have a directory entry or an open
+    /// handle.
     pub(super) fn sectors_used(&self) -> u64 {
         let mut named: BTreeSet<NodeId> = BTreeSet::new();
         for node in self.nodes.values() {
@@ -286,7 +287,7 @@ impl Tree {
     }
 }
 
-/// The names along a path; relative paths start at the root.
+/// Splits a path into its components. A relative path is resolved from the root.
 fn components(path: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for component in path.components() {
