@@ -48,8 +48,8 @@ pub const RESTORE: &str = "put the file back from a copy and restart the node, o
 /// marked for replacement yet.
 const AWAITS_MAJORITY: &str = "a consistency check will replace the replica once a majority of the replicas are intact and identical";
 
-/// How long a node keeps running after it has given up its replica of the meta group, so that a
-/// client can still fetch the check's result.
+/// How long a node keeps running after it has marked its replica of the meta group as lost, so that
+/// a client can still fetch the result of the consistency check.
 const RESTART_DELAY: Duration = Duration::from_secs(3);
 
 /// The node's corrupt replicas, by group.
@@ -131,7 +131,7 @@ pub fn lost_meta(fs: &Arc<dyn FileSystem>, directory: &Path) -> Result<Option<Re
     Ok(table.replica(GroupId::META).filter(|_| table.is_lost(GroupId::META)))
 }
 
-/// Returns the corrupt files and directories that were quarantined in the data directory `data`.
+/// Returns the corrupt files and directories that were moved aside in the data directory `data`.
 fn set_aside(fs: &dyn FileSystem, data: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for directory in [data.to_owned(), data.join("lsm")] {
@@ -240,7 +240,7 @@ impl Node {
         self.corrupt_replicas.lock().remove(&id).is_some()
     }
 
-    /// Describes this node's corrupt replicas and quarantined files. Blocks.
+    /// Describes this node's corrupt replicas, and the corrupt files that were moved aside. Blocks.
     pub fn damage(&self) -> Vec<String> {
         let is_alone = self.is_alone.load(Ordering::Acquire);
         let next = if is_alone { RESTORE } else { "the other nodes will replace the replica" };

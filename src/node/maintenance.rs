@@ -11,14 +11,14 @@ use super::Node;
 use crate::raft::types::GroupId;
 use crate::types::ShardId;
 
-/// Pause between two rounds.
+/// Interval between two runs of a periodic maintenance task.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a node leads a group before it transfers leadership to the group's preferred node. The
 /// delay lets a preferred node that has just restarted catch up first.
 const MOVE_AFTER: Duration = Duration::from_secs(5);
 
-/// Maximum number of snapshots per round, so that not all groups flush at once.
+/// Maximum number of snapshots per log compaction pass, so that not all groups flush at once.
 const SNAPSHOTS_AT_A_TIME: usize = 2;
 
 impl Node {

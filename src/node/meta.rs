@@ -221,7 +221,7 @@ impl Meta {
         }
     }
 
-    /// How long this node's copy of the users is trusted.
+    /// Returns the tracker of how long this node may still trust its cached user list.
     pub(super) fn freshness(&self) -> &Freshness {
         &self.access.freshness
     }
@@ -380,7 +380,8 @@ impl Meta {
                         if let Err(error) = self.reload_users(false) {
                             tracing::error!(%error, "the cluster's users cannot be read");
                         }
-                        // A lagging replica may not have the users yet, so use a linearizable read.
+                        // A lagging replica may not have applied the user list yet, so use a
+                        // linearizable read.
                         if self.users().is_none() && self.state().is_some() {
                             let _ = tokio::time::timeout(pause, self.confirm::<Document>()).await;
                         }

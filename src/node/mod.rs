@@ -168,7 +168,7 @@ pub struct Node {
     limits: LogLimits,
     inbox: PathBuf,
     stopping: CancellationToken,
-    /// Runs long tasks, so that they do not block a connection.
+    /// The runtime for long tasks, which would otherwise block the handling of a connection.
     runtime: Handle,
     /// All replicas of this node, including the meta group's. Only the reconciliation task
     /// (`replicas.rs`) changes the map.

@@ -1,7 +1,9 @@
-//! Limits the share of time for which write barriers pause a shard. This module does no I/O.
+//! Limits the fraction of time for which snapshots and backups may pause a shard's writes. This
+//! module does no I/O.
 //!
-//! There are two token buckets, each kept as the time at which its debt is repaid (the generic cell
-//! rate algorithm).
+//! Two token buckets enforce a soft **target** and a hard **limit**, using the generic cell rate
+//! algorithm. Each pause takes tokens from both buckets. A bucket's missing tokens are its
+//! **debt**, which is stored as the time at which the bucket will be full again.
 //!
 //! | bucket | share of time | burst | debt |
 //! |---|---|---|---|
@@ -12,16 +14,16 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The longest wait for the target.
+/// Maximum time that a request to pause writes is delayed to meet the soft target rate (`TARGET`).
 pub(super) const COOLDOWN_MAX: Duration = Duration::from_millis(500);
 
 const TARGET: Rate = Rate { divisor: 10, burst: Duration::from_millis(20) };
 const LIMIT: Rate = Rate { divisor: 5, burst: Duration::from_millis(500) };
 
 struct Rate {
-    /// Writes may pause for the elapsed time divided by this number.
+    /// On average, writes may be paused for 1/`divisor` of the time.
     divisor: u32,
-    /// The pause time that a full bucket holds.
+    /// The token bucket's capacity: how long writes may be paused in one burst.
     burst: Duration,
 }
 
@@ -36,7 +38,7 @@ impl Rate {
     }
 }
 
-/// The pause time that has been used recently.
+/// A rate limiter for write pauses, which tracks how long a shard's writes were recently paused.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct PauseBudget {
     target_repaid: Option<Instant>,
@@ -51,12 +53,13 @@ impl PauseBudget {
         self.limit_repaid = Some(LIMIT.charge(self.limit_repaid, since, now));
     }
 
-    /// Returns the time until both the target and the limit allow another pause.
+    /// Returns how long to wait until both token buckets (`TARGET` and `LIMIT`) allow writes to be
+    /// paused again.
     pub(crate) fn wait(&self, now: Instant) -> Duration {
         TARGET.wait(self.target_repaid, now).max(self.limit_wait(now))
     }
 
-    /// Returns the time until the limit allows another pause.
+    /// Returns how long to wait until the hard limit (`LIMIT`) allows writes to be paused again.
     pub(super) fn limit_wait(&self, now: Instant) -> Duration {
         LIMIT.wait(self.limit_repaid, now)
     }
@@ -68,7 +71,8 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_millis(500);
 
-    /// Pauses for `pause` as often as `budget` allows, for 100 seconds. Returns the paused share.
+    /// Simulates 100 seconds in which writes are paused for `pause` as often as `budget` allows.
+    /// Returns the fraction of the time for which writes were paused.
     fn saturate(budget: &mut PauseBudget, now: &mut Instant, pause: Duration) -> f64 {
         let (begun, mut paused) = (*now, Duration::ZERO);
         while *now - begun < Duration::from_secs(100) {

@@ -42,7 +42,7 @@ pub const FILE: &str = "replicas.json";
 const MAGIC: &str = "kvstore-replicas";
 const VERSION: u32 = 1;
 
-/// Version of a table with lost replicas.
+/// The file format version that is written if the table lists replicas that have lost their logs.
 const VERSION_LOST: u32 = 2;
 
 /// Maximum file size. Each group needs a few dozen bytes.
@@ -137,7 +137,8 @@ impl ReplicaTable {
         self.record.held.get(&group.0).copied()
     }
 
-    /// Returns true if `replica` is covered by a tombstone, or predates this data directory.
+    /// Returns true if the table records `replica` as erased, or if the replica's id was assigned
+    /// before this data directory joined the cluster.
     pub(super) fn was_erased(&self, group: GroupId, replica: ReplicaId) -> bool {
         if injected_bugs::is(Bug::NoTombstone) {
             return false;
@@ -202,7 +203,7 @@ impl ReplicaTable {
         self.store(record)
     }
 
-    /// Durably tombstones the local replica of `group`.
+    /// Durably records the local replica of `group` as erased, so that its id is never used again.
     ///
     /// # Errors
     ///
@@ -268,7 +269,8 @@ mod tests {
         let mut table = open(&fs).expect("table opens");
         table.hold(GroupId::META, 40).expect("write succeeds");
         table.hold(GroupId(3), 41).expect("write succeeds");
-        // Replace the replica of the meta group, which must not move `since`.
+        // Replacing the meta group's replica must not change `since`, the id below which all
+        // replicas count as erased.
         table.erase(GroupId::META).expect("write succeeds");
         table.hold(GroupId::META, 50).expect("write succeeds");
         let table = open(&fs.restart(1)).expect("table reopens");

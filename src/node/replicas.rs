@@ -28,10 +28,11 @@ use crate::raft::state::ReplicaState;
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::types::ShardId;
 
-/// Pause between two rounds when the state has not changed.
+/// Interval between reconciliation passes while the cluster state does not change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Pause between two rounds while a group awaits bootstrap, or an erased replica still has readers.
+/// Interval between reconciliation passes while a group awaits bootstrap, or an erased replica
+/// still has readers.
 const BUSY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The initial voters, state and users of a cluster that this node bootstraps.
@@ -47,7 +48,7 @@ struct ReconcileState {
     /// Groups that are not bootstrapped yet, and when each started waiting.
     new_since: BTreeMap<GroupId, Instant>,
     /// Groups whose replica was erased but whose engines may still exist. The value is true if the
-    /// engines must be quarantined instead of removed.
+    /// engines are corrupt, so their files must be moved aside instead of deleted.
     leftovers: BTreeMap<GroupId, bool>,
     /// The last error, so that it is logged once.
     failed: String,
@@ -58,8 +59,8 @@ impl Node {
     pub(super) async fn open_held(&self, meta: Option<ReplicaId>) -> Result<()> {
         let is_empty = self.table.lock().held().is_empty();
         if is_empty && !(self.log.groups().is_empty() && self.environment.list()?.is_empty()) {
-            // This release writes the replica table before it creates any replica. Data without a
-            // table therefore has another origin, and must not be removed.
+            // This release writes `replicas.json` before it creates any replica. Data without that
+            // file is therefore not left over from an erased replica, and must not be removed.
             let message = "the data directory holds replicas, but no replicas.json that lists them: it was written by an earlier version, or the file is lost; restore it from a backup, or empty the directory and join under a new name";
             return Err(Error::new(Reason::Corruption, message));
         }
@@ -216,8 +217,8 @@ impl Node {
         let mut replicas = (**self.replicas.load()).clone();
         let replica = replicas.remove(&id);
         self.replicas.store(Arc::new(replicas));
-        // Clear the corruption record only after the replica has left the map, so that a
-        // consistency check cannot mark the replica as faulty again.
+        // Clear the corruption record only after the replica is removed from the node's replica
+        // map, so that a consistency check cannot mark the replica as faulty again.
         let was_damaged = self.clear_corruption(id);
         work.leftovers.insert(id, was_damaged);
         work.new_since.remove(&id);

@@ -8,9 +8,10 @@
 //!
 //! # Pacing
 //!
-//! Each leader charges its pauses to a [`PauseBudget`]. A coordinator must never wait for one
-//! shard's budget while it has paused other shards, because that would prolong their pauses and
-//! exhaust their budgets too. So it first pauses shard 0, the **gate**, and then all other shards:
+//! Each leader limits the time for which its writes are paused with a [`PauseBudget`]. A
+//! coordinator must never wait for one shard's budget while it has paused other shards, because
+//! that would prolong their pauses and exhaust their budgets too. A coordinator therefore first
+//! pauses shard 0, called the **gate**, and then all other shards:
 //!
 //! * The gate's leader delays a request until its budget allows a pause, and then admits all
 //!   waiting requests together. The gate is paused first, so pacing the gate paces every shard.
@@ -19,9 +20,10 @@
 //!
 //! # Mixed clusters
 //!
-//! The barriers of release 0.2.0 are exclusive, so two coordinators could each hold a barrier that
-//! the other needs. Until the cluster version rules out such nodes, the gate admits one holder at a
-//! time, which prevents this deadlock among the coordinators that use the gate.
+//! In release 0.2.0, a write barrier cannot be shared, so two coordinators could each hold a
+//! barrier that the other needs. While the cluster version still allows 0.2.0 nodes, only one
+//! snapshot or backup at a time may pause shard 0. This prevents the deadlock among all
+//! coordinators that pause shard 0 first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,42 +44,49 @@ use crate::error::{Error, Reason, Result};
 use crate::raft::types::{LeaderId, spawn};
 use crate::types::ShardId;
 
-/// Maximum duration of a pause, however many holders join it.
+/// Maximum duration of one write pause, regardless of how many snapshots and backups share it.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// The shard that coordinators pause first.
+/// The shard whose writes a snapshot or backup pauses before those of any other shard.
 pub(crate) const GATE: ShardId = ShardId(0);
 
-/// How a leader applies its budget to a request for a pause.
+/// What a leader does with a request to pause writes if the rate limit for pauses is exceeded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// Waits until the budget allows a pause. Only for a request that names nothing but the gate.
+    /// Waits until the rate limit allows a pause. Used only for requests that pause shard 0
+    /// (`GATE`) and no other shard.
     Wait,
-    /// Fails if the budget's limit is exceeded.
+    /// Rejects the request if it would start a pause while the hard limit on pause time is
+    /// exceeded.
     Reject,
-    /// Pauses regardless of the budget, and charges the pause. For backups that have passed the
-    /// gate, because a backup that is rejected repeatedly falls back to an inconsistent copy.
+    /// Pauses writes regardless of the rate limit, but still counts the pause against that limit.
+    /// Used for backups that have already paused shard 0, because a backup that is rejected
+    /// repeatedly falls back to an inconsistent copy.
     Force,
 }
 
-/// A shard's current pause, the requests that wait for one, and its budget.
+/// A shard's write barrier, shared by snapshots and backups. Tracks the current write pause, the
+/// requests that are waiting to pause writes, and the rate limit for pauses.
 #[derive(Default)]
 pub(crate) struct SharedBarrier {
     state: Mutex<BarrierState>,
-    /// Serializes the gate's holders in a mixed cluster.
+    /// Lets only one snapshot or backup at a time pause shard 0 while the cluster may contain nodes
+    /// of release 0.2.0.
     turn: Arc<tokio::sync::Mutex<()>>,
     is_mixed: AtomicBool,
 }
 
 #[derive(Default)]
 struct BarrierState {
-    /// Requests that have not been admitted yet. Releasing one cancels it.
+    /// The ids of the requests that are waiting to pause writes. Calling `release` with one of
+    /// these ids cancels that request.
     waiting: BTreeSet<Uuid>,
     pause: Option<Pause>,
     /// The number of pauses so far.
     pauses: u64,
-    /// The holders of the last pause that was cut short. A delayed duplicate of their request must
-    /// not raise the barrier again, because writes were applied in between.
+    /// The snapshots and backups that still held the barrier the last time a write pause ended
+    /// early. A delayed duplicate of one of their requests must not pause writes again, because
+    /// writes have been applied in the meantime.
     interrupted: BTreeSet<Uuid>,
     budget: PauseBudget,
 }
@@ -87,16 +96,19 @@ type Turn = Option<OwnedMutexGuard<()>>;
 struct Pause {
     since: Instant,
     holders: BTreeMap<Uuid, Turn>,
-    /// `None` until the in-flight writes are applied.
+    /// The write barrier; `None` until the shard's in-flight writes are applied.
     barrier: Option<WriteBarrier>,
-    /// Cancelled when the barrier is raised or the pause ends.
+    /// Wakes the waiting requests: this token is cancelled once writes are blocked, or when the
+    /// pause ends.
     settled: CancellationToken,
-    /// Stops the pause's task.
+    /// Dropping this guard cancels the background task that raises the write barrier and enforces
+    /// its timeout.
     _ended: DropGuard,
 }
 
-/// Pauses the writes of `routes` for the holder `id`, and waits until their in-flight writes are
-/// applied. If the call fails or is cancelled, the holder keeps none of these barriers.
+/// Pauses writes to the shards of `routes` for the snapshot or backup `id`, and waits until their
+/// in-flight writes are applied. If the call fails or is cancelled, all barriers that it acquired
+/// are released.
 ///
 /// # Errors
 ///
@@ -114,7 +126,8 @@ pub(crate) async fn pause_writes(
         let barrier = route.barrier();
         barrier.state.lock().waiting.insert(id);
         let turn = barrier.wait_for_admission(route, admission, deadline).await?;
-        // If another node has led the shard meanwhile, the coordinator may have its barrier.
+        // Fail if leadership changed during the wait, because the coordinator may already hold a
+        // write barrier for this shard on the other leader.
         if leader_term(route)? != term {
             return Err(not_led(route.id()));
         }
@@ -130,7 +143,7 @@ pub(crate) async fn pause_writes(
 }
 
 impl SharedBarrier {
-    /// True if the barrier is raised and `id` holds it.
+    /// True if writes are blocked and the snapshot or backup `id` is a holder of the barrier.
     pub(crate) fn is_held_by(&self, id: Uuid) -> bool {
         let is_held = |pause: &Pause| pause.barrier.is_some() && pause.holders.contains_key(&id);
         self.state.lock().pause.as_ref().is_some_and(is_held)
@@ -150,7 +163,8 @@ impl SharedBarrier {
         was_held
     }
 
-    /// True if the cluster may contain nodes whose barriers are exclusive.
+    /// True if the cluster may contain nodes of release 0.2.0, which cannot share a write barrier
+    /// between snapshots or backups.
     pub(crate) fn is_mixed(&self) -> bool {
         self.is_mixed.load(Ordering::Relaxed)
     }
@@ -192,8 +206,8 @@ impl SharedBarrier {
                         return Ok(turn);
                     }
                     if Instant::now() + wait >= deadline {
-                        // Ask for an early retry, because a request that returns only when the
-                        // budget allows a pause would just miss that pause.
+                        // Suggest retrying after half of the wait. A retry after the full wait
+                        // would arrive just too late to share the next write pause.
                         return Err(over_budget(route, wait / 2));
                     }
                     sleep(wait).await;
@@ -202,7 +216,8 @@ impl SharedBarrier {
         }
     }
 
-    /// Adds `id` to the current pause, or begins a pause. Returns the pause's `settled` token.
+    /// Adds the snapshot or backup `id` to the current write pause, or begins a new pause. Returns
+    /// a token that is cancelled once writes are blocked or the pause ends.
     fn join(&self, route: &Arc<ShardRoute>, id: Uuid, turn: Turn) -> Result<CancellationToken> {
         let mut state = self.state.lock();
         let barrier = state.pause.as_ref().and_then(|pause| pause.barrier.as_ref());
@@ -228,7 +243,8 @@ impl SharedBarrier {
             _ended: ended.clone().drop_guard(),
         });
         let task = PauseTask { route: Arc::clone(route), number: state.pauses };
-        // Unlock first, because a runtime that is shutting down drops the task immediately.
+        // Unlock before spawning, because a runtime that is shutting down drops the task
+        // immediately, and the task's destructor takes the same lock.
         drop(state);
         spawn(async move {
             let _ = ended.run_until_cancelled(timeout_at(since + PAUSE_MAX, task.run())).await;
@@ -238,22 +254,24 @@ impl SharedBarrier {
 }
 
 impl BarrierState {
-    /// Returns how much longer a request that `arrived` at the gate must wait, assuming that the
-    /// current pause ends now.
+    /// Returns how much longer a request to pause shard 0 must wait for the rate limit, assuming
+    /// that any current pause ends now. `arrived` is when the request began to wait.
     fn gate_wait(&self, arrived: Instant) -> Duration {
         let (now, mut budget) = (Instant::now(), self.budget);
         match &self.pause {
-            // The request has waited for this pause, and another request was admitted first.
+            // Another request started the current pause while this request was waiting, so this
+            // request can share the pause immediately.
             Some(pause) if pause.since >= arrived => return Duration::ZERO,
             Some(pause) => budget.charge(pause.since, now),
             None => {}
         }
-        // Cap the wait for the target, because pauses that bypass the gate could extend it forever.
+        // Wait at most `COOLDOWN_MAX` for the soft target rate, because requests that pause writes
+        // without waiting could otherwise delay this request forever.
         let cooldown_left = (arrived + COOLDOWN_MAX).saturating_duration_since(now);
         budget.wait(now).min(cooldown_left).max(budget.limit_wait(now))
     }
 
-    /// Resumes writes, and charges the pause to the budget.
+    /// Resumes writes, and counts the duration of the pause against the rate limit.
     fn end_pause(&mut self) {
         let Some(pause) = self.pause.take() else { return };
         self.budget.charge(pause.since, Instant::now());
@@ -263,14 +281,16 @@ impl BarrierState {
     }
 }
 
-/// Raises the barrier of one pause. Dropping the task ends that pause.
+/// The background task that raises the write barrier for one pause. Dropping the task ends that
+/// pause, so writes resume.
 struct PauseTask {
     route: Arc<ShardRoute>,
     number: u64,
 }
 
 impl PauseTask {
-    /// Returns only if the barrier cannot be raised.
+    /// Raises the write barrier and then waits until the task is cancelled. Returns only if the
+    /// barrier cannot be raised.
     async fn run(&self) {
         let Ok(mut barriers) = hold(std::slice::from_ref(&self.route)).await else { return };
         {
@@ -293,7 +313,7 @@ impl Drop for PauseTask {
     }
 }
 
-/// Releases a holder's barriers if [`pause_writes`] does not complete.
+/// Releases the write barriers of a snapshot or backup if [`pause_writes`] fails or is cancelled.
 struct ReleaseGuard<'a> {
     routes: &'a [Arc<ShardRoute>],
     id: Uuid,
@@ -317,7 +337,8 @@ fn over_budget(route: &ShardRoute, wait: Duration) -> Error {
         "{}: other snapshots and backups have used up the time for which writes may pause; retry later",
         route.id()
     );
-    // Peers encode the delay in milliseconds, where zero means that there is none.
+    // Suggest at least 1 ms, because peer messages encode the retry delay in milliseconds, and zero
+    // means that no delay was suggested.
     Error::overloaded(message, wait.max(Duration::from_millis(1)))
 }
 

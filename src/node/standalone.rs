@@ -30,7 +30,8 @@ use crate::raft::types::{GroupId, ReplicaId};
 use crate::types::ShardId;
 use crate::wal::Level;
 
-/// True if `replica` has to restart to fit a node that is standalone (`is_alone`) or has peers.
+/// True if `replica` must restart to match the node's mode, which is standalone if `is_alone` is
+/// true and replicated otherwise.
 fn needs_restart(replica: &Replica, is_alone: bool) -> bool {
     if is_alone {
         // A switch that failed halfway leaves a stopped replica.
@@ -96,7 +97,8 @@ impl Node {
         let Some(route) = self.route(id) else { return Ok(()) };
         route.divert(None);
         let Ok(_paused) = timeout(self.settings.election_timeout, route.pause()).await else {
-            // An in-flight command is slow. Retry in the next round.
+            // An in-flight command did not finish in time. The next reconciliation pass retries the
+            // mode switch.
             route.set_local_replica(Some(Arc::clone(old)));
             return Ok(());
         };
@@ -123,7 +125,8 @@ impl Node {
         let replica = match replica.await {
             Ok(replica) => replica,
             Err(error) => {
-                // The old replica serves reads and rejects writes until the next round retries.
+                // The old replica serves reads and rejects writes until the next reconciliation
+                // pass retries the mode switch.
                 route.set_local_replica(Some(Arc::clone(old)));
                 return Err(error);
             }

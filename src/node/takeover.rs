@@ -4,9 +4,9 @@
 //! No log contains this data, so a replica that joins later must receive it as a snapshot. Each
 //! engine is therefore marked as having applied entries that were since compacted away.
 //!
-//! The data may be older than writes that clients have seen, so all shards continue from a new
-//! version floor (`raft/state/version_floor`). The floor is chosen here, at the first start,
-//! because a restored directory may be copied or started long after the restore.
+//! The data may be older than writes that clients have seen, so all shards skip ahead to a new
+//! minimum key version (`raft/state/version_floor`). That version is chosen here, at the first
+//! start, because a restored directory may be copied or started long after the restore.
 //!
 //! Every step is idempotent. Completion is recorded last, in the data directory's identity file.
 

@@ -32,13 +32,14 @@ const QUESTION: u8 = 2;
 /// How long to wait for peers to apply a change. Shorter than the clients' timeout of 5 seconds.
 const FOLLOWED_WITHIN: Duration = Duration::from_secs(3);
 
-/// How long to wait for a peer to report whether it supports users.
+/// How long to wait for a peer to report whether its release supports user accounts.
 const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
 /// Interval for polling the version of the local users document.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// How often the users are confirmed within the time for which one confirmation is trusted.
+/// How many times a node revalidates its cached user list during the period for which the list is
+/// trusted after one validation.
 const CONFIRMATIONS: u32 = 60;
 
 /// A peer's response to the request.
@@ -128,15 +129,18 @@ impl Node {
         members.filter(|node| !confirmed.contains(node)).cloned().collect()
     }
 
-    /// True if this node has confirmed its copy of the users recently enough to trust it.
+    /// True if this node has validated its cached user list against the meta group recently enough
+    /// to trust the list.
     pub(crate) fn trusts_users(&self) -> bool {
         self.meta.freshness().is_fresh(|| self.settings.clock.steady())
     }
 
-    /// Confirms the users at intervals, and extends the time for which they are trusted.
+    /// Periodically validates the cached user list with a linearizable read. Each success extends
+    /// the time for which this node trusts the list.
     pub(super) async fn keep_users_confirmed(self: Arc<Self>) {
         let settings = &self.settings;
-        // With a shorter limit, an ordinary election in the meta group would reject all clients.
+        // Trust the cached user list for at least this long. Otherwise the list could expire during
+        // an ordinary election in the meta group, and the node would reject all clients.
         let shortest = settings.election_timeout * CHANGE_TIMEOUTS;
         let limit = settings.stale_max.map(|limit| limit.max(shortest));
         let interval = (limit.unwrap_or_default() / CONFIRMATIONS).max(settings.election_timeout);

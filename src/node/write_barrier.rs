@@ -27,11 +27,11 @@ pub struct WriteBarrier {
 }
 
 /// The guard that prevents new writes from being proposed.
-#[expect(dead_code, reason = "it is held, and never read")]
+#[expect(dead_code, reason = "the guards are kept only to block writes until they are dropped")]
 enum BarrierGuard {
-    /// Holds all of the route's in-flight slots, so no entry can be proposed.
+    /// Holds all of the shard's permits for in-flight log entries, so no entry can be proposed.
     Route(OwnedSemaphorePermit),
-    /// Pauses the committers of a standalone node.
+    /// Pauses the group commit threads of a standalone node.
     Committers(Arc<OwnedRwLockWriteGuard<()>>),
     /// Blocks nothing. Used only by an injected bug.
     Nothing,

@@ -35,7 +35,8 @@ const OFFLOADS_MAX: usize = 128;
 
 static OFFLOADS: Semaphore = Semaphore::const_new(OFFLOADS_MAX);
 
-/// Makes the storage layer run its waits for the disk in [`blocking`], in the whole process.
+/// Installs a process-wide hook that makes the storage layer call [`blocking`] whenever it has to
+/// wait for the disk.
 pub(crate) fn install_storage_scheduler() {
     Scheduler { is_thread_shared: has_threads, block: |work| block_in_place(work) }.install();
 }
@@ -45,8 +46,8 @@ pub(crate) fn blocking<T>(work: impl FnOnce() -> T) -> T {
     if has_threads() { block_in_place(work) } else { work() }
 }
 
-/// Runs `work` on the blocking pool. A simulation runs it inline, because the timing of another
-/// thread does not follow from the seed.
+/// Runs `work` on tokio's blocking thread pool. A simulation runs `work` inline, because a second
+/// thread would make the simulation nondeterministic.
 pub(crate) async fn offload<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
@@ -56,7 +57,8 @@ pub(crate) async fn offload<T: Send + 'static>(
     }
     let permit = if has_threads() { OFFLOADS.acquire().await.ok() } else { None };
     spawn_blocking(move || {
-        // The work continues if its caller is cancelled, so the work holds the permit.
+        // Hold the permit in this closure, because the closure keeps running even if the calling
+        // task is cancelled.
         let _permit = permit;
         work()
     })

@@ -46,7 +46,8 @@ pub(super) struct GroupClock(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The applied timestamp, and when this replica first observed it.
+    /// The timestamp of the last applied entry, and when this replica first observed that
+    /// timestamp.
     group: Option<ObservedStamp>,
     own: Option<LastProposedStamp>,
 }
@@ -56,8 +57,8 @@ struct State {
 struct LastProposedStamp {
     term: u64,
     seen: ObservedStamp,
-    /// The correction toward the wall clock that has accumulated but has not been added to the time
-    /// yet, because only whole milliseconds are added.
+    /// The pending correction of the group's clock toward the wall clock. It accumulates here
+    /// because the group's clock advances only in whole milliseconds.
     pull: Duration,
 }
 

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::types::{AppendRequest, LogId};
 
-/// Maximum delay of a commit-only request.
+/// Maximum delay of an AppendEntries request that carries only a new commit index.
 pub(super) const COMMIT_DELAY_MAX: Duration = Duration::from_millis(5);
 
 struct DelayedCommits<S> {

@@ -38,28 +38,29 @@ use tokio::time::Instant;
 use crate::raft::queued::QueuedCommands;
 use crate::raft::replica::{PendingEntry, StandaloneState, StandaloneWriter};
 
-/// Maximum number of committers per node. More committers would mean more syncs with fewer commands
-/// each.
+/// Maximum number of committers (group commit threads) per node. More committers would mean more
+/// syncs with fewer commands each.
 const COMMITTERS_MAX: usize = 4;
 
-/// Maximum size of the commands in a round, which bounds the latency of the first command. A larger
-/// command gets a round of its own.
+/// Maximum total size of the commands in one group commit, which bounds the latency of the first
+/// command. A command that exceeds this size is committed on its own.
 const ROUND_BYTES_MAX: usize = 4 << 20;
 
 /// Retry interval while an engine is out of disk space.
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A node's committers. They are started lazily, when the first group needs one.
+/// The threads that perform group commit for a node's standalone replicas. They start when a Raft
+/// group first needs one.
 pub struct Committers {
     runs_on: CommitterRuntime,
     queues: OnceLock<Vec<Arc<Queue>>>,
-    /// Each round holds a read lock, so taking the write lock pauses all committers.
+    /// Each group commit holds a read lock, so taking the write lock pauses all committers.
     gate: Arc<RwLock<()>>,
     /// The write lock on `gate`, which all callers of [`Self::hold`] share.
     paused: tokio::sync::Mutex<Weak<OwnedRwLockWriteGuard<()>>>,
 }
 
-/// Where committers run.
+/// Selects whether group commits run on dedicated threads or as async tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CommitterRuntime {
     /// On dedicated threads, which may block.
@@ -86,7 +87,8 @@ impl Committers {
         Arc::clone(&queues[group as usize % queues.len()])
     }
 
-    /// Waits for running rounds to finish, and blocks new rounds until all guards are dropped.
+    /// Waits for running group commits to finish, and blocks new group commits until all returned
+    /// guards are dropped.
     pub(crate) async fn hold(&self) -> Arc<OwnedRwLockWriteGuard<()>> {
         let mut paused = self.paused.lock().await;
         if let Some(guard) = paused.upgrade() {
@@ -161,11 +163,12 @@ pub(super) enum Item {
     Commands(Arc<StandaloneWriter>, QueuedCommands),
     /// Retries the group's commands that are waiting for a lock.
     RetryBlocked(Arc<StandaloneWriter>),
-    /// Stops a replica at the end of the round, and then notifies the sender.
+    /// Stops a replica after the current group commit, and then notifies the task that requested
+    /// the stop.
     Stop(Arc<StandaloneState>, oneshot::Sender<()>),
 }
 
-/// A committer's work queue. Its size in bytes is bounded by the node's budget
+/// A committer's work queue. Its size is bounded by the node's memory limit for in-flight commands
 /// (`node/route/queue.rs`).
 #[derive(Default)]
 pub(super) struct Queue {
@@ -198,8 +201,8 @@ impl Queue {
         self.arrived_async.notify_one();
     }
 
-    /// Blocks until there are items, and returns one round of them. Returns `None` once the queue
-    /// is closed and empty.
+    /// Blocks until the queue has items, and returns the items for one group commit. Returns `None`
+    /// once the queue is closed and empty.
     fn take(&self) -> Option<Vec<Item>> {
         let mut waiting = self.waiting.lock();
         while waiting.items.is_empty() {
@@ -245,7 +248,7 @@ impl QueueState {
     }
 }
 
-/// One group's entry in a round, which has been appended but not yet applied.
+/// One Raft group's log entry in a group commit. The entry is appended but not yet applied.
 struct GroupEntry {
     replica: Arc<StandaloneWriter>,
     entry: PendingEntry,
@@ -255,7 +258,7 @@ struct GroupEntry {
 struct Round {
     parts: VecDeque<GroupEntry>,
     stops: Vec<(Arc<StandaloneState>, oneshot::Sender<()>)>,
-    /// When all entries of the round became durable.
+    /// The time at which all entries of this group commit became durable.
     durable: Instant,
 }
 
@@ -265,8 +268,8 @@ impl Round {
         let (mut commands, mut stops) = (Vec::with_capacity(items.len()), Vec::new());
         for item in items {
             match item {
-                // Commands can follow a replica's `Stop` in the queue, because a round requeues
-                // work, for example a write that hit a lock.
+                // Commands can follow a replica's `Stop` in the queue, because the committer
+                // requeues some commands, for example a write whose key was locked.
                 Item::Commands(replica, queued) if replica.is_stopped() => {
                     StandaloneState::reject_stopped(queued);
                 }
@@ -298,7 +301,8 @@ impl Round {
         round
     }
 
-    /// Syncs the log. All groups share it, so syncing up to the last entry covers the whole round.
+    /// Syncs the log. All Raft groups share the log, so one sync up to the last entry makes every
+    /// entry of this group commit durable.
     fn sync(&mut self) {
         let Some(last) = self.parts.back() else { return };
         if let Err(error) = last.replica.sync(&last.entry) {

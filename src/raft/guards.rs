@@ -10,7 +10,8 @@ use tokio::time::Instant;
 use super::types::{AppendRequest, LeaderId, ReplicaId, Vote, VoteRequest};
 use crate::injected_bugs::{self, Bug};
 
-/// Removes the commit index from `request` if a later leader than the sender committed it.
+/// Removes the commit index from `request` if it refers to an entry of a leader that is newer than
+/// the request's sender.
 ///
 /// When a node loses and regains leadership, a replication task of the old term can pair its vote
 /// with the commit index of the new term (openraft issue 2245). A follower that is still in the

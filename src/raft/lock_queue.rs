@@ -32,7 +32,7 @@ use crate::types::Key;
 pub(crate) struct LockWaitQueue {
     waiting: Mutex<Vec<QueuedCommands>>,
     count: AtomicUsize,
-    /// Maximum wait for forwarded writes and transaction steps.
+    /// Maximum time that forwarded writes and two-phase commit steps wait for a lock.
     wait_max: Duration,
 }
 

@@ -106,9 +106,9 @@ pub(crate) const ASKS_FOR_STAGES: Timestamp = Timestamp::from_millis(1);
 /// The sender and the receiver of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Envelope {
-    /// The cluster that both belong to.
+    /// The cluster of the sender and the receiver.
     pub cluster: Uuid,
-    /// The group that both belong to.
+    /// The Raft group of the sender and the receiver.
     pub group: GroupId,
     /// The sending replica, or 0 if a node is forwarding a client request.
     pub from: ReplicaId,
@@ -141,10 +141,11 @@ pub enum Request {
     /// Asks the leader to confirm its leadership with a quorum and return the read index. The
     /// sender may include its own current vote, which counts towards the quorum.
     ReadIndex(Option<Vote>),
-    /// Asks the replica to confirm that it has not voted for a later leader than the one in this
-    /// vote.
+    /// Asks the replica to confirm the sender's leadership. The replica confirms if its own Raft
+    /// vote is not newer than the enclosed vote.
     Confirm(Vote),
-    /// Installs the snapshot in the files that follow, sent by the leader with this vote.
+    /// Asks the replica to install the snapshot whose files follow this message. Carries the
+    /// sending leader's Raft vote.
     Snapshot(Vote),
     /// Asks the leader to transfer leadership to the replica on the named node. Forwarded on behalf
     /// of an operator.
@@ -158,7 +159,7 @@ pub enum Request {
     Pulse(Vec<QuiescedFollower>),
 }
 
-/// A follower that may quiesce.
+/// A follower that may quiesce (stop its Raft timers), because its group is idle.
 #[derive(Debug, Clone, Copy)]
 pub struct QuiescedFollower {
     /// The follower's group.
@@ -172,7 +173,7 @@ pub struct QuiescedFollower {
 /// A replica's reply to a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
-    /// The request was not executed, or its outcome is unknown, depending on the rejection.
+    /// The request failed. The rejection says whether the request may still have been executed.
     Refused(Rejection),
     /// Reply to [`Request::Append`].
     Append(AppendReply),

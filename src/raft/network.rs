@@ -50,7 +50,8 @@ use crate::util::fs::FileSystem;
 /// total size.
 const WINDOW: usize = 16;
 
-/// A stream's first request is preceded by a probe if it is at least this large.
+/// If a replication stream's first request has at least this many bytes, the leader first sends an
+/// empty AppendEntries request to check that the follower's log matches.
 const PROBE_FIRST_BYTES: usize = 64 << 10;
 
 type CallError = RPCError<TypeConfig>;
@@ -63,8 +64,8 @@ pub(super) struct Network {
     pub(super) group: GroupId,
     pub(super) replica: ReplicaId,
     pub(super) transport: Arc<dyn Transport>,
-    /// Timeout for requests with entries. openraft's own timeout is that of a heartbeat, which
-    /// would stall replication on slow networks.
+    /// Timeout for AppendEntries requests that carry entries. openraft would use its heartbeat
+    /// timeout, which is so short that replication would stall on slow networks.
     pub(super) append_timeout: Duration,
     /// True while this replica is a leader without a quorum and suppresses AppendEntries: see
     /// `replica/heartbeat.rs`.
@@ -307,7 +308,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 Err(error) => Err(failed(&error).into()),
             },
         };
-        // If this fails, the files are removed before the next checkpoint.
+        // If the removal fails, it is retried before the next checkpoint is created.
         let _ = blocking(|| remove_files(&*self.fs, &directory));
         sent
     }

@@ -41,7 +41,7 @@ impl Process {
         CURRENT.sync_scope(self.clone(), work)
     }
 
-    /// Runs `work` in this process, so it makes no progress during a pause.
+    /// Runs `work` in this simulated process. `work` is not polled while the process is paused.
     pub(crate) fn run<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
         let (process, mut work) = (self.clone(), Box::pin(work));
         poll_fn(move |context| {
@@ -54,7 +54,8 @@ impl Process {
     }
 }
 
-/// Puts a new task into the process of the task that spawns it, if there is one.
+/// Assigns a new task to the same simulated process as its parent task, if the parent belongs to
+/// one.
 pub(super) fn inherit<T: 'static>(task: BoxFuture<'static, T>) -> BoxFuture<'static, T> {
     match CURRENT.try_with(Process::clone) {
         Ok(process) => Box::pin(process.run(task)),

@@ -2,8 +2,8 @@
 //! outcomes.
 //!
 //! A queue item is either one command from a local client, or a batch of commands forwarded by
-//! another node. All queued commands on a node are charged to one [`Budget`], which bounds their
-//! total size and number.
+//! another node. All queued commands on a node count against one memory [`Budget`], which bounds
+//! their total size and number.
 //!
 //! Each shard's queue (`node/route/queue.rs`) creates the items, and the leader responds to them.
 
@@ -22,11 +22,11 @@ use crate::telemetry::traces::{TraceContext, current};
 use crate::telemetry::{EntryTimings, StageTimings};
 use crate::ticket::Caller;
 
-/// Fixed overhead charged per command in addition to its keys and values. It limits an entry to
-/// 4096 commands.
+/// Bytes added to the size of each command's keys and values when size limits are checked. This
+/// overhead limits a log entry to 4096 commands.
 pub(crate) const COMMAND_OVERHEAD_BYTES: usize = 256;
 
-/// Retry delay suggested to clients when the budget is exhausted.
+/// Retry delay suggested to clients when the node's memory limit for in-flight commands is reached.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// Explains why a shard is temporarily rejecting writes.
@@ -75,8 +75,8 @@ pub(crate) struct QueuedCommands {
     pub(crate) since: Instant,
     /// The trace context of the local client's request, if it is traced.
     pub(crate) traced: Option<Arc<TraceContext>>,
-    /// True if the command has already hit a lock at the leader. Such a command is forwarded
-    /// separately, so that it does not delay others.
+    /// True if the leader has already found one of the command's keys locked by a transaction. Such
+    /// a command is forwarded separately, so that it does not delay other commands.
     pub(crate) has_hit_lock: bool,
     _bytes: OwnedSemaphorePermit,
 }
@@ -95,7 +95,8 @@ pub(crate) enum Origin {
 }
 
 impl QueuedCommands {
-    /// Creates a queue item that holds the budget reservation `bytes`. Its queue time starts now.
+    /// Creates a queue item that holds the memory reservation `bytes`, and starts measuring the
+    /// item's time in the queue.
     pub(crate) fn new(origin: Origin, bytes: OwnedSemaphorePermit) -> Self {
         Self {
             origin,
@@ -106,7 +107,7 @@ impl QueuedCommands {
         }
     }
 
-    /// The commands, at least one.
+    /// Returns the commands of this queue item. There is always at least one.
     pub(crate) fn commands(&self) -> &[Command] {
         match &self.origin {
             Origin::Caller { command, .. } => std::slice::from_ref(command),
@@ -119,7 +120,7 @@ impl QueuedCommands {
         self.commands().iter().all(Command::is_delete)
     }
 
-    /// Returns the size of the commands, as charged to the budget.
+    /// Returns the number of bytes that the commands count against the node's memory budget.
     pub(crate) fn size_bytes(&self) -> usize {
         self.commands().iter().map(size_bytes).sum()
     }

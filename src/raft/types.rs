@@ -101,9 +101,9 @@ pub type Entry = alias::EntryOf<TypeConfig>;
 pub type Payload = alias::PayloadOf<TypeConfig>;
 /// Voters and learners of a group.
 pub type Membership = openraft::Membership<ReplicaId, NodeName>;
-/// A membership with the entry that set it.
+/// A group's membership, with the id of the log entry that introduced it.
 pub type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
-/// The entries that a snapshot covers.
+/// A snapshot's metadata, which identifies the last log entry that the snapshot covers.
 pub type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
 /// A snapshot's metadata and a handle to its data.
 pub type Snapshot<D> = alias::SnapshotOf<TypeConfig, D>;
@@ -173,7 +173,7 @@ fn origin() -> TokioInstant {
 
 struct Seeded {
     random: StdRng,
-    /// The simulation's [`origin`], set on first use.
+    /// The simulation's reference instant for timer coalescing ([`origin`]), set on first use.
     origin: Option<TokioInstant>,
 }
 

@@ -216,7 +216,8 @@ impl Node {
         }
     }
 
-    /// Stores the outcome in the cluster's state, for the alarms and the schedule.
+    /// Stores the outcome of a consistency check in the cluster state, where it is used to raise
+    /// alarms and to schedule the next check.
     async fn record_check(&self, report: &GroupReport, started_ms: u64) {
         let index = report.index;
         let diverged = report.replicas.iter().filter(|it| it.status == ReplicaStatus::Diverged);

@@ -45,7 +45,7 @@ pub(super) struct Checks {
     runs: Mutex<VecDeque<Run>>,
 }
 
-/// Returns a random id. In a simulation it follows from the seed.
+/// Returns a random id. In a simulation, the id is derived from the seed.
 fn new_id() -> u64 {
     xxhash_rust::xxh3::xxh3_64(random_id().as_bytes())
 }

@@ -1,4 +1,5 @@
-//! Starts checks: on demand, as a run over many groups that a client polls, and on a schedule.
+//! Starts consistency checks, either on a schedule or on demand. An on-demand check, called a
+//! **run**, can cover many groups, and the client polls for its results.
 //!
 //! The meta group's leader runs the schedule. The time of each group's last check is in the
 //! cluster's state, so restarts and leader changes neither reset the schedule nor repeat work.
@@ -22,7 +23,7 @@ use crate::proto::raft::check_response::Outcome;
 use crate::raft::types::GroupId;
 use crate::types::ShardId;
 
-/// Maximum number of on-demand runs whose results a node keeps.
+/// Maximum number of on-demand consistency checks whose results a node keeps.
 const RUNS_MAX: usize = 4;
 
 /// Maximum number of groups in one page of a run's report.
@@ -41,8 +42,8 @@ pub(super) struct Run {
 }
 
 impl Node {
-    /// Checks the meta group and every shard, and returns a report for each. It needs neither real
-    /// time nor threads.
+    /// Checks the meta group and every shard, and returns a report for each. Simulations can call
+    /// this function, because it uses neither real time nor threads.
     ///
     /// # Errors
     ///
@@ -128,14 +129,14 @@ impl Node {
         Ok(id)
     }
 
-    /// Updates the run in progress, which is always the newest.
+    /// Updates the on-demand check that is in progress, which is always the most recently started.
     fn update_run(&self, update: impl FnOnce(&mut Run)) {
         if let Some(run) = self.checks.runs.lock().back_mut() {
             update(run);
         }
     }
 
-    /// Returns a page of the report of a run that this node coordinates.
+    /// Returns one page of the report of an on-demand check that this node coordinates.
     pub(super) fn run_report(&self, id: u64, offset: u32) -> Result<GetCheckResponse, String> {
         let runs = self.checks.runs.lock();
         let run = runs.iter().find(|run| run.id == id).ok_or_else(|| {
@@ -148,7 +149,7 @@ impl Node {
         })
     }
 
-    /// Returns a page of the report of a run that `coordinator` has started.
+    /// Returns one page of the report of an on-demand check that the node `coordinator` started.
     ///
     /// # Errors
     ///

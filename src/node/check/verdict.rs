@@ -17,7 +17,7 @@ pub(crate) enum Verdict {
     Corrupt,
     /// Some replica differs from the majority.
     Diverged,
-    /// Hashes differ, and none has a majority.
+    /// The replicas' hashes differ, and no hash is shared by a majority.
     NoMajority,
 }
 
@@ -189,7 +189,8 @@ impl GroupReport {
             }
             _ => return Vec::new(),
         };
-        // A node restarts to replace its replica of the meta group, so replace one per check.
+        // Replace at most one meta group replica per check, because each replacement restarts a
+        // node.
         let limit = if self.group == GroupId::META { 1 } else { usize::MAX };
         let positions = 0..self.replicas.len();
         positions.filter(|position| self.replicas[*position].status == status).take(limit).collect()

@@ -1,5 +1,5 @@
-//! A replica's side of a check: waits for the check's log entry, hashes the view that was taken
-//! there, and scrubs the engine's files.
+//! A replica's side of a consistency check: waits for the check's log entry, hashes the state as of
+//! that entry, and scrubs the engine's files (verifies their checksums).
 //!
 //! One task runs all jobs of a node. It reads in steps of about 1 MiB under `raft::blocking`, so
 //! the Raft runtime keeps its worker threads, and a simulation needs no real thread. Between steps
@@ -28,24 +28,24 @@ use crate::storage;
 /// Maximum number of concurrent checks on a node. Each may hold an engine view.
 const JOBS_MAX: usize = 8;
 
-/// Time without a poll after which a job is abandoned, in election timeouts.
+/// A replica abandons a check if the coordinator has not polled it for this many election timeouts.
 const LEASE_TIMEOUTS: u32 = 30;
 
-/// Bytes per second until the server sets `kvstore.check.rate`.
+/// The read rate limit in bytes per second that applies until the server sets `kvstore.check.rate`.
 const RATE_DEFAULT: u64 = 32 << 20;
 
-/// Shortest pause between two steps, so that the task yields at any rate.
+/// Minimum sleep between two read steps, so that the task yields however high the rate limit is.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// The operating system's error number for a sector that cannot be read.
 const EIO: i32 = 5;
 
-/// The jobs of a node, and its rate limit.
+/// A node's running consistency check jobs, and the limit on their read rate.
 pub(super) struct Worker {
     jobs: Mutex<BTreeMap<u64, JobStatus>>,
     sender: mpsc::Sender<Job>,
     receiver: Mutex<Option<mpsc::Receiver<Job>>>,
-    /// Bytes per second, for all jobs together.
+    /// The read rate limit in bytes per second, shared by all jobs.
     rate: AtomicU64,
     /// The rate limiter's state: the earliest time at which another step may start without
     /// exceeding `rate`.
@@ -188,7 +188,8 @@ impl Node {
     pub(in crate::node) async fn run_check_jobs(self: Arc<Self>) {
         let Some(mut receiver) = self.checks.worker.receiver.lock().take() else { return };
         let jobs = futures::stream::poll_fn(move |context| receiver.poll_recv(context));
-        // The limit is above `JOBS_MAX`, because a released job keeps its slot until its next step.
+        // Allow more than `JOBS_MAX` concurrent futures, because a cancelled job keeps running
+        // until its next read step.
         jobs.for_each_concurrent(4 * JOBS_MAX, |job| self.run_job(job)).await;
     }
 

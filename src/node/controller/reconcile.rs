@@ -12,7 +12,8 @@ use crate::error::Result;
 use crate::node::Node;
 use crate::raft::replica::{Replica, TargetMembership};
 
-/// Pause between two rounds when no change is pending, and while one is.
+/// The intervals between reconciliation passes: the first applies while no change is pending, and
+/// the second while a change is in progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -65,8 +66,8 @@ struct FailureDetector {
     parting: BTreeMap<NodeName, Instant>,
     /// Nodes that could not be declared lost, with the reason that was last logged.
     logged_reasons: BTreeMap<NodeName, String>,
-    /// The newer cluster version that all nodes support, and since when all of them have been up
-    /// with it.
+    /// The newer cluster version that all nodes support, and the time since which all nodes have
+    /// been up and have supported that version.
     upgrade: Option<(u32, Instant)>,
 }
 
@@ -169,8 +170,8 @@ async fn reconcile_once(
     Ok(())
 }
 
-/// Declares nodes lost that have been unreachable for too long, and restores lost nodes that
-/// respond again.
+/// Marks a node as lost if it has been unreachable for too long, and clears the mark if the node
+/// responds again.
 async fn give_up(
     node: &Node,
     state: &ClusterState,

@@ -15,10 +15,10 @@ use crate::raft::replica::{Replica, Step, TargetMembership};
 use crate::raft::types::{ReplicaId, StoredMembership};
 use crate::types::ShardId;
 
-/// Pause between two steps of a change.
+/// Pause between two steps of a Raft membership change.
 const STEP_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Pause between two rounds when no shard changes.
+/// Polling interval while no shard has a membership change in progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Advances the membership changes of the shards that this node leads, until the task is cancelled.

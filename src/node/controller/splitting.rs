@@ -59,13 +59,16 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Bytes of rows that are read at a time.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Size of the tracked changes above which writes pause until the copy has caught up.
+/// If the set of keys that changed during the copy exceeds this many bytes, writes pause until the
+/// copy has caught up.
 const NOTES_BYTES_MAX: usize = 8 << 20;
 
-/// Size of the tracked changes that is small enough to close the source.
+/// Once the set of keys that must be copied again has shrunk to this many bytes, the source shard
+/// stops accepting writes so that the split can finish.
 const FEW_BYTES: usize = 64 << 10;
 
-/// Maximum number of catch-up rounds before the source closes anyway.
+/// Maximum number of passes that copy changed keys again. After that, the source shard stops
+/// accepting writes regardless of how many changed keys remain.
 const ROUNDS_MAX: usize = 20;
 
 /// Splits the only shard of the cluster when that is due and this node leads it.
@@ -118,7 +121,8 @@ struct Attempt<'a> {
     shards: &'a [Arc<ShardRoute>],
     /// The number of `Split::Rows` steps sent to each child shard.
     parts: Vec<u64>,
-    /// The source's time from which TTLs are measured; `None` below cluster version 3.
+    /// The time on the source shard's clock from which the TTLs of copied keys are measured; `None`
+    /// below cluster version 3.
     origin: Option<Timestamp>,
     /// Timeout for one step.
     step_timeout: Duration,
@@ -280,7 +284,7 @@ impl<'a> Attempt<'a> {
     /// Sends rows to their destination shards, and waits until they are applied.
     async fn send(&mut self, rows: Vec<NeededRow>) -> Result<()> {
         let mut of_shards = vec![Vec::new(); self.shards.len()];
-        let slices = u32::try_from(self.shards.len()).expect("the configuration allows few shards");
+        let slices = u32::try_from(self.shards.len()).expect("the shard count fits in a u32");
         for (needed, row) in rows {
             match needed {
                 RowDestination::At(hash) => of_shards[slice_of(hash, slices) as usize].push(row),

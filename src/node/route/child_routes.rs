@@ -16,7 +16,7 @@ use crate::types::Key;
 pub(super) struct ChildRoutes(Arc<[Arc<ShardRoute>]>);
 
 impl ChildRoutes {
-    /// The routes to all slices of the hash space, in order.
+    /// Wraps `routes`, which must hold the route to every child shard, ordered by hash range.
     pub(super) fn new(routes: &[Arc<ShardRoute>]) -> Self {
         Self(routes.into())
     }
@@ -35,7 +35,7 @@ impl ChildRoutes {
             | Change::Txn(_) => {
                 command.change.keys().into_iter().map(|key| self.slice(key)).collect()
             }
-            // The router retries these against the child shards.
+            // The router retries these kinds of command on the child shards.
             Change::DeleteMany { .. }
             | Change::Tick
             | Change::Check { .. }
@@ -53,7 +53,7 @@ impl ChildRoutes {
     }
 
     fn slice(&self, key: &Key) -> usize {
-        let slices = u32::try_from(self.0.len()).expect("the configuration allows few shards");
+        let slices = u32::try_from(self.0.len()).expect("the shard count fits in a u32");
         slice_of(key_hash(key.as_bytes()), slices) as usize
     }
 }

@@ -71,7 +71,8 @@ impl LeaderHint {
         if self.leader.as_ref() == Some(node) {
             self.leader = None;
         }
-        // Advance only once when several concurrent requests to the same node fail.
+        // Advance the round-robin position only once when several concurrent requests to the same
+        // node fail.
         if others.get(self.turn % others.len().max(1)) == Some(node) {
             self.turn = self.turn.wrapping_add(1);
         }

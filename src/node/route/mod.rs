@@ -267,7 +267,8 @@ impl ShardRoute {
     pub async fn move_leader(&self, node: &NodeName) -> Result<()> {
         let active = self.active()?;
         let mut why = self.no_leader();
-        // One attempt per candidate node, plus one for the last hint.
+        // Make one attempt per candidate node, and one more to follow the leader hint in the last
+        // rejection.
         for _ in 0..=self.others(active).len() {
             let leader = match self.target(active)? {
                 Target::Here(replica) => return replica.hand_over_to(node).await,

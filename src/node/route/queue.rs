@@ -76,7 +76,8 @@ struct QueueState {
 }
 
 impl QueueState {
-    /// Drains the queue into the child shards or the standalone writer, if either is set.
+    /// Moves all queued commands to the child shards if the shard was split, or to the local
+    /// replica's writer if the replica is standalone.
     fn pass_on(&mut self) {
         if let Some(heirs) = &self.children {
             self.queue.drain(..).for_each(|queued| heirs.queue(queued));

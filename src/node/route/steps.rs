@@ -10,8 +10,8 @@ use crate::error::{Error, Reason, Result};
 use crate::raft::replica::RETRY_PAUSE;
 
 impl ShardRoute {
-    /// Commits a step in the shard. Steps are idempotent, so a failed proposal is retried until the
-    /// timeout `patience` expires.
+    /// Commits one step of a split or restore to the shard's log. Steps are idempotent, so a failed
+    /// proposal is retried until the timeout `patience` expires.
     ///
     /// # Errors
     ///

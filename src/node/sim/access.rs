@@ -93,7 +93,7 @@ impl Cluster {
         self.running(node).ok_or_else(down)
     }
 
-    /// Proposes at `node` and waits.
+    /// Proposes a command through `node`, and waits for the outcome.
     pub(super) async fn propose(
         &self,
         node: NodeIndex,

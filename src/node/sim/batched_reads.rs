@@ -36,8 +36,8 @@ fn read_of_all_groups_costs_a_message_for_a_pair_of_nodes() {
     for (nodes, most) in [(3, 2), (5, 4 + 4 * 3), (7, 6 + 6 * 5)] {
         simulate(0, async || {
             let cluster = at_rest(nodes).await;
-            // Take the minimum, because coalesced heartbeats are counted too but do not coincide
-            // with every read.
+            // Use the lowest message count of several reads, because the count for some reads also
+            // includes unrelated heartbeats.
             let mut fewest = u64::MAX;
             for _ in 0..10 {
                 let before = cluster.network.traffic().delivered;

@@ -259,7 +259,8 @@ fn down_or_lagging_replica_makes_the_check_inconclusive() {
         cluster.crash(victim, false);
         assert_inconclusive(node(&cluster, outsider).check_group(GROUP).await);
 
-        // Replaying both check entries after the restart hashes nothing.
+        // After the restart, the replica replays the log entries of both consistency checks, which
+        // must not make it hash its state.
         cluster.start(victim).await.expect("it restarts");
         put(&cluster, leader, 1).await;
         let applied = |it| cluster.running(it).expect("up").replica(GROUP).state().applied();

@@ -68,7 +68,7 @@ struct Client {
 
 /// The TTL of a key, and bounds on when it was stored.
 struct Life {
-    /// In milliseconds.
+    /// The key's TTL in milliseconds.
     ttl: u64,
     called: Instant,
     /// The group's clock before the request, and after the response.

@@ -171,7 +171,7 @@ pub(crate) struct Cluster {
     pub(super) reads: AtomicU64,
     /// Called for each node that starts.
     started: OnceLock<OnStart>,
-    /// The tasks that shut down crashed incarnations.
+    /// The tasks that shut down the remains of crashed nodes.
     endings: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -346,7 +346,8 @@ impl Cluster {
         (0..self.shape.groups + u32::from(self.shape.whole)).map(GroupId)
     }
 
-    /// The group of the shared key with this number.
+    /// Returns the Raft group that stores key `number` of the keys that all simulated clients
+    /// share.
     pub(crate) fn group_of(&self, number: usize) -> GroupId {
         let number = u32::try_from(number).expect("few keys");
         GroupId(number % self.shape.groups)
@@ -420,8 +421,8 @@ impl Cluster {
         let log = LogStore::open(shared.clone(), "/node/log".into(), options);
         let log = Arc::new(log.map_err(super::io_error)?);
         let mut options = LsmOptions { log: false, threads: 0, ..LsmOptions::tiny(seed) };
-        // Let writes either stall or run at full speed when flushes or compactions lag. A slowdown
-        // would use real time, which is not deterministic.
+        // Disable gradual write throttling, because it uses real time, which is not deterministic.
+        // When flushes or compactions lag, writes either stall or run at full speed.
         options.pacer.l0_hard = options.pacer.l0_stop;
         options.pacer.l0_soft = options.pacer.l0_stop - 1;
         options.pacer.sealed_stop = 2;
@@ -514,8 +515,8 @@ impl Cluster {
         self.network.disconnect(index);
         running.transport.kill();
         let next = if killed { member.fs.restart_killed() } else { member.fs.restart(seed) };
-        // Crash the old file system, so that leftover tasks cannot write to the next incarnation's
-        // disk.
+        // Crash the old file system, so that the crashed node's leftover tasks cannot write to the
+        // disk after the node restarts.
         member.fs.crash_now();
         member.fs = next;
         running.crashed.cancel();

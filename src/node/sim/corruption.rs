@@ -78,8 +78,8 @@ fn corrupt_replica_is_replaced_despite_crashes() {
             put(&cluster, NODE, 21).await;
             let is_aside = |name: &String| name.ends_with(".damaged");
             let names = cluster.fs(NODE).list(ENGINES.as_ref()).expect("a disk that works");
-            // If the node crashed between the tombstone and the quarantine, its next start removed
-            // the files instead.
+            // If the node crashed after recording the replica as erased but before moving the
+            // corrupt files aside, its next start deleted the files instead.
             assert!(victim == NODE || names.iter().any(is_aside), "seed {seed}: {names:?}");
             cluster.end().await;
         });

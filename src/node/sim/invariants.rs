@@ -32,7 +32,7 @@ pub(crate) struct Invariants {
     leaders: BTreeSet<(GroupId, u64, ReplicaId)>,
     /// The committed entry at each index.
     committed: BTreeMap<(GroupId, u64), LogId>,
-    /// The last committed log id of each replica, per node incarnation.
+    /// The last committed log id of each replica, tracked separately for each start of its node.
     progress: BTreeMap<(NodeIndex, u64, GroupId, ReplicaId), Option<LogId>>,
     /// The node of each replica that was seen.
     replicas: BTreeMap<(GroupId, ReplicaId), NodeIndex>,
@@ -94,8 +94,8 @@ impl Invariants {
                 self.record.violate(what);
             }
         }
-        // A missing replica was erased, because a node opens its replicas before it counts as
-        // running.
+        // A replica that is missing from a running node must have been erased, because a node opens
+        // all of its replicas before it counts as running.
         let gone =
             self.replicas.iter().filter(|(replica, on)| **on == node && !here.contains(replica));
         self.erased.extend(gone.map(|(replica, _)| *replica));

@@ -142,8 +142,8 @@ fn new_replica_gets_a_snapshot_of_a_busy_group_and_entries_of_a_quiet_group() {
     });
 }
 
-/// A leadership transfer to the new replica is rejected until that replica votes. The shard stays
-/// available, and the move completes.
+/// A leadership transfer to the new replica is rejected until that replica becomes a voter. The
+/// shard stays available, and the replica move completes.
 #[test]
 fn leadership_is_not_handed_to_a_learner() {
     for seed in 0..5 {

@@ -336,7 +336,7 @@ impl Nemesis {
         };
         let name = self.cluster.name(to).clone();
         tokio::spawn(async move {
-            // The move may not be possible at the moment.
+            // Ignore errors, because a leadership transfer may not be possible at the moment.
             let _ = running.route(group).move_leader(&name).await;
         });
     }

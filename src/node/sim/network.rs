@@ -228,7 +228,7 @@ struct Parcel {
     answer: oneshot::Sender<Result<Bytes, Failure>>,
 }
 
-/// The transport of one incarnation of a node.
+/// A simulated node's transport, which lasts from one start of the node until its next crash.
 pub(super) struct SimTransport {
     network: Arc<SimNetwork>,
     own: NodeIndex,
@@ -240,7 +240,7 @@ pub(super) struct SimTransport {
 /// One ordered channel to one node.
 struct Way {
     parcels: mpsc::Sender<Parcel>,
-    /// When the last message arrives.
+    /// The delivery time of the last message that was sent on this channel.
     last: Instant,
 }
 

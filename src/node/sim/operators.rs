@@ -58,7 +58,7 @@ impl Nemesis {
         })
     }
 
-    /// Adds a spare to the cluster and starts it.
+    /// Adds a spare node to the cluster and starts the node.
     async fn join(&mut self) {
         let spares = self.cluster.spares();
         if let Some(&node) = spares.choose(&mut self.random) {
@@ -119,7 +119,8 @@ impl Nemesis {
             .await;
     }
 
-    /// Waits until placement has converged and no node is wiped. Returns false on timeout.
+    /// Waits until replica placement has converged and no node with a wiped disk is waiting to
+    /// rejoin. Returns false on timeout.
     async fn all_is_well(&self) -> bool {
         let patience = Instant::now() + PATIENCE;
         while self.cluster.check_converged().is_err() || !self.cluster.wiped().is_empty() {
@@ -161,7 +162,8 @@ impl Nemesis {
         }
     }
 
-    /// If the cluster is healthy, permanently loses a node with its disk, and removes it.
+    /// If the cluster is healthy, simulates the permanent loss of a node and its disk, and removes
+    /// the node from the cluster.
     async fn lose(&mut self) {
         if !self.all_is_well().await {
             return;

@@ -42,7 +42,7 @@ const LOOKS_PER_STATE: u32 = 50;
 const TTL_SECONDS: u32 = 2;
 const GONE_WITHIN: Duration = Duration::from_secs(1);
 
-/// The plan of a run.
+/// The parameters of a simulation run: its cluster, workload and faults.
 #[derive(Debug, Clone)]
 pub(super) struct Plan {
     pub(super) shape: Shape,
@@ -120,7 +120,7 @@ pub(super) struct Report {
     pub(super) took_ms: u64,
 }
 
-/// Runs the plan of `seed`.
+/// Runs a simulation whose parameters are derived from `seed`.
 pub(super) fn run_seed(seed: u64) -> Report {
     let mut random = StdRng::seed_from_u64(seed);
     let plan = Plan::random(&mut random);

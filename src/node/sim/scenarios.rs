@@ -196,8 +196,8 @@ fn reads_continue_during_leadership_transfers() {
     }
 }
 
-/// Leadership transfers must stay fast during a rolling restart. Freshly restarted nodes withhold
-/// their votes, except from the target of a transfer.
+/// Leadership transfers must stay fast during a rolling restart. A freshly restarted node rejects
+/// ordinary vote requests, but still votes for the target of a leadership transfer.
 #[test]
 fn leader_hands_over_to_restarted_nodes() {
     for seed in 0..SEEDS {
@@ -226,8 +226,8 @@ fn leader_hands_over_to_restarted_nodes() {
     }
 }
 
-/// A group is idle for minutes, and then every node restarts. Its clock survives, because ticks
-/// persist the clock while a key has a TTL.
+/// A group is idle for minutes, and then every node restarts. The group's replicated clock
+/// survives, because the leader periodically logs the time while any key has a TTL.
 #[test]
 #[ignore = "long"]
 fn idle_group_keeps_its_time_when_all_nodes_restart() {
@@ -254,8 +254,8 @@ fn idle_group_keeps_its_time_when_all_nodes_restart() {
     });
 }
 
-/// An idle group owns the oldest entries of the shared log, but fewer than `log_keep`. They are
-/// purged anyway once the log is too large.
+/// The oldest entries of the shared log belong to an idle group. Once the log is too large, they
+/// are purged even though the group has fewer than the `log_keep` entries that it normally retains.
 #[test]
 #[ignore = "long"]
 fn idle_group_does_not_block_log_compaction() {

@@ -13,9 +13,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// A seed takes a few seconds. A seed that takes this long is in a busy loop that stops virtual
-/// time. The watchdog counts its own ticks, so suspending the test process does not trigger it.
-/// The limit is generous because CI runs simulations at idle priority.
+/// Real-time limit for simulating one seed, which normally takes a few seconds. A run that reaches
+/// the limit is in a busy loop that stops virtual time. The watchdog counts its own ticks, so
+/// suspending the test process does not trigger it. The limit is generous because CI runs
+/// simulations at idle priority.
 const SEED_SECONDS_MAX: u32 = 600;
 
 fn variable(name: &str) -> Option<u64> {
@@ -61,7 +62,7 @@ pub(crate) fn run_all(test: &str, seeds: Vec<u64>, run: impl Fn(u64) + Sync) {
             for (seed, seconds) in &mut *running.lock() {
                 *seconds += 1;
                 if *seconds > SEED_SECONDS_MAX {
-                    // A thread cannot be killed.
+                    // End the whole process, because the hanging thread cannot be killed.
                     eprintln!("seed {seed} hangs; replay with {}", replay_command(test, *seed));
                     std::process::exit(1);
                 }

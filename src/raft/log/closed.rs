@@ -36,7 +36,8 @@ pub struct ClosedLog {
 
 /// One group's state, as replayed from the log.
 pub(in crate::raft) struct ClosedGroup {
-    /// The generation of the group's engine (see `raft/state/mod.rs`).
+    /// The generation number of the group's engine, which increases with each installed snapshot
+    /// (see `raft/state/mod.rs`).
     pub(in crate::raft) generation: u64,
     /// One past the last index that the replica knew to be committed.
     committed_end: u64,

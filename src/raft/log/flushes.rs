@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Number of appends to remember. The leader only looks up recent ones.
+/// Number of appends whose sync time is kept. The leader looks up only recent appends.
 const KEPT_MAX: usize = 16;
 
 /// Recent durable appends in log order, each as its last index and the time it became durable.
@@ -26,7 +26,8 @@ impl Flushes {
         flushes.push_back((last, Instant::now()));
     }
 
-    /// Returns when entry `index` became durable, or a later time if its append has been evicted.
+    /// Returns when entry `index` became durable. If the entry is older than all remembered
+    /// appends, returns the time of a later append.
     pub(super) fn durable_at(&self, index: u64) -> Option<Instant> {
         self.0.lock().iter().find(|(last, _)| *last >= index).map(|(_, at)| *at)
     }

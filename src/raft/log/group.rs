@@ -26,7 +26,8 @@ use crate::raft::blocking::blocking;
 use crate::raft::types::{Entry, GroupId, LogId, Vote};
 use crate::wal::{self, Kind, Level, Owner, Position};
 
-/// After waiting this long for a group's lock, a task assumes that the holder waits for the disk.
+/// A task that has waited this long for a group's lock assumes that the lock's holder is blocked on
+/// disk I/O.
 const LOCK_WAIT_INLINE_MAX: Duration = Duration::from_micros(200);
 
 /// A handle to one group's Raft log. Clones share the same log.
@@ -51,7 +52,8 @@ pub(super) struct GroupState {
     pub(super) hard: HardState,
     pub(super) index: Index,
     pub(super) tail: Tail,
-    /// Position of the latest state record. Always set if `hard` differs from the default.
+    /// WAL position of the group's latest state record. Always set if the hard state (`hard`)
+    /// differs from its default.
     pub(super) state_at: Option<Position>,
     /// Position of the latest record.
     pub(super) last: Option<Position>,
@@ -81,8 +83,8 @@ impl Group {
         Arc::new(Self { id, state: Mutex::new(state), cached_bytes, flushes })
     }
 
-    /// Locks the state. An append may hold the lock while it waits for the disk, and that must not
-    /// block the runtime's worker through another task that needs the lock.
+    /// Locks the group's state. An append may hold this lock during disk I/O, so a task that waits
+    /// for the lock must not stall the other tasks of its tokio worker thread.
     pub(super) fn lock(&self) -> MutexGuard<'_, GroupState> {
         let locked = self.state.try_lock_for(LOCK_WAIT_INLINE_MAX);
         locked.unwrap_or_else(|| blocking(|| self.state.lock()))
@@ -161,8 +163,8 @@ impl Shared {
         }
     }
 
-    /// Rewrites the state record of each group without entries, so that idle groups do not pin old
-    /// segments. After a failure, the next purge retries.
+    /// Rewrites the state record of each group without entries, so that idle groups do not prevent
+    /// the deletion of old WAL segments. If a rewrite fails, the next purge retries it.
     fn renew_idle(self: &Arc<Self>) {
         let groups: Vec<_> = self.groups.read().values().cloned().collect();
         for group in groups {
@@ -230,18 +232,20 @@ impl GroupLog {
         self.state().hard.purged
     }
 
-    /// Returns the total size of the WAL records with the group's entries, or `None` if any entry was purged.
+    /// Returns the total size of the WAL records with the group's entries, or `None` if any entry
+    /// was purged.
     pub fn bytes_from_the_beginning(&self) -> Option<u64> {
         let state = self.state();
         state.hard.purged.is_none().then(|| state.index.bytes())
     }
 
-    /// Returns the generation of the group's engine; 0 until one was set.
+    /// Returns the generation number, which identifies the group's current engine and increases
+    /// with each installed snapshot. The initial number is 0.
     pub fn generation(&self) -> u64 {
         self.state().hard.generation
     }
 
-    /// Sets the generation of the group's engine, durably.
+    /// Durably records the generation number that identifies the group's current engine.
     pub async fn set_generation(&self, generation: u64) -> io::Result<()> {
         self.change(|hard| hard.generation = generation).await
     }
@@ -274,7 +278,7 @@ impl GroupLog {
     /// been called with the returned position.
     pub(crate) fn append_entry(&self, entry: Entry) -> io::Result<Position> {
         let position = self.append_all(vec![entry], false)?;
-        Ok(position.expect("a log with an entry has a record"))
+        Ok(position.expect("appending an entry writes a WAL record"))
     }
 
     /// Blocks until the records of all groups up to `position` reach the durability `level`.
@@ -451,8 +455,8 @@ impl Shared {
         self.cached_bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
     }
 
-    /// Evicts the oldest entries of the group with the largest tail until the cache is within its
-    /// limit.
+    /// Evicts entries until the entry cache is within its size limit. Each eviction takes the
+    /// oldest entries of the group that has the most cached bytes.
     pub(super) fn evict(&self) {
         loop {
             let cached = self.cached_bytes.load(Ordering::Relaxed);

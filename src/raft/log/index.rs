@@ -30,7 +30,7 @@ pub(super) struct Span {
     pub(super) bytes: u64,
 }
 
-/// A run of entries from one leader, starting at `first`.
+/// A sequence of consecutive log entries that one leader proposed, starting at index `first`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct LeaderSpan {
     first: u64,
@@ -54,7 +54,8 @@ impl Index {
         Self { first, end: first, ..Self::default() }
     }
 
-    /// Returns an index for `range` whose records have not been replayed.
+    /// Returns an index for the log entries in `range`, without the locations of their WAL records,
+    /// because replay has not seen those records.
     pub(super) fn unseen(range: Range<u64>) -> Self {
         Self { first: range.start, end: range.end, ..Self::default() }
     }
@@ -78,7 +79,7 @@ impl Index {
         self.first == self.end
     }
 
-    /// Returns the bytes of the records that hold entries of the log.
+    /// Returns the total size in bytes of the WAL records that hold this log's entries.
     pub(super) const fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -88,13 +89,14 @@ impl Index {
         Some(self.spans.front()?.position)
     }
 
-    /// Returns the first index that no known record covers, if any.
+    /// Returns the index of the first log entry whose WAL record is unknown, if there is one.
     pub(super) fn first_missing(&self) -> Option<u64> {
         let seen = self.spans.front().map_or(self.end, |span| span.first);
         (self.first < seen).then_some(self.first)
     }
 
-    /// Adds an entries record. Its first entry must have index `end`.
+    /// Adds a WAL record of log entries to the index. The record's first entry must have index
+    /// `end`.
     pub(super) fn append(
         &mut self,
         position: Position,

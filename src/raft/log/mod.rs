@@ -339,8 +339,8 @@ impl LogStore {
         self.shared.wal.drive()
     }
 
-    /// Preallocates segments and deletes unused ones. With [`Background::Caller`], the owner must
-    /// call this.
+    /// Preallocates WAL segments and deletes unused segments. With [`Background::Caller`] there are
+    /// no background threads, so the log's owner must call this function.
     pub fn maintain(&self) -> io::Result<()> {
         self.shared.wal.maintain().map_err(io_error)
     }
@@ -356,7 +356,7 @@ impl LogStore {
     }
 }
 
-/// Returns the WAL durability level that counts as durable.
+/// Returns the WAL durability level that a record must reach before Raft treats it as persisted.
 fn durable_level() -> Level {
     if injected_bugs::is(Bug::SkippedSync) { Level::Buffered } else { Level::Sync }
 }

@@ -107,8 +107,8 @@ impl GroupLog {
             if bytes >= limit.bytes as u64 || entries >= limit.entries as u64 {
                 return plan;
             }
-            // A record whose first entries are skipped does not count towards the byte limit,
-            // because it may contribute only a few bytes.
+            // If the read starts in the middle of a record, that record does not count towards the
+            // byte limit, because the read may return only a few of the record's bytes.
             bytes += if of.start == span.first { span.bytes } else { 0 };
             entries += of.end - of.start;
             plan.records.push((span.position, span.first, of));
@@ -198,8 +198,9 @@ impl Steps {
     fn read(&mut self) -> io::Result<()> {
         let read = self.log.read(self.rest.clone(), Limit::STEP)?;
         let (Some(first), Some(last)) = (read.first(), read.last()) else {
-            // openraft's state machine worker outlives `shutdown` if it has entries to apply. It
-            // must fail, because it would otherwise report these entries as applied.
+            // openraft's state machine worker keeps running after `shutdown` if it has entries to
+            // apply. Reading from a removed group must return an error, because the worker would
+            // otherwise report the unread entries as applied.
             if self.log.state().forgotten {
                 let detail = format!("the replica of {} was removed from this node", self.log.id());
                 return Err(io::Error::new(io::ErrorKind::NotFound, detail));

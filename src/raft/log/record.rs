@@ -46,7 +46,8 @@ pub(super) const RECORD_ENTRIES_MAX: usize = 256;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct HardState {
     pub(super) vote: Option<Vote>,
-    /// The last entry known to be committed. Only a hint, and not synced.
+    /// The last entry known to be committed. It may be outdated after a crash, because updates to
+    /// this field are not synced.
     pub(super) committed: Option<LogId>,
     /// The last entry that was purged.
     pub(super) purged: Option<LogId>,

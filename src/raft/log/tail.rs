@@ -18,11 +18,11 @@ use crate::raft::types::Entry;
 pub(super) struct Tail {
     entries: VecDeque<Entry>,
     bytes: usize,
-    /// The end of the log at each recent call of `tick`.
+    /// The log's end index at each recent call of `tick`, which is used to evict entries by age.
     end_at_ticks: VecDeque<u64>,
 }
 
-/// Maximum number of calls of `tick` that an entry stays cached for.
+/// An entry is evicted from the cache after at most this many calls of `tick`.
 pub(super) const TICKS_MAX: usize = 10;
 
 /// Returns the memory size of an entry in bytes.

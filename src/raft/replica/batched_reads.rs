@@ -24,7 +24,7 @@ use crate::peers::transport::Lane;
 use crate::raft::message::{Envelope, Reply, Request};
 use crate::raft::types::{GroupId, LogId, NodeName, ReplicaId, Vote};
 
-/// Timeout for a batch. After it, each group falls back to its own request.
+/// Timeout for a batched ReadIndex request. After the timeout, each group sends a separate request.
 const BATCH_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// One group's in-progress read confirmation.
@@ -36,7 +36,8 @@ struct Confirmation<'a> {
 }
 
 enum Proof {
-    /// This replica is the leader. Its claim is confirmed once the voters in `agree` form a quorum.
+    /// This replica is the leader. Its leadership is confirmed once the voters in `agree` form a
+    /// quorum.
     Votes { claim: LeadershipClaim, agree: Vec<ReplicaId> },
     /// Another replica is the leader, and returns the read index.
     Index(Option<LogId>),
@@ -129,7 +130,8 @@ async fn ask(settings: &Settings, node: &NodeName, requests: Vec<Bytes>) -> Opti
 }
 
 impl<'a> Confirmation<'a> {
-    /// Starts a confirmation for `replica`. Returns `None` if it is standalone or knows no leader.
+    /// Starts a ReadIndex check for `replica`. Returns `None` if the replica is standalone or knows
+    /// no leader.
     fn of(replica: &'a Replica) -> Option<Self> {
         match replica.leader().filter(|_| !replica.is_alone())? {
             Leader::Here => Self::of_leader(replica, None),

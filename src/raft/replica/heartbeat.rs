@@ -14,8 +14,8 @@ use super::Replica;
 use crate::raft::types::{ReplicaId, next_heartbeat};
 
 impl Replica {
-    /// Sends heartbeats while this replica is the leader. The leader goes silent if no quorum has
-    /// responded for the length of its lease.
+    /// Sends heartbeats while this replica is the leader. The leader goes silent (stops sending
+    /// AppendEntries) if no quorum has responded for the length of its lease.
     ///
     /// Going silent handles asymmetric partitions, in which the followers receive the leader's
     /// messages but the leader gets no responses. Its heartbeats, and the entries that openraft
@@ -37,8 +37,8 @@ impl Replica {
                 self.awake().await;
                 last_coalesced_heartbeat = Some(self.last_contact.at());
             }
-            // Keep tracking the group's clock, so that this replica can continue it if it becomes
-            // leader.
+            // Read the group's replicated clock regularly, so that this replica has a current
+            // estimate of the group's time if it becomes leader.
             self.now();
             let unanswered = {
                 let metrics = raft.metrics();

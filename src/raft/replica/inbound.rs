@@ -53,7 +53,7 @@ impl Replica {
                 }
                 reply.map_or_else(|error| self.refuse_failed(&error), Reply::Append)
             }
-            // Reject votes during the boot quarantine, because this replica may have granted a
+            // Reject vote requests shortly after a restart, because this replica may have granted a
             // leader lease before it restarted. Leadership transfers are exempt, because the leader
             // gave up its lease by requesting the election.
             Request::Vote(VoteRequest { leadership_transfer: false, .. }) | Request::PreVote(_)

@@ -37,7 +37,8 @@ pub(crate) enum Leader {
     There(ReplicaId, NodeName),
 }
 
-/// When a follower last had contact with its leader, or a leader with a quorum.
+/// The time of a follower's last contact with its leader, or of a leader's last contact with a
+/// quorum.
 #[derive(Debug)]
 pub(super) struct LastLeaderContact {
     /// The time of the last contact, or the replica's start time if there has been none.

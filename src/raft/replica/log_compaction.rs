@@ -68,7 +68,9 @@ impl Replica {
         };
         let Ok(raft) = self.raft() else { return };
         let wait = raft.wait(Some(self.settings.patience()));
-        if let Err(error) = wait.metrics(covers_all, "a snapshot for a new replica").await {
+        if let Err(error) =
+            wait.metrics(covers_all, "the snapshot covers all applied entries").await
+        {
             tracing::debug!(group = %self.group, %error, "failed to compact the log for a new replica");
             return;
         }

@@ -50,7 +50,7 @@ pub struct TargetMembership {
 pub enum Step {
     /// The group has the target membership.
     Reached,
-    /// A step was done, and more are needed.
+    /// The membership was changed, but needs further changes to reach the target.
     Changed,
     /// A learner is catching up and lags by this many entries, or `None` if it has not responded
     /// yet.
@@ -163,7 +163,10 @@ impl Replica {
         // The planner may not have noticed yet that a node is down. If the remaining voters had no
         // majority, the joint membership could never commit, and the shard would stay unavailable.
         if goal.voters.is_subset(&voters) && !self.has_responding_majority(&goal.voters).await {
-            let message = format!("{}: too few of the remaining voters respond", self.group);
+            let message = format!(
+                "{}: cannot remove voters, because too few of the remaining voters respond to form a quorum",
+                self.group
+            );
             return Err(Error::new(Reason::NoQuorum, message));
         }
         if goal.voters.contains(&self.id) {

@@ -45,8 +45,9 @@
 //!
 //! # Tasks
 //!
-//! Each replica has one task that confirms reads, one that sends heartbeats, and one that ends the
-//! quarantine, in addition to openraft's tasks. [`Replica::stop`] stops all of them.
+//! In addition to openraft's tasks, each replica has one task that confirms reads, one that sends
+//! heartbeats, and one that ends the no-voting period after a restart. [`Replica::stop`] stops all
+//! of them.
 
 mod batched_reads;
 mod heartbeat;
@@ -210,7 +211,8 @@ impl Replica {
                     quarantined: AtomicBool::new(false),
                     tasks: Mutex::default(),
                 });
-                // Start the group's clock from the applied timestamp.
+                // Initialize the group's replicated clock from the timestamp of the last applied
+                // entry.
                 replica.now();
                 return Ok(replica);
             }

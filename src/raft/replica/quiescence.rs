@@ -34,7 +34,7 @@ const IDLE_TIMEOUTS: u32 = 3;
 /// One replica's quiescence state.
 #[derive(Default)]
 pub(super) struct Quiescence {
-    /// Changes only under the lock of `idle`.
+    /// True while the replica is quiesced. Written only while the `idle` mutex is held.
     is_asleep: AtomicBool,
     /// On a leader, the last entry and the time since which the group has been idle.
     idle: Mutex<Option<(LogId, Instant)>>,
@@ -84,8 +84,8 @@ impl Replica {
         (now.duration_since(since) >= timeout * IDLE_TIMEOUTS).then_some((last, members))
     }
 
-    /// Quiesces the leader, after all followers agreed to the coalesced heartbeat that was sent at
-    /// `sent`.
+    /// Quiesces the leader. Called after every follower has quiesced in response to the coalesced
+    /// heartbeat that was sent at time `sent`.
     pub(crate) fn quiesce_as_leader(&self, sent: Instant) {
         let idle = self.sleep.idle.lock();
         // A request may have woken the leader in the meantime.

@@ -1,5 +1,5 @@
-//! The leadership check of ReadIndex: before serving reads, the leader verifies that a quorum has
-//! not voted for a later leader.
+//! The leadership check of ReadIndex: before serving reads, the leader collects confirmations from
+//! a quorum of voters. Each voter confirms that it has not voted for a newer leader.
 //!
 //! openraft has its own check, but it sends heartbeats each time, which wake its tasks on every
 //! node. Here a voter just reads the vote in its log and responds immediately. That matters because
@@ -7,9 +7,9 @@
 //!
 //! # Correctness
 //!
-//! The leader first records its commit index and only then sends the requests. If a quorum has not
-//! voted for a later leader, no later leader can have committed anything before the requests were
-//! sent. Every acknowledged write was therefore committed by this leader or an earlier one:
+//! The leader first records its commit index and only then sends the requests. If every voter in a
+//! quorum confirms, no newer leader can have committed anything before the requests were sent.
+//! Every acknowledged write was therefore committed by this leader or an earlier one:
 //!
 //! * An earlier leader's entries are applied here, because this leader has applied an entry of its
 //!   own term.
@@ -71,14 +71,15 @@ impl LeadershipClaim {
 }
 
 impl Replica {
-    /// Returns a claim if this replica believes that it is the leader and has applied an entry of
-    /// its term.
+    /// Captures the leadership state for a quorum to confirm. Returns `None` unless this replica
+    /// believes that it is the leader and has applied an entry of its own term.
     pub(super) fn claim(&self) -> Option<LeadershipClaim> {
         self.claim_from(self.state.applied()?)
     }
 
-    /// Returns a claim whose read index is at least `own`, an entry that this replica proposed as
-    /// leader. Returns `None` if this replica is no longer the leader of that term.
+    /// Captures the leadership state for a quorum to confirm. Its read index is at least `own`, an
+    /// entry that this replica proposed as leader. Returns `None` if this replica is no longer the
+    /// leader of that entry's term.
     fn claim_from(&self, own: LogId) -> Option<LeadershipClaim> {
         let announced = self.announced.last().filter(|_| !injected_bugs::is(Bug::ForgottenCommit));
         let committed = announced.map_or(own, |announced| announced.max(own));
@@ -180,8 +181,8 @@ impl Replica {
         others
     }
 
-    /// Sends a confirmation request to `voter`. Returns its id if it has not voted for a leader
-    /// later than `vote`.
+    /// Asks `voter` to confirm this replica's leadership. Returns the voter's id if the voter
+    /// responds that its own Raft vote is not newer than `vote`.
     async fn ask_vote(
         &self,
         (voter, node): (ReplicaId, NodeName),
@@ -194,7 +195,7 @@ impl Replica {
         (Reply::decode(&reply)? == Reply::Confirmed(true)).then_some(voter)
     }
 
-    /// Returns true if this replica has not voted for a leader later than `vote`.
+    /// Returns true if this replica's own Raft vote is not newer than the leader's `vote`.
     pub(super) fn confirms(&self, vote: Vote) -> bool {
         self.log.vote() <= Some(vote)
     }

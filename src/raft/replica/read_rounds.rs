@@ -15,7 +15,7 @@ use crate::raft::types::LogId;
 /// The entry that must be applied before a read is served, or `None` if nothing was ever committed.
 pub(super) type ReadIndex = Option<LogId>;
 
-/// The reads of one round.
+/// A batch of reads that share one ReadIndex round trip.
 #[derive(Debug)]
 pub(super) struct Round(Vec<oneshot::Sender<Result<ReadIndex>>>);
 
@@ -34,7 +34,7 @@ impl Round {
     }
 }
 
-/// The reads of one group that wait for a round.
+/// The reads of one Raft group that are waiting for the next ReadIndex round trip.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     waiting: Mutex<PendingReads>,
@@ -48,7 +48,7 @@ struct PendingReads {
 }
 
 impl Reads {
-    /// Returns the result of a round that starts after this call.
+    /// Returns the read index from a ReadIndex round trip that starts after this call.
     ///
     /// # Errors
     ///
@@ -67,8 +67,8 @@ impl Reads {
         answered.await.unwrap_or_else(|_| Err(stopping()))
     }
 
-    /// Waits for reads and takes all of them for a new round. Returns `None` once the queue is
-    /// closed.
+    /// Waits until reads are queued, and dequeues all of them for one ReadIndex round trip. Returns
+    /// `None` once the queue is closed.
     pub(super) async fn next(&self) -> Option<Round> {
         loop {
             let arrived = self.arrived.notified();
@@ -93,7 +93,7 @@ impl Reads {
         Round(std::mem::take(&mut self.waiting.lock().reads)).answer(answer);
     }
 
-    /// Stops the rounds and fails all queued reads.
+    /// Closes the queue and fails all queued reads.
     pub(super) fn close(&self) {
         let mut waiting = self.waiting.lock();
         waiting.closed = true;

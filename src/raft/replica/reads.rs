@@ -35,7 +35,7 @@ impl Replica {
     }
 
     /// Waits until reads of [`Self::state`] see all writes that were acknowledged before this call.
-    /// Concurrent calls share one round.
+    /// Concurrent calls share one ReadIndex round trip.
     ///
     /// # Errors
     ///
@@ -105,7 +105,8 @@ impl Replica {
             Consensus::Alone(alone) => {
                 let applied = alone.applied.notified();
                 if self.state.applied() <= seen {
-                    // Applied entries and a timeout both end the wait.
+                    // Ignore the result, because the caller continues whether or not the wait timed
+                    // out.
                     let _ = timeout(at_most, applied).await;
                 }
                 return;
@@ -133,7 +134,7 @@ impl Replica {
         }
     }
 
-    /// Runs one round and returns its read index.
+    /// Runs the ReadIndex protocol once for a batch of reads, and returns the read index.
     async fn read_round(&self) -> Result<ReadIndex> {
         let deadline = Instant::now() + self.settings.patience();
         loop {

@@ -41,8 +41,8 @@ pub struct Settings {
     /// Number of entries to keep in the log after a snapshot covers them, for followers that were
     /// briefly down.
     pub log_keep: u64,
-    /// A new replica receives entries if the log was never purged and is at most this many bytes.
-    /// Otherwise it receives a snapshot.
+    /// A new replica catches up by log replication if the log was never purged and has at most this
+    /// many bytes. Otherwise the replica receives a snapshot.
     pub log_sent_bytes: u64,
     /// How long a replica without a leader keeps serving stale reads, or `None` for no limit.
     pub stale_max: Option<Duration>,

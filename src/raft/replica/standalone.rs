@@ -23,7 +23,7 @@
 //! rejects the commands that wait for a lock, and all later commands, as not applied. The next
 //! replica can therefore take over the log as soon as [`Replica::stop`] returns.
 //!
-//! Driven by `committer.rs`, which runs one round at a time for each group.
+//! Called by `committer.rs`, which commits one batch of commands at a time for each Raft group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -72,8 +72,8 @@ pub(crate) struct StandaloneState {
     pub(super) applied: Notify,
     /// The error that stopped the replica from committing, if any.
     failure: OnceLock<String>,
-    /// Set by the committer between two rounds. Once it is set, a restarted replica of the group
-    /// may own the log.
+    /// True once the committer has stopped this replica, which happens between two group commits.
+    /// From then on, a restarted replica may own the log.
     stopped: AtomicBool,
 }
 
@@ -175,7 +175,7 @@ impl StandaloneState {
     }
 
     /// Stops the replica, and rejects the commands that wait for a lock. Only the committer calls
-    /// this, between two rounds.
+    /// this function, between two group commits.
     pub(crate) fn stop(&self) {
         if injected_bugs::is(Bug::AppendAfterStop) {
             return;
@@ -189,7 +189,8 @@ impl StandaloneState {
     pub(super) async fn stop_committing(self: &Arc<Self>, group: GroupId) {
         let (done, stopped) = oneshot::channel();
         self.committers.queue(group.0).push(Item::Stop(Arc::clone(self), done));
-        // An error means that the committer has ended, so it appends nothing either.
+        // An error means that the committer has exited, so no more entries can be appended in that
+        // case either.
         let _ = stopped.await;
     }
 

@@ -34,11 +34,11 @@ use crate::state_machine::{EntryEffect, ReadFailure, ShardHeader, apply_entry, w
 use crate::storage::{Durability, WriteBatch};
 use crate::util::time::Timestamp;
 
-/// Maximum number of entries per chunk.
+/// Maximum number of log entries that the state machine reads and applies as one chunk.
 const CHUNK_ENTRIES_MAX: usize = 256;
 
-/// Size at which a chunk ends. The entry that reaches this size is still included, however large it
-/// is.
+/// A chunk of entries to apply ends once it has this many bytes. The entry that reaches the limit
+/// is still included, however large it is.
 const CHUNK_BYTES_MAX: usize = 1 << 20;
 
 /// Adapts a `ReplicaState` to openraft's state machine trait.
@@ -190,13 +190,16 @@ impl ReplicaState {
                     break;
                 }
             };
-            // Retry without the group that contains the failed command.
+            // Retry without the list of commands that contains the failed command.
             let mut end = 0;
             let has_command = |group: &T| {
                 end += commands(group).len();
                 end > position
             };
-            let group = groups.iter().position(has_command).expect("a group has the command");
+            let group = groups
+                .iter()
+                .position(has_command)
+                .expect("the failed command is in one of the lists");
             refuse(groups.remove(group), error);
         }
         StagedBatch::with_outcomes(EntryEffect::empty(before), Vec::new())
@@ -233,7 +236,8 @@ impl ReplicaState {
         self.changes.note(&staged.batch);
         self.views.note_write(&*generation.engine, staged.batch.size_bytes());
         self.checks.capture(&staged.checks, &*generation.engine, last.index);
-        // Readers check these flags after they have waited for the entry.
+        // Update the `closed` and `locked` flags, which a read checks after it has waited for this
+        // entry to be applied.
         self.closed.store(!staged.head.is_open(), Ordering::Release);
         self.locked.store(staged.head.unfinished.held > 0, Ordering::Release);
         let mut progress = generation.progress.lock();

@@ -56,7 +56,8 @@ impl ChangeTracker {
         }
     }
 
-    /// Marks the set as incomplete, because any row may have changed.
+    /// Marks the set of changed keys as incomplete. Called when any row may have changed, as after
+    /// installing a snapshot.
     pub(super) fn mark_incomplete(&self) {
         self.noted.lock().is_incomplete = true;
     }

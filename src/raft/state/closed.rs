@@ -29,7 +29,7 @@ pub struct CatchUpReport {
     pub uncertain: BTreeMap<String, u64>,
 }
 
-/// An engine, and the entries that it lacks.
+/// An engine, and the committed log entries that it has not applied.
 struct LaggingEngine<'a> {
     engine: &'a mut ClosedEngine,
     lacks: Range<u64>,
@@ -48,8 +48,8 @@ pub fn catch_up(
     let nothing = BTreeMap::new();
     let groups = log.map_or(&nothing, ClosedLog::groups);
     let is_other = |name: &&str| match held {
-        // Only the log records which generation is current, so without the log the engines of all
-        // generations are treated as current.
+        // A group can have several engines after installing a snapshot, and only the log records
+        // which is current. Without the log, treat all of them as current.
         Some(held) if log.is_none() => {
             is_engine_of(GroupId::META, name) || !held.keys().any(|id| is_engine_of(*id, name))
         }

@@ -11,7 +11,8 @@ use crate::error::{Error, Reason, Result};
 use crate::state_machine::ShardHeader;
 use crate::storage::{Durability, Environment, StorageEngine, WriteBatch};
 
-/// One generation's engine, and how far it has been applied and flushed.
+/// A replica's storage engine, and how much of the log it has applied and flushed. Each installed
+/// snapshot replaces the engine with a new one, called the next generation.
 pub(super) struct Generation {
     pub(super) number: u64,
     /// The engine's name.
@@ -22,7 +23,7 @@ pub(super) struct Generation {
     pub(super) progress: Mutex<Progress>,
 }
 
-/// The progress of a generation. `flushed <= applied`.
+/// How much of the log an engine has applied and flushed. Invariant: `flushed <= applied`.
 pub(super) struct Progress {
     pub(super) applied: SnapshotMeta,
     pub(super) flushed: SnapshotMeta,
@@ -63,8 +64,8 @@ impl Generation {
 }
 
 impl Progress {
-    /// Records a flush of everything up to `meta`. `bytes` is the value of `applied_bytes` at that
-    /// point.
+    /// Records that the engine has flushed all entries that `meta` covers. `bytes` is the value
+    /// that `applied_bytes` had after the last of those entries.
     pub(super) fn note_flushed(&mut self, meta: SnapshotMeta, bytes: u64) {
         // Concurrent flushes may return in any order.
         if meta.last_log_id > self.flushed.last_log_id {

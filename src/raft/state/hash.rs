@@ -66,7 +66,7 @@ pub(crate) struct StateHasher {
     index: u64,
     hash: Box<Xxh3>,
     keys: u64,
-    /// The key at which the next step starts; `None` after the last step.
+    /// The key at which hashing resumes; `None` once all rows are hashed.
     next_key: Option<Vec<u8>>,
 }
 

@@ -89,11 +89,12 @@ const DISK_FULL_WAIT_MAX: Duration = Duration::from_mins(10);
 
 /// The operations that a replica's state needs from its group's log.
 pub trait StateLog: Send + Sync + 'static {
-    /// Returns the current generation of the state; 0 when none was set.
+    /// Returns the generation number, which identifies the replica's current engine and increases
+    /// with each installed snapshot. The initial number is 0.
     fn generation(&self) -> u64;
 
-    /// Durably makes `generation` the current one. After an error, it is unknown whether the change
-    /// took effect.
+    /// Durably records that the engine numbered `generation` is the replica's current engine. After
+    /// an error, it is unknown whether the change took effect.
     fn set_generation(&self, generation: u64) -> BoxFuture<'static, io::Result<()>>;
 
     /// Waits until all entries up to `index` are durable. Errors are permanent.
@@ -109,7 +110,7 @@ pub struct ReplicaState {
     log: Arc<dyn StateLog>,
     // Internally synchronized.
     current: ArcSwap<Generation>,
-    /// The generation number for the next received snapshot.
+    /// The generation number that will identify the engine of the next received snapshot.
     next_generation: AtomicU64,
     writes: AtomicU64,
     /// True if a split has closed the shard to writes and linearizable reads.
@@ -126,8 +127,8 @@ pub struct ReplicaState {
 }
 
 impl ReplicaState {
-    /// Opens the generation that `log` records as current, or creates an empty state. Removes other
-    /// generations left over from a crash. Blocks.
+    /// Opens the engine that `log` records as current, or creates an empty state. Removes any other
+    /// engines of the group that a crash left behind. Blocks.
     ///
     /// # Errors
     ///
@@ -193,7 +194,8 @@ impl ReplicaState {
         let mut batch = WriteBatch::new();
         rows::put_members(&mut batch, &StoredMembership::new(Some(last), members));
         rows::put_applied(&mut batch, &last);
-        // Clear the split state, because its attempt numbers came from another cluster.
+        // Clear the stored progress of shard splits, because it refers to split attempts of another
+        // cluster.
         state_machine::split::forget(&mut batch);
         engine.write(&batch, Durability::Sync)?;
         Ok(engine.flush()?)
@@ -293,7 +295,7 @@ impl ReplicaState {
         self.current.load().progress.lock().unflushed()
     }
 
-    /// Returns the latest version assigned.
+    /// Returns the latest key version that the shard has assigned to a write.
     pub fn last_version(&self) -> Version {
         self.head().last_version
     }
@@ -319,18 +321,20 @@ impl ReplicaState {
         self.current.load().progress.lock().head
     }
 
-    /// Returns the number of the split attempt that closed the shard, as of the last applied entry.
+    /// If a split has closed the shard to writes, returns the sequence number of that split
+    /// attempt, as of the last applied entry.
     pub(crate) fn closed_by(&self) -> Option<u64> {
         self.head().closed_by()
     }
 
-    /// Returns the progress of the latest attempt to copy rows from or to this shard, as a split
-    /// does, if there was one.
+    /// Returns the progress of the latest attempt to copy rows from or to this shard, for example
+    /// during a split. Returns `None` if there was no attempt.
     pub(crate) fn copying(&self) -> Option<CopyProgress> {
         self.head().copying()
     }
 
-    /// Returns true if the shard is waiting for copied rows, as of the last applied entry.
+    /// Returns true if a split or restore is still copying data into the shard, as of the last
+    /// applied entry.
     pub fn is_receiving(&self) -> bool {
         self.copying().is_some_and(|copying| copying.parts.is_some())
     }
@@ -414,14 +418,14 @@ fn engine_name(group: GroupId, generation: u64) -> String {
     }
 }
 
-/// Returns the names of the engines of `group`, of all generations.
+/// Returns the names of all engines of `group`, whether current or not.
 fn engines_of(environment: &dyn Environment, group: GroupId) -> Result<Vec<String>> {
     let mut names = environment.list()?;
     names.retain(|name| is_engine_of(group, name));
     Ok(names)
 }
 
-/// Returns true if `name` is the engine of any generation of `group`.
+/// Returns true if the engine `name` belongs to `group`, whether it is current or not.
 pub(crate) fn is_engine_of(group: GroupId, name: &str) -> bool {
     let is_generation = |rest: &str| {
         rest.is_empty()

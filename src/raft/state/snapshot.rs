@@ -57,13 +57,13 @@ impl SnapshotData {
 /// removes the engine.
 pub struct ReceivedSnapshot {
     state: Arc<ReplicaState>,
-    /// `None` once it is installed.
+    /// The engine that holds the received snapshot; `None` once the snapshot is installed.
     generation: Option<Arc<Generation>>,
 }
 
 impl ReceivedSnapshot {
     fn generation(&self) -> &Generation {
-        self.generation.as_ref().expect("only install or drop takes the generation")
+        self.generation.as_ref().expect("a snapshot owns its engine until installed or dropped")
     }
 }
 
@@ -166,7 +166,7 @@ impl ReplicaState {
         Ok(())
     }
 
-    /// Returns the entries that the current state covers.
+    /// Returns the snapshot metadata of the current state: its last applied entry and membership.
     pub(super) fn covered(&self) -> SnapshotMeta {
         self.current.load().progress.lock().applied.clone()
     }
@@ -183,17 +183,20 @@ impl ReplicaState {
         let mut received = match data {
             SnapshotData::Received(received) => received,
             SnapshotData::Current(_) if meta.last_log_id <= self.applied() => return Ok(()),
-            SnapshotData::Current(_) => return Err(self.unfit("ahead of the applied state")),
+            SnapshotData::Current(_) => {
+                return Err(self.unfit("the local snapshot is ahead of the last applied entry"));
+            }
         };
         if !std::ptr::eq(self, Arc::as_ptr(&received.state)) {
-            return Err(self.unfit("another group's"));
+            return Err(self.unfit("the snapshot was received for another Raft group"));
         }
         let covers = received.generation().progress.lock().applied.last_log_id;
         if covers != meta.last_log_id {
-            return Err(self.unfit("not the one that was staged"));
+            return Err(self.unfit("the snapshot's data and metadata end at different log entries"));
         }
-        // From here on, only the log determines which generation is current. If `set_generation`
-        // fails, the log may hold either generation number, so neither engine may be removed.
+        // From here on, only the generation number in the log determines which engine is current.
+        // If `set_generation` fails, the log may refer to either the old or the new engine, so
+        // neither may be removed.
         let Some(generation) = received.generation.take() else { return Ok(()) };
         self.log.set_generation(generation.number).await?;
         let head = generation.progress.lock().head;
@@ -215,7 +218,7 @@ impl ReplicaState {
     }
 
     fn unfit(&self, what: &str) -> io::Error {
-        let message = format!("{}: the snapshot to install is {what}", self.group);
+        let message = format!("{}: cannot install the snapshot: {what}", self.group);
         to_io(Error::new(Reason::Internal, message))
     }
 

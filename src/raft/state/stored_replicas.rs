@@ -44,8 +44,8 @@ pub struct StoredReplica {
 }
 
 impl StoredReplica {
-    /// Returns true if this replica's log is more up to date, or ends at the same entry with fewer
-    /// uncertain entries.
+    /// Returns true if this replica's log is more up to date than the log of `other`. If both end
+    /// at the same entry, the replica that knows more entries to be committed is better.
     pub fn is_better_than(&self, other: &Self) -> bool {
         (self.last, other.uncertain) > (other.last, self.uncertain)
     }
@@ -137,9 +137,9 @@ impl StoredReplicas {
             }
             Ok(())
         })?;
-        // Raise the version floor, because clients may still hold versions of lost writes and use
-        // them in conditional writes. The node raises the floor again on its first start, but older
-        // releases do not.
+        // Advance the key version counter, because clients may still hold versions of lost writes
+        // and use them in conditional writes. This release advances the counter again when the node
+        // first starts, but older releases do not.
         raise(&*engine, version_floor(last_version(&*engine)?, SystemClock.now()))?;
         Ok(engine.flush()?)
     }

@@ -1,4 +1,5 @@
-//! Chooses the version from which a shard continues after a restore or recovery.
+//! Chooses the starting point for the key versions that a shard assigns after a restore or
+//! recovery.
 //!
 //! Restored data does not record which versions were assigned later, by the original cluster or by
 //! an earlier restore of the same backup. Skipping a fixed number of versions could therefore reuse
@@ -30,14 +31,16 @@ use crate::util::time::Timestamp;
 /// where machines without a hardware clock boot, and ends in 2223, well below 2^53.
 const PLAUSIBLE_MICROS: Range<u64> = 100_000_000_000..8_000_000_000_000_000;
 
-/// Minimum distance above the restored versions when the clock is not trusted.
+/// Minimum gap between the newest restored key version and new key versions, used when the wall
+/// clock is not trusted.
 const GAP_MIN: u64 = 1 << 40;
 
-/// The distance above the restored versions is `GAP_MIN` plus a random number below this value.
+/// When the wall clock is not trusted, the gap between restored and new key versions is `GAP_MIN`
+/// plus a random number below this value.
 const GAP_SPREAD: u64 = 1 << 44;
 
-/// Returns the version after which writes continue, for restored data whose newest version is
-/// `last`, when the wall clock reads `now`.
+/// Returns the version floor: all writes after a restore get key versions above it. `last` is the
+/// newest version in the restored data, and `now` is the wall clock's time.
 pub(crate) fn version_floor(last: Version, now: Timestamp) -> Version {
     if injected_bugs::is(Bug::FixedVersionGap) {
         return Version(last.0.saturating_add(1_000_000_000));
@@ -57,7 +60,7 @@ pub(crate) fn version_floor(last: Version, now: Timestamp) -> Version {
     floor
 }
 
-/// Raises the last version of `engine` to `floor`. The caller flushes the engine.
+/// Raises the key version counter of `engine` to `floor`. The caller must flush the engine.
 pub(super) fn raise(engine: &dyn StorageEngine, floor: Version) -> Result<()> {
     let floor = floor.max(last_version(engine)?);
     let mut batch = WriteBatch::new();
@@ -67,8 +70,8 @@ pub(super) fn raise(engine: &dyn StorageEngine, floor: Version) -> Result<()> {
 }
 
 impl ReplicaState {
-    /// Durably raises the last version in the generation 0 engine of each of `groups` to one common
-    /// version floor. Blocks.
+    /// Durably raises the key version counters of all `groups` to the same minimum value, in each
+    /// group's initial (generation 0) engine. Blocks.
     ///
     /// Empty engines are included, because their shards may have had writes that were lost.
     pub(crate) fn raise_versions(

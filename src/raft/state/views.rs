@@ -29,7 +29,8 @@ const VIEWS_MAX: usize = 2048;
 /// The retry delay suggested to clients at [`VIEWS_MAX`].
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// While there are views, the memtables' size is sampled after this many bytes were written.
+/// While any view is open, the size of the memtables is sampled each time this many bytes have been
+/// written.
 const SAMPLE_BYTES: usize = 256 << 10;
 
 /// A view expires after this long without a read.
@@ -49,7 +50,7 @@ pub(crate) struct View {
 #[derive(Default)]
 pub(crate) struct Views {
     state: Mutex<ViewsState>,
-    /// Bytes written since the last sample.
+    /// Bytes written since the size of the memtables was last sampled.
     unsampled_bytes: AtomicUsize,
 }
 
@@ -57,16 +58,17 @@ pub(crate) struct Views {
 struct ViewsState {
     views: BTreeMap<Uuid, RetainedView>,
     epoch: u64,
-    /// The engine's last flushed write, which is constant during an epoch.
+    /// The sequence number of the engine's last flushed write, which is used to detect flushes.
     flushed: Seqno,
-    /// The last sample of the memtables' size in this epoch.
+    /// The latest sample of the memtables' size, if one was taken since the last flush.
     memtable_bytes: Option<u64>,
 }
 
-/// The estimated size of the flushed memtables that only a replica's views keep in memory.
+/// The estimated size of the memtables that are already flushed, but stay in memory because a
+/// replica's views still refer to them.
 pub(crate) struct PinnedMemory {
     pub(crate) bytes: u64,
-    /// The hard expiry time of the oldest of these views.
+    /// The time at which the oldest view that pins a flushed memtable reaches its maximum lifetime.
     pub(crate) oldest: Instant,
 }
 
@@ -92,7 +94,7 @@ impl View {
         &*self.reader
     }
 
-    /// The time of the group when the view was taken.
+    /// Returns the time of the Raft group's replicated clock at which the view was taken.
     pub(crate) const fn now(&self) -> Timestamp {
         self.now
     }
@@ -180,7 +182,8 @@ impl Views {
         Some(PinnedMemory { bytes: epochs.values().sum(), oldest })
     }
 
-    /// Drops all views of the oldest epoch, which frees their memtables.
+    /// Drops the oldest view and all other views that were taken between the same two flushes. This
+    /// frees the memtables that these views share.
     pub(crate) fn end_oldest_epoch(&self) {
         let mut state = self.state.lock();
         let oldest = state.views.values().map(|kept| kept.epoch).min();
@@ -198,15 +201,16 @@ impl ViewsState {
         }
     }
 
-    /// Updates the size of the views' memtables that may still be growing.
+    /// Updates the memory estimate of each view whose memtables may still be growing.
     fn sample(&mut self, engine: &dyn StorageEngine) {
         if self.views.is_empty() {
             return;
         }
         self.advance_epoch(engine);
         let bytes = *self.memtable_bytes.get_or_insert_with(|| engine.status().memory_bytes);
-        // Include the previous epoch, because the flush that ended it may have written only a
-        // sealed memtable, and not the active memtable of its views.
+        // Also update the views that were taken between the last two flushes. The last flush may
+        // have written only an immutable memtable, in which case these views still refer to the
+        // active memtable, which keeps growing.
         for kept in self.views.values_mut().filter(|kept| kept.epoch + 1 >= self.epoch) {
             kept.memtable_bytes = kept.memtable_bytes.max(bytes);
         }

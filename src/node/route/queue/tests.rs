@@ -46,7 +46,7 @@ fn delete(name: &str) -> Command {
     Command { change: Change::Delete { key, if_version: None }, request_id: None }
 }
 
-/// Returns a command whose accounted size is `bytes`.
+/// Returns a command that counts as `bytes` bytes against the queue's size limits.
 fn of_bytes(bytes: usize) -> Command {
     let command = put_bytes("k", bytes - COMMAND_OVERHEAD_BYTES - 1);
     assert_eq!(size_bytes(&command), bytes);
@@ -176,7 +176,8 @@ fn exhausted_budget_rejects_commands() {
     let budget = Budget::new(4096);
     let queue = CommandQueue::new(budget.clone(), PATIENCE);
     let other_group = CommandQueue::new(budget, PATIENCE);
-    // The budget counts whole KiB: 2 KiB, and just over 1 KiB, which rounds up to 2.
+    // The memory budget counts whole KiB, so a command of 2 KiB and a command of just over 1 KiB
+    // each reserve 2 KiB.
     let mut first = queue.push(of_bytes(2048)).expect("queued");
     let mut passed_on =
         other_group.push_forwarded(vec![put("n1"), of_bytes(1000)]).expect("queued");
@@ -316,7 +317,7 @@ async fn maybe_applied_command_is_never_answered_as_not_applied() {
     assert_eq!(gave_up.give_up().reason(), Reason::OutcomeUnknown);
     let entry = queue.take(true);
     assert_eq!(keys(&entry), ["gave up"]);
-    // The second attempt certainly did not apply it, but the first one may have.
+    // The second attempt definitely did not apply the command, but the first attempt may have.
     queue.put_back(entry, &no_quorum());
     assert_eq!(gave_up.give_up().reason(), Reason::OutcomeUnknown);
     queue.take(true);

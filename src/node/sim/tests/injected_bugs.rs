@@ -12,7 +12,7 @@ use rand::{Rng as _, SeedableRng as _};
 use super::super::run::{Plan, run};
 use crate::injected_bugs::{self, Bug};
 
-/// Seeds within which a bug must be caught.
+/// Maximum number of seeds that the simulation may need to catch an injected bug.
 const SEEDS: u64 = 60;
 
 /// Returns a random plan that is biased towards the faults that expose `bug`.

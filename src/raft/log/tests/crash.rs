@@ -10,7 +10,8 @@ const STEPS: u32 = 50;
 const WORKLOADS: u64 = 12;
 const SURVIVALS: u64 = 4;
 
-/// Runs a workload on a disk that contains `world`, until it finishes or the power fails at `step`.
+/// Runs a workload on a disk whose log is in the state `world`, until the workload finishes or the
+/// power fails at `step`.
 fn run(fs: &SimFileSystem, world: World, seed: u64, step: Option<u64>) -> Option<Run> {
     if let Some(step) = step {
         fs.crash_at(step);

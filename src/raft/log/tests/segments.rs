@@ -83,7 +83,7 @@ fn purge_is_durable_before_entries_are_removed() {
     done(&store, store.group(BUSY).save_vote(&vote)).expect("saved");
     let mut log = filled(&store, BUSY, 0..200);
     now(log.purge(id(1, 199))).expect("purged");
-    // No sync has happened since.
+    // The log has not been synced since the last write.
     store.maintain().expect("maintained");
     for survival in 0..20 {
         let store = open(&fs.restart(survival)).expect("opened");
@@ -135,7 +135,7 @@ fn group_removal_is_atomic() {
     drop(filled(&store, IDLE, 0..200));
     let mut forgotten: std::pin::Pin<Box<dyn Future<Output = _>>> = Box::pin(store.forget(IDLE));
     assert!(workload::poll(&mut forgotten).is_none(), "it waits for its sync");
-    // No sync has happened since.
+    // The log has not been synced since the last write.
     store.maintain().expect("maintained");
     let mut left = 0;
     for survival in 0..40 {

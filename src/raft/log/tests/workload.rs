@@ -153,18 +153,19 @@ pub(super) fn check(store: &LogStore, world: &World) -> Result<(), String> {
 
 type Waiting = Pin<Box<dyn Future<Output = io::Result<()>>>>;
 
-/// A store under a workload.
+/// A log store that runs a random workload, together with the store's expected states.
 pub(super) struct Run {
     pub(super) store: LogStore,
     random: Random,
-    /// The world after each record, starting with the one recovered when the log was opened.
+    /// The expected state of all groups after each WAL record. The first element is the state that
+    /// was recovered when the log was opened.
     pub(super) worlds: Vec<World>,
-    /// Index of the latest world that was acknowledged as durable.
+    /// Index into `worlds` of the latest state that the log acknowledged as durable.
     pub(super) sure: usize,
-    /// Pending calls, each with its group and an index into `worlds`. That world is durable once
-    /// the call completes.
+    /// Pending calls, each with its group and the index into `worlds` of the state that must be
+    /// durable once the call completes.
     waiting: Vec<(GroupId, usize, Waiting)>,
-    /// For each entry, the world in which it was last appended.
+    /// For each log entry, the index into `worlds` of the state after the entry was last appended.
     appended: HashMap<(GroupId, u64), usize>,
     /// Number of calls that were rejected because the disk was full.
     pub(super) refused: u64,
@@ -200,7 +201,7 @@ impl Run {
         self.worlds.last().expect("there is always one")
     }
 
-    /// Takes `steps` steps. Ends early after a failure other than a full disk.
+    /// Runs `steps` random operations. Stops early after any failure other than a full disk.
     pub(super) fn steps(&mut self, steps: u32) -> io::Result<()> {
         for _ in 0..steps {
             match self.step() {
@@ -320,8 +321,8 @@ impl Run {
     }
 
     fn forget(&mut self, group: GroupId) -> io::Result<()> {
-        // Poll immediately to find out whether the call wrote a record, because only then does it
-        // produce a new world.
+        // Poll immediately to find out whether the call wrote a WAL record, because the expected
+        // state changes only if it did.
         let store = LogStore { shared: Arc::clone(&self.store.shared) };
         let mut forgotten: Waiting = Box::pin(async move { store.forget(group).await });
         match poll(&mut forgotten) {
@@ -330,7 +331,7 @@ impl Run {
             None => self.push(group, None),
         }
         self.waiting.push((group, self.worlds.len() - 1, forgotten));
-        // A group is not used while it is being forgotten.
+        // Wait for the removal to finish, because a group must not be used during its removal.
         self.settle(group)
     }
 
@@ -408,8 +409,8 @@ impl Run {
         Ok(())
     }
 
-    /// Returns the world that `store` matches, which must be one that a crash of this run could
-    /// leave behind.
+    /// Returns the expected state that the recovered `store` matches. Fails unless a crash of this
+    /// run could have left that state behind.
     pub(super) fn found(&self, store: &LogStore) -> Result<World, String> {
         let groups = store.groups();
         let mut differs = String::new();

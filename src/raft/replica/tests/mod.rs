@@ -80,7 +80,7 @@ impl Fixture {
         Self { replica: replica.expect("the replica starts"), peers, disk_stalled }
     }
 
-    /// Returns `change` as a queued command, and the ticket of its client.
+    /// Returns `change` as a queued command, and the ticket on which a client awaits the outcome.
     fn command(&self, change: Change) -> (QueuedCommands, Ticket) {
         queued(&self.replica, change)
     }

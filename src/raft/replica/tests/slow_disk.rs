@@ -153,8 +153,9 @@ fn one_worker() -> Runtime {
     runtime.worker_threads(1).enable_time().build().expect("a runtime")
 }
 
-/// Stalls `disk`, and runs `first` until it waits for the disk, and then `second`, which waits for
-/// `first`. Asserts that the runtime still starts new tasks after each of them.
+/// Asserts that blocked tasks do not stall the runtime. Stalls `disk` and starts `first`, which
+/// blocks on the disk. Then starts `second`, which blocks on `first`. The runtime must still run
+/// new tasks after each of these steps.
 fn assert_other_tasks_run(
     disk: &Disk,
     first: impl FnOnce() + Send + 'static,

@@ -1,5 +1,5 @@
-//! Stopping a standalone replica. The committer runs on the test's thread, so all items that a test
-//! queues without awaiting land in one round.
+//! Tests stopping a standalone replica. The committer runs on the test's thread, so all items that
+//! a test queues between two awaits are processed in the same group commit.
 
 use super::*;
 use crate::command::{Operation, Prepare, Txn, TxnId, TxnStep};

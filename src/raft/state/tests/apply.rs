@@ -28,8 +28,8 @@ async fn same_entries_give_the_same_state_on_every_engine() {
                         let meta = build(&state).await.expect("builds");
                         assert_eq!(meta.last_log_id, state.applied(), "{what}");
                     }
-                    // The memory engine loses everything on a restart, so it can restart only in
-                    // generation 0.
+                    // The memory engine loses everything on a restart, so restart it only if it has
+                    // never installed a snapshot (generation 0).
                     1 if kind != Kind::Memory || log.generation() == 0 => {
                         let flushed = state.flushed();
                         drop((state, environment));
@@ -65,8 +65,8 @@ async fn same_entries_give_the_same_state_on_every_engine() {
     }
 }
 
-/// The entries do not fit into one chunk, so the first 256 are applied while the rest wait for the
-/// log.
+/// Entries are applied in chunks of at most 256, so the first 256 entries are applied while the
+/// remaining entries are not yet durable in the log.
 #[tokio::test]
 async fn nothing_is_applied_before_the_local_log_has_it() {
     let history = History::new(1, 300).await;
@@ -156,7 +156,8 @@ async fn apply_waits_while_the_disk_is_full() {
     fs.set_capacity(u64::MAX);
     filling.await.expect("there is room");
     assert_eq!((next(&state), state.writes()), (COUNT, COUNT as u64), "none twice, none skipped");
-    // The wait is limited, so that operators notice the full disk.
+    // The replica waits for free space only for a limited time and then fails, so that operators
+    // notice the full disk.
     fs.set_capacity(fs.used() + RESERVE - 1);
     let full = fill(COUNT).await.expect_err("the disk stays full");
     assert!(full.to_string().contains("DISK_FULL"), "{full}");
@@ -170,7 +171,7 @@ async fn only_stamps_of_entries_move_the_clock_forwards() {
         let environment = disks.open(0);
         let state = open(&environment, &LogStub::new());
         let tick = || Command { change: Change::Tick, request_id: None };
-        // Stamp, command, and the keys that exist afterwards.
+        // Each case has a timestamp, a command, and the keys that must exist after the command.
         let steps = [
             (NOON, put("five", "1", 5), vec!["five"]),
             (NOON - HOUR, put("ten", "1", 10), vec!["five", "ten"]),
@@ -204,7 +205,7 @@ async fn copied_keys_expire_by_the_clock_of_the_source() {
         lives_ms: Some(lives_ms),
     };
     let (attempt, rows) = (1, [1_000, 2_000, 5_000].map(row).to_vec());
-    // Stamp, step, and the keys that exist afterwards.
+    // Each case has a timestamp, a split step, and the keys that must exist after the step.
     let steps = [
         (NOON, Split::Receive { attempt }, vec![]),
         (NOON, Split::AlignClock { attempt, elapsed_ms: 0 }, vec![]),

@@ -60,7 +60,7 @@ impl CommandKind {
     }
 }
 
-/// The data that a run works on.
+/// The parameters for the keys and values that a test run generates.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Workload {
     /// The number of distinct keys.
@@ -298,7 +298,7 @@ impl Generator {
         key(self.random.random_range(0..self.workload.keys))
     }
 
-    /// Between one and `most` distinct keys.
+    /// Returns at least one and at most `most` distinct keys.
     fn keys(&mut self, most: usize) -> Vec<Key> {
         let count = self.random.random_range(1..=most.min(self.workload.keys));
         (0..self.workload.keys)
@@ -329,7 +329,7 @@ impl Generator {
     }
 }
 
-/// The first key has the maximum length.
+/// Returns the key with this number. The first key has the maximum allowed length.
 fn key(number: usize) -> Key {
     let width = if number == 0 { RequestLimits::default().key_bytes } else { 3 };
     Key::new(format!("{number:0width$}")).expect("a key")

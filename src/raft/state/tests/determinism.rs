@@ -24,7 +24,7 @@ const SMALL: Workload = Workload { keys: 8, large_values: 0.0, ttl_max: 4 };
 /// Values up to the size limit, so that range deletes stop early.
 const LARGE: Workload = Workload { keys: 16, large_values: 0.5, ttl_max: 600 };
 
-/// The values with a TTL add up to more bytes than one entry may write.
+/// A workload whose values with a TTL add up to more bytes than one log entry may write.
 const HUGE: Workload = Workload { keys: 160, large_values: 0.5, ttl_max: 600 };
 
 type Verdict = std::result::Result<(), String>;
@@ -35,7 +35,7 @@ struct Log {
     outcomes: Vec<Outcomes>,
     /// The state hash after each entry that follows the initial puts.
     hashes: BTreeMap<usize, u64>,
-    /// The number of entries with initial puts.
+    /// The number of entries at the start of the log that only populate the keys.
     filled: usize,
     kinds: BTreeSet<CommandKind>,
 }
@@ -80,7 +80,8 @@ impl Log {
         Ok(Self { entries, outcomes, hashes, filled, kinds })
     }
 
-    /// Applies `group` as one chunk, and compares the results.
+    /// Applies the entries in the range `group` in one call, and compares the results with those of
+    /// the reference replica.
     fn check_group(&self, state: &ReplicaState, group: Range<usize>) -> Verdict {
         let outcomes = apply_now(state, &self.entries[group.clone()])?;
         let mut pairs = outcomes.iter().zip(&self.outcomes[group.clone()]);
@@ -99,7 +100,7 @@ impl Log {
         }
     }
 
-    /// Applies the log in random groups, with flushes and restarts in between.
+    /// Applies the log in batches of random size, with flushes and restarts between the batches.
     fn check_with_restarts(&self, kind: Kind, seed: u64) -> Verdict {
         let mut random = StdRng::seed_from_u64(seed);
         let (disks, log) = (Disks::new(kind, seed), LogStub::new());
@@ -114,7 +115,8 @@ impl Log {
             }
             if random.random_ratio(1, 3) {
                 drop(state);
-                // The other engines lose what they have not flushed, and apply it again.
+                // Restart only disk-based engines. They lose their unflushed entries, which are
+                // then applied again.
                 if kind != Kind::Memory {
                     drop(environment);
                     environment = disks.open(0);
@@ -125,7 +127,8 @@ impl Log {
         Ok(())
     }
 
-    /// Applies the entries after the initial puts in each of their possible groupings.
+    /// Checks every way of dividing the log into batches, excluding the initial entries that
+    /// populate the keys.
     fn check_every_grouping(&self) -> Verdict {
         let count = self.entries.len() - self.filled;
         for cuts in 0..1_u32 << (count - 1) {

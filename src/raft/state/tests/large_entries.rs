@@ -82,8 +82,9 @@ fn range_delete_stops_at_the_same_key_in_every_grouping() {
     apart.apply(&[&overwrite]);
     assert_eq!(apart.apply(&[&delete]), deleted(7));
     assert_eq!(hash(&together.state), hash(&apart.state));
-    // With both commands in one entry, the delete gets one key further. Standalone nodes have
-    // already acknowledged such results, so replaying their logs must reproduce them.
+    // With both commands in one entry, the range delete removes one more key before it stops.
+    // Standalone nodes have already acknowledged such results, so replaying their logs must
+    // reproduce them.
     assert_eq!(one_entry.apply(&[&[overwrite, delete].concat()])[1..], deleted(8));
 }
 

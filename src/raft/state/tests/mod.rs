@@ -105,7 +105,7 @@ struct LogStub {
     generation: AtomicU64,
     /// Everything up to this index is durable. `None`: the log has failed.
     durable: watch::Sender<Option<u64>>,
-    /// The directory in which the generation is persisted, if any.
+    /// The directory that stores the generation number of the current engine, if it is persisted.
     file: Option<(SimFileSystem, PathBuf)>,
 }
 
@@ -115,7 +115,7 @@ impl LogStub {
         Arc::new(Self { generation, durable, file: None })
     }
 
-    /// Returns a log that keeps its generation on `fs`.
+    /// Returns a stub log that stores the generation number of the current engine on `fs`.
     fn on(fs: &SimFileSystem, directory: &str) -> io::Result<Arc<Self>> {
         let directory = PathBuf::from(directory);
         fs.create_dir_all(&directory)?;

@@ -24,7 +24,7 @@ const IDS: [&str; 6] = ["p", "q", "r", "s", "t", "u"];
 pub(super) struct History {
     pub(super) entries: Vec<Entry>,
     pub(super) outcomes: Vec<Outcomes>,
-    /// The hashes of the state. The first is from before any entry.
+    /// The hash of the initial state, followed by the hash of the state after each entry.
     pub(super) hashes: Vec<u64>,
 }
 

@@ -126,7 +126,7 @@ async fn readers_see_consistent_states_while_snapshots_are_installed() {
             apply(&source.state, &history.entries[from..to]).await.expect("applies");
             if to % 60 == 0 {
                 let directory = disks.new_directory();
-                // Meanwhile entries are applied on both sides.
+                // Meanwhile, both the source and the target replica apply more entries.
                 let more = to.min(590);
                 let copying = tokio::task::spawn_blocking({
                     let (state, directory) = (Arc::clone(&source.state), directory.clone());
@@ -247,8 +247,8 @@ async fn mismatched_snapshot_is_not_installed() {
     assert_eq!((hash(&one.state), hash(&other.state)), (history.hashes[0], history.hashes[0]));
 }
 
-/// After an error, the log may or may not contain the new generation. Both engines are kept until
-/// the log is reopened.
+/// If recording a snapshot installation fails, the log may refer to either the old or the new
+/// engine. Both engines must be kept until the log is reopened.
 #[tokio::test]
 async fn log_determines_the_generation_after_a_failed_install() {
     for made in [false, true] {
