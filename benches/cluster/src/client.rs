@@ -82,7 +82,7 @@ impl Client {
                 let request = kvstore::BatchPutRequest { entries, ..Default::default() };
                 match client.batch_put(request).await?.into_inner().count as usize {
                     count if count == expected => Ok(()),
-                    count => Err(Status::aborted(format!("{count} of {expected} were stored"))),
+                    count => Err(Status::aborted(format!("stored {count} of {expected} keys"))),
                 }
             }
         }
@@ -192,10 +192,10 @@ fn text(value: Bytes) -> Result<String, Status> {
 /// The connections that one benchmark worker uses.
 #[derive(Debug)]
 pub struct Choice {
-    /// Lists of connections. Each list is used round-robin.
+    /// The worker's connections, grouped into lists. Requests rotate round-robin within a list.
     lists: Vec<Vec<Client>>,
-    /// For each shard, the index of the list that connects to its leader. Empty if there is only
-    /// one list.
+    /// Maps each shard to the index in `lists` of the connections to that shard's leader. Empty if
+    /// there is only one list.
     leaders: Arc<[usize]>,
     calls: usize,
 }
@@ -222,8 +222,8 @@ impl Choice {
 pub struct Connections {
     /// The configured number of connections to each node.
     nodes: Vec<Vec<Client>>,
-    /// The target of single-node workloads: etcd's leader, or any kvstore node, because each
-    /// kvstore node leads some of the shards.
+    /// The index of the node that receives all requests in single-node workloads. For etcd this is
+    /// the leader. For kvstore it can be any node, because every node leads some shards.
     one: usize,
     /// The node that leads each shard of kvstore.
     leaders: Arc<[usize]>,

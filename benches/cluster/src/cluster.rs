@@ -27,7 +27,7 @@ const PORT_MIN: u16 = 21_000;
 /// Number of trailing log bytes to show when a process fails.
 const LOG_TAIL_BYTES: usize = 2_000;
 
-/// One process.
+/// One server process of the benchmarked cluster.
 #[derive(Debug)]
 pub struct Node {
     pub name: String,
@@ -43,7 +43,7 @@ impl Node {
     }
 }
 
-/// All processes of one system.
+/// All server processes of a kvstore or etcd cluster.
 #[derive(Debug)]
 pub struct Cluster {
     pub system: System,
@@ -131,7 +131,11 @@ impl Cluster {
         for node in &mut self.nodes {
             while matches!(node.child.try_wait(), Ok(None)) {
                 if Instant::now() > deadline {
-                    eprintln!("{} {} did not stop in time; killing it", self.system.name(), node.name);
+                    eprintln!(
+                        "{} {} did not stop in time; killing it",
+                        self.system.name(),
+                        node.name
+                    );
                     let _ = node.child.kill();
                     let _ = node.child.wait();
                 }

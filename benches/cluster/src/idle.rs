@@ -14,7 +14,7 @@ use crate::{Outcome, System, machine};
 const SETTINGS: [&str; 2] =
     ["kvstore.hash-ring.shards=64", "kvstore.hash-ring.split-at-start=true"];
 
-/// The per-node targets for kvstore.
+/// The CPU and memory use that each idle kvstore node should stay below.
 const CPU_PERCENT_BAR: f64 = 3.0;
 const RESIDENT_MIB_BAR: f64 = 120.0;
 
@@ -26,7 +26,7 @@ const WINDOW_NOISE: Duration = Duration::from_millis(30);
 /// Maximum number of windows to wait for the cluster to settle.
 const WINDOWS_MAX: usize = 30;
 
-/// Measures one system.
+/// Measures the idle CPU and memory use of a kvstore or etcd cluster.
 pub async fn measure(system: System, time: Duration, options: &Options) -> Outcome<()> {
     let mut settings = SETTINGS.map(str::to_owned).to_vec();
     settings.extend(options.settings.iter().cloned());
@@ -84,7 +84,7 @@ async fn until_quiet(cluster: &mut Cluster) -> Outcome<()> {
         }
         (total, last) = (now, used);
     }
-    eprintln!("{} did not become quiet", cluster.system.name());
+    eprintln!("the CPU use of {} did not settle in time", cluster.system.name());
     Ok(())
 }
 
@@ -97,7 +97,7 @@ fn cpu(cluster: &Cluster) -> Outcome<Duration> {
 pub fn print_head(time: Duration) {
     let shards = SETTINGS[0];
     println!(
-        "\nIdle for {time:?}; {shards}; the bar for a node of kvstore: less than {CPU_PERCENT_BAR} % of one core and {RESIDENT_MIB_BAR} MiB\n"
+        "\nIdle for {time:?}; {shards}; target for each kvstore node: less than {CPU_PERCENT_BAR} % of one core and {RESIDENT_MIB_BAR} MiB\n"
     );
     println!("| system | data | node | CPU % of a core | resident MiB | disk KiB/s | bar |");
     println!("|{}", "---|".repeat(7));

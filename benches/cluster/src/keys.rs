@@ -14,7 +14,7 @@ pub fn key(index: u64) -> String {
     format!("user{:016x}", scramble(index))
 }
 
-/// Sorts after every generated key.
+/// An end key for range reads, which sorts after every generated key.
 pub const END: &str = "user~";
 
 /// Returns the indexes `0..count`, sorted by their keys.

@@ -73,7 +73,7 @@ pub fn processors() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Prints machine, disk and versions.
+/// Prints the machine's hardware, the disk's sync latency and the server versions.
 pub fn print(options: &Options) -> Outcome<()> {
     let file_system = disk(&options.directory)?;
     let line_after = |path: &str, word: &str| {
@@ -82,7 +82,7 @@ pub fn print(options: &Options) -> Outcome<()> {
         line.split_once(':').map_or(line, |(_, rest)| rest).trim().to_owned()
     };
     println!(
-        "{} processors, {}; memory {}; Linux {}; load before {}",
+        "{} processors, {}; memory {}; Linux {}; load average before the run {}",
         processors(),
         line_after("/proc/cpuinfo", "model name"),
         line_after("/proc/meminfo", "MemTotal"),

@@ -2,8 +2,8 @@
 //! requests. Each round runs every workload ("row") on each system, and the order of the systems
 //! rotates between rounds. `benches/README.md` discusses how fair the comparison is.
 //!
-//! The systems take turns, so that each has the machine and disk to itself. A turn starts one
-//! system on empty directories, preloads the keys, measures the rows and stops the system.
+//! Only one system runs at a time, so that it has the machine and disk to itself. Each run starts
+//! the system on empty directories, preloads the keys, measures the workloads and stops the system.
 
 #![expect(clippy::cast_precision_loss, reason = "counts of a benchmark, far below 2^53")]
 
@@ -115,7 +115,7 @@ async fn perform(options: &Options) -> Outcome<()> {
         return Ok(());
     }
     println!(
-        "{} nodes; {} callers over {} connections to each node; {} keys of {} bytes, uniform, values of {} bytes; {} rounds of {:?} after {:?}; seed {}",
+        "{} nodes; {} clients over {} connections to each node; {} keys of {} bytes, uniform, values of {} bytes; {} rounds of {:?} after a warm-up of {:?}; seed {}",
         options.nodes,
         options.clients,
         options.connections,
@@ -146,7 +146,7 @@ async fn perform(options: &Options) -> Outcome<()> {
     }
 }
 
-/// Starts one system, measures all selected rows, and stops it.
+/// Starts a kvstore or etcd cluster, measures all selected workloads, and stops the cluster.
 async fn turn(system: System, options: &Options, seed: u64, report: &mut Report) -> Outcome<()> {
     machine::settle(&options.directory)?;
     let start = Instant::now();

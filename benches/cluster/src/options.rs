@@ -122,7 +122,7 @@ impl Options {
         Ok(())
     }
 
-    /// Fails if a row needs more keys than there are.
+    /// Fails if a selected workload needs more keys than the benchmark preloads.
     fn check_keys(&self) -> Outcome<()> {
         let mut rows = ROWS.iter().filter(|row| self.idle.is_none() && self.wants(row.name));
         match rows.find(|row| row.keys_min() > self.keys) {

@@ -125,7 +125,7 @@ impl Report {
 
     fn print_ratios(&self, options: &Options, rows: &[&Row]) {
         println!(
-            "\nHow many times as good kvstore is as etcd (more than 1 is better for kvstore); medians (calls/s and capacity/s: worst to best pair of rounds):\n"
+            "\nPerformance of kvstore relative to etcd (a ratio above 1 favours kvstore); medians (calls/s and capacity/s: worst to best pair of rounds):\n"
         );
         let measures = || MEASURES.iter().take(MEASURES.len() - 1);
         let names: Vec<_> = measures().map(|measure| measure.name).collect();
@@ -154,7 +154,7 @@ impl Report {
             };
             let met = rate.of_medians >= bar && p99.of_medians > 1.0;
             println!(
-                "{}: {:.2} times the calls of etcd, at {:.2} of its p99; the bar is {bar} times at a lower p99: {}",
+                "{}: {:.2} times etcd's throughput, at {:.2} times its p99 latency; the target is {bar} times the throughput with a lower p99: {}",
                 row.name,
                 rate.of_medians,
                 1.0 / p99.of_medians,

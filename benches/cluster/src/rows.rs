@@ -20,13 +20,13 @@ use crate::process::Usage;
 /// Lowest latency that the histogram resolves, in microseconds.
 const LATENCY_MIN: u64 = 1;
 
-/// Higher latencies are clamped to this value.
+/// Highest latency that the histogram records, in microseconds. Higher latencies are clamped.
 const LATENCY_MAX: u64 = 60_000_000;
 
 /// Significant digits of the latency histogram.
 const DIGITS: u8 = 3;
 
-/// How long to wait for in-flight calls after a row ends.
+/// How long to wait for in-flight calls after a workload ends.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A worker stops after this many failures.
@@ -35,19 +35,19 @@ const FAILURES_MAX: u64 = 100;
 /// Number of workers that preload the keys.
 const PRELOAD_CALLERS: u64 = 256;
 
-/// How a row's requests are routed to nodes.
+/// How a workload's requests are routed to nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Spread {
-    /// Evenly across all nodes.
+    /// Requests are spread evenly across all nodes.
     All,
-    /// To a single node.
+    /// All requests go to a single node.
     One,
-    /// To the key's leader: etcd's only leader, or the shard leader in kvstore's ring, as kvstore's
-    /// bundled clients do.
+    /// Each request goes to the leader for its key. etcd has only one leader. For kvstore, the
+    /// benchmark looks up the leader of the key's shard, as the bundled clients do.
     Leader,
 }
 
-/// The type of request that a row sends.
+/// The type of request that a workload sends.
 #[derive(Debug, Clone, Copy)]
 enum Calls {
     /// Single-key reads and writes.
@@ -67,7 +67,7 @@ const PUT: Calls = Calls::Single { reads_percent: 0 };
 const GET: Calls = Calls::Single { reads_percent: 100 };
 const MIXED: Calls = Calls::Single { reads_percent: 50 };
 
-/// One line of the report.
+/// A benchmark workload, whose results form one row of the report.
 #[derive(Debug, Clone, Copy)]
 pub struct Row {
     pub name: &'static str,
@@ -80,7 +80,7 @@ pub struct Row {
 }
 
 impl Row {
-    /// Returns the minimum number of preloaded keys that the row needs.
+    /// Returns the minimum number of preloaded keys that the workload needs.
     pub fn keys_min(&self) -> u64 {
         match self.calls {
             Calls::Single { .. } => 1,
@@ -94,7 +94,7 @@ const fn row(name: &'static str, calls: Calls) -> Row {
     Row { name, calls, callers: None, spread: Spread::All, bar: None }
 }
 
-/// All rows, in the order in which they are measured.
+/// All workloads, in the order in which they are measured.
 pub const ROWS: [Row; 15] = [
     Row { bar: Some(2.5), ..row("put", PUT) },
     Row { bar: Some(2.2), ..row("get", GET) },
@@ -113,7 +113,7 @@ pub const ROWS: [Row; 15] = [
     Row { callers: Some(1), ..row("get-one-caller", GET) },
 ];
 
-/// The measurements of one row.
+/// The measurements of one workload.
 #[derive(Debug, Clone)]
 pub struct Figures {
     pub latencies: Histogram<u64>,
@@ -150,7 +150,7 @@ struct Caller {
     connections: Choice,
     random: Random,
     keys: u64,
-    /// All key indexes, sorted by key. Empty unless the row reads ranges.
+    /// All key indexes, sorted by key. Empty unless the workload reads ranges.
     order: Arc<[u64]>,
     calls: Calls,
     /// The measurement window. Only calls that complete within it are counted, and the worker stops
@@ -209,7 +209,8 @@ impl Caller {
         let first = usize::try_from(first).expect("an index of a slice");
         let indexes = [self.order[first], self.order[first + length - 1]];
         let start = key(indexes[0]);
-        // Use a tight end key, because etcd counts all keys in the range, even beyond the limit.
+        // End the range right after the requested keys, because etcd counts all keys in the range,
+        // even those beyond the limit.
         let end = self.order.get(first + length).map_or_else(|| keys::END.to_owned(), |i| key(*i));
         let client = self.connections.next(&start);
         let page =
@@ -222,7 +223,7 @@ impl Caller {
         if page.count == length && are_pairs {
             return Ok(());
         }
-        Err(format!("a range of {count} from {start} read {page:?}"))
+        Err(format!("reading {count} keys from {start} returned wrong data: {page:?}"))
     }
 
     async fn single(&mut self, reads_percent: u64) -> Result<(), String> {
@@ -235,14 +236,14 @@ impl Caller {
         }
         match client.get(name).await {
             Ok(Some(value)) if is_value(index, &value) => Ok(()),
-            Ok(Some(value)) => Err(format!("{} read {value:?}", key(index))),
+            Ok(Some(value)) => Err(format!("key {} has the wrong value {value:?}", key(index))),
             Ok(None) => Err(format!("{} is missing", key(index))),
             Err(status) => Err(status.to_string()),
         }
     }
 }
 
-/// Measures one row.
+/// Runs one workload and returns its measurements.
 pub async fn measure(
     row: Row,
     cluster: &mut Cluster,
@@ -300,7 +301,7 @@ pub async fn measure(
     Ok(figures)
 }
 
-/// Stores all keys.
+/// Writes the initial value of every key before the measurements start.
 pub async fn preload(connections: &Connections, keys: u64, seed: u64) -> Outcome<()> {
     let mut callers = JoinSet::new();
     for first in 0..PRELOAD_CALLERS {

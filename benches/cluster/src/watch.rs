@@ -26,7 +26,7 @@ const STREAMS: usize = 100;
 /// How long to wait for outstanding events after the last put.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Maximum number of digits of the put number embedded in a value.
+/// Each written value contains the sequence number of its put, in at most this many digits.
 const DIGITS: usize = 10;
 
 /// A watch workload.
@@ -248,7 +248,7 @@ fn key(load: &Load, number: usize) -> String {
 /// Prints the table's caption and header.
 pub fn print_head(watchers: usize) {
     println!(
-        "\n{watchers} watchers; delays are from the answer to the writer to the last watcher's event\n"
+        "\n{watchers} watchers; each delay is the time from a write's response until the last watcher receives its event\n"
     );
     println!("| system | load | puts/s | events/s | p50 ms | p99 ms | server CPU us/event |");
     println!("|{}", "---|".repeat(7));

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-/// The `db_bench`-style key that most rows use: a big-endian number padded to 16 bytes.
+/// The `db_bench`-style key that most workloads use: a big-endian number padded to 16 bytes.
 pub type Key = [u8; 16];
 
 /// Returns the key with this index. Written keys contain only even numbers, which leaves the odd
@@ -11,7 +11,7 @@ pub fn key(index: u64) -> Key {
     padded(index * 2)
 }
 
-/// Returns a key that is never written, next to the one with this index.
+/// Returns a key that is never written, and that sorts next to the written key with this index.
 pub fn missing_key(index: u64) -> Key {
     padded(index * 2 + 1)
 }

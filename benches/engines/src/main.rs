@@ -82,7 +82,7 @@ fn compare(options: &Options) -> Outcome<()> {
                 let mut run = Run::new(kind, options, &values, seed);
                 let start = Instant::now();
                 run.stage(stage).map_err(|error| {
-                    format!("{}, {} and following: {error}", kind.name(), stage.rows[0].name)
+                    format!("{} failed in or after {}: {error}", kind.name(), stage.rows[0].name)
                 })?;
                 report.add(kind, &run.figures);
                 for (row, figure) in &run.figures {

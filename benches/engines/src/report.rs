@@ -30,14 +30,14 @@ impl Report {
             self.print_means(&measured);
         }
         self.print_figures(options, &measured);
-        println!("\n\\* promises less than the class of the row says");
+        println!("\n\\* this engine's writes are less durable than the workload requires");
     }
 
     fn print_ratios(&self, options: &Options, measured: &[Row]) {
         let others = options.engines.iter().filter(|kind| **kind != Kind::Kvstore);
         let names: Vec<_> = others.clone().map(|kind| kind.name()).collect();
         println!(
-            "\nHow many times as good kvstore is as each (more than 1 is better for kvstore):\n"
+            "\nPerformance of kvstore relative to each engine (a ratio above 1 favours kvstore):\n"
         );
         print_head("| row | writes | kvstore |", &names);
         for row in measured {
@@ -62,11 +62,15 @@ impl Report {
         for (name, rivals, marked) in [
             ("rocksdb-tuned", &RIVALS[..1], false),
             (
-                "the best of rocksdb-tuned, fjall and sled, without what is marked",
+                "the best of rocksdb-tuned, fjall and sled, excluding less durable results",
                 &RIVALS[..],
                 false,
             ),
-            ("the best of rocksdb-tuned, fjall and sled, with what is marked", &RIVALS[..], true),
+            (
+                "the best of rocksdb-tuned, fjall and sled, including less durable results",
+                &RIVALS[..],
+                true,
+            ),
         ] {
             let ratios: Vec<f64> =
                 measured.iter().filter_map(|row| against(row, rivals, marked)).collect();

@@ -1,10 +1,10 @@
 //! The interface that every benchmarked engine implements.
 
-/// The result of a step. Any failure ends the run.
+/// The result of a benchmark operation. Any error ends the benchmark.
 pub type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-/// The durability of a write when the call returns. Engines are compared only within the same
-/// class.
+/// The durability of a write when the call returns. Engines are compared only at the same
+/// durability level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
     /// In the page cache: survives `kill -9`, not a power loss.
@@ -38,8 +38,8 @@ pub trait Contestant: Send + Sync {
 
     fn delete(&self, key: &[u8], class: Class) -> Outcome<()>;
 
-    /// Passes the value to `visit`, with as few copies as the engine allows. Returns false if there
-    /// is none.
+    /// Passes the value of `key` to `visit`, with as few copies as the engine allows. Returns false
+    /// if the key does not exist.
     fn get(&self, key: &[u8], visit: &mut dyn FnMut(&[u8])) -> Outcome<bool>;
 
     /// Passes up to `limit` pairs to `visit`, in ascending order starting at `start`. Returns the

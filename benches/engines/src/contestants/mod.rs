@@ -1,4 +1,5 @@
-//! The engines behind one small trait. Each file explains the setup of its engine.
+//! Adapters that give all benchmarked engines a common trait. Each submodule explains how its
+//! engine is configured.
 
 mod contract;
 mod fjall;

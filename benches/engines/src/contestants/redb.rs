@@ -1,6 +1,6 @@
-//! redb, a copy-on-write B-tree, with one transaction per write and no compression. Page-cache rows
-//! use `Durability::None`, which keeps writes in process memory. Synced rows use `Immediate`, which
-//! calls fsync.
+//! The adapter for redb, a copy-on-write B-tree, with one transaction per write and no compression.
+//! Workloads with unsynced writes use `Durability::None`, which keeps writes in process memory.
+//! Workloads with synced writes use `Immediate`, which calls fsync.
 
 use std::path::Path;
 

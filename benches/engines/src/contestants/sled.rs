@@ -1,8 +1,8 @@
 //! sled 0.34, with its defaults, the common memory budget and no compression.
 //!
-//! sled is less durable than the other engines in both classes. An unflushed write stays in a
-//! process buffer for up to 500 ms instead of reaching the page cache, and a flush uses
-//! `sync_file_range`, which is weaker than fdatasync.
+//! sled is less durable than the other engines, for both synced and unsynced writes. An unflushed
+//! write stays in a process buffer for up to 500 ms instead of reaching the page cache, and a flush
+//! uses `sync_file_range`, which is weaker than fdatasync.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! The workloads, one per report row. A stage creates a database and measures several rows on it,
-//! for one engine at a time.
+//! The benchmark workloads. Each workload produces one row of the report. Workloads that share a
+//! database are grouped into a stage, which runs on one engine at a time.
 
 mod delete;
 mod fill;
@@ -16,7 +16,7 @@ use crate::contestants::{Budget, Class, Contestant, Kind, Outcome};
 use crate::keys::{Random, Values, key};
 use crate::options::Options;
 
-/// The unit of a row's result.
+/// The unit of a workload's result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
     /// Operations per second.
@@ -43,21 +43,21 @@ impl Unit {
     }
 }
 
-/// One line of the report.
+/// A benchmark workload, whose results form one row of the report.
 #[derive(Debug, Clone, Copy)]
 pub struct Row {
     pub name: &'static str,
-    /// The durability of the row's writes, or `None` for a read-only row.
+    /// The durability of the workload's writes, or `None` for a read-only workload.
     pub class: Option<Class>,
     pub unit: Unit,
 }
 
-/// Defines a throughput row for a write or mixed workload.
+/// Defines a write or mixed workload whose result is its throughput.
 const fn rate(name: &'static str) -> Row {
     Row { name, class: Some(Class::PageCache), unit: Unit::Rate }
 }
 
-/// Defines a throughput row for a read-only workload.
+/// Defines a read-only workload whose result is its throughput.
 const fn reads(name: &'static str) -> Row {
     Row { name, class: None, unit: Unit::Rate }
 }
@@ -87,19 +87,19 @@ pub const STAGES: &[Stage] = &[
     process::MEMORY,
 ];
 
-/// Returns all rows, in the order of the report.
+/// Returns all workloads, in the order of the report.
 pub fn all() -> impl Iterator<Item = Row> {
     STAGES.iter().flat_map(|stage| stage.rows).copied()
 }
 
-/// Runs one stage with one engine.
+/// Runs one stage (a group of workloads that share a database) on one engine.
 pub struct Run<'a> {
     pub kind: Kind,
     pub options: &'a Options,
     pub random: Random,
     pub values: Values,
     directory: PathBuf,
-    /// The results so far, by row name.
+    /// The results so far, by workload name.
     pub figures: Vec<(&'static str, f64)>,
 }
 
@@ -110,7 +110,7 @@ impl<'a> Run<'a> {
         Self { kind, options, random, values, directory, figures: Vec::new() }
     }
 
-    /// Measures the selected rows of the stage, and deletes the database.
+    /// Measures the workloads of `stage` that the user selected, then deletes the database.
     pub fn stage(&mut self, stage: &Stage) -> Outcome<()> {
         self.erase()?;
         (stage.run)(self)?;
@@ -132,7 +132,7 @@ impl<'a> Run<'a> {
         self.options.wants(row)
     }
 
-    /// Opens the database of the stage, with the common budget.
+    /// Opens the database with the memory budget that all engines get.
     fn open(&self) -> Outcome<Box<dyn Contestant>> {
         self.kind.open(&self.directory, self.options.budget)
     }
@@ -146,8 +146,8 @@ impl<'a> Run<'a> {
         self.figures.push((row, figure));
     }
 
-    /// Calls `work` with 0, 1, ... up to `count` times, or until the row's time limit. Records the
-    /// throughput.
+    /// Calls `work` with 0, 1, ... up to `count` times, or until the workload's time limit expires.
+    /// Records the throughput.
     fn measure(
         &mut self,
         row: &'static str,
@@ -165,7 +165,7 @@ impl<'a> Run<'a> {
     }
 
     /// Writes the keys with these indexes one by one, and records the throughput. If the time limit
-    /// is reached, writes the remaining keys in batches, so that later rows find every key.
+    /// is reached, writes the remaining keys in batches, so that later workloads find every key.
     fn fill(
         &mut self,
         db: &dyn Contestant,
@@ -202,5 +202,5 @@ pub fn expect(what: &str, found: u64, expected: u64) -> Outcome<()> {
     if found == expected {
         return Ok(());
     }
-    Err(format!("{what}: {found} instead of {expected}").into())
+    Err(format!("{what}: found {found}, expected {expected}").into())
 }

@@ -1,5 +1,5 @@
-//! Rows that need a separate process: crash recovery time and peak memory. The child process is
-//! this binary, run with the argument `child`.
+//! Benchmarks that need a separate process: crash recovery time and peak memory. The child process
+//! is this binary, run with the argument `child`.
 
 use std::process::Command;
 use std::time::Instant;
@@ -56,8 +56,9 @@ fn child(run: &Run<'_>, task: &str) -> Command {
     command
 }
 
-/// Returns a key count small enough to exist only in the WAL. With more keys, a flush would race
-/// with the kill, and some engines would have to replay their log while others would not.
+/// Returns how many keys to write before the kill: few enough that no engine flushes them to a
+/// table. With more keys, a flush would race with the kill, and some engines would have to replay
+/// their WAL while others would not.
 fn logged_keys(run: &Run<'_>) -> u64 {
     let bytes = run.options.budget.memtable_bytes as u64;
     run.options.keys.min(bytes / 2 / (16 + 100))

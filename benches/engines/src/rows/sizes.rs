@@ -1,4 +1,4 @@
-//! Larger values. There are fewer of them, so that the total bytes stay the same.
+//! Workloads with larger values. They write fewer keys, so that the total data size stays the same.
 
 use super::{Run, Stage, expect, rate, reads};
 use crate::contestants::Outcome;

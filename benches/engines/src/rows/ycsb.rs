@@ -9,8 +9,8 @@
 //! | D | 95 % | | 5 % | | | latest |
 //! | E | | | 5 % | 95 %, of 1 to 100 | | zipfian |
 //!
-//! All run on one database, in this order, first by one thread and then by four, without a pause in
-//! between.
+//! All workloads run back to back on one database in the order of this table, first with one thread
+//! and then with four threads.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -144,8 +144,8 @@ impl Client<'_> {
         }
     }
 
-    /// Returns a popular key. Popular keys are scattered over all keys; with `latest`, they are the
-    /// last inserted ones.
+    /// Picks an existing key from a Zipfian distribution. The most popular keys are scattered over
+    /// the key space or, if `latest` is set, are the most recently inserted keys.
     fn existing(&mut self, latest: bool) -> u64 {
         let rank = self.zipfian.next(&mut self.random);
         if latest {

@@ -58,7 +58,8 @@ pub(super) fn write(
         let name = table.number.table_name();
         link_or_copy(fs, &from.table_path(table.number), &directory.join(name))?;
     }
-    // Log positions are meaningless in another environment.
+    // Clear the WAL position, because the checkpoint may be installed on a node with a different
+    // WAL.
     if let Some(flushed) = &mut tree.flushed {
         flushed.log = Position::BEGINNING;
     }

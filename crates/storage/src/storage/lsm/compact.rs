@@ -1,9 +1,10 @@
 //! Runs compactions and installs their results as the current tree. `compaction::picker` chooses
 //! the work and decides what may run concurrently, and `compaction::job` performs the merge.
 //!
-//! Unlike RocksDB snapshots, views pin their own memtables and tables
-//! ([`Tree`](super::tree::Tree)), so a compaction does not retain old versions for them. A
-//! compaction only preserves the latest state, as of the clock of the last flushed write.
+//! Unlike RocksDB snapshots, our snapshots (views) keep their own memtables and tables alive
+//! ([`Tree`](super::tree::Tree)), so a compaction does not retain old key versions for them. A
+//! compaction preserves only the latest state, and checks expiry against the time of the last
+//! flushed write.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -44,7 +44,7 @@ pub(super) struct DeletedRanges {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The seqno of the last announced write.
+    /// The seqno of the last write that was passed to `DeletedRanges::begin`.
     announced: Seqno,
     deleted_ranges: Vec<DeletedRange>,
 }
@@ -53,10 +53,11 @@ struct State {
 struct DeletedRange {
     start: Vec<u8>,
     end: Vec<u8>,
-    /// The last announced seqno when the range was recorded. Keys put after this seqno are not in
-    /// the range, because each such put splits the range.
+    /// The seqno of the latest write when the range was recorded. The range contains no key that
+    /// was put later, because each later put splits the range around its key.
     watched: Seqno,
-    /// The first seqno at which the range is known to be empty; `None` while it is only watched.
+    /// The first seqno at which the range is known to be empty. `None` while the range is
+    /// tentative, until a second scan confirms that it is empty.
     since: Option<Seqno>,
     /// The approximate number of dead keys in the range.
     keys: usize,
@@ -73,8 +74,8 @@ impl DeletedRange {
 }
 
 impl DeletedRanges {
-    /// Announces `batch`, which is about to be inserted and whose last seqno is `last`. Batches
-    /// must be announced one at a time, in seqno order.
+    /// Removes the keys that `batch` puts from the cached empty ranges. Call this before inserting
+    /// each batch, one batch at a time and in seqno order. `last` is the batch's last seqno.
     pub(super) fn begin(&self, batch: &WriteBatch, last: Seqno) {
         let mut state = self.state.lock();
         state.announced = last;

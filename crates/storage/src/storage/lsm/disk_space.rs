@@ -1,8 +1,9 @@
 //! Rejects writes before the disk is completely full, because flushes, compactions and the log need
 //! some free space in order to reclaim more.
 //!
-//! To avoid a system call per write, each free-space query grants a **credit**: a fraction of the
-//! space above the reserve, which writes consume. Close to the reserve the credit is too small, and
+//! To avoid a system call per write, each free-space query grants a **credit**: the number of bytes
+//! that may be written before the next query. The credit is a fraction of the free space that
+//! exceeds the configured reserve. On a nearly full disk, the credit is too small for any write, so
 //! every write queries the file system.
 
 use std::path::Path;
@@ -12,16 +13,19 @@ use crate::storage::limits::reserve_for;
 use crate::storage::{Error, Result, WriteBatch};
 use crate::util::fs::{FileSystem, Operation};
 
-/// Disk bytes used per batch byte (log plus table) until the log is truncated.
+/// Each written byte uses this many bytes on disk, because it is stored both in the log and in a
+/// table until the log is truncated.
 const DISK_BYTES_PER_BYTE: u64 = 2;
 
-/// The credit is the free space divided by this number, because other processes use the disk too.
+/// Writes may use 1/`CREDIT_PARTS` of the unreserved free space before it is queried again. They
+/// get only a fraction because other processes use the disk too.
 const CREDIT_PARTS: u64 = 8;
 
-/// Maximum credit.
+/// Maximum number of disk bytes that writes may use between two free-space queries.
 const CREDIT_BYTES_MAX: u64 = 64 << 20;
 
-/// Minimum credit charged per write, so that one query covers at most about a thousand writes.
+/// Every write counts as at least this many bytes, so that free space is queried again after at
+/// most about a thousand writes.
 const COST_BYTES_MIN: u64 = 64 << 10;
 
 /// Checks that writes leave a reserve of free disk space.

@@ -135,7 +135,7 @@ impl Engine {
         self.id
     }
 
-    /// Returns the engine's owner id in the log.
+    /// Returns the id that tags this engine's records in the shared write-ahead log.
     pub(super) const fn owner(&self) -> Owner {
         Owner(self.id.0)
     }
@@ -193,7 +193,7 @@ impl Engine {
         !self.tree().sealed.is_empty()
     }
 
-    /// Reports the load of the tree to the pacer.
+    /// Reports the flush and compaction backlog to the write rate limiter.
     fn report_load(&self) {
         let tree = self.tree();
         let mut load = Load { sealed: tree.sealed.len(), ..Load::default() };
@@ -212,8 +212,8 @@ impl Engine {
         self.manifest.lock().poison().is_none()
     }
 
-    /// Seals the active memtable and starts a new one. The caller must hold the writer lock, and
-    /// all writes in the active memtable must be published.
+    /// Makes the active memtable immutable and starts a new memtable. The caller must hold the
+    /// writer lock, and all writes in the active memtable must already be visible to readers.
     pub(super) fn seal(&self, _writer: &mut Writer, log_end: Position) {
         self.replace_tree(|tree| tree.with_active(Arc::new(tree.active.next()), log_end));
     }
@@ -228,7 +228,7 @@ impl Engine {
         Seqno(self.durable.load(Ordering::Acquire))
     }
 
-    /// Fails if this engine or the environment is poisoned.
+    /// Fails if an earlier fatal error has disabled writes for this engine or for all engines.
     pub(super) fn check_alive(&self) -> Result<()> {
         self.failure.check()?;
         self.shared.failure.check()
@@ -238,7 +238,8 @@ impl Engine {
         !self.failure.is_set() && !self.shared.failure.is_set()
     }
 
-    /// Returns why this engine is poisoned. Environment-wide failures are not included.
+    /// Returns the fatal error that disabled this engine's writes, if any. Failures that affect all
+    /// engines are not included.
     pub(super) fn poison_cause(&self) -> Option<String> {
         self.failure.cause()
     }
@@ -280,7 +281,7 @@ impl Engine {
         self.aborted.load(Ordering::Acquire)
     }
 
-    /// Lets the next pick also consider compactions that only reclaim space.
+    /// Makes the compaction picker's next run also consider compactions that only reclaim space.
     pub(super) fn want_space(&self) {
         self.wants_space.store(true, Ordering::Release);
     }

@@ -64,15 +64,15 @@ struct EnvironmentState {
     /// Engines in the catalogue that could not be opened.
     damaged: CorruptEngines,
     threads: Vec<JoinHandle<()>>,
-    // Released last.
+    // Declared last, so that the directory stays locked until all other fields are dropped.
     _lock: DirLock,
 }
 
 impl Drop for EnvironmentState {
     fn drop(&mut self) {
         self.shared.queue.stop(std::mem::take(&mut self.threads));
-        // The queue has stopped, so nothing else references `shared`. A failure to close the log
-        // does not violate any durability guarantee.
+        // The background jobs have stopped, so nothing else references `shared`. A failure to close
+        // the log does not violate any durability guarantee.
         if let Some(shared) = Arc::get_mut(&mut self.shared)
             && let Some(log) = shared.log.take()
         {
@@ -114,7 +114,7 @@ impl LsmEnvironment {
         node.threads =
             threads.map_err(|error| Error::io("background thread startup", directory, error))?;
         for engine in node.shared.queue.engines() {
-            // Replay may have sealed memtables.
+            // Log replay may have filled memtables, which now need to be flushed.
             if engine.has_sealed() {
                 node.shared.queue.flush_due(engine.id());
             }
@@ -129,7 +129,7 @@ impl LsmEnvironment {
         self.node.shared.queue.space_due();
     }
 
-    /// Returns the engine behind the handles of `name`.
+    /// Returns the internal state of the engine called `name`, for tests.
     #[cfg(test)]
     pub(super) fn engine(&self, name: &str) -> Arc<Engine> {
         self.node.engine(name).expect("opens")

@@ -80,8 +80,8 @@ impl TableDirectory {
         Arc::new(Self { files, path, cache, uid_seed, next, garbage, removing, orphans })
     }
 
-    /// Returns the low bits of the engine's number, from the directory's name. Returns 0 if the
-    /// name has no number.
+    /// Returns the low 16 bits of the engine id, parsed from the directory's name. Returns 0 if the
+    /// name contains no id.
     pub(super) fn engine(&self) -> u16 {
         let name = self.path.file_name().and_then(|name| name.to_str());
         let number = name.and_then(EngineId::parse).map_or(0, |id| id.0 & u64::from(u16::MAX));
@@ -161,8 +161,8 @@ impl TableDirectory {
     }
 }
 
-/// A table's file number and metadata. The file is opened lazily, and becomes garbage when an
-/// obsolete table is dropped.
+/// A table's file number and metadata. The file is opened lazily. If the table has been removed
+/// from the manifest, dropping this value queues the file for deletion.
 #[derive(Debug)]
 pub(crate) struct TableFile {
     // Immutable.

@@ -58,8 +58,8 @@ impl Engine {
         self.shared.queue.flush_due(self.id());
     }
 
-    /// Seals the active memtable if it has received any write, even one that only advanced the
-    /// clock.
+    /// Makes the active memtable immutable if it has received any write, even an empty batch that
+    /// only advanced the clock used for key expiry.
     pub(super) fn seal_active(&self) {
         let mut writer = self.writer.lock();
         let tree = self.tree_owned();

@@ -107,14 +107,16 @@ impl Level {
         self.tables.is_empty()
     }
 
-    /// Returns the one table that may hold `key`. Not for level 0, where several may.
+    /// Returns the only table that may contain `key`. Must not be called on level 0, where several
+    /// tables may contain the key.
     #[inline]
     pub(crate) fn find(&self, key: &[u8]) -> Option<&Arc<TableFile>> {
         let table = self.tables.get(self.position(key))?;
         (*table.properties().smallest <= *key).then_some(table)
     }
 
-    /// Returns the index of the first table that is not entirely before `key`. Not for level 0.
+    /// Returns the index of the first table that is not entirely before `key`. Must not be called
+    /// on level 0, whose tables are not sorted by key.
     #[inline]
     pub(crate) fn position(&self, key: &[u8]) -> usize {
         debug_assert_eq!(self.heads.len(), self.tables.len(), "level 0 is not ordered by key");
@@ -131,7 +133,7 @@ impl Level {
         from + alike.partition_point(|table| Span::of(table).is_before(key))
     }
 
-    /// Returns the positions of the tables that may hold keys of `span`. Not for level 0.
+    /// Returns the indexes of the tables that overlap `span`. Must not be called on level 0.
     pub(crate) fn range(&self, span: Span<'_>) -> Range<usize> {
         let start = self.position(span.start);
         if span.end.is_none() {
@@ -141,7 +143,7 @@ impl Level {
         start..start + self.tables[start..].partition_point(reached)
     }
 
-    /// Returns the tables that may hold keys of `span`. Not for level 0.
+    /// Returns the tables that overlap `span`. Must not be called on level 0.
     pub(crate) fn overlapping(&self, span: Span<'_>) -> &[Arc<TableFile>] {
         &self.tables[self.range(span)]
     }

@@ -253,7 +253,7 @@ impl Merge {
     pub(super) fn skip_key(&mut self) -> Result<()> {
         debug_assert_eq!(self.direction, Direction::Forward);
         let Some((&first, others)) = self.order.split_first() else { return Ok(()) };
-        // The sources positioned on this key are at the front.
+        // The sources whose current entry has this key are at the front of `order`.
         let others = others.iter().take_while(|&&other| self.have_same_key(first, other)).count();
         for on_key in &self.order[..=others] {
             self.sources[on_key.source].next_key()?;

@@ -58,7 +58,7 @@ struct TableHandle {
     this: Weak<Self>,
     /// Changed under the ring's lock only.
     open: ArcSwapOption<OpenFile>,
-    /// The reference bit: true if the file was read since the hand last passed.
+    /// The CLOCK reference bit: true if the file was read since the last eviction sweep visited it.
     was_read: AtomicBool,
 }
 
@@ -107,7 +107,8 @@ impl Ring {
     /// Evicts handles until one more fits. Dropping the returned files closes them.
     fn evict_to_fit(&mut self, limit: usize) -> Vec<Arc<OpenFile>> {
         let mut closed = Vec::new();
-        // Allow only one sweep of second chances, so that concurrent reads cannot prevent eviction.
+        // Spare recently read files for only one sweep of the ring, because concurrent reads could
+        // otherwise prevent eviction forever.
         let mut chances = self.files.len();
         while self.files.len() >= limit {
             self.hand %= self.files.len();
@@ -164,7 +165,8 @@ fn unsupported() -> io::Error {
 impl File for TableHandle {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         self.with(|file| {
-            // A read from the page cache is cheaper than handing off the thread's other tasks.
+            // Try a non-blocking read from the page cache first. That is cheaper than moving this
+            // thread's async tasks to another thread, as a blocking read requires.
             if is_thread_shared() && file.try_read_cached(buffer, offset) {
                 return Ok(buffer.len());
             }

@@ -54,9 +54,9 @@ const COMPRESSED_LEVEL: usize = 2;
 
 impl TableOptions {
     /// Returns the default options for a table in `level`; `last` is true for the bottommost level.
-    /// As in Monkey (Dayan et al., SIGMOD '17), deeper levels get fewer filter bits, because a bit
-    /// spent on a small level saves more reads. The last level, where most lookups find their key,
-    /// gets 8.
+    /// As in Monkey (Dayan et al., SIGMOD '17), deeper levels get fewer Bloom filter bits per key,
+    /// because filter memory saves more reads in a small level. The last level, where most lookups
+    /// find their key, gets 8 bits per key.
     pub(crate) fn for_level(level: usize, last: bool) -> Self {
         let filter_bits_per_key = match level {
             _ if last && level > 0 => 8,

@@ -39,8 +39,8 @@ use crate::wal::{RecordRef, Wal};
 /// Name of the directory of the log.
 pub(super) const LOG_DIRECTORY: &str = "wal";
 
-/// Replay checks the memtable budget whenever it has replayed the budget divided by this number, in
-/// bytes.
+/// Log replay checks total memtable memory each time it has replayed 1/`BUDGET_CHECKS` of the
+/// memory limit.
 const BUDGET_CHECKS: usize = 64;
 
 type Engines = BTreeMap<EngineId, Arc<Engine>>;
@@ -173,9 +173,9 @@ fn replay(
         if engines.values().map(bytes).sum::<usize>() > budget
             && let Some(largest) = engines.values().max_by_key(|engine| bytes(engine))
         {
-            // Use the current record's position as the memtable's log end. The log then retains
-            // this record even if it is flushed, which is harmless because the next replay skips
-            // it.
+            // After the flush, the log is released only up to the start of the current record. The
+            // record thus stays in the log even if it was flushed, which is harmless because the
+            // next replay skips flushed records.
             largest.seal(&mut largest.writer.lock(), record.position);
             largest.flush_for_replay()?;
         }
@@ -216,8 +216,8 @@ impl Engine {
 
     /// Flushes the sealed memtables.
     fn flush_for_replay(&self) -> Result<()> {
-        // Orphans may occupy the last free disk space. Deleting them is safe, because the replayed
-        // records are consistent with the manifest.
+        // Delete unreferenced files first, because the flush may need their disk space. This is
+        // safe, because the records replayed so far are consistent with the manifest.
         self.directory.remove_orphans()?;
         self.flush_sealed()
     }

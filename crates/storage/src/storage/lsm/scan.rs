@@ -46,8 +46,8 @@ pub(super) struct TreeScan<G> {
     /// The merge iterator over the current piece (the subrange up to the next known deleted range).
     merge: Option<Merge>,
     deletions: Vec<Deletions>,
-    /// The start key and optional end key of the range that is left to scan after the current
-    /// piece.
+    /// The start key and optional end key of the range that is left to scan after skipping the next
+    /// known deleted range.
     left: Option<(Vec<u8>, Option<Vec<u8>>)>,
     moment: ReadPoint,
     direction: Direction,
@@ -122,7 +122,8 @@ impl<G> TreeScan<G> {
         Ok(())
     }
 
-    /// Advances to the next piece. Returns false if there is none.
+    /// Skips a known deleted range and continues the scan beyond it. Returns false if nothing is
+    /// left to scan.
     #[cold]
     fn next_piece(&mut self) -> Result<bool> {
         let Some((start, end)) = self.left.take() else { return Ok(false) };
@@ -160,7 +161,8 @@ impl<G> TreeScan<G> {
                 merge.advance()?;
                 continue;
             }
-            // For most entries the kind is enough, so the value need not be decoded.
+            // The entry's kind (put or tombstone) usually decides whether the scan returns it, so
+            // the value need not be decoded here.
             let is_shown = match ordinal.kind() {
                 Some(Kind::Delete) => false,
                 Some(Kind::Put) if self.deletions.is_empty() => true,

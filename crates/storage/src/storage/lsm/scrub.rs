@@ -73,7 +73,7 @@ mod tests {
             let mut batch = WriteBatch::new();
             batch.delete_range(b"x", b"y");
             for key in 0..keys {
-                // Hashes, so that compression does not shrink the table.
+                // Fill the values with hashes, so that compression does not shrink the table.
                 let word = |n: usize| xxhash_rust::xxh3::xxh3_64_with_seed(&n.to_le_bytes(), round);
                 let value: Vec<u8> =
                     (0..value_bytes / 8).flat_map(|n| word(n).to_le_bytes()).collect();

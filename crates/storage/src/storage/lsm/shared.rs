@@ -43,7 +43,7 @@ pub(super) struct Shared {
     /// Set after a log or catalogue failure, which makes all engines reject writes.
     pub(super) failure: Failure,
     seeds: AtomicU64,
-    /// The time origin for the pacers.
+    /// The instant from which the engines' write rate limiters measure time.
     pub(super) started: Instant,
 }
 

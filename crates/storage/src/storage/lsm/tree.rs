@@ -28,10 +28,10 @@ pub(super) struct SealedMemtable {
 #[derive(Debug)]
 pub(super) struct Tree {
     pub(super) active: Arc<Memtable>,
-    /// From the newest to the oldest.
+    /// The immutable memtables that are waiting to be flushed, newest first.
     pub(super) sealed: Vec<Arc<SealedMemtable>>,
     pub(super) version: Arc<Version>,
-    /// Shared by all trees of an engine.
+    /// The cache of key ranges known to be empty, shared by all `Tree` values of an engine.
     pub(super) deleted_ranges: Arc<DeletedRanges>,
 }
 
@@ -47,7 +47,7 @@ impl Tree {
         std::iter::once(&self.active).chain(self.sealed.iter().map(|sealed| &sealed.memtable))
     }
 
-    /// Returns the current read point: the last published seqno and the clock.
+    /// Returns the seqno and clock of the newest batch that is visible to readers.
     #[inline]
     pub(super) fn read_point(&self) -> ReadPoint {
         self.active.read_point()
@@ -62,8 +62,8 @@ impl Tree {
         Self { active, sealed, version, deleted_ranges }
     }
 
-    /// Returns a tree with the given version, without the sealed memtables that this version has
-    /// flushed.
+    /// Returns a tree that uses the tables of `version`, and omits the immutable memtables that
+    /// have been flushed to those tables.
     pub(super) fn with_version(&self, version: Arc<Version>) -> Self {
         let flushed = version.flushed().seqno;
         let waits = |sealed: &&Arc<SealedMemtable>| sealed.memtable.read_point().seqno > flushed;

@@ -35,9 +35,9 @@ pub(crate) const LAST_LEVEL: usize = LEVELS - 1;
 pub(crate) struct FlushPoint {
     /// All writes up to and including this seqno are in tables, and no later writes are.
     pub(crate) seqno: Seqno,
-    /// The clock after that write. Compaction must not expire entries by a later clock, because a
-    /// crash may lose the tail of the log and set the clock back. Entries dropped as expired would
-    /// then be wrongly missing.
+    /// The engine's clock after the last flushed write. Compaction must not use a later time to
+    /// decide which entries have expired, because a crash may lose the tail of the log and set the
+    /// clock back. Entries dropped as expired would then be wrongly missing.
     pub(crate) clock: Timestamp,
     /// The engine needs no log records before this position.
     pub(crate) log: Position,

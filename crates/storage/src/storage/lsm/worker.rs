@@ -56,7 +56,7 @@ pub(super) struct Queue {
 struct State {
     engines: BTreeMap<EngineId, Arc<Engine>>,
     flushes: VecDeque<EngineId>,
-    /// Served by the thread that only compacts level 0.
+    /// The engines that are queued for the dedicated level 0 compaction thread.
     level_zero: VecDeque<EngineId>,
     compactions: VecDeque<EngineId>,
     /// The engine of each running job.

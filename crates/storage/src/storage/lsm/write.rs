@@ -13,8 +13,8 @@ use crate::storage::{Durability, Error, Result, Seqno, WriteBatch};
 use crate::util::blocking::may_block;
 use crate::wal::{Level, Position};
 
-/// Cold entries (overwritten versions and reserved keys) may use up to 1/`COLD_PARTS_MIN` of the
-/// total memtable budget.
+/// Overwritten versions and reserved (metadata) keys may use up to 1/`COLD_PARTS_MIN` of the total
+/// memtable memory limit before they trigger a flush.
 const COLD_PARTS_MIN: usize = 12;
 
 impl Engine {
@@ -98,8 +98,8 @@ impl Engine {
             // Without a log, only a flush makes the write durable.
             return if self.known_durable() >= seqno { Ok(()) } else { self.flush() };
         };
-        // A write without a position was flushed or replayed from the log, so it is already
-        // durable.
+        // A write has no log position only if it was already flushed or was replayed from the log.
+        // In both cases it is already durable.
         if let Some(position) = position {
             log.commit(position, level).map_err(|error| self.shared.in_doubt(error))?;
         }

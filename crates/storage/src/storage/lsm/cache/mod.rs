@@ -48,7 +48,8 @@ use super::table::Lookups;
 /// A block larger than the budget divided by this number is not cached.
 const BLOCK_PARTS_MIN: usize = 4;
 
-/// Pinned bytes never reduce the capacity for blocks below the budget divided by this number.
+/// Cached blocks may always use at least 1/`FLOOR_PARTS` of the cache's capacity, regardless of how
+/// much memory open tables hold.
 const FLOOR_PARTS: usize = 4;
 
 /// An S3-FIFO cache for the blocks of all open tables.
@@ -71,7 +72,7 @@ pub(crate) struct CacheStatus {
     pub(crate) block_bytes: usize,
     /// Number of cached blocks.
     pub(crate) blocks: usize,
-    /// Bytes that open tables hold outside the queues.
+    /// Memory that open tables hold in addition to their cached blocks, in bytes.
     pub(crate) pinned_bytes: usize,
     /// Total number of blocks read from files. Hits are not counted, because readers would contend
     /// on the counter.
@@ -129,7 +130,7 @@ impl BlockCache {
     }
 }
 
-/// Bytes charged to a cache until this is dropped.
+/// A guard that counts memory against the cache's capacity until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct PinnedCharge {
     cache: Arc<BlockCache>,

@@ -4,14 +4,16 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Weak;
 
-/// Eviction starts with the small queue if it exceeds the budget divided by this number.
+/// Blocks are evicted from S3-FIFO's small queue first if that queue holds more than
+/// 1/`SMALL_PARTS` of the capacity.
 const SMALL_PARTS: usize = 10;
 
 /// Queue items of closed tables are purged once there are more than this many, and they make up
 /// more than half of all queue items.
 const STALE_MIN: usize = 1024;
 
-/// The queues' interface to the slots of one table. Called with the queue lock held.
+/// The interface through which eviction accesses one table's cached blocks. Its methods are called
+/// with the queue lock held.
 pub(super) trait Owner: fmt::Debug + Send + Sync {
     /// True if the table was closed, so that its blocks no longer count against the budget.
     fn is_closed(&self) -> bool;
@@ -19,7 +21,7 @@ pub(super) trait Owner: fmt::Debug + Send + Sync {
     /// Returns the saturating access count of block `index`, and decrements it if `spend` is set.
     fn usage(&self, index: u32, spend: bool) -> u8;
 
-    /// Empties slot `index`, and records `now` as its eviction number.
+    /// Evicts block `index`, and stores the current eviction counter `now` in the empty slot.
     fn evict(&self, index: u32, now: u32);
 
     /// Accounts for `bytes` that moved between queues, or were evicted if `to` is `None`.
@@ -43,10 +45,10 @@ struct Item {
 pub(super) struct Queues {
     small: VecDeque<Item>,
     main: VecDeque<Item>,
-    /// Bytes per queue, excluding closed tables.
+    /// Total size of the blocks in each queue, excluding blocks of closed tables.
     small_bytes: usize,
     main_bytes: usize,
-    /// Items of closed tables that are still queued.
+    /// Number of queue items that refer to blocks of closed tables.
     stale: usize,
     evictions: u64,
 }
@@ -133,8 +135,8 @@ impl Queues {
 
     /// Evicts until the blocks take at most `budget_bytes`.
     pub(super) fn shrink(&mut self, budget_bytes: usize) {
-        // Readers may access blocks as fast as they are requeued. To guarantee termination, ignore
-        // accesses after this many steps.
+        // Concurrent readers could keep accessing blocks, so that this loop requeues them forever.
+        // After this many steps, evict blocks even if they were accessed.
         let mut steps_left = 4 * (self.small.len() + self.main.len());
         while self.bytes() > budget_bytes {
             let from_small = self.small_bytes > budget_bytes / SMALL_PARTS || self.main.is_empty();

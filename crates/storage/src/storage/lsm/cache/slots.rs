@@ -21,13 +21,13 @@ const USAGE_MAX: u8 = 3;
 /// Per-block overhead: reference counts, the access count and the queue item.
 pub(super) const BLOCK_OVERHEAD_BYTES: usize = 64;
 
-/// The queue in which a block starts.
+/// Selects the S3-FIFO queue that a newly cached block enters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Priority {
     /// The small queue: the block must be accessed again to stay cached.
     Data,
-    /// The main queue, with the maximum access count. For filters and indexes, which serve many
-    /// keys.
+    /// The block enters the main queue with the maximum access count. Used for filter and index
+    /// blocks, because each of them serves many keys.
     Meta,
 }
 
@@ -61,7 +61,8 @@ impl<T> CachedBlock<T> {
     }
 }
 
-/// The slots of one table and one kind of block. Dropping it takes its blocks out of the cache.
+/// The cache slots for one table's blocks of one kind (data, filter or index), with one slot per
+/// block. Dropping the slots removes those blocks from the cache.
 #[derive(Debug)]
 pub(crate) struct Slots<T: std::fmt::Debug + Send + Sync + 'static> {
     cache: Arc<BlockCache>,
@@ -86,7 +87,8 @@ struct Inner<T> {
 #[derive(Debug)]
 struct Slot<T> {
     block: ArcSwapOption<CachedBlock<T>>,
-    /// The eviction number at which the block was last evicted or rejected; 0 if never.
+    /// The value of the cache's eviction counter when this block was last evicted or denied
+    /// admission, or 0 if that never happened.
     evicted: AtomicU32,
 }
 
@@ -151,8 +153,9 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
             self.cache.reads.fetch_add(1, Ordering::Relaxed);
             Ok(self.insert(index, block, bytes))
         };
-        // The in-flight list and this thread hold one reference each. A third belongs to another
-        // reader, which this thread may have to wait for.
+        // The list of in-flight reads and this thread each hold one reference to the read. A third
+        // reference means that another thread is reading the block, so this thread may have to
+        // wait.
         let result = if Arc::strong_count(&shared) > 2 {
             may_block(|| shared.get_or_init(load))
         } else {
@@ -289,6 +292,6 @@ impl<T> std::ops::Deref for PinnedBlock<T> {
 
     #[inline]
     fn deref(&self) -> &T {
-        self.0.as_ref().expect("only made from a slot that is not empty").block()
+        self.0.as_ref().expect("a pinned block comes from a non-empty cache slot").block()
     }
 }

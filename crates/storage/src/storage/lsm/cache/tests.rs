@@ -10,7 +10,7 @@ use super::{BlockCache, Priority, Slots};
 use crate::storage::Error;
 
 const BLOCK_BYTES: usize = 1000;
-/// The charge for a block of `BLOCK_BYTES`.
+/// The cache capacity that a block of `BLOCK_BYTES` consumes, including overhead.
 const CHARGE: usize = BLOCK_BYTES + super::slots::BLOCK_OVERHEAD_BYTES;
 
 fn slots(cache: &Arc<BlockCache>, count: u32) -> Slots<u32> {
@@ -113,7 +113,7 @@ fn closing_a_table_gives_its_bytes_back() {
     }
     let status = cache.status();
     assert_eq!((status.blocks, status.block_bytes), (10, 10 * CHARGE));
-    // Items of closed tables do not pile up for ever.
+    // The eviction queues must not accumulate entries for closed tables.
     let queued = cache.queues.lock().items();
     assert!(queued < 3000, "{queued} items");
     assert!((0..10).all(|index| !misses(&kept, index)));

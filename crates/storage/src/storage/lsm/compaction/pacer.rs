@@ -59,7 +59,7 @@ impl Default for PacerOptions {
 pub(crate) struct Load {
     /// Tables in level 0.
     pub(crate) l0_tables: usize,
-    /// The debt, as the picker's `debt_bytes` estimates it.
+    /// Pending compaction bytes, as estimated by the picker's `debt_bytes`.
     pub(crate) debt_bytes: u64,
     /// Sealed memtables that are not flushed.
     pub(crate) sealed: usize,
@@ -70,7 +70,7 @@ pub(crate) struct Load {
 pub(crate) enum Cause {
     /// Level 0 has too many tables.
     LevelZero,
-    /// The compaction debt is too high.
+    /// Too many bytes are waiting to be compacted.
     Debt,
     /// Too many memtables are waiting to be flushed.
     Memtables,
@@ -83,7 +83,8 @@ pub(crate) enum Admission {
     Now,
     /// Write after this delay, or as soon as throttling ends ([`Pacer::rate`]).
     After(Duration),
-    /// Wait for the next load report, then request admission again.
+    /// Writes are stopped. Wait until the engine reports a changed flush or compaction backlog,
+    /// then request admission again.
     Stop,
 }
 
@@ -128,7 +129,7 @@ const UNLIMITED: u64 = u64::MAX;
 const STOPPED: u64 = 0;
 
 impl Pacer {
-    /// Admits everything until a load is reported.
+    /// Creates a rate limiter that delays no writes until the engine reports a backlog.
     pub(crate) fn new(options: PacerOptions) -> Self {
         assert!(
             options.l0_soft < options.l0_hard && options.l0_hard <= options.l0_stop,
@@ -139,7 +140,7 @@ impl Pacer {
         Self { options, rate: AtomicU64::new(UNLIMITED), state: Mutex::default() }
     }
 
-    /// Updates the rate for the given load.
+    /// Recomputes the write rate limit from the flush and compaction backlog.
     pub(crate) fn report(&self, load: Load) {
         let (cause, pressure) = self.options.pressure(load);
         let rate = match cause {
@@ -177,7 +178,8 @@ impl Pacer {
         }
         let start = state.passed_at.max(now);
         state.passed_at = start + duration_of(bytes, rate);
-        // A write waits only for earlier bytes. Its own bytes delay the next write.
+        // A write's delay depends only on the size of earlier writes. The size of this write delays
+        // the next write.
         let delay = start.saturating_sub(now);
         if delay < DELAY_MIN {
             return Admission::Now;
@@ -200,8 +202,8 @@ impl Pacer {
 }
 
 impl PacerOptions {
-    /// Returns the highest pressure, from 0 to 1, and its cause. The cause is `None` if the
-    /// pressure is 0.
+    /// Returns how strongly to throttle writes, from 0 (not at all) to 1 (maximum), and the backlog
+    /// that causes the throttling. The cause is `None` if writes are not throttled.
     #[expect(clippy::cast_precision_loss, reason = "a ratio")]
     fn pressure(&self, load: Load) -> (Option<Cause>, f64) {
         let grows = |value: u64, soft: u64, hard: u64| {
@@ -290,7 +292,7 @@ mod tests {
         assert_eq!(pacer.admit(MIB, at(1000)), Admission::Now);
         assert_eq!(pacer.admit(MIB, at(1000)), Admission::After(Duration::from_millis(500)));
         assert_eq!(pacer.admit(MIB, at(1200)), Admission::After(Duration::from_millis(800)));
-        // Idle time does not accumulate credit.
+        // An idle period does not allow a burst above the rate limit afterwards.
         assert_eq!(pacer.admit(MIB, at(9000)), Admission::Now);
         let stalls = pacer.stalls(Cause::LevelZero);
         assert_eq!((stalls.delays, stalls.delayed.as_millis(), stalls.stops), (2, 1300, 0));

@@ -26,7 +26,7 @@ use crate::storage::Seqno;
 use crate::storage::lsm::key::{InternalEntry, Kind, SEQNO_MAX};
 use crate::util::time::Timestamp;
 
-/// The seqno and clock at which a reader reads.
+/// A reader's snapshot: the newest seqno it sees, and the time it uses to check expiry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ReadPoint {
     /// The newest visible seqno.
@@ -35,19 +35,20 @@ pub(crate) struct ReadPoint {
     pub(crate) clock: Timestamp,
 }
 
-/// The read points that a compaction must preserve: those of the open views, and the present.
+/// The snapshots that a compaction must preserve: one per open view, plus the latest state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Readers {
-    /// From the oldest to the newest; the last one is the present.
+    /// The snapshots, oldest first. The last element is the latest state, which sees every write.
     moments: Vec<ReadPoint>,
 }
 
-/// The writes that are visible at one read point but not at the previous one.
+/// A snapshot stripe, as in RocksDB: the writes that one snapshot sees and the previous snapshot
+/// does not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Stripe(usize);
 
 impl Stripe {
-    /// The stripe that every reader sees.
+    /// The writes up to the oldest snapshot, which every reader sees.
     const OLDEST: Self = Self(0);
 }
 
@@ -57,12 +58,13 @@ impl Readers {
     /// [`FlushPoint::clock`](crate::storage::lsm::version::FlushPoint). An older view never has a
     /// later clock than a newer view.
     pub(crate) fn new(views: &[ReadPoint], clock: Timestamp) -> Self {
-        // Clamp to the flushed clock, because a view's clock may come from log records that a crash
-        // can lose.
+        // Never expire entries by a time later than that of the last flushed write. A view's clock
+        // may come from unflushed log records, and a crash that loses them sets the clock back.
         let view = |view: &ReadPoint| ReadPoint { clock: view.clock.min(clock), ..*view };
         let mut moments: Vec<_> = views.iter().map(view).collect();
         moments.push(ReadPoint { seqno: SEQNO_MAX, clock });
-        // Of read points with the same seqno, keep the earliest clock, which sees the most entries.
+        // If several snapshots have the same seqno, keep the snapshot with the earliest clock,
+        // because the fewest entries have expired for it.
         moments.sort_unstable_by_key(|moment| (moment.seqno, moment.clock));
         moments.dedup_by_key(|moment| moment.seqno);
         Self { moments }
@@ -133,8 +135,8 @@ impl<'a> KeyRules<'a> {
         let has_newer = self.newer.replace(stripe) == Some(stripe);
         let newer_deletions = self.covering.partition_point(|&deletion| deletion > entry.seqno);
         let (newer, older) = self.covering.split_at(newer_deletions);
-        // Among the range deletions that are newer than this version, only the oldest needs
-        // checking: if any of them is in this version's stripe, the oldest is too.
+        // A newer range deletion hides this version from all readers if no snapshot lies between
+        // the two. Checking the oldest such deletion is enough, because its seqno is closest.
         if has_newer || newer.last().is_some_and(|&seqno| self.readers.stripe(seqno) == stripe) {
             return None;
         }
@@ -217,7 +219,8 @@ mod tests {
             (&[(9, 0)], 0, "9= 7= 5=", &[], DEEPER, "9="),
             (&[(4, 0)], 0, "9= 7= 5=", &[], DEEPER, "9="),
             (&[(5, 0), (7, 0)], 0, "9= 7= 5=", &[], DEEPER, "9= 7= 5="),
-            // Seqno zero: only in the last level, only for values that every reader sees.
+            // A value's seqno is reset to zero only in the last level, and only if every reader
+            // sees the value.
             (&[], 0, "9= 7=", &[], LAST, "0="),
             (&[(8, 0)], 0, "9= 7=", &[], LAST, "9= 0="),
             // Tombstones are dropped in the last level, if every reader sees them.

@@ -32,7 +32,8 @@ pub fn manifest_edit(data: &[u8]) {
 pub fn manifest(data: &[u8]) {
     check_recovery(data);
     let mut sealed = data.to_vec();
-    // Repair the checksums, but keep the input's snapshot end offset.
+    // Recompute the checksums so that the fuzz input passes validation, but leave the header's
+    // `snapshot_end` field as the fuzzer chose it.
     let Some(header) = sealed.first_chunk_mut::<HEADER_BYTES>() else { return };
     let snapshot_end = header[24..].first_chunk().map_or(0, |end| u64::from_le_bytes(*end));
     let made_steps = u16::from(header[14] & 1);
@@ -58,13 +59,13 @@ fn check_recovery(bytes: &[u8]) {
     let found = match Manifest::open(&directory(&fs)) {
         Ok(mut manifest) => {
             let found = manifest.version().snapshot();
-            manifest.commit(&VersionEdit::default()).expect("what was opened takes an edit");
+            manifest.commit(&VersionEdit::default()).expect("an open manifest accepts edits");
             found
         }
         Err(Error::Corruption { .. }) => return,
-        Err(error) => panic!("neither opened nor refused: {error}"),
+        Err(error) => panic!("opening the manifest failed with a non-corruption error: {error}"),
     };
-    let again = Manifest::open(&directory(&fs.restart(0))).expect("it opens again");
+    let again = Manifest::open(&directory(&fs.restart(0))).expect("the manifest reopens");
     assert_eq!(again.version().snapshot(), found, "reopening gives the same version");
 }
 

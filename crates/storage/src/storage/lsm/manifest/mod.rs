@@ -62,7 +62,8 @@ use crate::util::fs::{File, Operation, is_disk_full, replace_file};
 /// Name of the file that names the manifest in use.
 pub(super) const CURRENT: &str = "CURRENT";
 
-/// Minimum size for a rollover. Small in tests, so that they exercise rollovers.
+/// A manifest smaller than this is never replaced by a new file with a fresh snapshot. The limit is
+/// small in tests, so that they exercise this rollover.
 const REWRITE_BYTES_MIN: u64 = if cfg!(test) { 1 << 10 } else { 64 << 10 };
 
 /// The manifest is rolled over when it is this many times as large as its snapshot.
@@ -78,7 +79,7 @@ pub(crate) struct Manifest {
     version: Arc<Version>,
     current: CurrentFile,
     rewrite_bytes_min: u64,
-    /// The failure that poisoned the manifest, if any.
+    /// The fatal error after which the manifest rejects all commits, if any.
     poison: Option<String>,
 }
 
@@ -124,7 +125,7 @@ impl Manifest {
         &self.version
     }
 
-    /// Returns the failure that poisoned the manifest, if any.
+    /// Returns the fatal error after which the manifest rejects all commits, if any.
     pub(crate) fn poison(&self) -> Option<&str> {
         self.poison.as_deref()
     }

@@ -51,7 +51,7 @@ const ALIGNMENT: usize = 8;
 /// Space is preallocated in multiples of this size.
 pub(super) const RESERVE_BYTES: u64 = 64 << 10;
 
-/// Size of a sync mark.
+/// Size of a sync mark, the empty record that is written after each synced edit.
 pub(super) const MARK_BYTES: usize = record_bytes(0);
 
 const MAGIC: [u8; 8] = *b"kvs-lsmm";
@@ -68,11 +68,11 @@ const fn record_bytes(body: usize) -> usize {
 /// The fields of a header, except for the number of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
-    /// The low bits of the engine's number.
+    /// The low 16 bits of the id of the engine that owns the manifest.
     pub(super) engine: u16,
     /// Initial file size, in units of [`RESERVE_BYTES`].
     pub(super) initial_steps: u16,
-    /// Where the snapshot ends.
+    /// The file offset at which the manifest's initial snapshot ends.
     pub(super) snapshot_end: u64,
 }
 
@@ -118,7 +118,8 @@ fn decode_header(bytes: &[u8], number: FileNumber) -> Result<Header, RecordCorru
     Err((0, format!("the header is corrupt or does not belong to manifest {}", number.0)))
 }
 
-/// Appends a record to `bytes`, which begins at file offset `start`. An empty body produces a mark.
+/// Appends a record to the buffer `bytes`, which begins at file offset `start`. An empty body
+/// produces a sync mark, which states that all earlier records are durable.
 pub(super) fn put(bytes: &mut Vec<u8>, number: FileNumber, start: u64, body: &[u8]) {
     let at = bytes.len();
     let length = u32::try_from(body.len()).expect("an edit is smaller than 4 GiB");
@@ -161,7 +162,7 @@ fn record_at(bytes: &[u8], number: FileNumber, offset: usize) -> Option<&[u8]> {
 pub(super) struct Records<'a> {
     /// Offset and body of every edit.
     pub(super) edits: Vec<(usize, &'a [u8])>,
-    /// Where the snapshot ends.
+    /// The file offset at which the manifest's initial snapshot ends.
     pub(super) snapshot_end: usize,
     /// The end offset of the last valid record.
     pub(super) end: usize,

@@ -60,9 +60,9 @@ pub(crate) struct RecoveredManifest {
     pub(crate) number: FileNumber,
     /// The recovered version. Its tables have not been checked to exist.
     pub(crate) version: Version,
-    /// Where its snapshot ends.
+    /// The file offset at which the manifest's initial snapshot ends.
     pub(crate) snapshot_end: u64,
-    /// Where its last edit ends.
+    /// The file offset at which the manifest's last valid record ends.
     pub(crate) end: u64,
     /// Length of the torn tail after `end`, which the next open zeroes.
     pub(crate) torn: usize,

@@ -163,7 +163,7 @@ enum Memory {
 // SAFETY: a chunk only exposes the address of memory that it owns, and ownership moves with the
 // chunk.
 unsafe impl Send for Chunk {}
-// SAFETY: as above.
+// SAFETY: a shared reference to a chunk only exposes the address of memory that the chunk owns.
 unsafe impl Sync for Chunk {}
 
 impl Chunk {

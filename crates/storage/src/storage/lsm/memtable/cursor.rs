@@ -1,9 +1,9 @@
 //! A bidirectional, bounded cursor over a memtable.
 //!
-//! For flushes, the cursor yields every entry, published or not. For scans, it yields only the
-//! newest version of each key that is visible at a given seqno. The cursor holds a sorted copy of
-//! one leaf at a time. Missing later insertions into that leaf is harmless, because they are too
-//! new to be visible to the cursor.
+//! For flushes, the cursor yields every entry, including entries that readers cannot see yet. For
+//! scans, it yields only the newest version of each key that is visible at a given seqno. The
+//! cursor holds a sorted copy of one skiplist leaf at a time. The copy lacks later insertions into
+//! that leaf, which is harmless because they are too new to be visible to the cursor.
 //!
 //! A hot key can have thousands of versions in one memtable. The cursor steps over the first few,
 //! and then seeks past the rest in the skiplist.
@@ -31,7 +31,7 @@ pub(in crate::storage::lsm) struct MemtableCursor<T> {
     /// The seqno to read at. `None` yields every version.
     at: Option<Seqno>,
     run: Run,
-    /// The position in `run`.
+    /// The cursor's index in `run`, the sorted copy of the current skiplist leaf.
     position: usize,
     /// The arena offset of the current entry, or `None` if the cursor is unpositioned.
     place: Option<ArenaOffset>,

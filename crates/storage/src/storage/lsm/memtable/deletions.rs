@@ -24,13 +24,13 @@ pub(in crate::storage::lsm) struct Run {
     pub(in crate::storage::lsm) fragments: RangeDeletions,
 }
 
-/// An immutable snapshot of the runs.
+/// An immutable snapshot of a memtable's range deletions, grouped into sorted runs.
 pub(in crate::storage::lsm) type Runs = Arc<Vec<Arc<Run>>>;
 
 /// The range deletions of one memtable, as a copy-on-write list of runs.
 #[derive(Debug)]
 pub(super) struct Deletions {
-    /// False while there are no runs, so that readers can skip loading `runs`.
+    /// False while there are no range deletions, so that readers can skip loading `runs`.
     any: AtomicBool,
     runs: ArcSwap<Vec<Arc<Run>>>,
 }
@@ -50,7 +50,8 @@ impl Deletions {
         let fragments = RangeDeletions::fragment(&deletions);
         runs.push(Arc::new(Run { deletions, fragments }));
         self.runs.store(Arc::new(runs));
-        // Relaxed is enough, because publishing the batch makes this store visible.
+        // Relaxed ordering is enough, because readers synchronise with the later store that makes
+        // the batch visible.
         self.any.store(true, Ordering::Relaxed);
     }
 
@@ -64,7 +65,7 @@ impl Deletions {
         runs.iter().filter_map(|run| run.fragments.newest_covering(key, at)).max()
     }
 
-    /// Returns a snapshot of the current runs.
+    /// Returns a snapshot of the current range deletions.
     pub(super) fn runs(&self) -> Runs {
         self.runs.load_full()
     }

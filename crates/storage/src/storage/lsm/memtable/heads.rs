@@ -9,10 +9,12 @@
 use crate::storage::RESERVED_PREFIX;
 use crate::storage::lsm::key::common_prefix;
 
-/// Minimum number of sampled keys of a kind needed to estimate their common prefix.
+/// Minimum number of sampled keys needed to estimate a common prefix. Reserved (metadata) keys and
+/// ordinary keys are counted separately.
 const KEYS_MIN: usize = 8;
 
-/// Computes key heads, skipping the prefix that most keys share.
+/// Abbreviates keys to 64-bit integers for fast comparison, omitting the prefix that most keys
+/// share.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Heads {
     /// The common prefix of reserved keys, and the common prefix of ordinary keys.
@@ -20,8 +22,8 @@ pub(super) struct Heads {
 }
 
 impl Heads {
-    /// Chooses, for each kind of key, the prefix shared by the middle half of the sampled keys.
-    /// `sample` must be sorted.
+    /// Chooses the prefix shared by the middle half of the sampled keys, separately for reserved
+    /// (metadata) keys and for ordinary keys. `sample` must be sorted.
     pub(super) fn from_sample(sample: &[&[u8]]) -> Self {
         let (reserved, others) = sample.split_at(sample.partition_point(|key| !is_ordinary(key)));
         let shared = [reserved, others].map(|keys| {

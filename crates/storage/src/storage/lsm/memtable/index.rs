@@ -6,28 +6,28 @@
 //! so that a probe rarely loads the wrong node. A key keeps its slot, and a newer entry overwrites
 //! the older entry's offset.
 //!
-//! The table starts small, because a server has many engines and most may be idle. When the table
-//! is full, a larger table replaces it. Each of these tables is called a **generation**. The final
-//! key count, and thus the size of the last generation, is extrapolated from the fraction of the
-//! memtable used so far. Each generation has about four times the slots of its predecessor, and the
-//! last has as many as are needed.
+//! The hash table starts small, because a server has many engines and most may be idle. When the
+//! table is full, a larger table replaces it. Each of these tables is called a **generation**. The
+//! final key count is extrapolated from the fraction of the memtable used so far. Each table has
+//! about four times the slots of its predecessor, except that the last table is sized for that
+//! final key count.
 //!
 //! Rehashing is incremental, so that no write stalls: each write migrates a few keys, and migration
-//! ends long before the new generation is full. Until then, a key that is not in the new generation
-//! uses its slot in the old generation. Migrated keys also stay in the old generation until the
-//! memtable is dropped, for readers that still use it.
+//! ends long before the new hash table is full. Until then, a key that is not in the new table uses
+//! its slot in the old table. Migrated keys also stay in the old table until the memtable is
+//! dropped, because readers may still be using the old table.
 //!
 //! # Concurrent readers
 //!
-//! The writer links a node into the skiplist, stores its offset here (release), and then publishes
-//! the entry. If an entry is visible to a reader, the reader has loaded a read point that was
-//! published after that store, so the reader finds that entry or a newer version in this index. The
-//! switch to a new generation happens before any entry that exists only in that generation is
-//! published.
+//! The writer links a node into the skiplist, stores its offset here (release), and then makes the
+//! entry visible by advancing the memtable's seqno. A reader that has loaded that seqno also sees
+//! the stored offset, so it finds that entry or a newer version in this index. During a resize, the
+//! index switches to the new hash table before any entry that exists only in the new table becomes
+//! visible.
 //!
-//! A reader that checks the new generation and then the old generation misses nothing. A key that
-//! migrates between the two checks is still in the old generation, with its entry as of the
-//! migration, and any newer entry is published later.
+//! A reader that checks the new hash table and then the old table misses nothing. If a key migrates
+//! between the two checks, the old table still has the key's entry as of the migration, and any
+//! later entry is too new for this reader.
 //!
 //! # Bounds
 //!
@@ -43,30 +43,31 @@ use super::arena::ArenaOffset;
 use crate::storage::lsm::key::KeyHash;
 use crate::util::interleave;
 
-/// Number of slots in the first generation. Small in tests, to exercise growth.
+/// Initial number of slots in the hash table. Small in tests, to exercise growth.
 const SLOTS_MIN: usize = if cfg!(test) { 8 } else { 64 };
 
-/// Approximate growth factor between generations, except for the last.
+/// Approximate factor by which the hash table grows in each resize, except for the last resize.
 const GROWTH: usize = 4;
 
-/// Maximum number of generations, more than any memtable needs. Each generation has at least twice
-/// the slots of its predecessor, or more offset bits.
+/// Maximum number of hash tables that resizing may allocate, more than any memtable needs. Each
+/// resize at least doubles the slot count, or widens the arena offset stored in each slot.
 const GENERATIONS: usize = 40;
 
 /// Maximum number of slots that one lookup probes. At a load factor of 3/4, clusters of a few
 /// hundred slots occur by chance. Small in tests, so that the limit is often exceeded.
 const PROBES_MAX: usize = if cfg!(test) { 8 } else { 1024 };
 
-/// Minimum number of offset bits in a slot, enough to address 128 MiB. Small in tests, so that
-/// offsets outgrow them.
+/// Minimum number of bits that a slot uses for the arena offset, enough to address 128 MiB. Small
+/// in tests, so that they exercise the resize that widens the offsets.
 const OFFSET_BITS_MIN: u32 = if cfg!(test) { 8 } else { 24 };
 
-/// A probe limit overflow does not grow the table if fewer than 1/SPARSE of its slots are occupied.
+/// An insertion that exceeds the probe limit grows the hash table only if at least 1/`SPARSE` of
+/// the slots are occupied.
 const SPARSE: usize = 16;
 
-/// Number of old slots that each write migrates. Two slots per write would already finish the
-/// migration in time, because filling a new generation takes at least as many writes as the old
-/// generation has keys. Small in tests, to prolong migration.
+/// Number of slots that each write migrates from the old hash table during a resize. Even two slots
+/// per write would finish before the new table is full, because filling it takes at least as many
+/// writes as the old table has keys. Small in tests, to prolong migration.
 const MIGRATION_BATCH_SLOTS: usize = if cfg!(test) { 4 } else { 64 };
 
 /// An arena offset and a hash tag, or zero if the slot is free.
@@ -91,9 +92,10 @@ pub(super) struct Index {
     last_place: u64,
     generations: [OnceLock<Generation>; GENERATIONS],
     // Only the writer modifies the fields below.
-    /// Twice the index of the current generation, plus one while keys are migrating into it.
+    /// Bit 0 is set while a resize is migrating keys. The higher bits hold the index of the current
+    /// hash table.
     state: AtomicUsize,
-    /// Number of slots of the previous generation that have been migrated.
+    /// Number of slots of the old hash table that the current resize has migrated.
     moved: AtomicUsize,
     keys: AtomicUsize,
     bytes: AtomicUsize,
@@ -125,7 +127,7 @@ impl Index {
     /// Finds the newest entry of a key. `is_key` checks whether a candidate entry has that key.
     #[inline]
     pub(super) fn find(&self, hash: KeyHash, is_key: impl Fn(ArenaOffset) -> bool) -> IndexLookup {
-        // Acquire makes the generation's content visible.
+        // Acquire ordering makes the contents of the current hash table visible to this thread.
         let state = self.state.load(Ordering::Acquire);
         let Some(generation) = self.generations[state / 2].get() else {
             return IndexLookup::Nothing;
@@ -155,8 +157,8 @@ impl Index {
     /// Returns the result for a key that is not in the index.
     #[inline]
     fn miss_result(&self) -> IndexLookup {
-        // Relaxed is enough: if an omitted entry is visible to a reader, the reader has loaded a
-        // read point that was published after this flag was set.
+        // Relaxed ordering is enough, because the writer sets `partial` before it advances the
+        // memtable's seqno. A reader that can see an unindexed entry therefore also sees the flag.
         if self.partial.load(Ordering::Relaxed) {
             IndexLookup::Unknown
         } else {
@@ -208,8 +210,8 @@ impl Index {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns the current generation. Grows the table first if it is full, or if its slots have
-    /// too few offset bits to store `place`.
+    /// Returns the current hash table. Grows the table first if it is full, or if its slots have
+    /// too few bits to store the arena offset `place`.
     fn ensure_capacity(
         &self,
         place: ArenaOffset,
@@ -226,8 +228,8 @@ impl Index {
         }
     }
 
-    /// Switches to the next generation and starts migrating keys into it. `place` is the arena
-    /// offset of the newest entry.
+    /// Switches to a new hash table and starts migrating keys into it. `place` is the arena offset
+    /// of the newest entry.
     fn grow(&self, place: ArenaOffset, hash_of: impl Fn(ArenaOffset) -> KeyHash) -> &Generation {
         while self.migrate_batch(&hash_of).is_some() {}
         let current = self.state.load(Ordering::Relaxed) / 2;
@@ -236,13 +238,14 @@ impl Index {
         };
         let larger = self.make(current + 1, self.next_slots(old.slots.len(), place), place);
         self.moved.store(0, Ordering::Relaxed);
-        // Release publishes the new generation and the content of the previous generation.
+        // Release ordering makes both the new hash table and the old table's contents visible to
+        // readers.
         self.state.store((current + 1) * 2 + 1, Ordering::Release);
         larger
     }
 
-    /// Migrates a few keys into the current generation. Returns the old generation if migration is
-    /// still incomplete.
+    /// Migrates a few keys from the old hash table to the current table. Returns the old table if
+    /// migration is still incomplete.
     #[inline]
     fn migrate_batch(&self, hash_of: impl Fn(ArenaOffset) -> KeyHash) -> Option<&Generation> {
         let state = self.state.load(Ordering::Relaxed);
@@ -254,7 +257,7 @@ impl Index {
         let (moved, rest) = old.slots.split_at(self.moved.load(Ordering::Relaxed));
         let next = &rest[..rest.len().min(MIGRATION_BATCH_SLOTS)];
         let places = next.iter().filter_map(|slot| old.place(slot.load(Ordering::Relaxed)));
-        // Compute all hashes first, so that the cache misses for the nodes overlap.
+        // Compute all hashes first, so that the CPU can load the keys from memory in parallel.
         let hashed: Vec<_> = places.map(|place| (place, hash_of(place))).collect();
         for (place, hash) in hashed {
             if new.put(place, hash, |_| false).is_err() {
@@ -266,14 +269,14 @@ impl Index {
             self.moved.store(moved.len() + next.len(), Ordering::Relaxed);
             return Some(old);
         }
-        // Release publishes all migrated keys and the `partial` flag.
+        // Release ordering makes all migrated keys and the `partial` flag visible to readers.
         self.state.store(state - 1, Ordering::Release);
         None
     }
 
-    /// Returns the slot count of the next generation, at least twice `slots`. The final key count
-    /// is extrapolated from the entries so far, and the last generation is sized for a load factor
-    /// of 5/7 at that count.
+    /// Returns the slot count for the next resize, at least twice `slots`. The memtable's final key
+    /// count is extrapolated from the entries so far, and the last resize aims for a load factor of
+    /// 5/7 at that count.
     fn next_slots(&self, slots: usize, place: ArenaOffset) -> usize {
         let keys = self.keys.load(Ordering::Relaxed) as u64 + 1;
         let full = keys * self.last_place / u64::from(place.number());
@@ -287,8 +290,8 @@ impl Index {
     fn make(&self, generation: usize, slots: usize, place: ArenaOffset) -> &Generation {
         self.generations[generation].get_or_init(|| {
             self.bytes.fetch_add(slots * size_of::<Slot>(), Ordering::Relaxed);
-            // Allow for twice the expected offset, so that a slight overshoot does not force a new
-            // generation.
+            // Reserve enough bits for twice the highest expected arena offset, so that a slightly
+            // larger memtable does not force another resize.
             let places = self.last_place.max(u64::from(place.number())) * 2;
             let place_bits = places.next_power_of_two().ilog2().clamp(OFFSET_BITS_MIN, u32::BITS);
             Generation {
@@ -336,7 +339,7 @@ impl Generation {
         is_key: impl Fn(ArenaOffset) -> bool,
     ) -> Result<(&Slot, Option<ArenaOffset>), ProbeLimitExceeded> {
         let slot = self.probe(hash).find_map(|slot| {
-            // Acquire makes the node at that offset visible.
+            // Acquire ordering ensures that the node that the slot points to is fully written.
             let held = slot.load(Ordering::Acquire);
             let Some(place) = self.place(held) else { return Some((slot, None)) };
             (self.is_tagged(held, hash) && is_key(place)).then_some((slot, Some(place)))
@@ -348,7 +351,8 @@ impl Generation {
     #[inline]
     fn probe(&self, hash: KeyHash) -> impl Iterator<Item = &Slot> {
         let slots = &self.slots;
-        // Scale the upper half of the hash to the slot count. The tag uses the lower half.
+        // The upper half of the hash selects the first slot to probe. The lower half supplies the
+        // hash bits stored in the slot.
         let first = (((hash.0 >> u32::BITS) * slots.len() as u64) >> u32::BITS) as usize;
         let (before, from) = slots.split_at(first);
         from.iter().chain(before).take(PROBES_MAX)

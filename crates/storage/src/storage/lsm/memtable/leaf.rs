@@ -18,7 +18,7 @@ use crate::storage::lsm::key::Ordinal;
 /// Capacity of a leaf. Small in tests, to exercise leaf splits.
 pub(super) const ENTRIES_MAX: usize = if cfg!(test) { 4 } else { 64 };
 
-/// A node's arena offset and its key head, which decides most comparisons.
+/// A node's arena offset and its abbreviated key, which decides most comparisons.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Entry {
     pub(super) head: u64,
@@ -52,7 +52,8 @@ impl Entry {
         self.compare(target, arena).is_lt()
     }
 
-    /// Compares entries by internal key. Loads the nodes only if the heads are equal.
+    /// Compares entries by internal key. Loads the full keys only if the abbreviated keys are
+    /// equal.
     #[inline]
     pub(super) fn order(&self, other: &Self, arena: &Arena) -> Ordering {
         self.head.cmp(&other.head).then_with(|| self.compare(&other.target(arena), arena))
@@ -113,7 +114,7 @@ impl Order {
 }
 
 /// An [`Entry`] stored as three atomics (12 bytes), so that it can be written while other slots are
-/// read: the upper half of the head, the lower half, and the arena offset.
+/// read. The atomics hold the upper and lower half of the abbreviated key, and the arena offset.
 type Slot = [AtomicU32; 3];
 
 impl Slots {

@@ -24,9 +24,9 @@
 //! with the upper half is linked after it, and then its slot array is swapped for an array with the
 //! lower half.
 //!
-//! A reader loads a leaf's slots first and the next fence second, and discards entries at or after
-//! that fence. Every entry that existed when the reader reached the leaf is therefore found exactly
-//! once, in this leaf or a later leaf:
+//! A reader first loads a leaf's entries, then loads the next leaf's fence (lower bound), and
+//! discards entries at or after that bound. Every entry that existed when the reader reached the
+//! leaf is therefore found exactly once, in this leaf or a later leaf:
 //!
 //! | slots loaded | next leaf loaded | result |
 //! |---|---|---|
@@ -104,7 +104,7 @@ struct Leaf(*const Header);
 
 // SAFETY: all data reachable from a leaf is immutable or atomic.
 unsafe impl Send for Leaf {}
-// SAFETY: as above.
+// SAFETY: all data reachable from a leaf is immutable or atomic.
 unsafe impl Sync for Leaf {}
 
 /// The skiplist, together with its arena and the hash index for point reads.
@@ -115,7 +115,8 @@ pub(super) struct List {
     first: AtomicPtr<Slots>,
     /// The first leaf's forward links, one per level.
     start: [Link; HEIGHT_MAX],
-    /// Number of threads currently reading slots. Retired slots are reused only when this is zero.
+    /// Number of threads that are reading the entry array of any leaf. Arrays that a leaf split has
+    /// replaced are reused only when this is zero.
     readers: AtomicUsize,
     index: Index,
     arena: Arena,
@@ -299,7 +300,8 @@ impl List {
             // Release ensures that a reader that loads this link sees the fully written leaf.
             before.next.store(leaf.0.cast_mut(), Memory::Release);
             interleave::at("memtable");
-            // Release ensures that a reader that loads the head sees this pointer or a later one.
+            // Release ordering ensures that a reader that sees the new `head` also sees the `next`
+            // pointer stored above, or a newer pointer.
             before.head.store(fence.head, Memory::Release);
             if follow {
                 writer.splice[level] = Some(leaf);
@@ -332,7 +334,7 @@ impl List {
         let place = if position < run.len() {
             run.place(position)
         } else {
-            // The first entry of a leaf is its fence.
+            // The next leaf's `fence` field holds that leaf's first entry.
             self.fence(run.next?).place
         };
         let node = self.node(place);
@@ -401,13 +403,14 @@ impl List {
         Target { head: self.heads.of(key), key, ordinal }
     }
 
-    /// Loads into `run` the last leaf whose fence precedes the target.
+    /// Loads into `run` the last leaf whose first entry precedes the target.
     fn seek_run(&self, run: &mut Run, target: &Target<'_>) {
         let mut leaf = None;
         for level in (0..HEIGHT_MAX).rev() {
             leaf = self.last_before_on_level(level, leaf, target);
         }
-        // Concurrently linked leaves may also precede the target.
+        // The writer may have added leaves since the search, so advance to the last leaf that
+        // starts before the target.
         self.read(run, leaf, |fence| fence.is_before(target, &self.arena));
     }
 
@@ -425,7 +428,8 @@ impl List {
                     None => entries.clear(),
                 }
             });
-            // Load the next leaf after the slots, so that a concurrent split cannot hide entries.
+            // Load the pointer to the next leaf only after reading this leaf's entries. Otherwise,
+            // entries that a concurrent split moves to a new leaf could be missed.
             *next = self.link(*at, 0).next();
             let Some(fence) = next.map(|next| self.fence(next)) else { return };
             if !skips(fence) {
@@ -438,7 +442,8 @@ impl List {
         }
     }
 
-    /// Runs `read` while preventing the writer from reusing retired slot arrays.
+    /// Runs `read` while preventing the writer from reusing entry arrays that leaf splits have
+    /// replaced.
     fn reading<T>(&self, read: impl FnOnce() -> T) -> T {
         self.readers.fetch_add(1, Memory::SeqCst);
         interleave::at("memtable");
@@ -484,7 +489,7 @@ impl List {
         unsafe { slots.as_ref() }
     }
 
-    /// Returns the leaf that `link` points to if its fence precedes the target.
+    /// Returns the leaf that `link` points to, if that leaf's first entry precedes the target.
     #[inline]
     fn step(&self, link: &Link, target: &Target<'_>) -> Option<Leaf> {
         // `head` must be loaded before `next`, as explained on `Link`.
@@ -497,7 +502,8 @@ impl List {
         }
     }
 
-    /// Starting at `before`, returns the last leaf on `level` whose fence precedes the target.
+    /// Starting at `before`, returns the last leaf on `level` whose first entry precedes the
+    /// target.
     #[inline]
     fn last_before_on_level(
         &self,

@@ -46,9 +46,9 @@ pub(super) struct Counts {
     pub(super) entries: u64,
     /// Range deletions.
     pub(super) range_deletions: u64,
-    /// Non-reserved keys whose newest entry is a value.
+    /// Number of keys whose newest entry is a value, excluding reserved (metadata) keys.
     pub(super) keys: u64,
-    /// Total size of those keys and their values.
+    /// Total size of the keys counted in `keys` and of their values.
     pub(super) key_value_bytes: u64,
     /// Non-reserved keys that were deleted without having had a value in this memtable. Their
     /// tombstones may shadow keys in older memtables or SSTables.
@@ -83,7 +83,8 @@ impl Memtable {
         Self::with_heads(moment, Heads::default(), full_bytes)
     }
 
-    /// Creates this memtable's empty successor, tuned for similar keys.
+    /// Creates the empty memtable that replaces this memtable. Its key abbreviation is tuned to the
+    /// prefixes that this memtable's keys share.
     pub(super) fn next(&self) -> Self {
         Self::with_heads(self.read_point(), self.list.sample_heads(), self.full_bytes)
     }
@@ -105,9 +106,9 @@ impl Memtable {
         }
     }
 
-    /// Inserts a batch's operations, numbered from seqno `first`, and publishes them with the
-    /// batch's clock. Returns the read point after the batch. An empty batch still consumes one
-    /// seqno. Calls must not be concurrent.
+    /// Inserts a batch's operations, numbered from seqno `first`, and makes them visible to readers
+    /// together with the batch's clock. Returns the seqno and clock after the batch. An empty batch
+    /// still consumes one seqno. Calls must not be concurrent.
     pub(super) fn apply(&self, first: Seqno, batch: &WriteBatch) -> ReadPoint {
         let mut seqno = first;
         for operation in batch.operations() {
@@ -127,7 +128,7 @@ impl Memtable {
         moment
     }
 
-    /// Returns the newest published read point.
+    /// Returns the seqno and clock of the newest batch that is visible to readers.
     #[inline]
     pub(super) fn read_point(&self) -> ReadPoint {
         for spins in 0u32.. {
@@ -197,9 +198,9 @@ impl Memtable {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
-    /// Estimates the size of cold entries, which reads gain little from keeping in memory.
-    /// Overwritten versions are cold. So are reserved keys (the caller's metadata), if the memtable
-    /// also has ordinary keys.
+    /// Estimates the size of the entries that are not worth keeping in memory for reads. These are
+    /// overwritten versions and, if the memtable also has ordinary keys, reserved keys (the
+    /// caller's metadata).
     pub(super) fn cold_bytes(&self) -> usize {
         self.cold_bytes.load(Ordering::Relaxed)
     }
@@ -224,8 +225,9 @@ impl Memtable {
         self.update_memory_usage(allocated_bytes, used_bytes);
         let is_reserved = entry.key.first() == Some(&RESERVED_PREFIX);
         let [entries, _, keys, ..] = &self.counts;
-        // Reserved keys count as cold only if there are ordinary keys too, because some callers use
-        // only keys in the reserved range (big-endian numbers start with a zero byte).
+        // Treat keys that start with a zero byte as rarely read metadata only if the memtable has
+        // other keys too. Some callers use big-endian numbers as keys, which all start with a zero
+        // byte.
         let is_bookkeeping = is_reserved && keys.load(Ordering::Relaxed) > 0;
         if let Some(cold) = if is_bookkeeping { Some(entry) } else { replaced.as_ref() } {
             let bytes = cold.key.len() + cold.value.len() + ENTRY_OVERHEAD_BYTES;

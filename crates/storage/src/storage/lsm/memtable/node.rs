@@ -27,7 +27,7 @@ struct Header {
     value_bytes: u16,
 }
 
-/// Marks a value whose 4-byte length follows the key.
+/// A sentinel for the 2-byte value length: the actual length is stored in 4 bytes after the key.
 const LONG: u16 = u16::MAX;
 
 /// A reference to a node in a memtable's arena.

@@ -13,7 +13,8 @@ use super::*;
 use crate::storage::KeyRange;
 use crate::storage::lsm::key::SEQNO_MAX;
 
-/// Some tests stay below this size, and others exceed it.
+/// The size at which a test memtable counts as full. Some tests stay below it, and others exceed
+/// it.
 const FULL_BYTES: usize = 64 << 10;
 
 fn empty() -> Memtable {
@@ -228,7 +229,8 @@ fn every_version_of_many_keys_is_found() {
     }
 }
 
-/// Clusters longer than the probe limit occur by chance, and more often as the key count grows.
+/// In the hash index, runs of occupied slots longer than the probe limit occur by chance, and more
+/// often as the key count grows.
 #[test]
 fn no_key_is_lost_while_the_hash_index_grows() {
     let keys = if cfg!(miri) { 300u32 } else { 60_000 };

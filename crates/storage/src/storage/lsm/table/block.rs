@@ -45,8 +45,8 @@ pub(crate) const EXPIRY_BYTES: usize = 8;
 /// Flag: the block has fingerprints.
 pub(crate) const MASK_FINGERPRINTS: u8 = 1;
 
-/// Returns the byte of a key's hash that a block stores. The Bloom filter multiplies the hash
-/// first, so it tests different bits.
+/// Returns the byte of a key's hash that a data block stores to speed up lookups. The Bloom filter
+/// remixes the hash by multiplication, so the two checks use different bits.
 pub(crate) const fn fingerprint(hash: KeyHash) -> u8 {
     hash.0.to_le_bytes()[0]
 }
@@ -135,8 +135,9 @@ impl DataBlock {
         })
     }
 
-    /// Checks the invariants that accessors rely on: end offsets never decrease and finish at the
-    /// end of their part, kinds are valid, and PutTtl values are long enough for an expiry.
+    /// Checks the invariants that the accessors rely on. Key and value end offsets must never
+    /// decrease, and the last offset must equal the size of its section. Entry kinds must be valid,
+    /// and PutTtl values must be long enough to contain an expiry time.
     fn check_offsets(&self) -> Result<(), TableCorruption> {
         let [keys, ordinals, key_ends, value_ends, fingerprints] =
             [self.keys, self.ordinals, self.key_ends, self.value_ends, self.fingerprints]
@@ -166,7 +167,8 @@ impl DataBlock {
     fn check_kinds(&self) -> Result<(), TableCorruption> {
         for index in 0..self.len() {
             match self.checked_ordinal(index).and_then(Ordinal::kind) {
-                // All ordinals are equal, so all remaining entries have this kind.
+                // A width of zero means that all entries have the same seqno and kind, so checking
+                // the first entry is enough.
                 Some(Kind::Put | Kind::Delete) if self.ordinal_width == 0 => break,
                 Some(Kind::Put | Kind::Delete) => {}
                 Some(Kind::PutTtl) if self.stored(index).len() >= EXPIRY_BYTES => {}
@@ -193,24 +195,28 @@ impl DataBlock {
         self.bytes.capacity() + size_of::<Self>()
     }
 
-    /// Returns the index of the bundle that contains entry `index`.
+    /// Returns the index of the bundle (a group of entries that share a stored key prefix) that
+    /// contains entry `index`.
     pub(crate) const fn bundle(&self, index: usize) -> usize {
         index >> self.bundle_shift
     }
 
-    /// Returns the key of entry `index` as its bundle's prefix and its own suffix.
+    /// Returns the key of entry `index` in two parts: the prefix that it shares with neighbouring
+    /// entries, and its own suffix.
     #[inline]
     pub(crate) fn key(&self, index: usize) -> (&[u8], &[u8]) {
         (self.prefix(self.bundle(index)), self.suffix(index))
     }
 
-    /// Returns the common prefix of all keys of a bundle.
+    /// Returns the key prefix shared by a bundle, which is a fixed-size group of consecutive
+    /// entries.
     #[inline]
     pub(crate) fn prefix(&self, bundle: usize) -> &[u8] {
         self.key_piece(bundle * ((1 << self.bundle_shift) + 1))
     }
 
-    /// Returns the key of entry `index` without the prefix of its bundle.
+    /// Returns the key of entry `index` without the prefix that it shares with neighbouring
+    /// entries.
     #[inline]
     pub(crate) fn suffix(&self, index: usize) -> &[u8] {
         self.key_piece(self.piece(index))
@@ -280,8 +286,8 @@ impl DataBlock {
             partition(0, bundles, |bundle| self.compare(first(bundle), key, target).is_lt());
         let Some(bundle) = after.checked_sub(1) else { return 0 };
         let end = first(after).min(self.len());
-        // The bundle starts before the target. If the key lacks the bundle's prefix, the entire
-        // bundle sorts before the target.
+        // This group of entries starts before the target. If `key` does not start with the group's
+        // shared prefix, the entire group sorts before the target.
         let Some(rest) = key.strip_prefix(self.prefix(bundle)) else { return end };
         partition(first(bundle) + 1, end, |index| {
             self.suffix(index).cmp(rest).then_with(|| self.ordinal(index).cmp(&target)).is_lt()
@@ -310,7 +316,7 @@ impl DataBlock {
         prefix.len() + suffix.len() == key.len() && key.ends_with(suffix) && key.starts_with(prefix)
     }
 
-    /// Finds the first entry of `key` by its fingerprint.
+    /// Finds the first entry of `key` by scanning the block's one-byte key hashes.
     #[inline]
     fn find_by_fingerprint(&self, key: &[u8], fingerprint: u8) -> Option<usize> {
         let start = self.fingerprints as usize;
@@ -395,7 +401,8 @@ fn last_if_sorted(numbers: impl Iterator<Item = u32>) -> Result<u32, usize> {
 const fn bytes_equal(word: u64, byte: u8) -> u64 {
     const LOW: u64 = 0x7f7f_7f7f_7f7f_7f7f;
     let difference = word ^ (byte as u64 * 0x0101_0101_0101_0101);
-    // Carries cannot cross byte boundaries, so the neighbours of a match are never false positives.
+    // The addition never carries from one byte into the next, so a matching byte cannot cause a
+    // false match in an adjacent byte.
     !(((difference & LOW) + LOW) | difference | LOW)
 }
 
@@ -543,7 +550,8 @@ mod tests {
             let mut payload = build(&entries(&rows), 4, fingerprints);
             let len = payload.len();
             for (at, byte) in corruptions {
-                // Target the end of the block, because keys and values are opaque bytes.
+                // Corrupt the offsets and trailer at the end of the block, because the parser does
+                // not interpret the keys and values before them.
                 payload[len - 1 - at.index(len.min(400))] = byte;
             }
             payload.truncate(len - cut.min(len).saturating_sub(25));

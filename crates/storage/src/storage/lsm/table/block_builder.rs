@@ -1,6 +1,7 @@
 //! Builds data blocks. The [`block`](super::block) module documents the format and reads it.
 //!
-//! Each bundle is encoded as soon as it is full, so only the open bundle's size has to be computed.
+//! Keys are prefix-compressed in fixed-size groups called bundles. Each bundle is encoded as soon
+//! as it is full, so computing the block's size only requires sizing the last, unfinished bundle.
 //! This lets the table builder close a block just below its target size.
 
 use std::cmp::{max, min};
@@ -20,7 +21,8 @@ const DENSE_TOMBSTONES: usize = 100;
 pub(crate) struct BlockBuilder {
     bundle_entries: usize,
     fingerprinted: bool,
-    /// Encoded bundles: prefix, then suffixes.
+    /// The prefix-compressed keys. Each group of keys is stored as its shared prefix, followed by
+    /// each key's suffix.
     keys: Vec<u8>,
     /// Ends of prefixes and suffixes within `keys`.
     key_ends: Vec<u32>,
@@ -28,10 +30,10 @@ pub(crate) struct BlockBuilder {
     value_ends: Vec<u32>,
     ordinals: Vec<u64>,
     fingerprints: Vec<u8>,
-    /// The full keys of the open bundle, which is not encoded yet.
+    /// The full keys of the unfinished prefix-compression group, which is not encoded yet.
     open: Vec<u8>,
     open_ends: Vec<usize>,
-    /// Length of the prefix that all keys in the open bundle share.
+    /// Length of the prefix that all keys in `open` share.
     open_prefix: usize,
     ordinal_min: u64,
     ordinal_max: u64,
@@ -98,7 +100,8 @@ impl BlockBuilder {
             0 => entry.key.len(),
             _ => min(self.open_prefix, common_prefix(self.first_open(), entry.key)),
         };
-        // The common prefix is stored once, so subtract it from all open keys but one.
+        // The keys that are not encoded yet will store their common prefix only once, so count the
+        // prefix only once.
         let open = self.open.len() + entry.key.len() - self.open_ends.len() * shared;
         let expiry = if entry.kind == Kind::PutTtl { EXPIRY_BYTES } else { 0 };
         let values = self.values.len() + expiry + entry.value.len();
@@ -213,7 +216,8 @@ impl BlockBuilder {
     }
 }
 
-/// Returns the number of bytes needed for the largest ordinal delta in a block.
+/// Returns the number of bytes needed to store each entry's packed seqno and kind, as a difference
+/// from the block's minimum.
 const fn ordinal_width(min: u64, max: u64) -> usize {
     // Saturate, because `min` exceeds `max` in an empty block.
     match max.saturating_sub(min) {

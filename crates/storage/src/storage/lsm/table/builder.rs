@@ -32,7 +32,7 @@ const DATA_BYTES_MAX: u64 = 3 << 30;
 /// Upper limit on the configured block size. Only a block with a single entry can be larger.
 const BLOCK_BYTES_MAX: usize = 1 << 20;
 
-/// Approximate size of each piece of a partitioned index. A cache miss reads one piece.
+/// Approximate size of each index partition. A cache miss reads one partition.
 const INDEX_PIECE_BYTES: usize = 32 << 10;
 
 /// The metadata that the manifest records for a table.
@@ -226,9 +226,9 @@ impl TableBuilder {
             return Err(self.too_large());
         }
         let (separator, ordinal) = match self.last_key() {
-            // A search never needs the first block's separator, so it could be empty. Use the full
-            // key instead, because an empty separator would leave the separators with no common
-            // prefix to strip.
+            // A search never needs the first block's index key, so that key could be empty. Store
+            // the full key anyway, because an empty key would defeat the index's prefix
+            // compression.
             None => (entry.key, Ordinal::FIRST),
             Some(last) if last == entry.key => (entry.key, entry.ordinal()),
             Some(last) => (shortest_separator(last, entry.key), Ordinal::FIRST),

@@ -30,7 +30,7 @@ pub(crate) struct TableCursor<T> {
     upper: Option<Vec<u8>>,
     // Current position.
     readahead: Readahead,
-    /// The number and content of the current piece of a partitioned index.
+    /// The number and contents of the current index partition, if the index is partitioned.
     piece: Option<(usize, Arc<CachedBlock<IndexBlock>>)>,
     block: Option<Arc<CachedBlock<DataBlock>>>,
     /// Number of the block.
@@ -44,7 +44,7 @@ pub(crate) struct TableCursor<T> {
     prefix_bytes: usize,
 }
 
-/// Sentinel for "no bundle prefix is loaded".
+/// A sentinel which means that the key buffer does not contain a shared key prefix yet.
 const NO_BUNDLE: usize = usize::MAX;
 
 impl<T: Deref<Target = Table>> TableCursor<T> {
@@ -295,7 +295,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         true
     }
 
-    /// Reassembles the current key from its bundle prefix and suffix.
+    /// Rebuilds the current prefix-compressed key from its shared prefix and its own suffix.
     #[inline]
     fn assemble(&mut self) {
         let Some(block) = &self.block else { return };
@@ -362,7 +362,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         self.block_handle(last)
     }
 
-    /// Loads index piece `at` and makes it current.
+    /// Loads index partition `at` and makes it the cursor's current partition.
     fn load_piece<'a>(
         table: &Table,
         current: &'a mut Option<(usize, Arc<CachedBlock<IndexBlock>>)>,

@@ -19,41 +19,42 @@
 use super::format::TableCorruption;
 use crate::storage::lsm::key::KeyHash;
 
-/// Size of a line.
+/// Size of a Bloom filter line, which matches a CPU cache line.
 const LINE_BYTES: usize = 64;
 
-/// Number of lines in a full piece (32 KiB).
+/// Number of 64-byte lines in a full Bloom filter partition (32 KiB).
 pub(crate) const PIECE_LINES: u32 = 512;
 
-/// Maximum number of probes. More than 16 gain nothing in a 512-bit line.
+/// Maximum number of bits tested per key. Testing more than 16 bits of a 512-bit cache line does
+/// not lower the false positive rate.
 const PROBES_MAX: u8 = 16;
 
 /// The parameters of a Bloom filter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct FilterShape {
-    /// Total number of lines, or 0 if the table has no filter.
+    /// The filter's size in 64-byte lines, or 0 if the table has no filter.
     pub(crate) lines: u32,
     /// Bits tested for each key.
     pub(crate) probes: u8,
 }
 
 impl FilterShape {
-    /// Returns the shape of a filter for `keys` distinct keys.
+    /// Returns the size and probe count of a filter for `keys` distinct keys.
     pub(crate) fn new(keys: usize, bits_per_key: usize) -> Self {
         if keys == 0 || bits_per_key == 0 {
             return Self::default();
         }
         let lines = keys.saturating_mul(bits_per_key).div_ceil(LINE_BYTES * 8);
-        // The theoretical optimum is 0.69 probes per bit. In a blocked filter, slightly fewer are
-        // as accurate and faster.
+        // The theoretically optimal probe count is 0.69 times the bits per key. In a blocked Bloom
+        // filter, slightly fewer probes are just as accurate, and faster.
         let probes = (bits_per_key * 3 / 5).clamp(1, usize::from(PROBES_MAX));
         Self {
-            lines: u32::try_from(lines).expect("a table of 4 GiB has fewer keys than that"),
+            lines: u32::try_from(lines).expect("the filter's line count fits in 32 bits"),
             probes: u8::try_from(probes).expect("clamped"),
         }
     }
 
-    /// Rejects a shape with an invalid probe count.
+    /// Returns an error if the filter's probe count is invalid.
     pub(crate) fn check(self) -> Result<Self, TableCorruption> {
         if self.lines == 0 || (1..=PROBES_MAX).contains(&self.probes) {
             return Ok(self);
@@ -61,19 +62,20 @@ impl FilterShape {
         Err(format!("filter has {} probes, expected 1 to {PROBES_MAX}", self.probes))
     }
 
-    /// Number of pieces.
+    /// Returns the number of filter partitions.
     pub(crate) const fn pieces(self) -> u32 {
         self.lines.div_ceil(PIECE_LINES)
     }
 
-    /// Returns the payload size of piece `number`.
+    /// Returns the payload size of filter partition `number`.
     pub(crate) const fn piece_bytes(self, number: u32) -> usize {
         let rest = self.lines - number * PIECE_LINES;
         let lines = if rest < PIECE_LINES { rest } else { PIECE_LINES };
         lines as usize * LINE_BYTES
     }
 
-    /// Returns the piece that a hash maps to, and the line within that piece.
+    /// Returns the filter partition that a hash maps to, and the 64-byte line within that
+    /// partition.
     #[inline]
     pub(crate) fn locate_line(self, hash: KeyHash) -> (u32, usize) {
         // The high half of the product spreads the hash evenly over any number of lines, without a
@@ -91,20 +93,20 @@ fn bits(hash: KeyHash, probes: u8) -> impl Iterator<Item = usize> {
     let mut state = hash.0;
     (0..probes).map(move |_| {
         state = state.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        // The top nine bits select one of 512 positions. The low bits would correlate with the data
-        // block fingerprints.
+        // The top nine bits select one of the cache line's 512 bits. The low bits are avoided
+        // because they would correlate with the one-byte key hashes that data blocks store.
         (state >> 55) as usize
     })
 }
 
-/// One piece of a filter, in memory.
+/// One partition of a Bloom filter, loaded into memory.
 #[derive(Debug)]
 pub(crate) struct FilterPiece {
     lines: Vec<u8>,
 }
 
 impl FilterPiece {
-    /// Checks the size of the payload of piece `number` and takes ownership of it.
+    /// Checks the payload size of filter partition `number`, and takes ownership of the payload.
     pub(crate) fn parse(
         shape: FilterShape,
         number: u32,
@@ -157,7 +159,7 @@ impl FilterBuilder {
         }
     }
 
-    /// Returns the shape, and the payloads of the pieces.
+    /// Builds the filter. Returns its parameters and the concatenated payloads of its partitions.
     pub(crate) fn finish(self, bits_per_key: usize) -> (FilterShape, Vec<u8>) {
         let keys = self.runs.iter().map(Vec::len).sum();
         let shape = FilterShape::new(keys, bits_per_key);
@@ -175,7 +177,7 @@ impl FilterBuilder {
     }
 }
 
-/// Payload size of a full piece.
+/// Payload size of a full filter partition.
 pub(crate) const PIECE_BYTES: usize = PIECE_LINES as usize * LINE_BYTES;
 
 #[cfg(test)]

@@ -49,10 +49,10 @@ pub(crate) const VERSION: u32 = 1;
 /// Size of the footer.
 pub(crate) const FOOTER_BYTES: usize = 64;
 
-/// Bytes that sealing adds to a payload.
+/// Size of the trailer after each block's payload: the compression kind and the checksum.
 pub(crate) const SEAL_BYTES: usize = 9;
 
-/// The same as [`SEAL_BYTES`], in the type of offsets.
+/// [`SEAL_BYTES`] as a `u32`, for arithmetic on file offsets.
 pub(crate) const SEAL_BYTES_U32: u32 = 9;
 
 const _: () = assert!(SEAL_BYTES == SEAL_BYTES_U32 as usize, "the constants must be equal");
@@ -153,7 +153,7 @@ impl Footer {
 /// are detected.
 pub(crate) fn seed(uid: TableUid, offset: u32) -> u64 {
     let place = uid.0 ^ u64::from(offset).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    // Another odd multiplication, so that neighbouring offsets differ in many bits.
+    // Multiply by a second odd constant, so that the seeds of nearby offsets differ in many bits.
     (place ^ place >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93)
 }
 
@@ -174,8 +174,8 @@ impl Sealer {
         Self { compression, buffer: Vec::new(), zstd }
     }
 
-    /// Seals `payload` and appends it to `out`, compressed if that saves enough space. `offset` is
-    /// the block's offset in the file.
+    /// Appends `payload` to `out` as a checksummed block, compressed if that saves enough space.
+    /// `offset` is the block's offset in the file.
     pub(crate) fn seal(&mut self, payload: &[u8], uid: TableUid, offset: u32, out: &mut Vec<u8>) {
         assert!(payload.len() <= PAYLOAD_BYTES_MAX, "a payload is bounded by its builder");
         match self.compress(payload) {
@@ -208,7 +208,7 @@ impl Sealer {
     }
 }
 
-/// Seals `payload` without compression and appends it to `out`.
+/// Appends `payload` to `out` as an uncompressed, checksummed block.
 pub(crate) fn seal_raw(payload: &[u8], uid: TableUid, offset: u32, out: &mut Vec<u8>) {
     seal_kind(payload, KIND_RAW, uid, offset, out);
 }

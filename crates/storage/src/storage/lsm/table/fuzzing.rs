@@ -27,7 +27,8 @@ const UID: TableUid = TableUid(77);
 /// Maximum number of entries to iterate, because a small table may decompress to very many.
 const ENTRIES_MAX: usize = 20_000;
 
-/// Fuzzes block unsealing, with the given checksum and with a corrected checksum.
+/// Fuzzes block verification and decompression, once with the input's checksum and once with a
+/// corrected checksum.
 pub fn sealed_block(data: &[u8]) {
     let mut sealed = data.to_vec();
     let _ = unseal(sealed.clone(), UID, 8);
@@ -95,8 +96,9 @@ pub fn index_block(data: &[u8]) {
     }
 }
 
-/// Fuzzes the Bloom filter. The input is a five-byte shape followed by a piece. Also builds a
-/// filter from keys taken from the input, and checks it for false negatives.
+/// Fuzzes the Bloom filter. The input is five bytes of filter parameters, followed by one filter
+/// partition. Also builds a filter from keys taken from the input, and checks it for false
+/// negatives.
 pub fn filter(data: &[u8]) {
     let Some((lines, rest)) = data.split_first_chunk() else { return };
     let Some((&probes, piece)) = rest.split_first() else { return };

@@ -36,7 +36,8 @@ const TRAILER_BYTES: usize = 24;
 const FLAG_ORDINALS: u32 = 1;
 const HEAD_BYTES: usize = 8;
 
-/// Per-separator size excluding the tail and including the optional ordinal.
+/// Maximum size of the fixed-width fields of an index entry, which exclude only the variable-length
+/// remainder of its key.
 const FIXED_BYTES_MAX: usize = HEAD_BYTES + 4 + 4 + 1 + 8;
 
 /// The location of a block in a table.
@@ -46,11 +47,11 @@ pub(crate) struct BlockHandle {
     pub(crate) number: u32,
     /// Offset in the file.
     pub(crate) offset: u32,
-    /// Size on disk (sealed), in bytes.
+    /// Size on disk in bytes, after compression and including the checksum trailer.
     pub(crate) bytes: u32,
 }
 
-/// A validated index block: a complete index, a top-level index or an index piece.
+/// A validated index block: a complete index, a top-level index or an index partition.
 #[derive(Debug)]
 pub(crate) struct IndexBlock {
     bytes: Vec<u8>,
@@ -216,7 +217,7 @@ impl IndexBlock {
     }
 
     fn len_u32(&self) -> u32 {
-        u32::try_from(self.len).expect("it was read from a number of 32 bits")
+        u32::try_from(self.len).expect("the length was decoded from a u32")
     }
 
     #[inline]
@@ -261,7 +262,7 @@ impl IndexBlock {
     }
 }
 
-/// Returns the number of heads that are less than `head`.
+/// Returns the number of index entries whose 8-byte abbreviated key is less than `head`.
 #[inline]
 fn search(heads: &[[u8; HEAD_BYTES]], head: u64) -> usize {
     heads.partition_point(|&h| u64::from_le_bytes(h) < head)
@@ -306,7 +307,8 @@ impl IndexBuilder {
         self.len() * FIXED_BYTES_MAX + self.keys.len() + TRAILER_BYTES
     }
 
-    /// Partitions the blocks into ranges whose index pieces are about `bytes` each.
+    /// Groups the data blocks into ranges, each of which needs an index partition of about `bytes`
+    /// bytes.
     pub(crate) fn partition(&self, bytes: usize) -> Vec<Range<usize>> {
         let mut runs = Vec::new();
         let (mut start, mut size) = (0, 0);

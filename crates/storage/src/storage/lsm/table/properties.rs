@@ -36,7 +36,8 @@ pub(crate) struct Properties {
     pub(crate) deletions: u64,
     /// Entries of kind PutTtl.
     pub(crate) expiring: u64,
-    /// Range deletions, counted once for each fragment that they cover.
+    /// Number of range deletions after splitting them into non-overlapping fragments. A deletion
+    /// counts once per fragment.
     pub(crate) range_deletions: u64,
     /// Data blocks.
     pub(crate) data_blocks: u32,
@@ -65,7 +66,7 @@ pub(crate) struct Properties {
     pub(crate) largest: UpperBound,
     /// Bloom filter parameters.
     pub(crate) filter: FilterShape,
-    /// Number of index pieces, or 0 if the index is unpartitioned.
+    /// Number of index partitions, or 0 if the index is unpartitioned.
     pub(crate) index_pieces: u32,
     /// Offset of the top-level index, or of the only index block if the index is unpartitioned.
     pub(crate) index_top: u32,

@@ -20,7 +20,7 @@ use crate::util::coding::{Cursor, put_slice, put_varint};
 /// Minimum size of an encoded fragment. Limits how much memory a corrupt count can allocate.
 const FRAGMENT_BYTES_MIN: usize = 5;
 
-/// One range, and every deletion that covers all of it.
+/// A key range, with the seqnos of all range deletions that cover the entire range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fragment {
     /// Start key (inclusive).
@@ -31,7 +31,7 @@ pub(crate) struct Fragment {
     pub(crate) seqnos: Box<[Seqno]>,
 }
 
-/// All fragments of a table.
+/// A table's range deletions, split into non-overlapping key ranges (fragments).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RangeDeletions {
     fragments: Vec<Fragment>,

@@ -55,7 +55,7 @@ pub(crate) enum Index {
     Empty,
     /// An unpartitioned index, which points to the data blocks.
     Unpartitioned(IndexBlock),
-    /// The top level of a partitioned index, which points to the index pieces.
+    /// The top level of a partitioned index, which points to the index partitions.
     Partitioned(IndexBlock),
 }
 
@@ -253,7 +253,7 @@ impl Table {
         })
     }
 
-    /// Returns a piece of a partitioned index, reading it on a cache miss.
+    /// Returns an index partition, reading it from the file on a cache miss.
     pub(super) fn index_piece(&self, place: BlockHandle) -> Result<Arc<CachedBlock<IndexBlock>>> {
         self.index_pieces.get_or_read(place.number, || {
             let payload = self.source.read(place.offset, place.offset + place.bytes)?;
@@ -267,7 +267,7 @@ impl Table {
         })
     }
 
-    /// Returns a piece of the Bloom filter, reading it on a cache miss.
+    /// Returns a Bloom filter partition, reading it from the file on a cache miss.
     pub(super) fn filter_piece(&self, number: u32) -> Result<Arc<CachedBlock<FilterPiece>>> {
         self.filter.get_or_read(number, || {
             let shape = self.properties.filter;
@@ -322,7 +322,7 @@ fn check_properties(source: &Source, properties: &Properties) -> Result<(), Tabl
         || (properties.data_blocks == 0) != (index_bytes == 0)
         || (properties.data_blocks == 0) != (footer.filter == 0)
     {
-        return Err("the index does not fit its section".to_owned());
+        return Err("the table's properties do not match the size of its index section".to_owned());
     }
     let has_range_deletions = footer.index > footer.range_deletions;
     if has_range_deletions != (properties.range_deletions > 0) {

@@ -25,12 +25,12 @@ const READAHEAD_BYTES_MAX: u32 = 256 << 10;
 /// Read size for a single pass over a whole table.
 const SEQUENTIAL_BYTES: u32 = 1 << 20;
 
-/// Sealed blocks up to this size are read into a thread-local buffer.
+/// Blocks up to this on-disk size are read into a thread-local buffer.
 const SEALED_BYTES_MAX: usize = 64 << 10;
 
 thread_local! {
-    /// Scratch buffer for sealed blocks, which avoids allocating and zeroing memory for each read.
-    /// It grows to the largest block read so far.
+    /// Scratch buffer for blocks as they are stored on disk, which avoids allocating and zeroing
+    /// memory for each read. It grows to the largest block read so far.
     static SEALED: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -54,7 +54,7 @@ impl Source {
     pub(crate) fn open(file: Arc<dyn File>, path: &Path) -> Result<(Self, Tail)> {
         let size = file.size().map_err(|error| Error::io(Operation::Size, path, error))?;
         let start = size.saturating_sub(TAIL_BYTES);
-        let length = usize::try_from(size - start).expect("at most the bytes of a tail");
+        let length = usize::try_from(size - start).expect("the length is at most TAIL_BYTES");
         let mut bytes = vec![0; length];
         let read =
             file.read_at(&mut bytes, start).map_err(|e| Error::io(Operation::Read, path, e))?;
@@ -112,7 +112,7 @@ impl Source {
         let Some(skip) = u64::from(start).checked_sub(tail.start) else {
             return self.read(start, end);
         };
-        let from = usize::try_from(skip).expect("within a tail");
+        let from = usize::try_from(skip).expect("the offset lies within the prefetched bytes");
         let sealed = tail.bytes.get(from..from + (end - start) as usize);
         let sealed = sealed.ok_or_else(|| self.corruption(start, "a section is truncated"))?;
         unseal_slice(sealed, self.footer.uid, start)

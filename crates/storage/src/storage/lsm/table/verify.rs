@@ -133,8 +133,8 @@ impl Table {
 
 /// An incremental verification of the checksums of a table's data blocks.
 pub(crate) struct ChecksumPass {
-    /// Size of the already verified sections after the data blocks. The first step adds it to its
-    /// byte count and resets it to zero.
+    /// Size of the table's metadata sections, which were verified when the pass started. The first
+    /// call to `step` includes this size in its result, and resets this field to zero.
     metadata_bytes: u64,
     blocks: std::vec::IntoIter<BlockHandle>,
     readahead: Readahead,

@@ -9,7 +9,7 @@ fn open_with(fs: &SimFileSystem, options: LsmOptions) -> LsmEnvironment {
     LsmEnvironment::open(Arc::new(fs.clone()), DIRECTORY, options).expect("opens")
 }
 
-/// Returns the default options, except for threads and a small log.
+/// Returns the default options, but without background threads and with small log segments.
 fn ordinary() -> LsmOptions {
     LsmOptions { threads: 0, log_segment_bytes: 64 << 10, ..LsmOptions::new(1) }
 }
@@ -143,7 +143,7 @@ fn a_disk_that_is_nearly_full_takes_deletes_only() {
     engine.write(&put(b"k", b"1"), Durability::Sync).expect("there is room");
     drop((engine, environment));
 
-    // This leaves half of the reserve.
+    // Shrink the disk, so that its free space is only half of what the engine must keep free.
     fs.set_capacity(fs.used() + reserve / 2);
     let environment = open_with(&fs, options());
     assert_accepts_only_deletes(&environment, Path::new(DIRECTORY));

@@ -32,7 +32,8 @@ use crate::util::fs::{FileSystem, read_file};
 /// piece.
 const ALLOCATION_BYTES_MAX: usize = 1 << 20;
 
-/// Only this many bytes at the start of each run of zeros are sampled at the normal rate.
+/// In a run of zero bytes, only this many leading bytes are corrupted as often as other data. The
+/// rest of the run is sampled more sparsely.
 const ZEROS: usize = 4;
 
 /// One byte in this many is flipped, except in long runs of zeros. `KVSTORE_TEST_SEED` shifts which
@@ -45,7 +46,7 @@ type Content = [Vec<Row>; 2];
 /// A database with every kind of file, and its expected content.
 struct Sample {
     fs: SimFileSystem,
-    /// The same disk, some writes ago.
+    /// A copy of the disk from before the latest writes, which supplies outdated files.
     older: SimFileSystem,
     /// The expected content after each of the last few writes, oldest first. Only the first of
     /// these writes is synced. The later writes are in the log, but unsynced.
@@ -167,9 +168,10 @@ impl Sample {
 /// Which states of the database a read may return without reporting an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Extent {
-    /// Only the newest content.
+    /// Reads must return the newest content.
     Exact,
-    /// Also the content before some of the unsynced writes, because the tail of the log is corrupt.
+    /// Reads may also return an older state that lacks some unsynced writes, because the tail of
+    /// the log is corrupt.
     Log,
 }
 

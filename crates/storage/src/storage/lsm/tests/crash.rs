@@ -5,7 +5,8 @@ use super::*;
 const SEEDS: u64 = 3;
 const STEPS: usize = 120;
 
-/// Runs a workload that loses power at `step`. Returns the histories that must have survived.
+/// Runs a workload that loses power at `step`. Returns each engine's write history, which records
+/// the writes that must survive.
 fn run_until(fs: &SimFileSystem, seed: u64, step: u64) -> Vec<History> {
     fs.crash_at(step);
     let mut histories = vec![History::new(); NAMES.len()];

@@ -50,8 +50,8 @@ fn workloads_flush_merge_copy_and_switch_manifests() {
     assert!(switches > copies, "{switches} manifests, {copies} of them of copies");
 }
 
-/// Checks that each engine's rows match the newest state in its history, or the previous state in
-/// case the last write failed.
+/// Checks that each engine contains the data expected after its last write, or before that write in
+/// case the write failed.
 fn check_reads(workload: &Workload, what: &str) {
     for (engine, history) in workload.engines.iter().zip(&workload.histories) {
         let found = rows(&**engine);

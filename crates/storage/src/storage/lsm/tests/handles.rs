@@ -12,7 +12,7 @@ use crate::storage::testing::value;
 use crate::util::fs::sim::{Effect, Fault, Operation};
 use crate::util::fs::{FileSystem, RealFileSystem};
 
-/// Keys of each table.
+/// Number of keys in each table.
 const KEYS: u8 = 8;
 
 /// Returns options without a block cache or automatic compaction, so that every table read accesses
@@ -32,7 +32,8 @@ fn opened(fs: &SimFileSystem, open_files_max: usize) -> LsmEnvironment {
     LsmEnvironment::open(Arc::new(fs.clone()), DIRECTORY, few(open_files_max)).expect("opens")
 }
 
-/// Adds a table with its own key range. The values identify their owner, and each fills a block.
+/// Adds a table whose key range overlaps no other table. Each value depends on `owner`, and is
+/// large enough to fill a data block.
 fn add_table(engine: &dyn StorageEngine, owner: u8, round: u8) {
     for number in 0..KEYS {
         let batch = put(&[round, number], &[owner + round; 9_000]);

@@ -43,7 +43,7 @@ const PARTS: u64 = 4;
 /// older batches.
 const KEPT: u64 = 40;
 
-/// The number of a batch for each writer.
+/// One batch sequence number per writer thread.
 type Numbers = [u64; WRITERS.len()];
 
 fn open_at(directory: &Path, seed: u64) -> (LsmEnvironment, [Arc<dyn StorageEngine>; 2]) {

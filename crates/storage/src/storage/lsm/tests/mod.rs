@@ -126,7 +126,7 @@ struct Workload {
 }
 
 impl Workload {
-    /// Opens the engines on `fs`, whose histories are known.
+    /// Opens the engines on `fs`. `histories` describes the data that they are expected to contain.
     fn open(fs: &SimFileSystem, seed: u64, histories: Vec<History>) -> Result<Self> {
         Self::with(open(fs, seed)?, seed, histories)
     }

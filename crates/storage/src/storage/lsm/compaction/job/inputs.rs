@@ -118,8 +118,8 @@ impl<'a> Inputs<'a> {
 
 /// Checks whether keys, given in ascending order, may exist below the output level.
 pub(super) struct LowerLevels<'a> {
-    /// Each deeper level, with the index of its first table that does not end before the last key
-    /// checked.
+    /// One cursor per deeper level: the level, and the index of its first table that ends at or
+    /// after the most recently checked key.
     levels: Vec<(&'a Level, usize)>,
 }
 

@@ -34,8 +34,8 @@ pub(crate) struct Job<'a> {
     pub(crate) inputs: &'a [Input],
     /// Level of the new tables.
     pub(crate) to: usize,
-    /// The read points to preserve. Must be collected after loading the version, so that all older
-    /// views are included.
+    /// The snapshots whose data the merge must preserve. Collect them after loading `version`, so
+    /// that no snapshot older than `version` is missed.
     pub(crate) readers: &'a Readers,
     /// Layout of the new tables.
     pub(crate) layout: TableOptions,
@@ -52,7 +52,10 @@ impl Job<'_> {
     /// `None` if the merge was aborted. After an abort or an error, the output tables are deleted.
     pub(crate) fn run(&self) -> Result<Option<VersionEdit>> {
         let flushed = self.version.flushed().clock;
-        assert!(self.readers.present().clock <= flushed, "a later clock may be lost in a crash");
+        assert!(
+            self.readers.present().clock <= flushed,
+            "compaction must not use a clock later than the last flushed write's"
+        );
         let mut outputs = Outputs::new(self);
         match self.merge(&mut outputs) {
             Ok(true) => Ok(Some(self.edit(outputs))),

@@ -40,7 +40,8 @@ pub(super) struct Outputs<'a> {
     // Progress through the key space.
     /// Range deletions that have not been written yet.
     deletions: Peekable<vec::IntoIter<Fragment>>,
-    /// Index of the first grandparent that does not end before the last key written.
+    /// Index of the first grandparent (a table one level below the output level) that ends at or
+    /// after the last key written.
     ahead: usize,
     /// Total size of the grandparents whose end the merge has crossed since it started the current
     /// output table.
@@ -120,7 +121,8 @@ impl<'a> Outputs<'a> {
         Some(before)
     }
 
-    /// Advances to `key`, and returns true if that crosses the end of a grandparent.
+    /// Advances to `key`. Returns true if that crosses the end of a table in the level below the
+    /// output level.
     fn pass_grandparents(&mut self, key: &[u8]) -> bool {
         let before = self.ahead;
         while let Some(table) = self.grandparents.get(self.ahead) {

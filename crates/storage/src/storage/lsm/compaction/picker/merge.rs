@@ -15,8 +15,8 @@ use crate::storage::lsm::version::LAST_LEVEL;
 /// and split instead of moved, because its next compaction would be too expensive.
 const GRANDPARENT_TABLES_MAX: u64 = 10;
 
-/// Limit on the size of a merge's source-level inputs after expansion, as a multiple of the target
-/// table size.
+/// A merge may take additional tables from its source level only up to this total input size, given
+/// as a multiple of the target table size.
 const GROWN_TABLES_MAX: u64 = 25;
 
 impl Picker<'_> {
@@ -44,8 +44,8 @@ impl Picker<'_> {
         for (index, table) in tables.iter().enumerate() {
             let span = Span::of(table);
             let older = &tables[index + 1..];
-            // An overlapping older table prevents the move, whether it stays in level 0 or moves to
-            // the same level.
+            // A table cannot move down if an older level 0 table overlaps it. The older table would
+            // either stay above newer data, or move too and overlap within the target level.
             let free = !older.iter().any(|older| Span::of(older).overlaps(span));
             if free && self.fits_below(span, to) {
                 movable.push(Arc::clone(table));

@@ -102,7 +102,8 @@ pub struct PickerOptions {
     pub table_bytes: u64,
     /// A table is rewritten when this percentage of its data blocks is tombstone-dense. Default 10.
     pub dense_percent: u64,
-    /// Estimated percentage of expired entries at which a table is rewritten for them. Default 10.
+    /// A table is rewritten when this percentage of its entries is estimated to have expired.
+    /// Default 10.
     pub expired_percent: u64,
     /// A table is always rewritten once its earliest expiry is this far in the past, because the
     /// estimate for `expired_percent` may be wrong. Default one day.
@@ -222,24 +223,24 @@ impl CompactionPlan {
 /// The lowest priority of work that the picker considers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Scope {
-    /// Only dead tables and level 0.
+    /// Only drop tables without visible entries, and compact level 0.
     LevelZero,
-    /// Also levels that are too large.
+    /// Like `LevelZero`, but also compact levels that exceed their target size.
     Size,
-    /// Also work that only saves space.
+    /// Like `Size`, but also run compactions that only reclaim disk space.
     Space,
 }
 
-/// The facts that the picker needs besides the tree.
+/// The state that the compaction picker needs in addition to the list of tables.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PickerContext<'a> {
     /// The running compactions.
     pub(crate) running: &'a RunningCompactions,
-    /// The read points to preserve.
+    /// The snapshots whose data compactions must preserve.
     pub(crate) readers: &'a Readers,
     /// The range deletions of the tree, see [`range_deletions`](super::range_deletions).
     pub(crate) deletions: &'a [Vec<Fragment>],
-    /// The work to look for.
+    /// The kinds of compaction to consider.
     pub(crate) scope: Scope,
 }
 

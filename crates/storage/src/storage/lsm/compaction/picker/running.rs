@@ -22,7 +22,7 @@ pub(crate) struct JobNumber(u64);
 struct Job {
     number: JobNumber,
     choice: CompactionPlan,
-    /// The numbers of all its tables, for quick lookups.
+    /// The file numbers of the compaction's input tables, for quick lookups.
     tables: HashSet<FileNumber>,
 }
 

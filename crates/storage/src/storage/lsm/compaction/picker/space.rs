@@ -1,8 +1,9 @@
 //! Compactions that only reclaim space: dead tables, tombstones, expired entries and manual
 //! compactions.
 //!
-//! Each kind must terminate, so a rewritten table must not qualify again. For this reason, a table
-//! is not picked for its tombstones while a view prevents dropping them.
+//! A rewritten table must not qualify for the same compaction again, because it would be rewritten
+//! forever. A table is therefore not compacted to remove tombstones while an open snapshot prevents
+//! their removal.
 
 use std::sync::Arc;
 

@@ -110,10 +110,10 @@ enum Command {
         #[arg(key)]
         before: Option<u64>,
     },
-    /// Executes the last choice.
+    /// Executes the compaction that the picker chose last.
     Do,
     Tree,
-    /// Shows the base level, the size that each level may have, and the debt, in MiB.
+    /// Prints the base level, and each level's target size and the pending compaction bytes in MiB.
     Shape,
 }
 

@@ -53,8 +53,8 @@ fn every_flipped_bit_is_refused_or_harmless() {
                 let fs = fs.restart_killed();
                 fs.corrupt(&path(file), at as u64, 1 << bit).expect("flipped");
                 let refused = is_refused_or_harmless(&fs, &expected, &format!("{file} at {at}"));
-                // The last mark protects the records before it, but corruption of the mark itself
-                // looks like a torn tail.
+                // Corruption before the last sync mark is detected, because the mark shows that
+                // those records were synced. Corruption of the mark itself looks like a torn write.
                 assert_eq!(refused, file == CURRENT || at < mark, "{file} at {at}");
             }
         }

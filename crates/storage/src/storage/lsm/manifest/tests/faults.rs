@@ -169,7 +169,7 @@ fn no_room_for_an_edit_is_found_before_it_is_written() {
     let mut engine = Engine::create(&fs).expect("created");
     engine.manifest.rewrite_bytes_min = u64::MAX;
     let mut flush = engine.flush(0).expect("written");
-    // The key needs more space than is reserved.
+    // Use a key so long that the edit exceeds the manifest's preallocated space.
     let properties = &mut flush.added[0].metadata.properties;
     properties.smallest = vec![b'0'; 100_000];
     properties.largest.key = b"1".to_vec();

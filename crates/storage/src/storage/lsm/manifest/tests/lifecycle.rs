@@ -22,8 +22,8 @@ fn large_manifest_is_rolled_over() {
     for number in 0..500 {
         engine.step(number, &mut outcome).expect("committed");
         largest = largest.max(engine.manifest.current.end);
-        // The manifest may exceed the limit by one flush edit, because only the next commit rolls
-        // it over.
+        // The manifest may exceed its size limit by one flush's edit, because a new manifest file
+        // is only started by the next commit.
         let snapshot = engine.manifest.current.snapshot_end;
         assert!(engine.manifest.current.end < snapshot * REWRITE_FACTOR + 300);
     }

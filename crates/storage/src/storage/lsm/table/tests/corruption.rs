@@ -13,7 +13,7 @@ use crate::util::fs::{FileSystem, read_file};
 
 const DELETIONS: [(&[u8], &[u8], u64); 2] = [(b"key02", b"key05", 33), (b"key04", b"zz", 7)];
 
-/// Small blocks, so that there are several of each kind.
+/// Returns options with small blocks, so that a test table has several blocks of each kind.
 fn options(compression: Compression, cut: bool) -> TableOptions {
     TableOptions {
         block_bytes: 200,

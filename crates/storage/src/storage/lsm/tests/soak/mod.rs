@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 
 use self::run::{Run, Statistics};
 
-/// Operations of one history.
+/// Number of operations in each random test run.
 const OPERATIONS_EACH: u64 = 10_000;
 
 /// Default total number of operations.
@@ -35,7 +35,8 @@ const OPERATIONS: u64 = 6 * OPERATIONS_EACH;
 /// miss the rarest kind, a compaction of expired entries.
 const OPERATIONS_THAT_SHOW_ALL: u64 = 100 * OPERATIONS_EACH;
 
-/// Generous, because CI runs this test at idle priority.
+/// How long the test may make no progress before it is aborted. The timeout is generous, because CI
+/// runs this test at idle priority.
 const STUCK_AFTER: Duration = Duration::from_mins(5);
 
 fn variable(name: &str) -> Option<u64> {
@@ -43,7 +44,7 @@ fn variable(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}")))
 }
 
-/// Prints how to repeat a history that fails.
+/// A guard that prints how to reproduce the random test run if that run fails.
 struct Repeat(u64);
 
 impl Drop for Repeat {

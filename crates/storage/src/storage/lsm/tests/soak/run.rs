@@ -1,4 +1,4 @@
-//! One random history of an environment with two engines.
+//! One soak test run: a random sequence of operations on two engines that share an environment.
 
 use std::collections::VecDeque;
 
@@ -9,7 +9,7 @@ use crate::storage::{Direction, Reader};
 /// An engine with its expected content.
 struct Subject {
     name: &'static str,
-    /// `None` only while it is closed.
+    /// `None` only while the engine is closed.
     engine: Option<Arc<dyn StorageEngine>>,
     model: Model,
     newest: Seqno,
@@ -80,7 +80,7 @@ impl Subject {
     }
 }
 
-/// The form of the keys in one history.
+/// The kind of keys that one test run generates.
 #[derive(Debug, Clone, Copy)]
 enum Keys {
     Short,
@@ -229,7 +229,7 @@ impl Run {
     /// Checks all data, then kills the environment and checks again. Returns the statistics.
     pub(super) fn finish(mut self) -> Statistics {
         (0..NAMES.len()).for_each(|which| self.check_all(which));
-        // This checks everything as well.
+        // `kill` also verifies all data after the restart.
         self.kill();
         self.figures
     }

@@ -62,7 +62,7 @@ fn all_versions_of_a_key_are_in_one_table_however_large() {
 #[test]
 fn tables_end_where_those_of_the_level_below_do() {
     let mut engine = Engine::new(PickerOptions { table_bytes: 40_000, ..tiny() });
-    // Grandparents of 30,000 bytes.
+    // Create tables of 30,000 bytes each in the level below the output level.
     engine.options.table_bytes = 30_000;
     fill(&mut engine, 0..1000);
     merge_all(&mut engine, 6);

@@ -193,7 +193,7 @@ impl Engine {
         }
     }
 
-    /// Returns the edit of `choice`, not committed yet.
+    /// Returns the version edit that the compaction `choice` produces, without committing it.
     fn edit(&self, choice: &CompactionPlan) -> VersionEdit {
         let CompactionPlan::Merge { inputs, to } = choice else { return choice.edit() };
         let (version, readers, abort) = (self.version(), self.readers(), AtomicBool::new(false));
@@ -316,8 +316,8 @@ impl Engine {
         answers.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
     }
 
-    /// Compares the tables with the model for every view, and for the latest state at the current
-    /// and later clocks.
+    /// Checks that reads from the tables match the model: for every open snapshot, and for the
+    /// latest state both now and at later times, when more keys have expired.
     fn check(&self, what: &str) {
         let clock = self.version().flushed().clock.as_millis();
         let present = [0, 1, 10, 1000].map(|later| ReadPoint {
