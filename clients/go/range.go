@@ -54,7 +54,7 @@ func (c *Client) Range(ctx context.Context, given ...Option) iter.Seq2[*Entry, e
 }
 
 // DeleteRange deletes the keys in a range that exist when the call starts, and returns how many it deleted.
-// Keys written during the call are kept. Without a bound, it requires [WithAll].
+// A key written at the start of the call may be deleted too. Without a bound, it requires [WithAll].
 //
 // It is not atomic: readers may see a partly deleted range. If the deadline expires partway, it fails with
 // [ErrOutcomeUnknown], and a retry deletes the rest. Keys deleted by a failed attempt are not counted.

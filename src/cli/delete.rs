@@ -20,7 +20,8 @@ const HELP: &str = "Examples:
   kvstore delete --prefix user/ --yes
   kvstore delete --start log/2024 --end log/2025
 
-A range is deleted in small batches, not atomically. Keys written during the deletion are kept.
+A range is deleted in small batches, not atomically. A key that is written just as the deletion
+starts may be deleted too; later writes are kept.
 An empty --prefix, --start or --end is rejected, because it is usually an unset shell variable.";
 
 /// The options that select a range.

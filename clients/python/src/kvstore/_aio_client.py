@@ -176,7 +176,9 @@ class AsyncClient:
     ) -> int:
         """Deletes the keys in a range that exist when the call starts, and returns how many it deleted.
 
-        Keys written during the call are kept. Without a bound, it requires `all=True`. It is not atomic: readers may
+        A key that is written at the start of the call may be deleted too.
+
+        Without a bound, it requires `all=True`. It is not atomic: readers may
         see a partly deleted range. If the deadline expires partway, it raises `OutcomeUnknown`, and a retry deletes
         the rest. Keys deleted by a failed attempt are not counted.
         """

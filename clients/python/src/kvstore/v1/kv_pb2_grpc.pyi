@@ -92,7 +92,7 @@ class KvServiceStub:
     ]
     """Deletes all keys in a range that existed when the call started. There is no limit on the number
     of keys. The call is not atomic: readers may see a partly deleted range, and other writes may
-    interleave. Keys written during the call are kept.
+    interleave. A key that is written at the start of the call may be deleted too.
 
     The call can be retried at any time. If it fails with OUTCOME_UNKNOWN, some of the keys have
     been deleted, and a retry deletes the rest.
@@ -244,7 +244,7 @@ class KvServiceAsyncStub:
     ]
     """Deletes all keys in a range that existed when the call started. There is no limit on the number
     of keys. The call is not atomic: readers may see a partly deleted range, and other writes may
-    interleave. Keys written during the call are kept.
+    interleave. A key that is written at the start of the call may be deleted too.
 
     The call can be retried at any time. If it fails with OUTCOME_UNKNOWN, some of the keys have
     been deleted, and a retry deletes the rest.
@@ -410,7 +410,7 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
     ) -> typing.Union[kvstore.v1.kv_pb2.DeleteRangeResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.DeleteRangeResponse]]:
         """Deletes all keys in a range that existed when the call started. There is no limit on the number
         of keys. The call is not atomic: readers may see a partly deleted range, and other writes may
-        interleave. Keys written during the call are kept.
+        interleave. A key that is written at the start of the call may be deleted too.
 
         The call can be retried at any time. If it fails with OUTCOME_UNKNOWN, some of the keys have
         been deleted, and a retry deletes the rest.
