@@ -102,7 +102,7 @@ async fn user_with_many_snapshots_loses_only_its_own() {
     good.range(page(kept)).await.expect("the other user's snapshot is kept");
     greedy.range(page(tokens[199].clone())).await.expect("the newest snapshot is kept");
     let error = greedy.range(page(tokens[0].clone())).await.expect_err("the oldest is closed");
-    assert!(error.message().contains("too many newer snapshots"), "{error}");
+    assert!(error.message().contains("closed because its client opened too many"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

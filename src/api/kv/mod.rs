@@ -436,7 +436,8 @@ impl Api {
             let next = begun.clone();
             let most = self.read_bytes(limits.items, keys_only);
             call.memory.reserve_response(most, call.deadline).await?;
-            let page = router.page(begun, limits, freshness, call.deadline).await?;
+            let page = router.page(begun, limits, freshness, call.deadline).await;
+            let page = page.map_err(|error| self.0.snapshots.explain(next.snapshot(), error))?;
             let last = page.items.last().filter(|_| page.more);
             match (next.snapshot(), last) {
                 (Some(id), Some(_)) => self.0.snapshots.expires(id, snapshots::IDLE_MAX),

@@ -136,7 +136,8 @@ impl State {
         let most = STEP.bytes.max(self.api.limits().value_bytes);
         self.memory.reserve_response(most, deadline).await?;
         self.page = self.memory.take_response();
-        let page = router.page(query.clone(), limits, self.freshness, deadline).await?;
+        let page = router.page(query.clone(), limits, self.freshness, deadline).await;
+        let page = page.map_err(|error| open.explain(query.snapshot(), error))?;
         if let Some(charge) = &mut self.page {
             charge.set(page.items.iter().map(item_bytes).sum());
         }

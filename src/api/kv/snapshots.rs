@@ -4,7 +4,7 @@
 //! are normal. When a client reaches its snapshot limit, the node therefore releases that client's
 //! oldest snapshot instead of returning an error. Other clients' snapshots are never affected.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,12 +14,15 @@ use uuid::Uuid;
 
 use crate::api::memory::CallMemory;
 use crate::budget::{Budget, Charge, Share};
-use crate::error::Result;
+use crate::error::{Error, Reason, Result};
 use crate::router::{Router, Snapshot};
 
 /// Maximum number of open snapshots that were taken through one node. A single client may hold at
 /// most half of them.
 const SNAPSHOTS_MAX: usize = 128;
+
+/// Number of evicted snapshots that a node remembers, so that it can explain why they are gone.
+const EVICTED_MAX: usize = 4096;
 
 /// A snapshot's views expire after this long without a read.
 pub(super) const IDLE_MAX: Duration = Duration::from_mins(1);
@@ -29,12 +32,14 @@ pub(in crate::api) struct OpenSnapshots {
     budget: Arc<Budget>,
     /// For each snapshot, the guard that counts it against the limit, and its expiry time.
     open: Mutex<BTreeMap<Uuid, (Charge, Instant)>>,
+    /// The latest snapshots that were closed because their client had too many, oldest first.
+    evicted: Mutex<VecDeque<Uuid>>,
 }
 
 impl Default for OpenSnapshots {
     fn default() -> Self {
         let budget = Budget::new("open snapshots per node", "snapshots", SNAPSHOTS_MAX);
-        Self { budget, open: Mutex::default() }
+        Self { budget, open: Mutex::default(), evicted: Mutex::default() }
     }
 }
 
@@ -73,7 +78,26 @@ impl OpenSnapshots {
             return Err(error);
         };
         router.end_snapshot(oldest, Duration::ZERO);
+        let mut evicted = self.evicted.lock();
+        if evicted.len() == EVICTED_MAX {
+            evicted.pop_front();
+        }
+        evicted.push_back(oldest);
         Ok(open.remove(&oldest).map(|(charge, _)| charge))
+    }
+
+    /// Adds the cause to the `error` of a read from `snapshot`, if this node evicted the snapshot.
+    /// The router's error can only list the possible causes.
+    pub(super) fn explain(&self, snapshot: Option<Uuid>, error: Error) -> Error {
+        let was_evicted = |id| self.evicted.lock().contains(&id);
+        if error.reason() != Reason::SnapshotGone || !snapshot.is_some_and(was_evicted) {
+            return error;
+        }
+        let message = format!(
+            "the snapshot was closed because its client opened too many newer snapshots; a client can keep at most {} open on a node; start again without page_token",
+            SNAPSHOTS_MAX / 2
+        );
+        Error::new(Reason::SnapshotGone, message)
     }
 
     /// Records that the snapshot `id` expires after `after`, unless it is read again.
