@@ -13,6 +13,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 
 use super::error::{Error, Result};
+use super::output::print_message;
 use crate::backup;
 use crate::bench::{Transport, Workload};
 use crate::net::Endpoint;
@@ -178,7 +179,14 @@ fn security(line: &Invocation<'_>) -> Result<()> {
     if line.has("out") || line.values::<Endpoint>("endpoint").any(uses_it) {
         return Ok(());
     }
-    line.reject(&["security"], "no endpoint uses TLS; write the address as https://HOST:PORT")
+    line.reject(&["security"], "no endpoint uses TLS; write the address as https://HOST:PORT")?;
+    // The directory comes from the environment, so the command runs, but not silently in plaintext.
+    if line.values::<Endpoint>("endpoint").any(|endpoint| !endpoint.is_loopback()) {
+        print_message(
+            "KVSTORE_SECURITY_DIR is not used, and the connection is not encrypted; write the address as https://HOST:PORT",
+        );
+    }
+    Ok(())
 }
 
 /// The innermost subcommand with its arguments. Options are identified by their long name, and
