@@ -121,6 +121,21 @@ async fn one_user_cannot_take_all_connections() {
     node.client(User::Good).await.put(put("k", "2")).await.expect("there is room");
 }
 
+#[cfg(target_os = "linux")] // Other systems have only one loopback address.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_connections_from_one_address_leave_room_for_other_addresses() {
+    let node = SharedNode::start(&["kvstore.http2.connections-max=32"]).await;
+    let mut idle = Vec::new();
+    for _ in 0..64 {
+        let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+        socket.bind(([127, 0, 0, 2], 0).into()).expect("a loopback address");
+        idle.push(socket.connect(node.http_address()).await.expect("it listens"));
+    }
+    // The node accepts connections in order, so it has counted all idle ones by now.
+    let response = finish(&mut begin_put(&node, User::Good, 1), b"1");
+    assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_client_can_send_its_whole_body_and_read_the_error() {
     let node = SharedNode::start(&[]).await;

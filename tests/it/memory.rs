@@ -12,6 +12,8 @@ use futures::future::join_all;
 use kvstore::proto::v1::session_request::Operation;
 use kvstore::proto::v1::{RangeRequest, ScanRequest, SessionRequest, WatchRequest};
 use rustix::process::{Resource, getrlimit, setrlimit};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::{TcpSocket, TcpStream};
 
 use crate::greedy::{DeafConnection, SharedNode, User, framed, gzip};
 use crate::node::{eventually, get, put};
@@ -110,6 +112,29 @@ fn loads() -> [Load; 7] {
     ]
 }
 
+/// Requests the large range `count` times each over REST and gRPC-Web, and reads no response.
+async fn unread_http1_ranges(node: &SharedNode, count: usize) -> Vec<TcpStream> {
+    let headers = format!("host: a\r\nauthorization: {}", User::Greedy.authorization());
+    let rest = format!("GET /api/v1/kv/range?prefix=big/ HTTP/1.1\r\n{headers}\r\n\r\n");
+    let body = framed(false, &prost::Message::encode_to_vec(&big_range()));
+    let web = format!(
+        "POST /kvstore.v1.KvService/Range HTTP/1.1\r\n{headers}\r\ncontent-type: application/grpc-web\r\ncontent-length: {}\r\n\r\n",
+        body.len()
+    );
+    let requests = [rest.into_bytes(), [web.as_bytes(), &body].concat()];
+    let mut open = Vec::new();
+    for request in requests.iter().cycle().take(2 * count) {
+        let socket = TcpSocket::new_v4().expect("a socket");
+        socket.set_recv_buffer_size(4096).expect("a small buffer");
+        if let Ok(mut stream) = socket.connect(node.http_address()).await
+            && stream.write_all(request).await.is_ok()
+        {
+            open.push(stream);
+        }
+    }
+    open
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn greedy_loads_together_leave_the_node_and_other_users_unharmed() {
@@ -117,7 +142,8 @@ async fn greedy_loads_together_leave_the_node_and_other_users_unharmed() {
     let (node, loads) = (small_node().await, loads());
     let (mut good, is_over) = (node.client(User::Good).await, AtomicBool::new(false));
     let greedy = async {
-        let open = join_all(loads.map(|load| load.run(&node, factor))).await;
+        let grpc = join_all(loads.map(|load| load.run(&node, factor)));
+        let open = tokio::join!(grpc, unread_http1_ranges(&node, 50 * factor));
         eventually("the loads take memory", || async { node.charged_bytes().await > 2e7 }).await;
         // Keep the greedy connections open until the node's timeouts for unread responses and
         // incomplete request bodies have expired too.
