@@ -59,7 +59,7 @@ const SYNCHRONOUS: [&str; 6] = ["util", "wal", "storage", "fuzzing", "command", 
 /// The only modules that may mention gRPC.
 const KNOW_GRPC: [&str; 7] = ["proto", "api", "server", "net", "peers", "bench", "cli"];
 
-/// The code that opens connections.
+/// Source code fragments that indicate that a line opens a network connection.
 const CONNECTS: [&str; 4] =
     ["TcpStream::connect", "Channel::from", "Endpoint::from_shared", "connect_lazy"];
 
@@ -104,7 +104,8 @@ fn convention_violations_are_detected() {
     assert_eq!(broken("crates/config/src/yaml.rs", "//! YAML.\nuse tonic::Status;\n"), 1);
 }
 
-/// `dist` inherits the package overrides of `release`, so it must undo each of them.
+/// The Cargo profile `dist` inherits the lower per-package optimisation levels of the `release`
+/// profile, so it must set each of them back to 3.
 #[test]
 fn dist_profile_optimises_every_package() {
     let manifest = include_str!("../Cargo.toml");

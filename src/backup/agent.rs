@@ -43,8 +43,9 @@ pub const PART_BYTES: usize = 1 << 20;
 /// Idle time after which a run's checkpoints are removed.
 const IDLE_MAX: Duration = Duration::from_mins(10);
 
-/// Timeout for raising the write barrier on shard 0. The shard's leader limits how much of the time
-/// writes may be paused, and this timeout exceeds the longest delay that the limit can cause.
+/// How long a backup waits for writes on shard 0 to be paused. The shard's leader may delay the
+/// pause, because it limits the fraction of time for which writes are paused. This timeout is
+/// longer than the longest such delay.
 const GATE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Timeout for a node to create a checkpoint, which takes a flush and some hard links.
@@ -64,7 +65,7 @@ struct Inner {
     directory: PathBuf,
     runs: Mutex<BTreeMap<Uuid, Run>>,
     throttle: Throttle,
-    /// The last restore for which this node received a `LoadRequestIds` call.
+    /// The id of the last restore for which this node received a `LoadRequestIds` call.
     request_ids_run: AtomicU64,
 }
 
@@ -81,7 +82,7 @@ pub struct ShardCheckpoint {
     pub node: String,
     /// The number of keys, as counted by the engine.
     pub keys: u64,
-    /// An upper bound on the versions in the checkpoint.
+    /// An upper bound on the key versions in the checkpoint.
     pub last_version: u64,
     /// The shard's clock, in milliseconds since the Unix epoch. Used to compute remaining TTLs.
     pub now_ms: u64,
@@ -103,7 +104,7 @@ pub struct CheckpointFileInfo {
 /// The state of a shard that a restore may load rows into.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RestoreState {
-    /// The number of the last attempt to load rows, or 0 if there was none.
+    /// The id of the last attempt to load rows into the shard, or 0 if there was no attempt.
     pub(super) attempt: u64,
     /// The number of parts (batches of restored rows) received, if the shard is waiting for more.
     pub(super) parts: Option<u64>,
@@ -324,8 +325,8 @@ impl Agent {
         let taken = &mut || {
             if held {
                 in_time = self.release(run, shard);
-                // Wait until the run's write barriers on all local shards are lifted, because
-                // copying files would take CPU time from the shards whose writes are still paused.
+                // Wait until this backup has resumed writes on all local shards. Copying files any
+                // earlier would take CPU time from the shards whose writes are still paused.
                 wait_while(|| self.holds_any(run), PAUSE_MAX);
             }
         };
@@ -352,7 +353,7 @@ impl Agent {
         })
     }
 
-    /// True if the run still has a write barrier on any shard.
+    /// True if this backup run is still pausing writes on any local shard.
     fn holds_any(&self, run: Uuid) -> bool {
         self.node().is_ok_and(|node| node.routes().iter().any(|it| it.barrier().is_held_by(run)))
     }
@@ -420,7 +421,8 @@ impl Agent {
 }
 
 /// Returns the admission policy and the timeout for a backup's request to pause writes on `shards`.
-/// Only a request for shard 0 alone waits until the leader's limit on pause time allows a pause.
+/// A request that names only shard 0 may be delayed, because the leader limits the fraction of time
+/// for which writes are paused. All other requests bypass that limit.
 fn admission(shards: &[u32]) -> (Admission, Duration) {
     if shards == [GATE.0] { (Admission::Wait, GATE_TIMEOUT) } else { (Admission::Force, PAUSE_MAX) }
 }

@@ -71,8 +71,8 @@ impl Key {
 
     pub(super) fn new(secret: [u8; KEY_BYTES]) -> Self {
         let mut key = Self { secret, name: String::new() };
-        // The key's public name is the authentication tag of an empty message, under a derived key
-        // that no file uses. It reveals nothing about the master key.
+        // Compute a public identifier that reveals nothing about the master key: the authentication
+        // tag of an empty message, encrypted with a derived key that is not used for any file.
         let mut tag = Vec::new();
         key.segment(&[0; SALT_BYTES], "name").seal(0, &mut tag);
         let name = tag.first_chunk().expect("a tag has 16 bytes");
@@ -93,7 +93,8 @@ impl Key {
         Segments(LessSafeKey::new(key))
     }
 
-    /// Encrypts `from` into `to`, as the contents of the file at `path`.
+    /// Reads plaintext from `from` and writes ciphertext to `to`. The encryption key is specific to
+    /// `path`, the file's path in the backup target.
     pub(super) fn seal(
         &self,
         path: &str,

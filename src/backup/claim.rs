@@ -39,8 +39,8 @@ pub(super) enum ClaimKind {
 }
 
 impl ClaimKind {
-    /// The age at which a claim file expires. If a prune is killed, its claim expires before a
-    /// backup that waits for the prune times out.
+    /// The age at which a claim (lease) file expires. A prune's claim expires sooner than a waiting
+    /// backup times out, so that a killed prune does not make the backup fail.
     const fn expires_after(self) -> Duration {
         match self {
             Self::Create => Duration::from_mins(30),

@@ -216,8 +216,8 @@ impl Agent {
             }
             held
         };
-        // Pause shard 0 (`gate`) first. Only its leader may delay a pause request, and the other
-        // shards must not be paused during that delay.
+        // Pause writes on shard 0 (`gate`) first, because its leader is the only one that may delay
+        // a pause request. The other shards must keep accepting writes during that delay.
         try_join_all(gate.into_iter().map(hold)).await?;
         // Every shard must be paused before the first checkpoint is taken.
         try_join_all(others.into_iter().map(hold)).await?;

@@ -121,7 +121,7 @@ pub fn is_copy(path: &Path) -> bool {
 }
 
 /// Creates a backup called `name` (default: the current time) in `directory`. It includes the
-/// cluster's `users`, so that a restored node keeps its access control. Blocks.
+/// cluster's `users`, so that a restored node keeps its access control. Performs blocking I/O.
 ///
 /// # Errors
 ///
@@ -261,7 +261,8 @@ fn collect(directory: &Path, prefix: &str, files: &mut Vec<BackupFile>) -> Resul
     RealFileSystem.sync_dir(&here).map_err(|error| failed("sync", &here, error))
 }
 
-/// Reads the manifest of the backup in `path` and checks every file against it. Blocks.
+/// Reads the manifest of the backup in `path` and checks every file against it. Performs blocking
+/// I/O.
 ///
 /// # Errors
 ///

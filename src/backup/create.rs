@@ -30,7 +30,8 @@ use crate::util::time::{Clock as _, SystemClock};
 /// Maximum concurrent file transfers.
 const FILES_MAX: usize = 4;
 
-/// Bytes written between syncs. A larger sync would stall the log of a node on the same disk.
+/// The number of bytes written to a backup file between fsyncs. Syncing more at once would stall
+/// the write-ahead log of a node that uses the same disk.
 const UNSYNCED_BYTES_MAX: usize = 2 << 20;
 
 /// A finished backup.

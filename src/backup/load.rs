@@ -80,8 +80,9 @@ impl Agent {
     /// FAILED_PRECONDITION if the cluster has a document, or is being split.
     pub async fn begin_load(&self, fingerprint: u32) -> Result<RestoreProgress> {
         let shards = self.serving()?;
-        // The restore's attempt number is a base plus the fingerprint. Clamp the fingerprint,
-        // because the offsets 0, 1 and `u32::MAX` are reserved for closing, reopening and aborting.
+        // A restore is identified by an attempt number, which is a base number plus the backup's
+        // fingerprint. Keep the fingerprint away from 0, 1 and `u32::MAX`, because those offsets
+        // are reserved for closing the shards, reopening them and aborting the restore.
         let fingerprint = u64::from(fingerprint.clamp(2, u32::MAX - 1));
         let looked = self.restore_states(&shards).await?;
         let newest = looked.iter().map(|looked| looked.attempt).max().unwrap_or(0);
@@ -97,8 +98,8 @@ impl Agent {
         let claim = |state: &mut ClusterState| state.claim_copy(newest);
         let first = self.node()?.meta().change(claim).await?;
         let run = first + fingerprint;
-        // Only open shards need the emptiness check, because a shard that is already loading has no
-        // client writes.
+        // Check for existing keys only in shards that still serve clients, because a shard that is
+        // already being restored contains no client writes.
         let open = shards.iter().zip(&looked).filter(|(_, looked)| looked.parts.is_none());
         let open: Vec<_> = open.map(|(shard, _)| *shard).collect();
         self.step_all(&open, &Split::Begin { attempt: first }).await?;
@@ -126,11 +127,11 @@ impl Agent {
         self.load_part(run, slice, number, rows.into_iter().map(CopiedRow::from).collect()).await
     }
 
-    /// Like [`Self::load`], but loads request ids instead of documents. An empty list does not use
-    /// up a part number.
+    /// Like [`Self::load`], but loads request ids instead of documents. If the list is empty, the
+    /// next batch can use the same sequence number.
     ///
-    /// Loading request ids needs no new cluster version, because it uses the Raft command with
-    /// which a shard split already copies them.
+    /// Loading request ids does not require a cluster version upgrade, because it reuses the Raft
+    /// command that copies request ids during a shard split.
     pub(crate) async fn load_request_ids(
         &self,
         run: u64,
@@ -169,8 +170,9 @@ impl Agent {
             .await
     }
 
-    /// Opens the cluster with the loaded rows. `last_version` is the backup's latest version. With
-    /// `give_up`, aborts the restore and opens the cluster empty.
+    /// Ends the restore, so that the cluster serves the loaded rows to clients. `last_version` is
+    /// the highest key version in the backup. If `give_up` is set, discards the loaded rows and
+    /// leaves the cluster empty instead.
     ///
     /// # Errors
     ///

@@ -20,7 +20,7 @@ use crate::access::Document;
 
 pub(super) const MAGIC: &str = "kvstore-backup";
 
-/// The manifest format version. Version 1 is the single-node format of `copy`.
+/// The manifest format version. Version 1 is used by single-node backups (the `copy` module).
 const VERSION: u32 = 2;
 
 /// The contents of a backup.
@@ -54,9 +54,10 @@ pub struct ManifestShard {
     pub node: String,
     /// The number of keys, as counted by the engine.
     pub keys: u64,
-    /// An upper bound on the versions in the shard.
+    /// An upper bound on the key versions in the shard.
     pub last_version: u64,
-    /// The shard's clock, in milliseconds since the Unix epoch.
+    /// The time that the shard used for TTL checks when it was backed up, in milliseconds since the
+    /// Unix epoch.
     pub now_ms: u64,
     /// The files of the shard's checkpoint.
     pub files: Vec<ManifestFile>,

@@ -19,7 +19,7 @@ use crate::error::Result;
 const CHECKPOINT_FILES: [(&str, &[u8; 8]); 2] =
     [("checkpoint", b"kvLSMchk"), ("dump", b"kvdump\r\n")];
 
-/// True if `path` is that of a table in a backup target.
+/// True if `path` has the form of an SSTable's path in a backup target.
 pub(super) fn is_table(path: &str) -> bool {
     let generated = || {
         let (uid, bytes) = path.rsplit('/').next()?.strip_suffix(".sst")?.split_once('-')?;

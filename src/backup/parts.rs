@@ -35,8 +35,9 @@ use crate::storage::{EntryRef, KeyRange};
 use crate::types::Value;
 use crate::util::time::Timestamp;
 
-/// Identifies the partitioning scheme in the fingerprint of a restore. Change it whenever a part
-/// number would get different rows, so that an interrupted restore starts over.
+/// The version of the algorithm that divides a backup into numbered parts. Change it whenever any
+/// part would get different rows. It is included in the restore's fingerprint, so that an
+/// interrupted restore starts over if the algorithm has changed.
 pub(super) const SCHEME: u32 = 1;
 
 /// The target size in bytes of one part, the batch of rows that one restore request carries.
@@ -58,14 +59,15 @@ pub(super) struct RestorePart {
     pub(super) rows: PartRows,
 }
 
-/// The contents of a part. Never empty.
+/// The documents or request ids that one restore request carries. Never empty.
 #[derive(Debug, Clone)]
 pub(super) enum PartRows {
     Documents(Vec<LoadedRow>),
     RequestIds(Vec<LoadedRequestId>),
 }
 
-/// Calls `emit` with every part for a cluster of `slices` slices. Returns the number of documents.
+/// Divides the backup into batches of rows for a cluster with `slices` shards, and calls `emit`
+/// with each batch. Returns the total number of documents in the batches.
 pub(super) fn partition(
     prepared: &VerifiedBackup,
     slices: u32,
@@ -149,7 +151,8 @@ struct HashSlice {
 }
 
 impl HashSlice {
-    /// Returns the slices that overlap this one when the hash space is divided into `count`.
+    /// Divides the hash space into `count` equal slices, and returns the indexes of the slices that
+    /// overlap `self`.
     fn overlapping(self, count: u32) -> Range<u32> {
         let scaled = |index: u32| u64::from(index) * u64::from(count);
         let start = scaled(self.index) / u64::from(self.count);
@@ -164,7 +167,7 @@ impl HashSlice {
     }
 }
 
-/// Buffers rows by slice, and emits a slice's rows when they fill a part.
+/// Buffers rows for each target shard, and emits a shard's rows once they fill a restore request.
 struct Batcher<T, F> {
     /// The buffered rows of each slice, and their size in bytes.
     buffers: Vec<(Vec<T>, usize)>,

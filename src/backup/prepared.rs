@@ -224,7 +224,7 @@ async fn check_shard(
     for file in shard.files.iter().filter(|file| file.uid.is_none()) {
         place.fetch(&file.path(name, shard.shard), &files.path().join(&file.name)).await?;
     }
-    // This reads the names and uids of the tables.
+    // Verify the checkpoint file by parsing its list of SSTable names and unique ids.
     checkpoint_files(&RealFileSystem, files.path())
         .map(drop)
         .map_err(|error| in_place(place, name, shard, error))

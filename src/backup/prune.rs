@@ -154,8 +154,9 @@ fn paths(backups: &BTreeMap<&str, &BackupManifest>) -> BTreeSet<String> {
     paths
 }
 
-/// Returns the files that kvstore wrote and that are not `needed`, with their sizes: the files
-/// `released` by the removed backups, and the leftovers of interrupted commands.
+/// Returns the files that can be deleted, with their sizes. These are the files of the removed
+/// backups (`released`) and the leftovers of interrupted commands. Files in `needed` and files that
+/// kvstore did not write are excluded.
 async fn unneeded(
     place: &BackupTarget,
     needed: &BTreeSet<String>,

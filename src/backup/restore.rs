@@ -193,7 +193,7 @@ pub async fn restore(
     Ok(RestoreSummary { keys, kept: 0 })
 }
 
-/// The release of the node that receives a restore.
+/// Whether the node that receives a restore runs the current kvstore release or an earlier one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TargetRelease {
     /// The node loads request ids and chooses the lower bound for new key versions.
@@ -229,7 +229,8 @@ async fn begin(
 }
 
 /// Queues the parts of the backup that the target shards have not loaded yet, and warns about
-/// request ids that cannot be restored. Returns the number of documents. Blocks.
+/// request ids that cannot be restored. Returns the number of unexpired documents in the backup,
+/// including those already loaded. Performs blocking I/O, and waits while a queue is full.
 fn queue_parts(
     prepared: &VerifiedBackup,
     slices: &[RestoredSlice],
@@ -259,9 +260,9 @@ fn queue_parts(
             )
         })
     })?;
-    // Slices open to clients only after all parts were sent. So if the interrupted run sent request
-    // ids to any slice, the slices that are already open have received their request ids too, and
-    // no warning is needed.
+    // Do not warn if an interrupted restore loaded request ids into any shard. Shards start serving
+    // only after all data has been sent, so in that case the shards that are already serving have
+    // their request ids too.
     if ids_skipped && !ids_were_loaded {
         let cause = match target {
             TargetRelease::Earlier => {
@@ -290,9 +291,9 @@ pub async fn give_up(client: &Client, prepared: &VerifiedBackup) -> Result<(), B
     Ok(())
 }
 
-/// Ensures that the cluster's key versions are at least as high as the backup's. Versions can only
-/// be raised, by a restore without rows, if the cluster has never had a write. Otherwise returns
-/// the reason why they could not be raised.
+/// Ensures that the cluster's key versions are at least as high as the backup's. If necessary,
+/// raises them by running a restore without rows, which works only if the cluster has never had a
+/// write. The error explains why the versions could not be raised.
 async fn ensure_newer_versions(client: &Client, prepared: &VerifiedBackup) -> Result<(), String> {
     let stats = client.stats(StatsRequest {}).await;
     let stats = stats

@@ -28,9 +28,10 @@ const DONE: u8 = 1;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum BackupRequest {
-    /// Raises a write barrier on shards that the node leads.
+    /// Pauses writes on the given shards, which the node must lead.
     Hold { run: Uuid, shards: Vec<u32> },
-    /// Checkpoints a shard and resumes its writes. If `held`, the barrier must still be in place.
+    /// Checkpoints a shard and resumes its writes. If `held` is set, fails unless the writes are
+    /// still paused by an earlier `Hold` request.
     Take { run: Uuid, shard: u32, held: bool },
     /// Reads a chunk of a checkpoint file.
     Read { run: Uuid, shard: u32, file: String, offset: u64 },

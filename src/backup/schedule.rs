@@ -143,7 +143,7 @@ impl Scheduler {
         Ok((place, added))
     }
 
-    /// Records the result in the cluster state.
+    /// Records the result of a scheduled backup in the cluster state.
     async fn note(&self, made: Option<CompletedBackup>, trouble: Option<String>) -> Result<()> {
         let meta = self.agent.node()?.meta();
         meta.change(|state| {

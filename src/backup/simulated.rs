@@ -18,7 +18,7 @@ use crate::storage::Checkpoint;
 use crate::types::{Key, Value, Version};
 use crate::util::fs::FileSystem;
 
-/// A backup in memory, partitioned for clusters with a given number of slices.
+/// A backup in memory, partitioned for restoring into a cluster with a given number of shards.
 pub(crate) struct SimBackup {
     parts: Vec<RestorePart>,
     slices: usize,
@@ -26,8 +26,8 @@ pub(crate) struct SimBackup {
 }
 
 impl SimBackup {
-    /// Reads the checkpoints of `cut`. `disk` returns the file system of a node by its name, and
-    /// `directory` is the one that was given to [`Agent::new`].
+    /// Reads the shard checkpoints that `cut` lists. `disk` maps a node's name to its file system,
+    /// and `directory` is the checkpoint directory that was passed to [`Agent::new`].
     pub(crate) fn read(
         cut: &ConsistentCut,
         disk: impl Fn(&str) -> Arc<dyn FileSystem>,

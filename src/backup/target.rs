@@ -290,7 +290,8 @@ fn is_missing(shown: &str) -> Error {
     Error::new(Reason::Corruption, format!("{shown} is missing"))
 }
 
-/// True if `name` may name a file or a backup: 1 to 64 plain characters, no leading dot.
+/// True if `name` is a valid file or backup name: 1 to 64 ASCII letters, digits, dots, underscores
+/// or hyphens, with no leading dot.
 pub(super) fn is_name(name: &str) -> bool {
     let legal = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     (1..=64).contains(&name.len()) && !name.starts_with('.') && name.bytes().all(legal)

@@ -136,7 +136,7 @@ impl Play {
         .await
     }
 
-    /// The key of a writer.
+    /// Returns the full key that a writer currently uses for `name`.
     fn key(&self, name: &str, writer: usize) -> String {
         format!("{name}/{writer}/{}", self.begun[writer].load(Ordering::SeqCst))
     }
@@ -199,7 +199,8 @@ impl Play {
         (consistent, None)
     }
 
-    /// Reads all numbers in a backup. Returns `None` if a node has lost its checkpoints.
+    /// Returns the counter value of every key in a backup, or `None` if a node has lost its
+    /// checkpoints.
     fn read(&self, cut: &ConsistentCut) -> Option<BTreeMap<String, u64>> {
         let mut found = BTreeMap::new();
         for shard in &cut.shards {
@@ -329,7 +330,8 @@ fn write_barrier_keeps_later_writes_out_of_a_backup() {
     assert!(injected_bugs::with(Bug::NoWriteBarrier, has_later_write));
 }
 
-/// The old leader has a write barrier, which the new leader does not know about.
+/// Leadership moves while the old leader has paused writes for a backup. The new leader does not
+/// know about the pause and accepts writes.
 #[test]
 fn checkpoint_of_a_deposed_leader_is_rejected() {
     simulate(1, async || {

@@ -133,7 +133,8 @@ async fn set_user(
 ) -> Result<()> {
     let name = request.name.clone();
     let client = look.connection.client();
-    // An unknown name is not an error, because the subject of a JWT need not exist as a user.
+    // Revoking the access of an unknown user is not an error, because a client can authenticate
+    // with a JWT whose subject was never created as a user.
     let revokes = request.disabled == Some(true) || request.new_certificates;
     let is_unknown = revokes
         && name != ANONYMOUS
@@ -368,8 +369,8 @@ impl TokenCommand {
     }
 }
 
-/// Returns the id of the token that `text` names. A token is hashed here, so that it is neither
-/// sent nor printed.
+/// Returns the token id for `text`, which is either an id or the token itself. A token is hashed
+/// locally, so that the secret is neither sent nor printed.
 fn token_id(text: &str) -> Result<String> {
     let text = text.trim();
     if text.starts_with(TOKEN) {

@@ -450,7 +450,8 @@ impl Restore {
         let Self { place, name, prefix, to, existing, give_up, key, form, connection, .. } = self;
         let prefix = prefix.or(self.all.then(String::new));
         let place = key.open(&place).await?;
-        // A restore keeps the SSTables of all shards open at once.
+        // Raise the open file limit, because a restore keeps the SSTables of all shards open at
+        // once.
         server::raise_open_files();
         let bar = Bar::of_bytes();
         bar.0.set_message("checking");

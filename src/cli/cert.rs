@@ -42,7 +42,7 @@ const CA_KEY: &str = "ca.key";
 /// The initial user, who has all permissions.
 const ADMIN: &str = "admin";
 
-/// File modes for keys and secrets, and for all other files.
+/// The file mode for private keys and secrets. All other files get `OPEN_MODE`.
 const SECRET_MODE: u32 = 0o600;
 const OPEN_MODE: u32 = 0o644;
 

@@ -35,8 +35,8 @@ pub(super) enum Error {
 }
 
 impl Error {
-    /// Converts the error that stopped a node. If a component failed at run time, the reason has
-    /// already been logged and is not printed again.
+    /// Converts the server error that stopped a node into a command error with an exit code. If a
+    /// component failed at run time, the reason has already been logged and is not printed again.
     pub(super) fn of_node(error: server::Error) -> Self {
         let code = error.exit_code();
         let why =

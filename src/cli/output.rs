@@ -254,7 +254,7 @@ pub(super) fn count(number: u64, one: &str, many: &str) -> String {
     format!("{number} {}", if number == 1 { one } else { many })
 }
 
-/// Converts a count that the API sends as a double (an integer up to 2^53).
+/// Converts a count to `u64`. The API sends counts as doubles, which are exact up to 2^53.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,

@@ -137,9 +137,9 @@ fn bench(line: &Invocation<'_>) -> Result<()> {
         let why = "the benchmark overrides this setting because it reads its server's log";
         return Err(Error::Usage(format!("--set {key} would have no effect: {why}")));
     }
-    // Accept `--endpoint` together with `--http-endpoint`, because a script may pass both addresses
-    // regardless of the transport. Reject an address that the transport does not use only if the
-    // other address is not given.
+    // Each transport uses only one of `--endpoint` and `--http-endpoint`. Accept both together,
+    // because a script may always pass both. Reject the unused option only if it is the only one
+    // given.
     let (endpoints, connections) = if line.is("transport", &[Transport::Rest]) {
         line.reject(&["connections"], "REST opens one connection per --in-flight operation")?;
         line.reject(&["security"], "REST is measured without TLS and credentials")?;
@@ -168,8 +168,8 @@ fn bench(line: &Invocation<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Rejects `--security` if it would have no effect, because no endpoint uses TLS or would be sent
-/// the token.
+/// Rejects `--security` if it would have no effect: no endpoint uses TLS, and the client would not
+/// send its token to any endpoint.
 fn security(line: &Invocation<'_>) -> Result<()> {
     let Some(security) = line.values::<CallerSecurity>("security").next() else { return Ok(()) };
     let uses_it = |endpoint: &Endpoint| {
@@ -180,7 +180,8 @@ fn security(line: &Invocation<'_>) -> Result<()> {
         return Ok(());
     }
     line.reject(&["security"], "no endpoint uses TLS; write the address as https://HOST:PORT")?;
-    // The directory comes from the environment, so the command runs, but not silently in plaintext.
+    // The security directory was set by an environment variable, so let the command run. Warn if it
+    // will connect to another machine without encryption.
     if line.values::<Endpoint>("endpoint").any(|endpoint| !endpoint.is_loopback()) {
         print_message(
             "KVSTORE_SECURITY_DIR is not used, and the connection is not encrypted; write the address as https://HOST:PORT",
@@ -222,7 +223,7 @@ impl<'a> Invocation<'a> {
         self.values(name).any(|value| any_of.contains(value))
     }
 
-    /// True if the backup location is a single-node copy rather than a cluster backup.
+    /// True if the backup location holds a single-node backup rather than cluster backups.
     fn is_node_copy(&self) -> bool {
         self.values::<String>("place").any(|place| backup::is_copy(Path::new(place)))
     }

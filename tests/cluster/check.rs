@@ -145,8 +145,8 @@ fn has_set_aside(node: &Process, group: &str) -> bool {
     lsm_paths(node).iter().map(name).any(|it| it.starts_with(group) && it.ends_with(".damaged"))
 }
 
-/// Overwrites all values, then flips a bit in the middle of the older table of a running node. No
-/// read needs that block, because newer rows shadow it. Returns the table.
+/// Overwrites all values, then flips a bit in the middle of a running node's older SSTable. Reads
+/// never touch the corrupt block, because newer values shadow it. Returns the SSTable's path.
 async fn corrupt_shadowed_block(cluster: &Cluster, node: usize) -> PathBuf {
     use std::os::unix::fs::FileExt as _;
     fill(cluster, 5).await;

@@ -221,7 +221,7 @@ pub(crate) fn decode(content: Option<get_response::Content>) -> Value {
     }
 }
 
-/// Does the same as [`decode`] for text.
+/// Like [`decode`], but takes the stored value as a string.
 pub(crate) fn parse(text: &str) -> Value {
     let value = text.trim().parse().map_or(NEVER_WRITTEN, Value);
     if encode(value) == text { value } else { NEVER_WRITTEN }

@@ -21,7 +21,7 @@ use crate::{WAIT_TIMEOUT, seed};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Enough documents to cover every shard.
+/// The number of documents to write, which is enough for every shard to get some.
 const DOCUMENTS: usize = 40;
 
 /// Shorter timeouts than the defaults, because each fault causes an election or two.
@@ -68,8 +68,8 @@ fn set_aside(data: &Path) -> Vec<PathBuf> {
     paths.filter(|path| path.to_string_lossy().ends_with(".damaged")).collect()
 }
 
-/// Flips one bit in every file of a kind. Of the log, only the first segment is corrupted, because
-/// the last segment may legitimately have a torn tail.
+/// Flips one bit in every file of the given kind. For the write-ahead log, corrupts only the first
+/// segment, because corruption in the last segment could be mistaken for a torn write.
 fn flip(data: &Path, kind: &Kind, random: &mut SmallRng) {
     let is_aside = |path: &PathBuf| path.to_string_lossy().contains(".damaged");
     let mut files = files(data);

@@ -38,7 +38,7 @@ int fdatasync(int fd) {
 }
 "#;
 
-/// Compiles the library into `directory`. `None` without a compiler.
+/// Compiles the `LD_PRELOAD` library into `directory`. Returns `None` if there is no C compiler.
 fn library(directory: &Path) -> Option<PathBuf> {
     let [source, library] = ["fault.c", "fault.so"].map(|name| directory.join(name));
     std::fs::write(&source, SOURCE).expect("a writable directory");

@@ -97,7 +97,7 @@ struct Probe {
     writes: Mutex<Vec<(Instant, Instant)>>,
 }
 
-/// Maximum number of writes that a probe records before it clears them.
+/// Maximum number of write timings that a `Probe` stores. At this limit it discards all of them.
 const REMEMBERED: usize = 100_000;
 
 impl Probe {

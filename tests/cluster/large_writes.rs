@@ -20,7 +20,8 @@ use crate::{WAIT_TIMEOUT, upgrade};
 /// applying one log entry may write.
 const VALUES: usize = 140;
 
-/// How often the large request is sent, and how many increments are sent concurrently with it.
+/// The number of times that the large request is sent. `ADDS` is the number of increments that are
+/// sent concurrently with it.
 const ROUNDS: usize = 3;
 const ADDS: usize = 200;
 

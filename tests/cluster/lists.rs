@@ -21,7 +21,8 @@ use crate::scenario::TURN;
 use crate::transfers::request;
 use crate::{WAIT_TIMEOUT, seconds, seed};
 
-/// Number of active lists, and number of transactions after which a new list replaces the oldest.
+/// The number of lists in use at a time. A new list replaces the oldest list every `REPLACED_AFTER`
+/// transactions.
 const LISTS: u64 = 10;
 const REPLACED_AFTER: u64 = 20;
 

@@ -29,7 +29,7 @@ const PLAIN: u32 = 4;
 /// Number of clients that retry.
 const REPEATING: u32 = 4;
 
-/// Keys that all clients share.
+/// The number of keys that all clients share.
 const KEYS: usize = 10;
 
 /// One out of this many operations writes a new key, which is never written again.

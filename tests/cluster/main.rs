@@ -61,7 +61,7 @@ fn seconds() -> Duration {
     Duration::from_secs(number("KVSTORE_TEST_CLUSTER_SECONDS").unwrap_or(2))
 }
 
-/// Returns how often a test repeats slow work.
+/// Returns the number of times that a test repeats a slow step, such as killing a leader.
 fn rounds() -> usize {
     number("KVSTORE_TEST_CLUSTER_ROUNDS").map_or(3, |rounds| rounds.try_into().expect("a few"))
 }

@@ -17,10 +17,10 @@ use crate::operator::{POLL_INTERVAL, SETTLES_WITHIN, Seen};
 use crate::scenario::{OPERATIONS_BETWEEN, Scene, run};
 use crate::{Void, rounds};
 
-/// More shards than nodes, so that each node hosts several.
+/// The number of shards. It exceeds the number of nodes, so that each node hosts several shards.
 const SHARDS: u32 = 8;
 
-/// Maximum delay between the start of a move and the kill.
+/// Maximum delay between the start of a replica move and the moment when the test kills a node.
 const INTO_A_MOVE_MAX: Duration = Duration::from_millis(500);
 
 pub(crate) fn assert_no_repeated_operation_failed(shared: &Arc<Shared>) {
@@ -38,8 +38,8 @@ impl Cluster {
         self.settles(&names.iter().map(String::as_str).collect::<Vec<_>>()).await;
     }
 
-    /// Waits until the members are all nodes except `gone`, and every shard has its target
-    /// placement.
+    /// Waits until the nodes listed in `gone` have left the cluster, all other nodes are members,
+    /// and every shard has its target placement.
     pub(crate) async fn others_settle(&self, gone: &[&str]) {
         let names = self.names();
         let stay = names.iter().map(String::as_str).filter(|name| !gone.contains(name));

@@ -25,8 +25,8 @@ const CLIENTS: usize = 2;
 /// Pause of a client between two rounds, and before a retry.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Text in the message of failures that are real correctness violations, as opposed to timeouts on
-/// a slow machine.
+/// A phrase that marks a failure message as a correctness violation, as opposed to a timeout on a
+/// slow machine.
 const BROKEN: &str = "a promise is broken";
 
 type Values = BTreeMap<String, String>;
@@ -47,7 +47,7 @@ pub(crate) struct MixedLoad {
     rounds: RefCell<Vec<Round>>,
     /// Keys that will not change again, and their values; `None` if they were deleted or expired.
     finals: RefCell<BTreeMap<String, Option<String>>>,
-    /// Keys with a TTL whose expiry no snapshot read has observed yet.
+    /// Keys that have a TTL and that no snapshot read has found expired yet.
     expiring: RefCell<Vec<String>>,
     stops: Cell<bool>,
 }

@@ -39,7 +39,8 @@ impl Scene<'_> {
         self.cluster.network.as_ref().expect("the cluster was set up with proxies")
     }
 
-    /// Heals all partitions. Fails if they blocked no traffic since `held_before` was sampled.
+    /// Heals all network partitions. Fails if they blocked no traffic, that is, if the proxies'
+    /// count of blocked traffic still equals `held_before`.
     fn heal_network(&self, held_before: u64) -> Result<(), Void> {
         let held = self.network().held() - held_before;
         self.network().set_all(Link::default());

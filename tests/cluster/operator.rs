@@ -107,7 +107,8 @@ impl Cluster {
         self.settles_when(names, |_| true).await;
     }
 
-    /// Like [`Self::settles`], but also waits until `more` holds for every node's view.
+    /// Like [`Self::settles`], but also waits until the predicate `more` is true for every node's
+    /// view of the cluster.
     pub(crate) async fn settles_when(&self, names: &[&str], more: impl Fn(&Seen) -> bool) {
         let members: BTreeSet<&str> = names.iter().copied().collect();
         let deadline = Instant::now() + SETTLES_WITHIN;

@@ -46,7 +46,7 @@ use crate::watch::Distribution;
 
 /// Default workload size, which the environment can override.
 struct Scale {
-    /// Enough shards for five nodes to lead about the same number.
+    /// The number of shards, which is large enough to spread the leaders evenly over five nodes.
     shards: u32,
     mebibytes: u64,
     /// Requests per second.
@@ -86,8 +86,9 @@ const SENT_MAX: f64 = 1.2;
 /// of the bytes sent.
 const SENT_MAX_OF_LITTLE: f64 = 1.5;
 
-/// Maximum p99 latency during joins, as a multiple of the steady-state p99 before, between and
-/// after them. A join lasts until the node leads its share of the shards.
+/// The highest allowed ratio of the p99 latency while a node joins to the steady-state p99. The
+/// steady state is measured before, between and after the joins. A join lasts until the new node
+/// leads its share of the shards.
 const SLOWER_MAX: f64 = 3.0;
 
 /// Maximum relative difference between the number of writes that a node handles and the average per
@@ -237,8 +238,8 @@ impl Sent {
     }
 }
 
-/// Returns the minimum number of bytes that the newest node had to receive: the size of an even
-/// share of all replicas.
+/// Returns the minimum number of bytes that the newest node had to receive for the replicas to be
+/// spread evenly over all nodes.
 async fn bytes_that_had_to_move(cluster: &Cluster, mebibytes: u64) -> f64 {
     let Seen { nodes, shards } = cluster.seen().await.expect("it answers");
     let replicas = shards.iter().map(|shard| shard.voters.len()).sum::<usize>();
@@ -292,7 +293,7 @@ struct Pace {
 #[derive(Default)]
 struct PaceSeen {
     took: Mutex<Vec<Duration>>,
-    /// Writes, by shard.
+    /// The number of writes to each shard.
     shards: Mutex<Vec<u64>>,
     tries: Mutex<u64>,
     stop: AtomicBool,

@@ -21,7 +21,7 @@ pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_kvstore");
 /// Timeout of the harness's own requests.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// Lines of a process's log that a failed test shows.
+/// The number of lines of a process's log that a failed test prints.
 const LOG_LINES_SHOWN: usize = 30;
 
 /// A node and, while it runs, its process.

@@ -78,7 +78,7 @@ impl Network {
         Self { shared, addresses, _proxies: proxies }
     }
 
-    /// Sets the process of a node.
+    /// Records the process id of a node, so that the proxies can identify its connections.
     pub(crate) fn set_pid(&self, node: usize, pid: Option<u32>) {
         self.shared.pids.lock().unwrap_or_else(PoisonError::into_inner)[node] = pid;
     }

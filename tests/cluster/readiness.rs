@@ -21,8 +21,8 @@ use crate::scenario::TURN;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Time limit for a node to reject a request without waiting for a leader, which would take four
-/// seconds. The limit leaves time for one request that is still in flight to a dead leader.
+/// Time limit within which a rejection counts as immediate. A node that waited for a leader would
+/// take four seconds. The limit allows for one request that is still in flight to a dead leader.
 const AT_ONCE: Duration = Duration::from_secs(2);
 
 /// Client deadline.
@@ -93,7 +93,8 @@ fn reason(status: &Status) -> String {
     status.get_error_details().error_info().map(|info| info.reason.clone()).unwrap_or_default()
 }
 
-/// Waits until the shard health endpoint returns `code` and `is_so` holds for each shard.
+/// Waits until the shard health endpoint returns the HTTP status `code`, and every shard in the
+/// response satisfies the predicate `is_so`.
 async fn every_shard_is(http: SocketAddr, code: u16, is_so: impl Fn(&serde_json::Value) -> bool) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {

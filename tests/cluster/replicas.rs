@@ -44,7 +44,7 @@ three_nodes! {
     #[ignore = "long"]
     leader_that_cannot_receive_is_replaced: Setup::of(3).proxied(),
         async |scene: &mut Scene<'_>| nemesis::cut_leader(scene, Cut::Incoming).await;
-    /// A partial partition.
+    /// Two nodes cannot reach each other, but the third node reaches both.
     #[ignore = "long"]
     cluster_stays_available_in_a_partial_partition: Setup::of(3).proxied(), nemesis::cut_triangle;
     #[ignore = "long"]

@@ -50,7 +50,8 @@ const ASK_EVERY: Duration = Duration::from_millis(1);
 const VALUES: usize = 2_000;
 const VALUE_BYTES: usize = 8 << 10;
 
-/// Time until a node rejected a new request, a session operation, a watch, and the rest of a scan.
+/// How long after a token's revocation a node rejected each use of the token: a new request, a
+/// session operation, an open watch and an open scan.
 type Took = [Duration; 4];
 
 /// Starts three nodes with a security directory in `place`.
@@ -154,7 +155,7 @@ async fn fill(cluster: &Cluster) {
     }
 }
 
-/// Gives a reader a new token, and returns the token.
+/// Creates and returns a new token for the user `ada`, who has the `reader` role.
 async fn add_token(cluster: &Cluster) -> String {
     let mut operator = admin(cluster.nodes[0].grpc).await.expect("it listens");
     let roles = Some(Names { names: vec!["reader".to_owned()] });

@@ -32,7 +32,7 @@ use crate::{Void, WAIT_TIMEOUT, seconds, seed};
 /// Allows only one cluster at a time, because several would compete for CPU and time out.
 pub(crate) static TURN: Mutex<()> = Mutex::const_new(());
 
-/// Operations to complete before each fault, so that faults happen under load.
+/// The number of operations that must complete before each fault, so that faults happen under load.
 pub(crate) const OPERATIONS_BETWEEN: u64 = 100;
 
 /// Number of keys per batch read.

@@ -19,7 +19,7 @@ use crate::{WAIT_TIMEOUT, seconds, seed};
 
 const ACCOUNTS: usize = 5;
 
-/// The money in each account at the start.
+/// The initial balance of each account.
 const EACH: i64 = 100;
 
 pub(crate) fn request(transaction: Value) -> TxnRequest {

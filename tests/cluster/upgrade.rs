@@ -47,7 +47,7 @@ pub(crate) async fn upgrade_to_newest(cluster: &mut Cluster, mixed: &MixedLoad) 
         swap_binary(cluster, node, None).await;
     }
     mixed.wait_for_progress().await;
-    // A node announces its new binary shortly after it is ready.
+    // Retry, because a node reports its new version to the cluster shortly after it becomes ready.
     cluster.kvstore_until_ok(&["cluster", "upgrade", "--now"]).await;
     cluster.set_for_new_nodes(VERSION_MAX, "0");
     mixed.wait_for_progress().await;

@@ -270,7 +270,7 @@ async fn scheduled_backups_run_and_report_failures() {
     until(&node, failed).await;
 }
 
-/// Waits until the node's status satisfies `holds`.
+/// Waits until the node's status satisfies the given predicate.
 async fn until(node: &TestNode, holds: impl Fn(&serde_json::Value) -> bool) {
     for _ in 0..300 {
         if holds(&kvstore(node, &["status", "-o", "json"], b"").json()) {

@@ -79,8 +79,8 @@ async fn a_page_can_read_that_the_node_is_overloaded() {
     let url = node.url("/api/v1/json/slow");
     let slow = tokio::spawn(async move {
         loop {
-            // Occupy the only in-flight slot with a body that never ends. Retry, because this
-            // request is rejected if the simulated web page's request below holds the slot.
+            // The node allows one request in flight. Occupy that slot with a request whose body
+            // never ends. Retry if the cross-origin request below takes the slot first.
             let body = futures::stream::pending::<Result<bytes::Bytes, std::io::Error>>();
             let body = reqwest::Body::wrap_stream(body);
             let refused = Client::new().put(&url).body(body).send().await.expect("an answer");

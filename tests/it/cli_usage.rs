@@ -91,7 +91,7 @@ const ACCEPTED: &[&str] = &[
     "bench --workload ycsb-f --if-version",
 ];
 
-/// Command lines that succeed although they do not use the environment variable.
+/// Command lines that must succeed when an environment variable that they do not use is set.
 const ACCEPTED_WITH_VARIABLE: &[(&str, &str, &str)] = &[
     ("get log/1", "KVSTORE_SECURITY_DIR", "security/admin"),
     ("config --endpoint GRPC", "KVSTORE_CONFIG", "application.yml"),

@@ -18,7 +18,8 @@ async fn version_of(node: &TestNode, key: &str) -> Option<u64> {
     node.client().await.get(get(key)).await.ok().map(|found| found.into_inner().version)
 }
 
-/// Stores the document `1` under `key`, or removes it. Returns its version.
+/// Deletes `key` and, if `exists` is set, recreates it with the value `1`. Returns the key's
+/// version, or 0 if the key is absent.
 async fn reset(node: &TestNode, key: &str, exists: bool) -> u64 {
     let mut client = node.client().await;
     let request = DeleteRequest { key: key.to_owned(), ..DeleteRequest::default() };

@@ -169,7 +169,7 @@ async fn store(url: String, writer: u32, acknowledged: &Mutex<BTreeMap<String, u
 async fn dump_after_kill_9_has_every_acknowledged_write() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let data = directory.path().join("data");
-    // The second round begins with the data of the first.
+    // The second iteration reuses the data directory of the first iteration.
     let mut has_replayed = false;
     for wanted in [300, 1500] {
         let node = Program::start(directory.path(), &SMALL);
@@ -199,7 +199,8 @@ async fn dump_after_kill_9_has_every_acknowledged_write() {
         engine(&["verify", path]).done();
         let stats = engine(&["stats", path, "-o", "json"]).json();
         let in_log = |engine: &Value| engine["logEntries"].as_u64() > Some(0);
-        // A round may end just after a flush, with nothing left in the log.
+        // Do not require unflushed log entries in every iteration, because the node may have been
+        // killed just after a flush.
         has_replayed |= stats["engines"].as_array().expect("a list").iter().any(in_log);
         assert_eq!(listing(&data), before, "inspection is read-only");
 
@@ -266,7 +267,7 @@ async fn a_changed_byte_in_any_kind_of_file_is_found_with_the_files_name() {
     let (node, _) = stopped_node().await;
     let verified = engine(&["verify", node.data().to_str().expect("text"), "-o", "json"]).json();
     let remarks = verified["remarks"].to_string();
-    // Files that a compaction left behind are not in use.
+    // Skip obsolete files that a compaction left behind, which `verify` lists in its remarks.
     let is_used = |path: &PathBuf| !remarks.contains(&*path.to_string_lossy());
     let files = listing(&node.data()).into_iter().map(|file| file.0);
     let files: Vec<_> = files.filter(is_used).collect();

@@ -124,7 +124,8 @@ async fn recreated_user_does_not_get_its_old_certificates_back() {
     let node = SecuredNode::start(&[], |_| ());
     node.cli("admin", &["user", "set", "ada", "--role", "reader"]).done();
     node.cli("ada", &["whoami"]).done();
-    // Issue times are rounded up to whole seconds.
+    // Wait until the certificate's issue time has passed, because it is rounded up to a whole
+    // second.
     let files = Files::read(&node.path("ada")).expect("valid files");
     let issued = files.certificate().expect("valid files").expect("a certificate").made();
     eventually("the issue time", async || SystemClock.now() > issued).await;

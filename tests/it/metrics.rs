@@ -146,7 +146,7 @@ struct Log {
     seconds: f64,
     groups: f64,
     writes: f64,
-    /// Syncs that served only one write.
+    /// The number of group commits that contained only one write.
     alone: f64,
 }
 

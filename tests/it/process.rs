@@ -94,7 +94,7 @@ impl Drop for Program {
     }
 }
 
-/// Returns the addresses of gRPC and HTTP in the line that says "ready".
+/// Parses the gRPC and HTTP addresses from the node's "ready" log line.
 fn ready(line: &str) -> Option<(String, String)> {
     let line: serde_json::Value = serde_json::from_str(line).ok()?;
     let address = |name: &str| Some(format!("http://{}", line[name].as_str()?));
@@ -122,8 +122,8 @@ async fn kill_9_loses_no_acknowledged_write_of_the_baseline_engine() {
 async fn kill_in_rounds(settings: &[&str], rounds: u64) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let writers = 8;
-    // The last acknowledged number of each writer. For each number, a writer creates a new key and
-    // also overwrites its one fixed key.
+    // The last acknowledged counter value of each writer. For each value, a writer creates a new
+    // key and also overwrites one fixed key of its own.
     let acknowledged: Arc<Vec<AtomicU64>> =
         Arc::new((0..writers).map(|_| AtomicU64::new(0)).collect());
     let mut total = 0;

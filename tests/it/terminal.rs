@@ -11,7 +11,8 @@ use crate::cli::{kvstore, program};
 use crate::node::{TestNode, get, put};
 use crate::signals::wait_for;
 
-/// Starts the program with `arguments` on a terminal of its own. None without `script`.
+/// Starts the binary with `arguments` on a new pseudo-terminal. Returns `None` if the `script`
+/// utility is not installed.
 fn on_terminal(arguments: &str, prepare: impl FnOnce(&mut Command)) -> Option<Child> {
     let line = format!("exec '{}' {arguments}", env!("CARGO_BIN_EXE_kvstore"));
     let mut script = Command::new("script");

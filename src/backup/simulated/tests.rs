@@ -150,7 +150,8 @@ fn injected_restore_bugs_are_found() {
     }
 }
 
-/// The backup has only the first shard's part of a `per_shard` batch.
+/// Takes a backup when only the first shard has applied its writes of a non-atomic (`per_shard`)
+/// batch, and retries the batch after a restore.
 #[test]
 fn retry_of_a_partial_batch_is_never_falsely_acknowledged() {
     simulate(1, async || {

@@ -93,7 +93,8 @@ struct Line<'a> {
     version: Option<&'a RawValue>,
 }
 
-/// Deserializes a field that is present as `Some`, even if it is `null`.
+/// Deserializes a JSON field as `Some` even if its value is `null`, so that `None` means that the
+/// field is absent.
 fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de RawValue>, D::Error> {
     Deserialize::deserialize(deserializer).map(Some)
 }

@@ -157,7 +157,7 @@ struct Input<R> {
     line: u64,
     /// Bytes consumed from the current line.
     column: u64,
-    /// Number of further bytes that the current object may have before it exceeds the size limit.
+    /// The number of bytes that can still be read before the current object exceeds the size limit.
     left: usize,
 }
 

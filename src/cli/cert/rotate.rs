@@ -118,8 +118,8 @@ pub(super) fn authority(out: &Path, now: Timestamp) -> Result<Vec<String>> {
     Ok(step_report(2, summary, "each tls.crt and tls.key to its node or user", "--new-ca"))
 }
 
-/// Overwrites the file `name` in each of this cluster's subdirectories that has such a file, and
-/// then in `out` itself.
+/// Overwrites the file `name` wherever it exists in the subdirectories of `out` that belong to this
+/// cluster. Then writes the file in `out` itself.
 ///
 /// A directory belongs to this cluster if it has the certificate of a node or user, or trusts one
 /// of the cluster's CAs. Other directories may have a `ca.crt` of another program.

@@ -23,7 +23,7 @@ const STATES_MAX: usize = 100_000;
 pub struct Violation {
     /// The key.
     pub key: String,
-    /// The contradiction.
+    /// A description of how the operations contradict each other.
     pub why: &'static str,
     /// The operations that contradict each other, plus the writes that produced the values and
     /// versions which those operations mention.
@@ -57,7 +57,8 @@ impl fmt::Display for Violation {
 /// Builds the violation report for a key whose operations have no valid linearization.
 pub(crate) fn no_order(key: String, operations: &[Operation]) -> Violation {
     let needed = shrink(operations);
-    // Also include the writes that produced the values and versions mentioned, to help the reader.
+    // To make the report easier to follow, also include the writes that produced the values and
+    // versions in the contradicting operations.
     let is_meant = |write: &Operation| {
         let Action::Put { value, .. } = write.action else { return false };
         needed.iter().map(|index| &operations[*index]).any(|operation| {

@@ -141,9 +141,9 @@ impl Uses<'_> {
             }
             match order.get(list.len()) {
                 Some(writer) => graph.add(reader, *writer),
-                // The reader precedes every writer whose element was never read. Such a writer may
-                // never have been applied, but then it has no outgoing edge and cannot create a
-                // false cycle.
+                // Order this reader before every transaction whose appended element was never read.
+                // If such a transaction was never applied, it has no outgoing edge, so it cannot
+                // create a false cycle.
                 None => self.writers.values().for_each(|unseen| graph.add(reader, *unseen)),
             }
         }

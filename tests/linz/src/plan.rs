@@ -66,8 +66,9 @@ pub(crate) struct Optional {
     pub(crate) deletes: Vec<u64>,
     /// Deletes that require a version that appears in no response.
     pub(crate) guesses: Vec<u64>,
-    /// For each version, the call time of the first Put that is conditional on that version. One
-    /// Put is enough, because a replaced version never recurs.
+    /// For each version, the call time of the first Put that is conditional on that version. Later
+    /// Puts are not tracked, because at most one can succeed: a key never returns to an old
+    /// version.
     pub(crate) replaces: HashMap<Version, u64>,
     /// For each version, the call time of the first Delete that is conditional on that version.
     pub(crate) removes: HashMap<Version, u64>,
@@ -77,9 +78,9 @@ pub(crate) struct Optional {
     pub(crate) forgotten_deletes: Windows,
 }
 
-/// The call-to-return intervals of writes whose responses are ignored. The search does not count
-/// how often it applies these writes, as it does for other optional writes, because each of them
-/// may explain many responses.
+/// The call-to-return intervals of writes whose responses are ignored while a violation is being
+/// shrunk. Unlike other optional writes, the search may apply these writes any number of times,
+/// because each of them may explain many responses.
 #[derive(Debug, Default)]
 pub(crate) struct Windows {
     /// For each write, its call time and the latest return time among this write and all earlier
@@ -94,7 +95,8 @@ impl Windows {
         self.windows.push((called, latest));
     }
 
-    /// True if a write was called before `now` and returned after `until`.
+    /// True if any of these writes was called before the time `now` and returned after the time
+    /// `until`.
     pub(crate) fn is_open(&self, now: u64, until: u64) -> bool {
         let called = self.windows.partition_point(|(called, _)| *called < now);
         called > 0 && self.windows[called - 1].1 > until
@@ -118,7 +120,7 @@ pub(crate) struct Contradiction {
     pub(crate) operations: Vec<usize>,
 }
 
-/// The known facts about a value.
+/// What the history reveals about the write of one value.
 struct Write {
     /// The operation that stored the value.
     operation: usize,

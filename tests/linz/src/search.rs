@@ -59,15 +59,16 @@ struct State {
     used: Used,
 }
 
-/// A candidate move of the search: the resulting state and the step that it takes, or no step if it
-/// applies an optional write.
+/// A candidate transition of the search. It holds the resulting state and the step that is
+/// linearized. There is no step if the transition applies an optional (possibly applied) write.
 #[derive(Debug, Clone, Copy)]
 struct Move {
     state: State,
     step: Option<usize>,
 }
 
-/// The visited states: `(state, index of the first non-full bitset word, remaining words)`.
+/// The search states that were already visited. Each entry has a `State` and the set of linearized
+/// steps, in the compact form that `Bits::trimmed` returns.
 type Seen = HashSet<(State, usize, Box<[u64]>)>;
 
 /// A backtracking point.
@@ -206,9 +207,10 @@ impl<'a> Search<'a> {
         let mut moves = Vec::new();
         if let Some(now) = self.left.first_return() {
             let able = Able { optional: &self.plan.optional, now, until: self.until() };
-            // Reaching the wanted state may take two optional writes, so also try the opposite
-            // state. The key may be deleted and then created. Or it may get an unread value, which
-            // a Delete that requires an unknown version (`guesses`) then removes.
+            // Also try the opposite of the wanted register state, because reaching the wanted state
+            // may take two optional writes. For example, the key may be deleted and then created.
+            // Or a Put may store a value that is never read, and a Delete that is conditional on an
+            // unknown version (`guesses`) may then remove that value.
             let guess = able.has_more(&self.plan.optional.guesses, self.state.used.guesses);
             if wanted.absent || wanted.unread {
                 able.become_absent(self.state, &mut moves);

@@ -235,7 +235,8 @@ fn a_delete_on_a_condition_removes_only_that_version() {
 
 #[test]
 fn write_of_unknown_outcome_takes_effect_at_most_once_and_after_its_call() {
-    // Each Delete removes the value of an unread write, but there is only one such write.
+    // Each successful Delete needs its own earlier write, so one Put with an unknown outcome can
+    // explain one Delete but not two.
     fine(&["[put 1 ? [delete = yes]"]);
     wrong(
         "no order explains",
@@ -261,8 +262,8 @@ fn write_of_unknown_outcome_takes_effect_at_most_once_and_after_its_call() {
         &["put 1 -> version 5", "put 2 if version 5 -> version mismatch"],
     );
     fine(&["[put 1 = 5] [delete ? [put 2 if 0 ? [put 4 if 7 = 8]"]);
-    // A Delete that is conditional on a version which appears in no response can remove a value
-    // that was never read, but can take effect only once.
+    // A Delete may be conditional on a version that appears in no response. Such a Delete can
+    // remove a value that was never read, but only once.
     fine(&["[put 1 ? [put 2 ? [delete if 9 ? [delete if 0 = mismatch] [get = missing]"]);
     wrong(
         "no order explains",

@@ -12,7 +12,7 @@ use proptest::prelude::*;
 
 use crate::register::{Decisions, Fault, Shape};
 
-/// Few enough operations for the brute-force checker.
+/// A history size that is small enough for the brute-force checker.
 const SMALL: Shape = Shape { clients: 3, keys: 1, operations: 8, calm: false };
 
 /// Runs more cases than proptest does by default, because they are cheap. `PROPTEST_CASES` sets

@@ -4,7 +4,7 @@
 
 use linz::{Action, Answer, Call, History, Operation, Outcome, Value, Version};
 
-/// The numbers of clients, keys and operations.
+/// How many clients, keys and operations a generated history has.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Shape {
     pub(crate) clients: u32,
@@ -14,7 +14,7 @@ pub(crate) struct Shape {
     pub(crate) calm: bool,
 }
 
-/// A fault that a register shows now and then.
+/// A fault that is occasionally injected into the simulated register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
     None,
@@ -232,7 +232,7 @@ impl World<'_, '_> {
     }
 }
 
-/// Returns the operations of the one key of a history.
+/// Returns the operations of a single-key history.
 pub(crate) fn operations(history: &History) -> Vec<Operation> {
     history.keys().into_iter().next().map(|(_, operations)| operations).unwrap_or_default()
 }
