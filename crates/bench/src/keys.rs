@@ -17,8 +17,8 @@ use super::Distribution;
 /// YCSB's skew constant.
 const THETA: f64 = 0.99;
 
-/// The number of ranks in the scrambled distribution, and YCSB's precomputed zeta (the Zipfian
-/// normalization constant) for that number.
+/// The number of popularity ranks that the scrambled Zipfian distribution draws from. The next
+/// constant is the matching normalization constant (zeta), as precomputed by YCSB.
 const SCRAMBLED_RANKS: f64 = 10_000_000_000.0;
 const SCRAMBLED_ZETA: f64 = 26.469_028_201_783_02;
 
@@ -26,7 +26,7 @@ const SCRAMBLED_ZETA: f64 = 26.469_028_201_783_02;
 /// approximates the remaining terms.
 const ZETA_SUMMED: u64 = 10_000;
 
-/// Draws key numbers for one worker.
+/// Chooses the key for each operation of one worker. Keys are identified by number.
 #[derive(Debug, Clone)]
 pub(super) enum Chooser {
     Uniform,
@@ -53,8 +53,8 @@ impl Chooser {
         }
     }
 
-    /// Returns the number of the next key, in `0..known`. `known` is the number of existing keys,
-    /// and must be at least 1.
+    /// Returns the index of the next key to use, in `0..known`. The argument `known` is the number
+    /// of existing keys, and must be at least 1.
     pub(super) fn next(&mut self, random: &mut SmallRng, known: u64) -> u64 {
         match self {
             Self::Uniform => random.random_range(0..known),

@@ -18,7 +18,8 @@ use super::{Error, system};
 const BATCH_ENTRIES_MAX: u64 = 1_000;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// The number of concurrent batches, which lets the server group their syncs.
+/// The number of batches in flight. Sending several at once lets the server commit them with one
+/// disk sync.
 const BATCHES_IN_FLIGHT: usize = 4;
 
 /// The interval between progress updates.

@@ -22,7 +22,8 @@ use crate::net::tls::CallerSecurity;
 /// The timeout for the server to start or stop.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The server's certificate directory, and its node name in that directory.
+/// The name of the server's certificate directory. The next constant is the server's node name
+/// within that directory.
 const SECURED: &str = "security";
 const NODE: &str = "node1";
 
@@ -41,7 +42,7 @@ pub(super) struct ServerCpu {
 }
 
 impl ServerCpu {
-    /// Creates the reader for process `pid`, which must exist.
+    /// Creates a CPU time reader for process `pid`, which must exist.
     pub(super) fn new(pid: u32) -> Result<Self, Error> {
         let server = Self { pid };
         server.used()?;

@@ -98,8 +98,8 @@ struct RoundFigures {
     p99_us: f64,
 }
 
-/// Ratios between the two sides of a comparison: the ratio of their medians, and the lowest and
-/// highest ratio within a single round.
+/// The workload's throughput and server CPU time, each divided by the baseline's. Each field holds
+/// the ratio of the two medians, and the minimum and maximum of the per-round ratios.
 #[derive(Debug, Clone, Copy, Serialize)]
 struct Ratios {
     rate: Ratio,

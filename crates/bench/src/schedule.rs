@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 /// The longest that a worker sleeps, so that it notices an interrupt even if nothing is due.
 const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Approximate limit on the number of (wait, count) pairs that `Schedule::overdue` returns. A
-/// larger backlog of unsent operations is grouped to fit.
+/// Approximate limit on the number of entries that `Schedule::overdue` returns. If more operations
+/// than this are overdue, each entry represents several consecutive operations.
 const OVERDUE_GROUPS_MAX: u64 = 10_000;
 
 /// What a worker should do next.
@@ -88,8 +88,9 @@ impl<'a> Schedule<'a> {
         NextStep::Since(due)
     }
 
-    /// Returns (wait, count) pairs for the operations that were due before `now` but never issued.
-    /// If there are very many, consecutive operations are grouped.
+    /// Returns how long the overdue operations have waited, as (wait time, number of operations)
+    /// pairs. An operation is overdue if it was due before `now` but was never issued. If there are
+    /// very many, consecutive operations share one pair.
     #[expect(
         clippy::cast_precision_loss,
         clippy::cast_possible_truncation,
@@ -215,7 +216,8 @@ mod tests {
         let waits: Vec<u128> = overdue.iter().map(|(wait, _)| wait.as_millis()).collect();
         assert_eq!(waits, [900, 800, 700, 600, 500, 400, 300, 200, 100]);
         assert!(overdue.iter().all(|&(_, count)| count == 1));
-        // A large backlog is grouped without losing any operations.
+        // With a large backlog, each returned entry represents several overdue operations, but
+        // every operation is still counted.
         let pace = Some(Pace { rate: 1e7, lane: 3, lanes: 7 });
         let overdue = Schedule::new(began, SECOND, pace, &stop).overdue(began + SECOND);
         let all: u64 = overdue.iter().map(|&(_, count)| count).sum();

@@ -146,8 +146,8 @@ impl<'a> Slots<'a> {
         self.jobs.len() - self.free.len()
     }
 
-    /// Starts the operations that are due. If a slot remains free, returns the time at which to try
-    /// again.
+    /// Starts the operations that are due. If the in-flight limit leaves capacity for more, returns
+    /// the time at which to call this method again.
     fn fill(&mut self, target: Target, messages: &Messages, out: &mut BytesMut) -> Option<Instant> {
         self.now = Instant::now();
         while !self.over
@@ -166,8 +166,8 @@ impl<'a> Slots<'a> {
         None
     }
 
-    /// Handles a response. If it completes the read of a read-modify-write successfully, also
-    /// encodes the write request.
+    /// Handles a response. If the response is the successful read step of a read-modify-write, also
+    /// encodes the request for the write step.
     fn answer(
         &mut self,
         target: Target,

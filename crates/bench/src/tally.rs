@@ -22,7 +22,8 @@ const DIGITS: u8 = 3;
 /// Maximum length of an example failure message, in characters.
 const EXAMPLE_CHARS: usize = 200;
 
-/// Maximum number of distinct failure names, which is more than the number of gRPC status codes.
+/// Maximum number of failure kinds that are counted separately. Further kinds are counted as
+/// `others`. The limit is high enough for every gRPC status code.
 const NAMES_MAX: usize = 64;
 
 /// Why an operation failed.

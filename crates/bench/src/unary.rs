@@ -39,7 +39,8 @@ impl<'a> Unary<'a> {
             echo: connection.method("/kvstore.admin.v1.AdminService/Echo"),
             buffer: RefCell::new(BytesMut::new()),
         };
-        // Any response guarantees that the server's HTTP/2 settings have arrived.
+        // Make one call first, because any response guarantees that the server's HTTP/2 settings,
+        // including its stream limit, have arrived.
         match unary.call(BenchOp::Get { key: 0 }).await {
             Err(failure @ (Failure::Transport(_) | Failure::Http(..))) => {
                 return Err(Error::Server(format!("the first call failed: {failure:?}")));

@@ -28,7 +28,7 @@ impl Kind {
     pub(super) const ALL: [Self; 5] =
         [Self::Get, Self::Put, Self::Insert, Self::Range, Self::ReadModifyWrite];
 
-    /// Returns the name in the report.
+    /// Returns the name under which this operation kind appears in the report.
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Get => "get",
@@ -119,7 +119,7 @@ pub(super) struct KnownKeys {
 struct KeyCounts {
     /// Every key with a lower number exists.
     known: u64,
-    /// For each key starting at `known`, whether its insert has finished.
+    /// Element `i` is true once the insert of key number `known + i` has finished.
     pending: VecDeque<bool>,
 }
 
@@ -192,7 +192,8 @@ impl<'a> Source<'a> {
         lane: u64,
         lanes: u64,
     ) -> Self {
-        // Adjacent seeds give unrelated streams, because the generator mixes its seed.
+        // Consecutive seeds are safe to use for different workers, because the random number
+        // generator scrambles its seed and so produces unrelated sequences.
         let seed = plan.seed.wrapping_add(u64::from(round) << 32).wrapping_add(lane);
         let inserts = plan.mix.first == Kind::Insert || plan.mix.second == Kind::Insert;
         Self {

@@ -36,8 +36,8 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// without incoming data.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
-/// HTTP/2 keepalive settings that detect an unresponsive node as quickly as a direct lane (a peer
-/// connection without HTTP/2) does.
+/// HTTP/2 keepalive settings for gRPC peer connections. They detect an unresponsive node as quickly
+/// as the idle timeout of non-gRPC peer connections (`SILENCE_MAX`) does.
 const KEEP_ALIVE: KeepAlive = KeepAlive {
     interval: Duration::from_secs(1),
     timeout: Duration::from_secs(1),
@@ -236,9 +236,10 @@ async fn handshake(
     Ok(peer)
 }
 
-/// Converts an error status from the server, and marks this node as removed from the cluster if the
-/// server's rejection says so. Do not pass in a rejection that this node generated: a reason such
-/// as `NotAMember` would then be about the server, but would be applied to this node.
+/// Converts an error status from the server into a `DialError`. If the status says that this node
+/// was removed from the cluster, also records the removal. Never pass in a locally generated
+/// rejection: a local `NotAMember` means that the server is not a member, but this function would
+/// mark this node as removed.
 fn refused(local: &LocalPeer, status: Status) -> DialError {
     let error = DialError::from(status);
     if let DialError::Refused(refusal) = &error {

@@ -186,8 +186,8 @@ pub(super) struct Peer {
 }
 
 impl ClientHandshake {
-    /// Starts a handshake for the local node `who`, whose membership state is `standing`. `to` is
-    /// the name that the server must have; `None` accepts any node.
+    /// Starts a handshake, given the local node's identity and membership state. The `to` argument
+    /// is the node name that the server must have, or `None` to accept any node.
     pub(super) fn new(
         who: &PeerIdentity,
         standing: &MembershipState,
@@ -305,8 +305,8 @@ pub(super) enum Claim {
     Founder,
     /// A node that wants to join.
     Candidate,
-    /// A node that claims to be a member as of the given revision of the member list, or a later
-    /// revision.
+    /// A node that claims to be on the member list, either in the given revision of the list or in
+    /// a later revision.
     Member {
         /// The revision of the member list that the node has.
         revision: u64,
@@ -448,7 +448,8 @@ impl ServerHandshake {
                 (uuid_bytes(formed.cluster), members, formed.revision)
             }
         };
-        // A stream age of 0 means no limit, so round an age below 1 ms up to 1 ms.
+        // On the wire, a maximum stream age of 0 means "unlimited", so round a limit below 1 ms up
+        // to 1 ms.
         let age = stream_age.map_or(0, |age| u64::try_from(age.as_millis()).unwrap_or(0).max(1));
         let mut welcome = Welcome {
             node: who.node.0.clone(),
@@ -466,8 +467,8 @@ impl ServerHandshake {
     }
 }
 
-/// Checks the role and the incarnation (data directory id) that the peer `node` claims against this
-/// node's member list, `ours`.
+/// Checks a peer's claimed role and incarnation (data directory id) against this node's member
+/// list.
 pub(super) fn check(
     ours: &ClusterIdentity,
     node: &NodeName,

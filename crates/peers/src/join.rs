@@ -132,7 +132,7 @@ fn endpoints(local: &LocalPeer, seeds: &[Endpoint]) -> Vec<Endpoint> {
 fn is_permanent(local: &LocalPeer, refusal: &PeerRejection) -> bool {
     let is_member = matches!(local.standing(), MembershipState::Formed(_));
     match refusal.reason {
-        // If this node is already a member, then the contacted address merely belongs to another
+        // For an existing member, this rejection only means that one address leads to another
         // cluster, so the remaining addresses are still worth trying.
         Reason::AnotherCluster => !is_member,
         // If this node is a member, a node with another data directory has permanently taken over
@@ -157,8 +157,8 @@ pub async fn leads_here(local: &LocalPeer, endpoint: &Endpoint) -> Option<bool> 
     }
 }
 
-/// Sends a join request to `endpoint`. If `returns` is true, the node may only rejoin under its
-/// existing membership, and is not added as a new member.
+/// Sends a join request to `endpoint`. If the `returns` flag is set, this node asks only to rejoin
+/// as an existing member, and the cluster does not add it as a new member.
 async fn request_join(
     local: &LocalPeer,
     endpoint: &Endpoint,
@@ -188,8 +188,8 @@ async fn request_join(
     Ok(joined.ok_or_else(malformed)?)
 }
 
-/// Parses the join response from `via`. Returns `None` if it is malformed or does not list `who` as
-/// a member.
+/// Parses a peer's join response. Returns `None` if the response is malformed or does not list this
+/// node as a member.
 fn read(
     who: &PeerIdentity,
     cluster: Uuid,

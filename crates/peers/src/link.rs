@@ -47,7 +47,8 @@ use crate::proto::raft::{ExchangeRequest, ExchangeResponse, Frame};
 use crate::transport::{Failure, IN_FLIGHT_BYTES_MAX, Lane};
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
-/// A call that times out closes the stream if no reply has arrived for this long.
+/// When a call times out, the stream is closed if it has delivered no reply to any call for this
+/// long.
 const STALL: Duration = Duration::from_secs(2);
 
 /// Maximum total size of queued calls, excluding those in flight. Beyond it, calls fail
@@ -91,7 +92,7 @@ struct State {
     /// A counter that identifies the current stream. It is incremented whenever a stream ends, so
     /// that an old stream can detect that it must stop writing.
     streams: u64,
-    /// The start of the current period in which calls have been in flight but no reply has arrived.
+    /// The time since which the link has been waiting for replies without receiving any.
     silent_since: Instant,
     round_trip: RoundTrip,
     /// How many seconds the peer's clock is ahead, according to its last keepalive.
@@ -424,8 +425,8 @@ struct Outgoing {
     stream: u64,
     /// The time after which the stream stops writing, so that it can be replaced.
     until: Option<Instant>,
-    /// True if the stream has already returned `Pending` once for the next batch, which gives other
-    /// tasks a chance to queue more calls for that batch.
+    /// True if the stream has already yielded (returned `Pending`) before the next batch. It yields
+    /// once per batch, so that other tasks can add more calls to the batch.
     gathered: bool,
 }
 

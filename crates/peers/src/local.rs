@@ -63,17 +63,17 @@ pub struct LocalPeer {
     expelled: watch::Sender<Option<Reason>>,
     /// The reason, as given by a member, why this node has not been admitted yet.
     waits: Mutex<Option<String>>,
-    /// Members that appear to have lost their data directory: since this node last reached the
-    /// member, a node has connected under the member's name with a different incarnation (data
-    /// directory id).
+    /// Members that appear to have lost their data directory. A member is added when a node
+    /// connects under its name with a different incarnation (data directory id). It is removed when
+    /// this node next reaches the member.
     wiped: Mutex<BTreeSet<NodeName>>,
     /// The TLS configuration. It is only set if the node has a security directory.
     security: OnceLock<Arc<NodeSecurity>>,
 }
 
 impl LocalPeer {
-    /// Creates the local peer `who`, with the peer `addresses` from its configuration. If `closed`
-    /// is set, joining nodes are rejected with that message.
+    /// Creates the local peer from this node's identity and the configured peer addresses. If the
+    /// `closed` argument holds a message, joining nodes are rejected with that message.
     pub fn new(
         who: PeerIdentity,
         secret: Secret,
@@ -149,8 +149,8 @@ impl LocalPeer {
         self.standing.borrow().clone()
     }
 
-    /// Sets the cluster identity and member list, which are then shared in handshakes and allow
-    /// members to open streams. Call this only after they are durable.
+    /// Sets the cluster identity and member list. From then on, this node sends both in handshakes,
+    /// and accepts streams from the members. Call this only after both are durable.
     pub fn set_formed(&self, formed: ClusterIdentity) {
         self.standing.send_replace(MembershipState::Formed(formed));
     }
@@ -238,9 +238,8 @@ impl LocalPeer {
     }
 
     /// Handles a rejection from a peer. If the peer does not recognize this node as a member, marks
-    /// this node as removed from the cluster. That conclusion is safe because peers accept any node
-    /// whose member list is newer than their own, so the rejection cannot come from an outdated
-    /// list.
+    /// this node as removed from the cluster. The rejection cannot be caused by an outdated member
+    /// list on the peer, because a peer accepts any node that has a newer list.
     pub(super) fn handle_rejection(&self, refusal: &PeerRejection) {
         let removed = matches!(refusal.reason, Reason::NotAMember | Reason::AnotherIncarnation);
         if removed && matches!(&*self.standing.borrow(), MembershipState::Formed(_)) {

@@ -114,7 +114,7 @@ impl PeerService {
         assert!(first, "receive_with must be called at most once");
     }
 
-    /// Starts passing join requests to `admits`. Must be called at most once.
+    /// Starts passing join requests to the given handler. Must be called at most once.
     pub fn admit_with(&self, admits: Arc<dyn AdmissionHandler>) {
         let first = self.0.admits.set(admits).is_ok();
         assert!(first, "admit_with must be called at most once");

@@ -8,8 +8,8 @@ use crate::telemetry::Tracer;
 use crate::telemetry::traces::current::Call;
 use crate::telemetry::traces::{ActiveSpan, AttributeValue, SpanId, TraceContext};
 
-/// Runs `work` for a message from node `from`, recording a span for each trace context in `traced`.
-/// An untraced message costs only one comparison.
+/// Runs the handler of a peer's message, and records a span for each trace context that came with
+/// the message. For a message without trace contexts, the overhead is one comparison.
 pub(super) fn work_for(
     traced: &[u8],
     tracer: &Tracer,

@@ -38,9 +38,9 @@ use super::{HANDSHAKE_BYTES_MAX, MESSAGE_BYTES_MAX};
 use crate::proto::peer_codec::{PeerMessage, decode};
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
-/// The preamble that both sides of a direct lane send. It is recognizable by its first byte,
-/// because neither HTTP/2 nor TLS starts with `k`. Other servers treat it as a bad request and
-/// respond immediately.
+/// The preamble that both sides send on a direct lane (a peer connection without HTTP/2). Its first
+/// byte identifies the protocol, because neither HTTP/2 nor TLS starts with `k`. A server that does
+/// not support direct lanes immediately rejects it as a bad request.
 pub const GREETING: &[u8; 18] = b"kvstore lane 1\r\n\r\n";
 
 const MESSAGE: u8 = 0;
@@ -94,9 +94,8 @@ pub(super) struct Reader {
     packets: FramedRead<ReadHalf<Box<dyn Io>>, LengthDelimitedCodec>,
     silence_max: Duration,
     silence: Pin<Box<Sleep>>,
-    /// How many bytes of an incomplete packet had been received when the idle timeout was last
-    /// reset; `None` if a complete packet has arrived since. Used to detect progress within a large
-    /// packet.
+    /// The number of buffered bytes when the idle timeout was last reset, or `None` right after a
+    /// complete packet. A change in this number shows that a large packet is still arriving.
     buffered: Option<usize>,
     is_trusted: bool,
     on_clock: Box<dyn Fn(Timestamp) + Send>,
@@ -114,8 +113,8 @@ impl Reader {
         self.on_clock = Box::new(on_clock);
     }
 
-    /// Returns the incoming messages as a stream, which ends without an error only on an end
-    /// packet.
+    /// Returns the incoming messages as a stream. The stream ends cleanly only if the peer sends an
+    /// `END` packet; a disconnect is an error.
     pub(super) fn messages<M>(&mut self) -> Messages<'_, M> {
         Messages(self, PhantomData)
     }

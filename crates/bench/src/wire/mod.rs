@@ -20,7 +20,8 @@ use self::protobuf::{Content, field_bytes, fields, varint_bytes, write_head, wri
 /// The prefix of every key.
 pub(super) const KEY_PREFIX: &str = "bench";
 
-/// The length of the marker at the start of a value, which identifies its key.
+/// The length of the marker at the start of each value. The marker identifies the key that the
+/// value belongs to.
 const MARK_BYTES: usize = 16;
 
 /// The size of the random text from which values are sliced. It is large so that values compress
@@ -148,7 +149,7 @@ impl Messages {
             && (marked == 0 || value.get(1..=marked) == Some(&mark(key)[..marked]))
     }
 
-    /// Returns the encoded size of the request `ask`.
+    /// Returns the encoded size of the request, in bytes.
     fn request_bytes(&self, ask: &BenchOp) -> usize {
         let key = field_bytes(self.key_bytes);
         match ask {
@@ -260,7 +261,8 @@ impl Messages {
         }
     }
 
-    /// Like [`Self::check`], for the content of a response on a stream.
+    /// Like [`Self::check`], but validates a response from a session stream instead of a unary
+    /// call.
     pub(super) fn check_operation(
         &self,
         target: Target,
@@ -377,7 +379,7 @@ fn check_version(message: &[u8]) -> Read<u64> {
     }
 }
 
-/// Checks that a range response has between `least` and `limit` items.
+/// Checks that the number of items in a range response is within `least..=limit`.
 pub(super) fn check_count(count: u32, limit: u32, least: u32) -> Read<u64> {
     if count < least {
         return Err(InvalidResponse("a range response is missing keys"));
@@ -412,8 +414,9 @@ pub(super) fn write_per_shard(out: &mut BytesMut) {
     out.extend_from_slice(&[4 << 3, 1]);
 }
 
-/// Returns a key's marker: its number as 16 hex digits, least significant first, so that a
-/// truncated marker still distinguishes keys.
+/// Returns the marker that starts every value of this key: the key number as 16 hex digits. The
+/// least significant digit comes first, so that markers still differ when a short value truncates
+/// them.
 fn mark(key: u64) -> [u8; MARK_BYTES] {
     std::array::from_fn(|digit| b"0123456789abcdef"[((key >> (4 * digit)) & 15) as usize])
 }

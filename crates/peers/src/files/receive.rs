@@ -214,8 +214,8 @@ impl Transfer {
         step.ok_or_else(|| PeerRejection::malformed("a file transfer message"))
     }
 
-    /// Validates the file list and prepares the staging directory. Returns the receiver's reply if
-    /// it rejects the transfer.
+    /// Validates the file list and prepares the staging directory. If the local `Receiver` rejects
+    /// the transfer, returns the reply to send back to the sender.
     async fn begin(&mut self, list: FileList) -> Result<Option<Bytes>, PeerRejection> {
         check_list(&list.files)?;
         let place = self.receiving.acquire_slot((self.from.clone(), list.header.clone())).await?;

@@ -63,8 +63,9 @@ impl Handshake {
         })
     }
 
-    /// Runs the handshake as a separate task, and returns its responses. HTTP/2 stops polling the
-    /// responses if the client does not read them, and the handshake must still time out then.
+    /// Runs the handshake as a separate task, and returns the stream of responses. The task ensures
+    /// that the handshake times out even if the client stops reading, in which case HTTP/2 no
+    /// longer polls the response stream.
     pub(super) fn spawn(
         mut self,
         mut steps: impl Stream<Item = Result<HandshakeRequest, Status>> + Unpin + Send + 'static,

@@ -82,8 +82,8 @@ async fn silent_stream_is_replaced() {
     let receiver = Double::new();
     let (sender, receiving) = pair(&receiver);
     let first = sender.call("n2", Lane::Entries, "hold 0", TEST_TIMEOUT);
-    // Each short call times out individually. Once the stream has stalled for long enough, it is
-    // closed, which also fails the long call.
+    // The calls with a short timeout fail one by one. Once the stream has stalled for long enough,
+    // it is closed, which also fails the call with the long timeout.
     let until = Instant::now() + TEST_TIMEOUT;
     let mut first = Box::pin(first);
     let failure = loop {

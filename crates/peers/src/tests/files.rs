@@ -318,7 +318,8 @@ async fn number_of_transfers_is_limited() {
     let world = World::new();
     let a = content(1_000);
     let mut first = world.by_hand("one", vec![info("a", &a)]).await.expect("let in");
-    // The test's receiver has one staging directory, so concurrent starts would race to create `a`.
+    // Wait for the first transfer to start. All transfers in this test share one staging directory,
+    // so two that start together would race to create the file `a`.
     first.wanted().await.expect("the transfer starts");
     let mut second = world.by_hand("two", vec![info("a", &a)]).await.expect("let in");
     second.wanted().await.expect("the transfer starts");

@@ -15,8 +15,8 @@ use crate::proto::raft::{
 
 pub(super) type Client = RaftServiceClient<tonic::transport::Channel>;
 
-/// Returns the rejection that a sender with `setup` gets from a node with `other`, without the
-/// `node NAME at ADDRESS: ` prefix.
+/// Returns the rejection message that a sender gets from a receiving node, without the
+/// `node NAME at ADDRESS: ` prefix. The arguments configure the sender and the receiver.
 async fn refusal(setup: Setup, other: Setup) -> String {
     let to = other.name;
     let receiver = Double::new();
@@ -161,7 +161,8 @@ async fn replayed_proof_is_rejected() {
     let overheard = overheard.expect("it was said");
     let refused = shake(&mut client, calling.hello(), |_| overheard).await.expect_err("said twice");
     assert_eq!(refused.code(), Code::Unauthenticated);
-    // The server's proof cannot be reflected as a client proof.
+    // Reflection attack: sending the server's own proof back to it must not authenticate the
+    // client.
     let own = Proof { proof: welcome.proof };
     let refused = shake(&mut client, calling.hello(), |_| own).await.expect_err("its own");
     assert_eq!(refused.code(), Code::Unauthenticated);

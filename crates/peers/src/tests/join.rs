@@ -179,7 +179,8 @@ async fn node_joins_through_a_seed_that_starts_later() {
     };
     assert_eq!(list.newcomers(), [newcomer]);
 
-    // The node accepts messages only after `set_formed`.
+    // The joining node accepts messages only after it has installed the member list with
+    // `set_formed`.
     let why = first.refusal("n3").await;
     assert!(why.ends_with(": node n3 is about to join a cluster itself"), "{why}");
     third.local.set_formed(formed);
@@ -192,7 +193,7 @@ async fn node_joins_through_a_seed_that_is_still_forming() {
     let forming = MembershipState::Forming(names(&["n1", "n2"]));
     let first = Node::start_at(Setup { standing: forming, ..founder("n1", 1) }, ports[0]);
     let third = Node::start_at(joiner(), ports[2]);
-    // The node is one of its own seeds, because all nodes may share one seed list.
+    // The node's seed list includes its own address, as happens when all nodes share one seed list.
     let joining = start_join(&third, &[ports[2], ports[0]]);
     first.refuses("has not formed its cluster yet").await;
     third.refuses("is about to join a cluster itself").await;

@@ -47,7 +47,8 @@ struct Setup {
     shards: u32,
     standing: MembershipState,
     connection_age: Option<Duration>,
-    /// False simulates an older node that only supports gRPC.
+    /// Whether the node supports peer connections that bypass HTTP/2. Set it to false to simulate
+    /// an older node that only supports gRPC.
     has_direct_lanes: bool,
 }
 
@@ -122,8 +123,8 @@ fn bind(address: SocketAddr) -> std::net::TcpListener {
     }
 }
 
-/// Passes the direct lane connections in `incoming` to `service`, and returns the remaining
-/// connections.
+/// Passes incoming connections that use the direct (non-gRPC) peer protocol to `service`, and
+/// returns the remaining connections.
 fn without_lanes(
     incoming: TcpListenerStream,
     service: Option<PeerService>,
@@ -262,7 +263,7 @@ struct Double {
     /// The received messages, in order.
     received: Mutex<Vec<Bytes>>,
     count: watch::Sender<usize>,
-    /// True once held messages are released.
+    /// True once the test allows replies to the blocked messages, which start with `hold`.
     released: watch::Sender<bool>,
     /// The staging directory. If unset, transfers are rejected.
     staging: Mutex<Option<PathBuf>>,

@@ -103,9 +103,9 @@ impl WriteBatch {
         self.is_unlimited = false;
     }
 
-    /// Exempts the batch from [`BATCH_BYTES_MAX`](super::BATCH_BYTES_MAX), for callers that bound
-    /// its size themselves and cannot drop it, such as a replicated state machine. An engine that
-    /// keeps a log of its own still rejects a batch that does not fit into one log record.
+    /// Exempts the batch from [`BATCH_BYTES_MAX`](super::BATCH_BYTES_MAX). This is for callers that
+    /// must apply every batch and enforce their own size limit, such as a replicated state machine.
+    /// An engine with its own WAL still rejects a batch that does not fit into one WAL record.
     pub const fn lift_size_limit(&mut self) {
         self.is_unlimited = true;
     }
@@ -141,15 +141,16 @@ impl WriteBatch {
         self.put_pair(&[start], &[end]);
     }
 
-    /// Advances the engine's clock to `now`, unless it is already later. If called several times,
-    /// the latest timestamp wins. The clock advances atomically with the whole batch.
+    /// Advances the engine's clock (the time used for TTL checks) to `now`, unless the clock is
+    /// already later. If called several times, the latest timestamp wins. The clock advances
+    /// atomically with the whole batch.
     pub fn advance_clock(&mut self, now: Timestamp) {
         let latest = self.clock().max(now);
         self.encoded[..CLOCK_BYTES].copy_from_slice(&latest.as_millis().to_le_bytes());
     }
 
-    /// Returns the time that the batch advances the clock to. `Timestamp::BEGINNING` leaves the
-    /// clock unchanged.
+    /// Returns the time to which the batch advances the engine's TTL clock. `Timestamp::BEGINNING`
+    /// leaves the clock unchanged.
     pub fn clock(&self) -> Timestamp {
         let bytes = self.encoded.first_chunk().expect("a batch begins with its clock");
         Timestamp::from_millis(u64::from_le_bytes(*bytes))
@@ -160,7 +161,7 @@ impl WriteBatch {
         self.count
     }
 
-    /// True if the batch has no operations and does not advance the clock.
+    /// True if the batch has no operations and does not advance the engine's TTL clock.
     pub fn is_empty(&self) -> bool {
         self.count == 0 && self.clock() == Timestamp::BEGINNING
     }

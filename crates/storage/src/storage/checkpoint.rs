@@ -34,7 +34,7 @@ pub struct CheckpointFile {
 
 impl Checkpoint {
     /// Opens the checkpoint that an engine of `kind` wrote to `directory`, and verifies all of it.
-    /// Only the LSM engine uses `fs`, both here and when it creates a checkpoint.
+    /// Only LSM checkpoints are read and written through `fs`; the other engines ignore it.
     ///
     /// # Errors
     ///
@@ -56,7 +56,7 @@ impl Checkpoint {
         Ok(Self(Source::Dump { directory: directory.to_owned(), kind, clock }))
     }
 
-    /// Returns the clock that reads use to hide expired entries.
+    /// Returns the time used for TTL checks. Reads hide entries that have expired by this time.
     pub fn clock(&self) -> Timestamp {
         match &self.0 {
             Source::Tables(engine) => engine.clock(),

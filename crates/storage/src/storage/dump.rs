@@ -86,7 +86,7 @@ impl Kind {
 pub(super) struct Header {
     /// The engine that wrote the dump.
     pub(super) kind: Kind,
-    /// The engine's clock.
+    /// The time that the engine uses for TTL checks.
     pub(super) clock: Timestamp,
     /// The sequence number of the engine's latest batch.
     pub(super) seqno: Seqno,

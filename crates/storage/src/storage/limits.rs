@@ -31,9 +31,9 @@ pub(super) fn check_batch(batch: &WriteBatch) -> Result<()> {
 }
 
 /// Returns how many bytes must remain free on disk after `batch`, given a reserve of
-/// `reserve_bytes`. A batch that only deletes may use three quarters of the reserve, because
-/// deletes free up space. Such a batch may also contain puts to reserved keys, which hold the
-/// caller's metadata.
+/// `reserve_bytes`. A delete-only batch may use three quarters of the reserve, because deletes free
+/// up space. A batch still counts as delete-only if it also writes the caller's metadata keys
+/// (those that start with `RESERVED_PREFIX`).
 pub(super) fn reserve_for(batch: &WriteBatch, reserve_bytes: u64) -> u64 {
     let grows = |operation| match operation {
         Operation::Put { key, .. } => key.first() != Some(&RESERVED_PREFIX),

@@ -49,7 +49,8 @@ pub use self::error::{Error, Result};
 use crate::util::time::Timestamp;
 use crate::wal;
 
-/// First byte of the keys that are not counted in [`EngineStatus`].
+/// The key prefix that is reserved for the caller's metadata. Keys that start with this byte are
+/// not counted in [`EngineStatus`].
 pub const RESERVED_PREFIX: u8 = 0;
 
 /// Maximum key length in bytes. Longer keys are rejected with [`Error::Invalid`].
@@ -66,9 +67,9 @@ pub const BATCH_BYTES_MAX: usize = 128 * 1024 * 1024;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Durability {
     /// No durability guarantee, and no system call. The write is visible, and is in the engine's
-    /// log buffer if the engine has a log. A later write or barrier with a higher level also covers
-    /// this write. If the environment has no log of its own, only a flush makes the write durable,
-    /// and the caller recovers by replaying its own log.
+    /// log buffer if the engine has a log. A later write with a higher durability level, even an
+    /// empty batch, raises this write to that level too. If the environment has no log of its own,
+    /// only a flush makes the write durable, and the caller recovers by replaying its own log.
     None,
     /// Written to the operating system. Survives a process crash, but not a power loss.
     Buffered,
@@ -173,7 +174,7 @@ pub trait Reader: Send + Sync {
     /// Returns the entries in `range` in order, from a snapshot taken by this call.
     fn scan<'a>(&'a self, range: KeyRange<'_>, direction: Direction) -> Result<Box<dyn Scan + 'a>>;
 
-    /// Returns the clock that reads use to hide expired entries.
+    /// Returns the time used for TTL checks. Reads hide entries that have expired by this time.
     fn clock(&self) -> Timestamp;
 }
 
@@ -241,10 +242,10 @@ pub trait StorageEngine: Reader + 'static {
     /// [`Environment::install`] to restore the copy.
     fn checkpoint(&self, directory: &Path) -> Result<()>;
 
-    /// Like [`Self::checkpoint`], but calls `taken` once, as soon as later writes can no longer end
-    /// up in the checkpoint. The checkpoint contains every write made before the call. A caller
-    /// that has paused its writes can therefore resume them in `taken`, while the files are still
-    /// being written.
+    /// Like [`Self::checkpoint`], but invokes the `taken` callback once, as soon as the
+    /// checkpoint's contents are fixed. The checkpoint contains every write made before this method
+    /// was called, and none made after the callback. A caller that has paused its writes can
+    /// therefore resume them in the callback, while the files are still being written.
     fn checkpoint_at(&self, directory: &Path, taken: &mut dyn FnMut()) -> Result<()> {
         self.checkpoint(directory)?;
         taken();
@@ -258,9 +259,9 @@ pub trait StorageEngine: Reader + 'static {
     /// Returns the sequence number of the newest batch that would survive a power loss.
     fn durable(&self) -> Seqno;
 
-    /// Returns a lower bound for the earliest expiry time after the engine's current clock, or
-    /// `None` if nothing will expire. The caller uses it to decide when to write a batch that
-    /// advances the clock.
+    /// Returns a lower bound on the time at which the next entry expires, or `None` if nothing will
+    /// expire. Entries that have already expired are ignored. The caller uses the result to decide
+    /// when to write a batch that advances the engine's TTL clock.
     fn next_expiry(&self) -> Option<Timestamp>;
 
     /// Returns the first corruption that a call or background work has detected since the engine
@@ -281,8 +282,8 @@ pub trait StorageEngine: Reader + 'static {
 /// It bypasses the block cache, and includes blocks that hold only overwritten or deleted entries.
 /// The engine stays open until the pass is dropped.
 pub trait Scrub: Send {
-    /// Verifies the next blocks, about 1 MiB of them. Returns the number of bytes verified, or
-    /// `None` when the pass is complete. Blocks on disk reads.
+    /// Verifies about 1 MiB of further blocks. Returns the number of bytes verified, or `None` when
+    /// the pass is complete. Performs blocking I/O.
     ///
     /// # Errors
     ///

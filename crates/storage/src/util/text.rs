@@ -127,8 +127,8 @@ pub fn decode(mut bytes: Vec<u8>) -> Result<String, (usize, DecodeError)> {
     if at == bytes.len() { Ok(text) } else { Err((at, wrong.unwrap_or(DecodeError::Cut))) }
 }
 
-/// Finds the first byte that is not UTF-8, and the reason; `None` if more bytes might complete the
-/// character.
+/// Returns the offset of the first byte that is not valid UTF-8, and the error. The error is `None`
+/// if the input merely ends in the middle of a character.
 fn not_utf8(bytes: &[u8], error: Utf8Error) -> (usize, Option<DecodeError>) {
     let at = error.valid_up_to();
     (at, error.error_len().map(|_| DecodeError::Byte(bytes[at])))
@@ -155,7 +155,7 @@ impl<R: Read> Reader<R> {
         Self { input, encoding: None, bytes: Vec::new(), text: Vec::new(), given: 0 }
     }
 
-    /// Reads more bytes, and returns their number.
+    /// Reads more input, and returns the number of bytes read.
     fn read_more(&mut self) -> io::Result<usize> {
         let kept = self.bytes.len();
         self.bytes.resize(kept + READ_BYTES, 0);
@@ -169,7 +169,7 @@ impl<R: Read> Reader<R> {
         read
     }
 
-    /// Decodes the next bytes. The text stays empty at the end of the input.
+    /// Decodes more input into the `text` buffer. At the end of the input, the buffer stays empty.
     fn refill(&mut self) -> io::Result<()> {
         let failed = |wrong: DecodeError| io::Error::new(io::ErrorKind::InvalidData, wrong);
         (self.given, self.text) = (0, Vec::new());

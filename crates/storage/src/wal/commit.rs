@@ -59,8 +59,8 @@ use crate::util::fs::Operation;
 const GATHER_FRACTION: u32 = 8;
 const GATHER_MAX: Duration = Duration::from_millis(1);
 
-/// The state of a turn, which is the exclusive right to write or to sync the log (see the module
-/// documentation). Guarded by `state`.
+/// The state of the current group commit round, in which one leader thread writes or syncs the log.
+/// The module documentation calls this a turn. Guarded by the `state` mutex.
 #[derive(Debug, Default)]
 pub(super) struct CommitTurn {
     target: Option<Position>,
@@ -222,8 +222,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Commit delay: briefly waits for the threads that the previous sync served to commit their
-    /// next records, so that this sync includes them. Without the delay, the threads would split
+    /// Commit delay: waits briefly before a sync, so that the threads from the previous group
+    /// commit can add their next records to this one. Without the delay, the threads would split
     /// into two groups that sync alternately, and every commit would wait for two syncs. A single
     /// writer is not delayed.
     fn gather(&self, state: &mut MutexGuard<'_, State>) {

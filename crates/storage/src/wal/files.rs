@@ -17,8 +17,8 @@ use super::sync::MutexGuard;
 use super::{Options, Position, SEGMENT_BYTES_MIN};
 use crate::util::fs::{DirLock, FileSystem, Operation};
 
-/// Full segments are only synced in the background if a caller requested a sync while one of the
-/// newest `SYNC_SEGMENTS` segments, including the current one, was active.
+/// Full segments are synced in the background only if a caller requested a sync recently.
+/// "Recently" means within this many segments, counting back from and including the active segment.
 const SYNC_SEGMENTS: u32 = 2;
 
 /// The smallest preallocated segment is 1/`SMALL_SEGMENT_DIVISOR` of the configured segment size.
@@ -128,8 +128,9 @@ impl Shared {
         if ready.is_none() {
             state.next_number = next;
         }
-        // The preallocated segment may have become the active segment, with its old size, while it
-        // was being grown. In that case, `ready` must stay empty.
+        // While this thread was growing the preallocated segment, another thread may have made it
+        // the active segment, at its old size. It must then not be stored as the preallocated
+        // segment again.
         if ready.is_none() || state.ready.is_some() {
             state.ready = Some(Arc::new(segment));
         }
@@ -197,10 +198,10 @@ impl Shared {
         Ok(())
     }
 
-    /// Syncs full segments, so that a commit only has to sync the active segment, and corruption in
-    /// the older segments can be distinguished from a torn tail. This is skipped while no syncs are
-    /// requested, because most segments of such a log are released before the operating system
-    /// writes them back, and so never cause disk I/O.
+    /// Syncs full segments. A commit then only has to sync the active segment, and recovery can
+    /// distinguish corruption in the older segments from a torn tail. Does nothing if no caller has
+    /// requested a sync recently: without syncs, most segments are deleted while they are still
+    /// only in the page cache, and so never cause disk I/O.
     fn sync_full_segments(&self) -> Result<()> {
         let mut state = self.state.lock();
         let Some(active) = &state.active else { return Ok(()) };

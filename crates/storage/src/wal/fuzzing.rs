@@ -95,8 +95,8 @@ fn check_log(segments: &[Vec<u8>]) {
     for (bytes, number) in segments.iter().zip(1u32..).filter(|(bytes, _)| !bytes.is_empty()) {
         let path = Path::new(DIRECTORY).join(segment_name(number));
         let file = fs.create(&path).expect("a file");
-        // Sync the file, because a record's sync watermark may state that earlier data is durable,
-        // and the simulated disk must match that statement.
+        // Sync the file, because a record's header may claim that earlier data is already durable,
+        // and the simulated disk must be consistent with that claim.
         file.write_at(bytes, 0).and_then(|()| file.sync_data()).expect("written");
     }
     fs.sync_dir(Path::new(DIRECTORY)).expect("synced");

@@ -48,7 +48,8 @@ pub const BODY_BYTES_MAX: usize = (128 << 20) + (64 << 10);
 /// First record of a segment; the body is a [`SegmentLink`].
 pub(super) const KIND_BEGIN: Kind = Kind(0);
 
-/// The close marker. It has no body, and only carries a sync watermark in `synced_upto`.
+/// The record that marks a clean shutdown. It has no body, and exists only to record in its header
+/// (`synced_upto`) how far the log was synced.
 pub(super) const KIND_MARK: Kind = Kind(1);
 
 /// Links to the next segment. The body is that segment's number (four bytes). The segment's file

@@ -269,7 +269,7 @@ fn replay<E: From<Error>>(
     Ok(replayed)
 }
 
-/// Checks that the next segment, whose number is stored in the last replayed record, either exists
+/// If the last replayed record names a successor segment, checks that the successor either exists
 /// or was discarded by an earlier recovery.
 fn check_next(
     dir: &Path,
@@ -294,13 +294,14 @@ fn check_next(
     Err(Error::corruption(&dir.join(segment_name(next)), 0, detail))
 }
 
-/// Returns the segment number that a temporary file reserves.
+/// Parses the segment number from the name of a temporary file. Such a file prevents its segment
+/// number from being reused.
 fn reserved_number(name: &str) -> Option<u32> {
     name.strip_suffix(TEMPORARY_SUFFIX).and_then(segment_number)
 }
 
-/// Checks that the file is not shorter than its initial size. A segment is only truncated after its
-/// successor has recorded where it ends.
+/// Checks that the segment file is not shorter than its initial size. The log only truncates a
+/// segment after the segment's end offset has been stored in the next segment.
 fn check_size(segment: &Segment) -> Result<()> {
     let Segment { bytes, initial_bytes: made_bytes, path, .. } = segment;
     if bytes >= made_bytes {
@@ -474,9 +475,9 @@ fn remove(fs: &dyn FileSystem, dir: &Path, path: &Path) -> Result<()> {
     fs.sync_dir(dir).map_err(|error| Error::io(Operation::SyncDir, dir, error))
 }
 
-/// Keeps the highest segment number reserved when there was no space for a new segment. The newest
-/// discarded segment becomes an empty temporary file, which the next recovery takes into account
-/// and then removes.
+/// Prevents reuse of the highest segment number when the disk is too full to create a new segment.
+/// Turns the newest discarded segment into an empty temporary file. The next recovery reads the
+/// number from that file's name, and then removes the file.
 fn reserve_number(
     fs: &dyn FileSystem,
     dir: &Path,

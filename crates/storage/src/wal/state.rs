@@ -56,8 +56,8 @@ pub(super) struct Shared {
 /// The log's mutable state, guarded by [`Shared::state`].
 ///
 /// Invariants: `synced <= written <= end`. The buffer holds `written..end`, except for the part
-/// that is being written. The active segment and the one before it, while the log writes, are in
-/// `segments`.
+/// that is being written. `segments` always contains the active segment, and contains earlier
+/// segments at least until their records are released.
 #[derive(Debug)]
 pub(super) struct State {
     /// The active segment, or `None` if none has been started since the log was opened, for example
@@ -95,9 +95,9 @@ pub(super) struct State {
     pub(super) sync_requests: u64,
     /// The segment that was active when a sync was last requested.
     pub(super) last_sync_request_segment: Option<u32>,
-    /// How many requests the next sync is expected to serve: the number that the last sync served,
-    /// plus the number that were waiting when it ended. `last_sync` is the duration of the last
-    /// sync.
+    /// The expected size of the next group commit: the number of requests that the last sync
+    /// served, plus the number that were waiting when it ended. The next field, `last_sync`, is the
+    /// duration of the last sync.
     pub(super) expected_requests: u64,
     pub(super) last_sync: Duration,
     pub(super) callbacks: Callbacks,
@@ -293,8 +293,8 @@ impl State {
         u32::try_from(all).unwrap_or(u32::MAX).clamp(small, options.segment_bytes)
     }
 
-    /// Returns the active segment and the size to grow it to, if growing would make a record of
-    /// `bytes` fit.
+    /// Returns the active segment and a larger size for it, at which a record of the given size
+    /// fits. Returns `None` if growing the segment would not make the record fit.
     pub(super) fn extension(&self, bytes: u32, options: &Options) -> Option<(Arc<Segment>, u32)> {
         let segment = &self.active.as_ref()?.segment;
         let larger = segment.bytes.saturating_mul(2).min(options.segment_bytes);
@@ -302,7 +302,7 @@ impl State {
         (larger > segment.bytes && larger >= needed).then(|| (Arc::clone(segment), larger))
     }
 
-    /// True if all records are released and the active segment is larger than `bytes`.
+    /// True if no record in the log is still needed, and the active segment exceeds the given size.
     pub(super) fn can_shrink(&self, bytes: u32) -> bool {
         let large = |active: &Active| active.segment.bytes > bytes;
         self.owners.oldest().is_none() && self.active.as_ref().is_some_and(large)

@@ -45,7 +45,8 @@ pub struct Status {
     pub written: Position,
     /// The first position that is not on stable storage.
     pub synced: Position,
-    /// The owner with the oldest unreleased record, or `None` if all records are released.
+    /// The engine or Raft group that retains the oldest record, or `None` if no record is still
+    /// needed.
     pub oldest: Option<Pin>,
     /// Counters and histograms.
     pub counts: Counts,

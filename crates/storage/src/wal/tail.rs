@@ -19,8 +19,9 @@ use super::record::{ALIGNMENT, KIND_BEGIN, RECORD_HEADER_BYTES, RecordHeader, Se
 use super::segment::{SEGMENT_HEADER_BYTES, Segment};
 use super::window::Window;
 
-/// Maximum number of candidate bytes to checksum in one search, which takes about a second. Tests
-/// use a small limit so that they can reach it.
+/// Maximum number of bytes to checksum while searching for valid records beyond the point where
+/// replay stopped. Checksumming this much takes about a second. Tests use a small limit so that
+/// they can reach it.
 const CHECKED_BYTES_MAX: u64 = if cfg!(test) { 1 << 20 } else { 4 << 30 };
 
 /// Where replay stopped.
@@ -31,8 +32,9 @@ pub(super) struct ReplayEnd {
     pub(super) reason: String,
 }
 
-/// Returns `Ok` if no sync watermark shows that data at or beyond `stop` was durable. `segments`
-/// contains the segment of `stop` and all later segments.
+/// Checks that replay stopped at a torn write and not at corruption: no later record may show that
+/// the data at or beyond `stop` had been synced. `segments` contains the segment in which replay
+/// stopped, and all later segments.
 pub(super) fn check_torn_tail(segments: &[&Segment], stop: &ReplayEnd) -> Result<()> {
     let mut search = Search { stop, checked_bytes: 0 };
     for &segment in segments {
@@ -92,8 +94,8 @@ impl From<Error> for SearchResult {
 }
 
 impl Search<'_> {
-    /// Searches `segment`, starting at `from`, for a record whose sync watermark is beyond the stop
-    /// position. Returns that record's offset.
+    /// Searches `segment`, starting at offset `from`, for a record which proves that the log had
+    /// been synced beyond the point where replay stopped. Returns that record's offset.
     fn find_proof(&mut self, segment: &Segment, from: u32) -> Result<Option<u32>, SearchResult> {
         let mut window = Window::new(segment);
         let mut offset = from;

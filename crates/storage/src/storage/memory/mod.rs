@@ -30,8 +30,8 @@ use super::{
 };
 use crate::util::time::Timestamp;
 
-/// Maximum number of expired entries that one write reclaims. This bounds the latency of a batch
-/// that advances the clock by a lot.
+/// Maximum number of expired entries that one write reclaims. This bounds the write's latency when
+/// many entries expire at once.
 const RECLAIM_PER_WRITE_MAX: usize = 1_000;
 
 /// Number of entries that a scan copies from the map at a time. Large enough to amortize the seek.

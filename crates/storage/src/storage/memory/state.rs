@@ -148,7 +148,7 @@ pub(super) struct State {
 }
 
 impl State {
-    /// Makes an empty state at `clock` and `seqno`.
+    /// Creates an empty state with the given TTL clock and sequence number.
     pub(super) fn at(clock: Timestamp, seqno: Seqno) -> Self {
         Self { clock, seqno, ..Self::default() }
     }
@@ -183,7 +183,7 @@ impl State {
         self.bytes + self.map.len() as u64 * ENTRY_OVERHEAD_BYTES
     }
 
-    /// Returns the earliest expiry time that is later than the engine's clock.
+    /// Returns the earliest expiry time among the entries that have not expired yet.
     pub(super) fn next_expiry(&self) -> Option<Timestamp> {
         let after_clock = Timestamp::from_millis(self.clock.as_millis().checked_add(1)?);
         self.expiries.range((after_clock, RowKey::new(&[]))..).next().map(|(at, _)| *at)

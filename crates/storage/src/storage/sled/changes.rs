@@ -13,8 +13,8 @@ use super::store::Store;
 use crate::storage::{KeyRange, Operation, Result, Seqno, WriteBatch};
 use crate::util::time::Timestamp;
 
-/// Maximum number of expired entries that one batch reclaims. This bounds the latency of a batch
-/// that advances the clock by a lot.
+/// Maximum number of expired entries that one batch reclaims. This bounds the batch's latency when
+/// many entries expire at once.
 pub(super) const RECLAIM_PER_BATCH_MAX: usize = 1_000;
 
 struct Change {

@@ -50,9 +50,9 @@ pub(super) struct Core {
 /// Tracks which batches are durable.
 struct Progress {
     durable: Seqno,
-    /// For each unfinished sync, its group commit round number and the newest batch that it will
-    /// make durable. The queue's length is at most one more than the number of syncs that can
-    /// overlap.
+    /// One entry per unfinished sync: its group commit round, and the sequence number of the newest
+    /// batch that it will make durable. The queue stays short, with at most one entry per
+    /// overlapping sync, plus one.
     pending: VecDeque<(Round, Seqno)>,
     /// The group commit rounds that will flush and sync the newest batch.
     cover: CoveringRounds,

@@ -42,9 +42,9 @@ impl GroupSync {
     /// Waits until `round` or a later round has succeeded. If no round is running, this thread
     /// becomes the leader and calls `sync`.
     ///
-    /// Once `sync` has failed, it must fail on every later call. An error is only returned to the
-    /// round's leader, and each remaining waiter then leads a new round, where a successful retry
-    /// would hide the failure.
+    /// Once the `sync` callback has failed, it must fail on every later call. Only the round's
+    /// leader receives the error, and each other waiter then calls `sync` again. If such a retry
+    /// succeeded, that waiter would never see the failure.
     pub(super) fn wait(&self, round: Round, sync: impl Fn() -> Result<()>) -> Result<()> {
         let mut rounds = self.rounds.lock();
         while rounds.ended < round {

@@ -187,9 +187,9 @@ impl Store {
         }
     }
 
-    /// Converts an error that occurred after a batch was applied, while waiting for durability. If
-    /// another thread's sync failed, the error is `Poisoned`, which must not be returned here
-    /// because it tells the caller that nothing was applied.
+    /// Converts `Poisoned` to `Error::Io` for a writer whose batch has already been applied. The
+    /// writer gets `Poisoned` if another thread's sync fails while it waits for durability. That
+    /// error would wrongly indicate to the caller that nothing was applied.
     pub(super) fn after_apply(&self, error: Error) -> Error {
         match error {
             Error::Poisoned { cause } => {
@@ -208,7 +208,7 @@ impl Store {
         )
     }
 
-    /// Like [`Self::check_space`], but for storing `bytes` bytes.
+    /// Like [`Self::check_space`], but takes a size in bytes instead of a batch.
     pub(super) fn check_space_for_bytes(&self, bytes: u64) -> Result<()> {
         self.check_free_space(bytes, self.disk_reserve_bytes)
     }
@@ -251,8 +251,7 @@ impl Store {
         CoveringRounds { written: self.written.next_round(), synced: self.synced.next_round() }
     }
 
-    /// Waits until the writes in the group commit rounds given by `cover` have reached
-    /// `durability`.
+    /// Waits until the writes in the given group commit rounds have reached `durability`.
     pub(super) fn wait_durable(&self, cover: CoveringRounds, durability: Durability) -> Result<()> {
         match durability {
             Durability::None => Ok(()),

@@ -61,7 +61,8 @@ fn failed_sync_poisons_all_engines_until_reopening() {
     engine.write(&put(b"again", b"1"), Durability::Sync).expect("takes writes again");
 }
 
-/// A writer whose shared sync fails must not get an error which claims that nothing was applied.
+/// If a group commit's sync fails, a writer whose batch was already applied must not get an error
+/// that means "nothing was applied".
 #[test]
 fn poisoned_means_that_nothing_of_the_batch_was_applied() {
     const WRITERS: u8 = 8;

@@ -134,8 +134,8 @@ impl Versions {
             keys.push(key);
         }
         self.touched.push_back((seqno, keys));
-        // Views of the current state are never invalidated, because they only need this batch's
-        // images, which are always kept.
+        // Snapshots of the current state are never invalidated. They only need the previous values
+        // of the rows that this batch changes, and those values are always kept.
         while self.bytes > self.bytes_max
             && let Some(oldest) = self.views.first_entry()
             && *oldest.key() < self.now.seqno
@@ -145,8 +145,8 @@ impl Versions {
         }
     }
 
-    /// Makes `now` the state that new readers see. Call this once the batch last passed to `record`
-    /// has been applied to the tree.
+    /// Makes the given state visible to new readers. Call this after the batch has been passed to
+    /// `record` and applied to the sled tree.
     pub(super) fn publish(&mut self, now: State) {
         self.now = now;
         self.collect();

@@ -78,7 +78,7 @@ fn barrier_makes_all_earlier_writes_durable(subject: &'static Subject) {
     }
     assert_eq!(engine.write(&barrier(), Durability::Sync).expect("syncs"), newest);
     assert_eq!(engine.durable(), newest);
-    // Without new writes, a second barrier is a no-op and returns the same seqno.
+    // Without new writes, a second empty synced batch is a no-op and returns the same seqno.
     assert_eq!(engine.write(&barrier(), Durability::Sync).expect("is covered"), newest);
 
     // A synced write makes earlier ones durable too, and so does a flush of the engine.
@@ -152,7 +152,8 @@ fn killed_process_leaves_a_prefix_of_its_writes(subject: &'static Subject) {
     }
     let home = Home::new(subject);
     let engines = [home.open("one"), home.open("two")];
-    // The contents of each engine after each of its writes. One key holds the write's number.
+    // The contents of each engine after each of its writes. Every write stores its index in this
+    // history under the key `number`.
     let mut histories = [vec![Vec::new()], vec![Vec::new()]];
     let mut safe = [0, 0];
     for round in 0..60u8 {
@@ -171,8 +172,8 @@ fn killed_process_leaves_a_prefix_of_its_writes(subject: &'static Subject) {
         if durability != Durability::None {
             safe[which] = histories[which].len() - 1;
         }
-        // Copy the files right after a write that must survive a crash, because a later write could
-        // flush that write and so mask a bug.
+        // Simulate a crash by copying the files right after a write that must survive. Copying them
+        // later could mask a bug, because a subsequent write might flush the data.
         if durability == Durability::None && round % 9 != 8 {
             continue;
         }
@@ -300,9 +301,9 @@ fn checkpoint(home: &Home, name: &str) -> Vec<Row> {
     rows(&*engine)
 }
 
-/// Installs the corrupted checkpoint in `copy` over an engine that already has other entries. Two
-/// outcomes are allowed: the install fails with an error that names `file` and the engine keeps its
-/// entries, or the engine ends up with exactly the rows in `whole`.
+/// Installs a corrupted checkpoint over an engine that already has other entries. Either the
+/// install must fail with an error that names `file` and leave the engine unchanged, or the engine
+/// must end up with exactly the entries of the intact checkpoint (`whole`).
 fn install_damaged(home: &Home, copy: &Path, file: &Path, whole: &[Row], what: &str) {
     if let Err(error) = home.environment().install("target", copy) {
         assert!(error.to_string().contains(&*file.to_string_lossy()), "{what}: {error}");

@@ -51,8 +51,8 @@ enum Read {
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// Writes a batch of changes. The batch may also carry a clock, given as a positive or negative
-    /// offset from the current clock.
+    /// Writes a batch of changes. The batch may also carry a timestamp for the engine's TTL clock,
+    /// given as a positive or negative offset from the clock's current value.
     Write {
         changes: Vec<Change>,
         clock: Option<i64>,

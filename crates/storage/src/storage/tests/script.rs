@@ -71,7 +71,7 @@ enum Command {
         start: Text,
         end: Text,
     },
-    /// Advances the engine's clock.
+    /// Advances the time that the engine uses for TTL checks.
     Clock(u64),
     /// Starts a batch, which collects the following changes until the `write` command.
     Batch,
@@ -91,7 +91,7 @@ enum Command {
         #[arg(key)]
         limit: Option<usize>,
     },
-    /// Prints the engine's clock.
+    /// Prints the time that the engine uses for TTL checks.
     Now,
     /// Prints `yes` if the engine's next expiry is at or before `by`, and `no` otherwise.
     Expiring {

@@ -99,7 +99,7 @@ mod tests {
         let aside = read_file(&fs, "/facts.damaged".as_ref(), 100).expect("it is kept");
         assert_eq!(aside, b"bent");
 
-        // An older release that does not write copies modifies the file.
+        // Simulate an older release, which updates the primary file but not its mirror copy.
         write(&fs, NAME, b"sound 2");
         assert_eq!(read(&fs).expect("the file").as_deref(), Some(&b"sound 2"[..]));
         write(&fs, NAME, b"bent");

@@ -162,7 +162,7 @@ fn full_segments_are_synced_early_only_if_syncs_are_requested() {
     let at_first = synced();
     (0..3).for_each(|_| fill());
     assert_eq!(synced(), at_first, "no sync was requested");
-    // Released records need no sync.
+    // Records that are no longer needed (released) do not have to be synced.
     wal.release_all(ONE);
     wal.maintain().expect("maintained");
     let syncs = fs.count(Operation::Sync);
@@ -180,7 +180,7 @@ fn full_segments_are_synced_early_only_if_syncs_are_requested() {
 #[test]
 fn closed_log_starts_no_segment() {
     let fs = SimFileSystem::new(1);
-    // Seed 3 selects options under which segments grow with the log (see `small`).
+    // With seed 3, the test options (`small`) let the segment size increase as the log grows.
     let wal = open(&fs, 3).expect("opened").wal;
     while wal.status().segments < 6 {
         append(&wal, ONE, &[5; 300]);

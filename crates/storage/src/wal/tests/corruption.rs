@@ -136,8 +136,8 @@ fn a_missing_segment_in_the_middle_is_refused_by_name() {
         let text = error.to_string();
         assert!(matches!(error, Error::Corruption { .. }) && text.contains("missing"), "{text}");
     }
-    // A missing oldest segment looks like a normal removal. The owner must detect the gap in its
-    // own sequence numbers.
+    // The WAL cannot distinguish a lost oldest segment from one that it removed normally. The
+    // engine or Raft group must detect the gap in its own sequence numbers.
     let damaged = fs.restart(0);
     damaged.remove(&files[0]).expect("removed");
     let seen = reopen(&damaged).seen;
@@ -182,7 +182,8 @@ fn swapped_and_foreign_segments_are_refused() {
 
 #[test]
 fn log_bytes_inside_a_value_are_not_taken_for_records() {
-    // An old log with the same segment numbers and offsets, whose sync watermarks cover everything.
+    // Use the bytes of another log as the value. That log has the same segment numbers and offsets,
+    // and its record headers state that all of its data was synced.
     let (old, ..) = sample(true);
     let old: Vec<u8> = content(&old).into_values().flatten().collect();
     let fs = SimFileSystem::new(2);

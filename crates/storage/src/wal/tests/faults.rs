@@ -219,7 +219,8 @@ fn without_handles_appends_are_refused_once_segments_are_full() {
     }
 }
 
-/// True if a sync ran out of file descriptors, as the directory sync after a segment removal can.
+/// True if a sync failed for lack of file descriptors. This can happen to the directory sync that
+/// follows a segment removal.
 fn is_out_of_handles_of_a_removal(error: &Error) -> bool {
     matches!(error, Error::Io { operation: Operation::Sync | Operation::SyncDir, source, .. } if is_out_of_handles(source))
 }
@@ -295,7 +296,7 @@ fn a_removal_that_fails_is_reported_and_tried_again() {
 fn failure_while_the_log_shrinks_keeps_later_records_durable() {
     let spent = || {
         let fs = SimFileSystem::new(1);
-        // Seed 3 selects options under which segments grow with the log (see `small`).
+        // With seed 3, the test options (`small`) let the segment size increase as the log grows.
         let wal = open(&fs, 3).expect("opened").wal;
         while wal.status().segments < 6 {
             append(&wal, ONE, &[5; 300]);

@@ -19,7 +19,7 @@ use crate::util::fs::{FileSystem, RealFileSystem};
 const DIR: &str = "/log";
 
 /// Options with minimum-size segments, so that a short test uses many segments. For every fourth
-/// seed, the segments grow with the log.
+/// seed, the segment size increases as the log grows.
 fn small(salt_seed: u64) -> Options {
     Options {
         segment_bytes: if salt_seed % 4 == 3 { 8 * SEGMENT_BYTES_MIN } else { SEGMENT_BYTES_MIN },

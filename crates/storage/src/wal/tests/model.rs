@@ -74,7 +74,7 @@ fn commits_of_both_levels_return_and_keep_their_promise() {
 #[test]
 fn commits_hold_while_segments_change_and_are_removed() {
     explore(|| segments_change(1000));
-    // Seed 3 selects options under which segments grow with the log (see `small`).
+    // With seed 3, the test options (`small`) let the segment size increase as the log grows.
     explore(|| segments_change(3));
 }
 

@@ -147,7 +147,8 @@ fn commits_that_wait_for_a_sync_share_the_next_one() {
 #[test]
 fn writer_stays_in_its_segment_until_the_next_one_is_ready() {
     let fs = SimFileSystem::new(1);
-    // Seed 3 selects options under which segments grow with the log, up to 8 KiB (see `small`).
+    // With seed 3, the test options (`small`) let the segment size increase as the log grows, up to
+    // 8 KiB.
     let wal = open(&fs, 3).expect("opened").wal;
     fs.hold_syncs(true);
     let written: Vec<_> = std::thread::scope(|scope| {

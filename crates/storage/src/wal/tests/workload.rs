@@ -47,8 +47,8 @@ impl Acknowledgements {
         }
     }
 
-    /// Checks that `seen` is a valid recovery result, given that the first `sure` records had to
-    /// survive.
+    /// Checks the recovered records (`seen`) against the appended records. The `sure` argument is
+    /// the number of records, counted from the start of the log, that were guaranteed to survive.
     pub(super) fn check(&self, seen: &[Seen], sure: usize) -> Result<(), String> {
         let Some(first) = seen.first() else {
             let lost = self.records[..sure].iter().find(|record| self.needs(record));
@@ -143,7 +143,7 @@ fn commit_one(wal: &Wal, random: &mut Random, acks: &mut Acknowledgements, level
     if count == 0 {
         return;
     }
-    // Commit up to one of the four newest records, chosen at random.
+    // Pick one of the four newest records at random, and commit the log up to that record.
     let index = count - 1 - usize::try_from(random.below(4)).expect("small").min(count - 1);
     let outcome = wal.commit(acks.records[index].position, level);
     if outcome.is_ok() {

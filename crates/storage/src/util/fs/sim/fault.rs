@@ -41,8 +41,8 @@ pub enum Effect {
     /// The same as [`Effect::ShortWrite`], but with `ENOSPC`. Other calls fail as with
     /// [`Effect::DiskFull`].
     ShortWriteDiskFull,
-    /// `EMFILE`: the call is not tried and changes nothing. Calls that open nothing fail as with
-    /// [`Effect::Io`].
+    /// The call fails with `EMFILE` (too many open files) and changes nothing. Calls that need no
+    /// new file descriptor fail as with [`Effect::Io`].
     NoHandles,
 }
 

@@ -325,10 +325,10 @@ fn file_is_unchanged_if_its_replacement_lacks_handles_or_space() {
             replace_file(&fs, dir, "a", b"new").expect("again");
         }
     }
-    // The file is known to be unchanged after `NoHandles` at create, and after `DiskFull` at
-    // create, write, sync or rename. The outcome is unknown after `NoHandles` at the three calls
-    // that open no file or at the directory sync, after `Io` at any of the five steps, and after
-    // `DiskFull` at the directory sync.
+    // Replacing a file takes five calls: create, write, sync, rename and directory sync. The file
+    // is known to be unchanged after `NoHandles` at create (1 case), and after `DiskFull` at the
+    // first four calls (4). The outcome is unknown after `NoHandles` at the last four calls (4),
+    // after `Io` at any call (5), and after `DiskFull` at the directory sync (1).
     assert_eq!((unchanged, in_doubt), (1 + 4, 4 + 5 + 1));
 }
 

@@ -62,7 +62,7 @@ impl Tree {
         Self { nodes: BTreeMap::from([(ROOT, root)]), next: 1, unsynced: Vec::new() }
     }
 
-    /// Returns the node that a path names.
+    /// Resolves a path to the id of its file or directory.
     pub(super) fn find(&self, path: &Path) -> io::Result<NodeId> {
         let mut node = ROOT;
         for name in components(path)? {
@@ -252,8 +252,8 @@ impl Tree {
         }
     }
 
-    /// Removes the changes that a sync of `dir` makes durable from the list, and returns them in
-    /// order.
+    /// Finds the pending directory changes that a sync of `dir` makes durable. Removes them from
+    /// the pending list, and returns them in order.
     fn take_changes(&mut self, dir: NodeId) -> Vec<Change> {
         let mut dirs = BTreeSet::from([dir]);
         let mut taken = Vec::new();
