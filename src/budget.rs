@@ -105,7 +105,7 @@ pub(crate) struct Budget {
     accounts: Mutex<HashMap<ClientId, Weak<Account>>>,
     /// How many times a client has requested more than was available to it.
     shortages: AtomicU64,
-    /// The number of accounts that wait for `released`.
+    /// The number of clients that are waiting for a notification on `released`.
     waiting: AtomicUsize,
     released: Notify,
 }
@@ -131,7 +131,8 @@ pub(crate) struct Charge {
 }
 
 impl Budget {
-    /// Creates a budget of `max` `unit`s. `limit` names it in errors.
+    /// Creates a budget with capacity `max`. Error messages use `limit` as the budget's name and
+    /// `unit` as its unit of measure.
     pub(crate) fn new(limit: &'static str, unit: &'static str, max: usize) -> Arc<Self> {
         Arc::new(Self {
             limit,
@@ -172,7 +173,8 @@ impl Budget {
         std::mem::replace(seen, shortages) != shortages || self.waiting.load(Ordering::SeqCst) > 0
     }
 
-    /// True if a client that holds `own` of the total `used` may take `amount` more.
+    /// True if a client may allocate `amount` more. `own` is that client's current usage, and
+    /// `used` is the usage of all clients together.
     fn allows(&self, own: usize, used: usize, amount: usize, share: Share) -> bool {
         let Some(free) = self.max.checked_sub(used.saturating_add(amount)) else { return false };
         own <= EXEMPT_MIN.max(self.max / EXEMPT_FRACTION)
@@ -278,8 +280,8 @@ impl Account {
 impl Drop for Account {
     fn drop(&mut self) {
         let mut accounts = self.budget.accounts.lock();
-        // Remove the map entry only if it is dead, because a new account of the same client may
-        // have replaced it.
+        // Remove the map entry only if its weak reference is dangling, because a new account of the
+        // same client may have replaced the entry.
         if accounts.get(&self.client).is_some_and(|account| account.strong_count() == 0) {
             accounts.remove(&self.client);
         }
@@ -338,7 +340,8 @@ impl Charge {
         }
     }
 
-    /// Moves the charge to the account of `client` in the same budget.
+    /// Counts this guard's amount against `client` instead of its current owner, in the same
+    /// budget.
     ///
     /// # Errors
     ///

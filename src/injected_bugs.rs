@@ -29,9 +29,10 @@ pub(crate) enum Bug {
     RawClock,
     /// The leader serves reads without confirming its leadership with a quorum.
     UnconfirmedRead,
-    /// A leader's reads ignore commits that it has announced but not yet applied.
+    /// A leader's read index omits entries that the leader has reported to followers as committed,
+    /// but has not applied yet.
     ForgottenCommit,
-    /// A ReadIndex confirmation also serves reads that arrived after it was requested.
+    /// A read reuses a ReadIndex quorum check that started before the read arrived.
     LateRead,
     /// The log is purged up to the last applied entry, flushed or not.
     EarlyPurge,
@@ -83,9 +84,10 @@ pub(crate) enum Bug {
     EarlyForget,
     /// A primary shard commits a transaction after its time window has ended.
     LateCommit,
-    /// The state machine trusts that leaders propose no write of a locked key.
+    /// The state machine skips its lock check, and assumes that leaders never propose a write to a
+    /// locked key.
     TrustedLeader,
-    /// A key expires while it is locked by a transaction that has checked it in a condition.
+    /// A key expires while a transaction holds a lock on it for a condition check.
     CheckedKeyExpires,
     /// A snapshot uses a primary shard's latest commit decisions instead of the decisions that
     /// existed when the snapshot was taken.
@@ -94,11 +96,13 @@ pub(crate) enum Bug {
     EarlyToken,
     /// An AppendEntries request carries a commit index that the sender learned from a newer leader.
     LaterCommit,
-    /// A leadership transfer of an earlier leader overrides the lease of the current leader.
+    /// A leadership transfer that a former leader started overrides the current leader's lease.
     StaleTransfer,
-    /// Reads trust openraft's record of when a quorum last acknowledged the leader.
+    /// Reads rely on openraft's record of the last quorum acknowledgement, which can include
+    /// responses that followers sent before the read began.
     StaleAcknowledgement,
-    /// A follower acknowledges a redundant snapshot before the covered entries are durable.
+    /// A follower skips a snapshot whose entries it knows to be committed, and acknowledges the
+    /// snapshot before those entries are durable locally.
     EarlySnapshotResponse,
     /// A standalone replica keeps committing commands after it was stopped.
     AppendAfterStop,
@@ -109,7 +113,7 @@ pub(crate) enum Bug {
     FixedVersionGap,
     /// A restore discards the request ids of the backup.
     DroppedRequestIds,
-    /// A leader removes a voter although the remaining voters have no responding majority.
+    /// A leader removes a voter although no majority of the remaining voters is responding.
     RemovalWithoutQuorum,
 }
 
@@ -149,23 +153,27 @@ pub(crate) const fn stamp(stamp: Timestamp) -> Timestamp {
     stamp
 }
 
-/// Records the last version before a chunk of entries, for [`Bug::ChunkDependentDelete`].
+/// Records the last key version assigned before a batch of log entries is applied, for
+/// [`Bug::ChunkDependentDelete`].
 #[cfg(test)]
 pub(crate) fn begin_chunk(last_version: impl FnOnce() -> u64) {
     BEFORE_CHUNK.set(last_version());
 }
 
-/// Records the last version before a chunk of entries, for [`Bug::ChunkDependentDelete`].
+/// Records the last key version assigned before a batch of log entries is applied, for
+/// [`Bug::ChunkDependentDelete`].
 #[cfg(not(test))]
 pub(crate) fn begin_chunk(_: impl FnOnce() -> u64) {}
 
-/// True if [`Bug::ChunkDependentDelete`] leaves out the bytes of the row with `version`.
+/// True if the injected [`Bug::ChunkDependentDelete`] makes a range delete omit the row with this
+/// version from its byte count.
 #[cfg(test)]
 pub(crate) fn is_uncounted(version: u64) -> bool {
     is(Bug::ChunkDependentDelete) && version > BEFORE_CHUNK.get()
 }
 
-/// True if [`Bug::ChunkDependentDelete`] leaves out the bytes of the row with `version`.
+/// True if the injected [`Bug::ChunkDependentDelete`] makes a range delete omit the row with this
+/// version from its byte count.
 #[cfg(not(test))]
 pub(crate) const fn is_uncounted(_: u64) -> bool {
     false

@@ -29,7 +29,7 @@ const USER_SCOPED_PREFIX: char = '\u{1}';
 /// The deadline and caller of a request.
 #[derive(Debug, Clone)]
 pub(super) struct Call {
-    /// The time at which every wait of the call ends.
+    /// The time at which the call times out, whatever it is waiting for.
     pub(super) deadline: Instant,
     /// True if the client set the deadline. Streams have no default deadline.
     pub(super) has_client_deadline: bool,
@@ -59,7 +59,7 @@ impl Call {
         }
     }
 
-    /// Makes `memory` account for the memory of the call's responses.
+    /// Attaches the tracker that counts the call's responses against the client's memory budget.
     pub(super) fn charged_to(self, memory: CallMemory) -> Self {
         Self { memory, ..self }
     }
@@ -74,7 +74,7 @@ impl Call {
         let user = if self.caller.is_user() { self.caller.name() } else { None };
         Ok(match (id, user) {
             (Some(id), Some(user)) => Some(user_scoped_id(user, &id)),
-            // Other callers must not be able to forge a user-scoped id.
+            // Prevent a caller without a user name from forging a user-scoped request id.
             (Some(id), None)
                 if self.caller.name().is_some() && id.as_str().starts_with(USER_SCOPED_PREFIX) =>
             {

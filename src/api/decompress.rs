@@ -5,9 +5,9 @@ use std::io::{self, Read};
 use super::memory::CallMemory;
 use crate::error::{Error, Reason, Result};
 
-/// Largest window of a zstd frame, as a power of two of bytes: 8 MiB. The format asks every decoder
-/// to support it, and all levels below the "ultra" ones stay within it. Without the limit, a frame
-/// of a few bytes could request a 128 MiB window.
+/// Base-2 logarithm of the largest accepted zstd window, 8 MiB. The zstd specification recommends
+/// that decoders support this size, and only the "ultra" compression levels exceed it. Without the
+/// limit, a frame of a few bytes could request a 128 MiB window.
 const ZSTD_WINDOW_LOG_MAX: u32 = 23;
 
 /// Decompressed output is counted against the memory budget in increments of this size.

@@ -84,7 +84,7 @@ mod tests {
         txn.conditions.len() + txn.operations.len() + txn.otherwise.len()
     }
 
-    /// Empty operations, mixed with fields of every wire type that the decoder skips.
+    /// Generates encoded requests that mix empty operations with unknown fields of every wire type.
     fn fields() -> impl Strategy<Value = Vec<u8>> {
         let known = prop::sample::select(vec![
             vec![0x12, 0],

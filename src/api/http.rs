@@ -62,7 +62,7 @@ impl Web {
     }
 }
 
-/// Everything that the HTTP port serves.
+/// Builds the router for all endpoints of the HTTP port.
 pub fn http_router(api: &Api, grpc: Routes, actuator: Router) -> Router {
     // Add the gRPC-Web layer before the fallback, because it would otherwise also handle plain
     // HTTP/1.1 requests, which belong to REST.

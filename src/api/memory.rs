@@ -30,7 +30,8 @@ pub(super) struct CallMemory(Option<Arc<Charges>>);
 #[derive(Debug)]
 struct Charges {
     account: Arc<Account>,
-    /// The bytes of `request` that stay counted for the whole duration of the call.
+    /// The call's fixed overhead in bytes. It is included in `request`, and counts against the
+    /// budget until the call ends.
     fixed: usize,
     request: Mutex<Charge>,
     response: Mutex<Option<Charge>>,
@@ -57,21 +58,23 @@ impl CallMemory {
         self.0.as_ref().map(|charges| &charges.account)
     }
 
-    /// Starts a separate call for the same client, such as an operation of a session.
+    /// Creates a separate memory tracker for the same client, for example for one operation of a
+    /// session.
     ///
     /// # Errors
     ///
-    /// As [`Self::new`].
+    /// The same errors as [`Self::new`].
     pub(super) fn sibling(&self, fixed: usize) -> Result<Self> {
         self.account()
             .map_or(Ok(Self(None)), |account| Self::new(account, fixed, Share::ThreeQuarters))
     }
 
-    /// Counts the request as `bytes` in the memory budget. Call this before allocating the memory.
+    /// Sets the request size that counts against the memory budget. Call this before allocating the
+    /// memory.
     ///
     /// # Errors
     ///
-    /// As [`Self::new`].
+    /// The same errors as [`Self::new`].
     pub(super) fn charge_request(&self, bytes: usize) -> Result<()> {
         let Some(charges) = &self.0 else { return Ok(()) };
         let amount = charges.fixed + bytes.saturating_sub(COVERED_BYTES);
@@ -88,7 +91,7 @@ impl CallMemory {
     ///
     /// # Errors
     ///
-    /// As [`Self::new`].
+    /// The same errors as [`Self::new`].
     pub(super) fn charge_stream(&self, bytes: usize) -> Result<Option<Charge>> {
         self.account().map(|account| account.charge(bytes, Share::Half)).transpose()
     }

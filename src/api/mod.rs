@@ -86,7 +86,7 @@ pub struct NodeContext {
 }
 
 impl NodeContext {
-    /// Returns the disk usage of the data directory. Blocks.
+    /// Returns the disk usage of the data directory. Performs blocking I/O.
     fn disk_bytes(&self) -> u64 {
         self.data.as_deref().map_or(0, crate::util::fs::disk_usage)
     }
@@ -150,8 +150,8 @@ impl Api {
         AuthLayer::new(Arc::clone(&self.0.node.access), Arc::clone(&self.0.audit))
     }
 
-    /// Returns the router. This is the only way to access it, so every call must be authorized
-    /// first.
+    /// Returns the router in exchange for an authorization grant. There is no other accessor, so a
+    /// handler cannot reach the router without authorizing its call.
     fn router(&self, granted: Grant) -> &Router {
         self.0.router.open(granted)
     }
@@ -166,8 +166,8 @@ impl Api {
         stream.inspect(move |_| _ = &open)
     }
 
-    /// Reauthenticates a caller if its permissions may have changed. Fails if this node's copy of
-    /// the users may be stale.
+    /// Reauthenticates a caller if its permissions may have changed. Fails if this node's cached
+    /// user list may be stale.
     fn renew(&self, caller: &mut Caller) -> Result<()> {
         self.0.node.access.freshness.check(caller, || SystemClock.steady())?;
         self.0.node.access.renew(caller, || SystemClock.now())

@@ -1,4 +1,4 @@
-//! Maps an [`Error`] to a gRPC or HTTP status. No other module does.
+//! Maps an [`Error`] to a gRPC or HTTP status. All such mappings belong in this module.
 //!
 //! | kind | gRPC | HTTP |
 //! |---|---|---|
@@ -60,8 +60,8 @@ pub(crate) const fn codes(kind: Kind) -> (Code, StatusCode) {
 /// Returns the message for the client. The paths and offsets of corrupt files are only logged.
 fn public_message(error: &Error) -> Cow<'_, str> {
     match error.kind() {
-        // This message is written for clients: it names the shard, and no path outside the data
-        // directory.
+        // This corruption message is safe to send to clients, because it names the shard and
+        // reveals no path outside the data directory.
         Kind::Corruption if error.metadata().iter().any(|(name, _)| *name == "shard") => {
             error.message().into()
         }
@@ -95,7 +95,7 @@ fn call_id(error: &Error) -> Option<TraceId> {
     }
 }
 
-/// Converts an error for gRPC.
+/// Converts an error to a gRPC status.
 pub(super) fn to_tonic(error: &Error) -> tonic::Status {
     let metadata: HashMap<String, String> =
         error.metadata().iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
@@ -109,7 +109,7 @@ pub(super) fn to_tonic(error: &Error) -> tonic::Status {
     tonic::Status::with_error_details(codes(error.kind()).0, public_message(error), details)
 }
 
-/// Converts an error for a session response.
+/// Converts an error to the `google.rpc.Status` message that a session response carries.
 pub(super) fn to_rpc(error: &Error) -> tonic_types::Status {
     let status = to_tonic(error);
     tonic_types::Status::decode(status.details()).unwrap_or_else(|_| tonic_types::Status {
@@ -119,14 +119,14 @@ pub(super) fn to_rpc(error: &Error) -> tonic_types::Status {
     })
 }
 
-/// Converts an error for the REST router.
+/// Converts an error to the status type of the generated REST router.
 pub(super) fn to_rest(error: &Error) -> handling::Status {
     let code = i32::from(codes(error.kind()).0);
     let code = handling::Code::try_from(code).unwrap_or(handling::Code::Internal);
     handling::Status::new(code, public_message(error)).with_details(json_details(error))
 }
 
-/// Converts an error for an HTTP body: `{"code", "message", "details"}`.
+/// Converts an error to the JSON body of an HTTP response: `{"code", "message", "details"}`.
 pub(super) fn to_json(error: &Error) -> String {
     #[derive(Serialize)]
     struct Body<'a> {

@@ -47,15 +47,16 @@ pub(super) fn local(identity: &Identity, config: &Config) -> Result<Arc<LocalPee
     Ok(LocalPeer::new(who, secret, standing, addresses, why_closed(config)))
 }
 
-/// Waits until the cluster of `data` is formed, persists the result, and only then publishes it to
-/// peers. Returns immediately if the cluster was formed earlier.
+/// Waits until the initial members have formed the cluster. Persists the cluster identity in the
+/// data directory before publishing it to peers. Returns immediately if the cluster was formed
+/// earlier.
 ///
 /// Returns `None` as the cluster identity if this node's data directory was wiped after the cluster
-/// was formed. The node must then [`join`]. If `rejoins` is set, the same applies to a node that is
-/// no longer a member.
+/// was formed, or if `rejoins` is set and the node is no longer a member. The node must then
+/// [`join`].
 ///
-/// The peer service must be running until this returns, which requires contact with all initial
-/// members. The caller may drop the future and call again.
+/// The peer service must be running until this function returns, because forming the cluster
+/// requires contact with all initial members. The caller may drop the future and call again.
 ///
 /// # Errors
 ///

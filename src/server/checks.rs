@@ -162,7 +162,7 @@ fn log_stats(log: &wal::Status) -> [(&'static str, f64); 5] {
     ]
 }
 
-/// Returns the disk usage of a data directory in bytes, by file kind. Blocks.
+/// Returns the disk usage of a data directory in bytes, by file kind. Performs blocking I/O.
 fn disk_usage_by_kind(data: &Path) -> BTreeMap<&'static str, u64> {
     let mut usage = BTreeMap::new();
     visit_usage(data, &mut |path, bytes| {

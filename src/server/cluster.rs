@@ -48,16 +48,17 @@ use crate::util::fs::{FileSystem, RealFileSystem};
 use crate::util::time::{Clock, SystemClock};
 use crate::wal::{self, Level};
 
-/// Maximum size of a shard's log that is sent to a new replica as entries rather than as a
-/// snapshot.
+/// A new replica catches up from log entries if the shard's log is at most this large. Otherwise it
+/// receives a snapshot.
 const LOG_SENT_BYTES: u64 = 256 << 10;
 
-/// Maximum bytes of in-flight commands across all groups, at the default memory size.
+/// Maximum bytes of in-flight commands across all Raft groups. This is the value for the default
+/// memory size, and is scaled to the node's configured memory.
 const BUDGET_BYTES: usize = 256 << 20;
 
-/// A storage engine keeps only the disk reserve (the minimum free space) divided by this number
-/// free. The leader already rejects new commands when free space falls below the full reserve, so
-/// the engine's lower limit leaves space to apply committed commands.
+/// The node's disk reserve (its minimum free space) is divided by this number to get the storage
+/// engines' reserve. Leaders reject new commands when free space falls below the full reserve, so
+/// the engines' lower threshold leaves space to apply commands that are already committed.
 const ENGINE_RESERVE_PART: u64 = 4;
 
 /// The message for a node that has left its cluster.
@@ -109,8 +110,8 @@ pub(super) struct Cluster {
 const COPIES: &str = "backup";
 
 impl Cluster {
-    /// Opens the Raft log of the member whose data directory is `directory`. Blocks. Must be called
-    /// on the runtime that will run the member's tasks.
+    /// Opens the Raft log of the member whose data directory is `directory`. Performs blocking I/O.
+    /// Must be called on the runtime that will run the member's tasks.
     pub(super) fn open(
         config: &Config,
         fs: Arc<dyn FileSystem>,
@@ -231,7 +232,8 @@ impl Cluster {
             NodeName(self.config.node.id.clone()),
             Arc::clone(&self.node),
             move |node: &NodeName| transport.reaches(node),
-            // Ignore a wiped node that claims the id of a member that is still connected.
+            // Do not report a member as wiped while it is still connected, even if another process
+            // with an empty data directory claims the same node id.
             move |node: &NodeName| local.is_wiped(node) && !connected.is_connected(node),
         )
     }
@@ -507,8 +509,8 @@ impl Cluster {
         }
     }
 
-    /// Calls `tell` now and after every change of the cluster state. The argument is true if the
-    /// cluster has members other than this node.
+    /// Invokes the callback now and after every change of the cluster state. The callback's
+    /// argument is true if the cluster has members other than this node.
     pub(super) async fn watch_has_peers(&self, tell: impl Fn(bool)) {
         let Some(node) = self.node.get() else { return };
         loop {

@@ -76,10 +76,10 @@ const STREAM_WINDOW: u32 = 256 << 10;
 /// Beyond that, h2 assumes a flood and closes the connection.
 const CONNECTION_WINDOW: u32 = 64 << 20;
 
-/// Stream resets allowed per second, for each concurrent stream that a client may open. If the node
-/// stalls, many calls time out and the node later reads all their cancellations at once, so the
-/// limit must allow bursts. A rapid reset attack ([`resets`]) still exceeds the limit, because it
-/// sends hundreds of thousands of resets.
+/// A connection's limit on stream resets per second is this factor times its maximum number of
+/// concurrent streams. The limit must allow bursts, because after a stall the node reads the
+/// cancellations of many timed-out calls at once. A rapid reset attack ([`resets`]) still exceeds
+/// the limit, because it sends hundreds of thousands of resets.
 const RESETS_PER_STREAM: usize = 4;
 
 /// Lower and upper bounds on the stream count that is used to compute the reset limit.
@@ -425,7 +425,8 @@ pin_project! {
         is_awaited: bool,
         // The connection's state, if this is an HTTP/1.1 request with a body.
         with_body: Option<Arc<State>>,
-        // For HTTP/1.1: the `Keep-Alive` value, or `Some(None)` if the connection is too old.
+        // The `Keep-Alive` header value for an HTTP/1.1 response. `Some(None)` means that the
+        // connection has reached its maximum age and must close. `None` for HTTP/2.
         stays: Option<Option<HeaderValue>>,
     }
 }

@@ -94,7 +94,7 @@ pub(super) enum ClusterRole {
     Member(MembershipState),
 }
 
-/// [`Identity`] on disk.
+/// The on-disk representation of [`Identity`].
 #[derive(Serialize, Deserialize)]
 struct Record {
     magic: String,

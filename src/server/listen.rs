@@ -39,7 +39,8 @@ const PEER_CONNECTIONS: usize = 256;
 /// Capacity of each worker's queue of accepted connections.
 const ACCEPTED_MAX: usize = 64;
 
-/// How long `accept` must run without errors or rejected connections before the recovery is logged.
+/// After failed or rejected connections, the listener logs that it has recovered once this much
+/// time has passed without another failure or rejection.
 const RECOVERY_LOG_DELAY: Duration = Duration::from_secs(10);
 
 /// The state that the HTTP and gRPC listeners share.

@@ -12,7 +12,7 @@ use crate::util::fs::{DAMAGED, FileSystem};
 /// Directory of the log within the data directory.
 pub(super) const LOG: &str = "raft";
 
-/// Opens the shared Raft log. Blocks.
+/// Opens the shared Raft log. Performs blocking I/O.
 ///
 /// If the log is corrupt, any local replica may have lost its persisted Raft vote. A node with
 /// peers then discards all its replicas and starts with an empty log.

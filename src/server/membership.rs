@@ -52,7 +52,7 @@ pub(super) struct Membership {
     config: Config,
     fs: Arc<dyn FileSystem>,
     about: JoinInfo,
-    /// Fallback addresses for this node, in case the one in `about` does not reach it.
+    /// Fallback addresses for this node, used if the node is unreachable at `about.address`.
     elsewhere: Vec<String>,
     seeds: Vec<Endpoint>,
     local: Arc<LocalPeer>,
@@ -61,8 +61,8 @@ pub(super) struct Membership {
 }
 
 impl Membership {
-    /// Creates the membership of the node of `config`, whose gRPC port is `grpc_port`. If
-    /// `begins_whole` is set, a cluster that it bootstraps starts with one unsplit shard.
+    /// Creates the membership manager for this node. If `begins_whole` is set, a cluster that this
+    /// node bootstraps starts with one unsplit shard.
     ///
     /// # Errors
     ///
@@ -187,7 +187,8 @@ impl Membership {
         }
     }
 
-    /// Adopts the members of `state` and their addresses.
+    /// Copies the member list from the cluster state to the peer layer and the data directory, and
+    /// updates the peers' addresses.
     async fn take(
         &self,
         cluster: Uuid,
@@ -257,10 +258,10 @@ impl Membership {
     /// in the cluster state.
     ///
     /// The node sends the update to other members rather than to its own meta replica, because a
-    /// node that has moved receives no replication traffic. If it has no cluster state, it also
-    /// contacts the seeds. The exception is the meta group's leader, which proposes the update
-    /// itself: it can reach its followers even though they cannot reach it, so no other node can
-    /// change the state.
+    /// node whose address has changed receives no replication traffic. If the node has no cluster
+    /// state, it also contacts the seeds. If the node leads the meta group, it proposes the update
+    /// itself. No other node could commit the update, because the leader still reaches its
+    /// followers and so stays leader, while the followers cannot reach it.
     async fn announce(&self, node: &Node) {
         let meta = node.meta();
         let about = self.resolve_join_info().await;
@@ -320,8 +321,8 @@ impl Membership {
     }
 }
 
-/// Returns the initial state of the cluster `formed`, with one unsplit shard if `whole` is set.
-/// This node's address is `address`, unless `kvstore.cluster.members` specifies another.
+/// Returns the initial state of a newly formed cluster, with one unsplit shard if the `whole` flag
+/// is set. This node's address is `address`, unless `kvstore.cluster.members` specifies another.
 pub(super) fn first_state(
     config: &Config,
     formed: &ClusterIdentity,

@@ -86,7 +86,7 @@ pub(super) fn watch(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Stor
     watch_checks(metrics, storage);
 }
 
-/// Exports the latest time T such that every Raft group has passed a consistency check since T.
+/// Exports the time since which every Raft group has passed a consistency check.
 fn watch_checks(metrics: &Metrics, storage: &Storage) {
     let help = "Time since which every shard has passed a consistency check, in seconds since 1970";
     let passed = IntGauge::new("kvstore_check_last_success_timestamp_seconds", help).expect(NAMED);

@@ -32,7 +32,7 @@ use crate::util::time::{Clock as _, SystemClock};
 /// The sampling interval.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Number of samples over which rates are computed: ten seconds' worth, plus the latest.
+/// Number of samples over which rates are computed. The oldest and newest are ten seconds apart.
 const RATE_SAMPLES: usize = 6;
 
 /// The background task that samples the node and raises its alarms.

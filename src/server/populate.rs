@@ -88,9 +88,9 @@ fn base_name(name: &str) -> &str {
     name.strip_suffix(".copy").unwrap_or(name)
 }
 
-/// Writes shards and users into the free data directory of `config`. `shards` receives the storage
-/// environment and an empty scratch directory. The caller must then write the identity and call
-/// [`finish`].
+/// Writes shards and users into the configured data directory, which must be classified as `Free`.
+/// The `shards` callback writes the shards, given the storage environment and an empty scratch
+/// directory. The caller must then write the identity file and call [`finish`].
 pub(super) fn fill(
     config: &Config,
     users: Option<&Document>,

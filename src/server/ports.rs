@@ -34,7 +34,7 @@ fn bind(address: SocketAddr) -> io::Result<()> {
     socket.bind(address)
 }
 
-/// Adds advice to `error`.
+/// Extends a bind error with advice on how to fix it.
 fn explained(error: io::Error, key: &str) -> io::Error {
     let message = match error.kind() {
         io::ErrorKind::AddrInUse => {

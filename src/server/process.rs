@@ -42,7 +42,8 @@ const GIVE_UP_WITHIN: Duration = Duration::from_secs(3);
 /// See [`enum@Error`].
 pub fn run(loaded: &LoadedConfig) -> Result<(), Error> {
     let log = logs::init(&log_options(&loaded.config.logging)).map_err(Error::Log)?;
-    // The initial, unsplit shard has id N, because its future child shards use the ids 0 to N - 1.
+    // With N configured shards, the initial unsplit shard has id N, because its future child shards
+    // use the ids 0 to N - 1.
     ShardId(loaded.config.hash_ring.shards).declare_unsplit();
     let metrics = Arc::new(Metrics::new());
     log.watch(&metrics);
@@ -93,7 +94,8 @@ pub(crate) fn raise_open_files() -> u64 {
     allowed.current.unwrap_or(u64::MAX)
 }
 
-/// Raises the open file limit. Warns if `tables` open SSTables would leave too few descriptors.
+/// Raises the open file limit. Warns if too few file descriptors would remain with the given number
+/// of SSTables open.
 fn allow_open_files(tables: u64) {
     let allowed = raise_open_files();
     if allowed < tables.saturating_add(FILES_BESIDE_TABLES) {

@@ -11,11 +11,11 @@ use crate::raft::{self, Leadership, Replica};
 use crate::telemetry::{ComponentHealth, Status};
 use crate::types::ShardId;
 
-/// The not-ready reason of a node whose shards are all corrupt.
+/// The message that explains why a node is not ready when all its shards are corrupt.
 pub(super) const DAMAGED: &str =
     "all shards of this node are damaged; run `kvstore status` to list the corrupt files";
 
-/// The name of the meta group in the node's health.
+/// The component name of the meta group in the node's health report.
 pub(super) const META: &str = "meta group";
 
 /// Maximum number of unapplied log entries for a replica to count as ready. The limit is higher
@@ -75,9 +75,10 @@ pub(super) fn health(node: &Node, state: &ClusterState) -> ComponentHealth {
     ComponentHealth::composite(shards.chain(meta).chain(damaged).collect::<BTreeMap<_, _>>())
 }
 
-/// Counts the shards for which `node` is a voter by leadership state. If there are no such shards,
-/// counts the meta group instead, which every node has. A node that lost its replicas is not ready
-/// until their replacements are voters, so that a rolling restart waits for that node.
+/// Counts how many shards are in each leadership state, considering only shards in which `node` is
+/// a voter. If there are no such shards, counts the meta group instead, which every node has. A
+/// node that lost its replicas is not ready until their replacements are voters, so that a rolling
+/// restart waits for that node.
 pub(super) fn leader_counts(node: &Node, state: &ClusterState) -> LeaderCounts {
     let mut standing = LeaderCounts::default();
     let votes =
@@ -155,16 +156,16 @@ fn shard_health(status: raft::Status) -> ComponentHealth {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct LeaderCounts {
     led: usize,
-    /// Groups that have no leader but can reach a quorum to elect one.
+    /// The number of groups that have no leader but can reach a quorum to elect one.
     electing: usize,
-    /// Groups whose local replica does not exist yet.
+    /// The number of groups whose local replica does not exist yet.
     coming: usize,
-    /// Groups whose local replica was lost and is being rebuilt.
+    /// The number of groups whose local replica was lost and is being rebuilt.
     copying: usize,
     /// The unreachable nodes that prevent groups from electing a leader.
     missing: BTreeSet<NodeName>,
     leaderless: usize,
-    /// Groups whose local replica is corrupt and not running.
+    /// The number of groups whose local replica is corrupt and not running.
     damaged: usize,
 }
 
@@ -181,8 +182,8 @@ impl LeaderCounts {
         }
     }
 
-    /// Returns why the node is not ready, or `None` if it is. `serves` holds the result of the
-    /// previous call.
+    /// Returns why the node is not ready, or `None` if it is ready. The `serves` flag records
+    /// whether the node was ready at the previous call.
     pub(super) fn why_not_ready(&self, serves: &AtomicBool) -> Option<String> {
         let Self { led, electing, coming, copying, missing, leaderless, damaged } = self;
         let waiting = electing + coming;

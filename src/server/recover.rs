@@ -18,7 +18,7 @@ use crate::config::{Config, Engine};
 use crate::node::{self, Recovery};
 use crate::util::fs::{FileSystem, RealFileSystem};
 
-/// What survives of a cluster.
+/// A report of the data that can be recovered from a cluster's surviving data directories.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SurvivingCluster {
     /// The nodes whose directories were given.
@@ -36,8 +36,9 @@ pub struct SurvivingCluster {
     pub uncertain: u64,
 }
 
-/// Reports what survives in `directories`. If `is_confirmed`, also writes it to the data directory
-/// of `config`, which takes the node id of the first directory. Blocks.
+/// Reports which data can be recovered from `directories`. If `is_confirmed` is set, also writes
+/// that data to the configured data directory, under the node id of the first source directory.
+/// Performs blocking I/O.
 ///
 /// # Errors
 ///

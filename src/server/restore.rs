@@ -1,4 +1,4 @@
-//! Restores a single-node copy into an empty data directory.
+//! Restores a local backup of a single node into an empty data directory.
 
 use std::io;
 use std::path::Path;
@@ -25,14 +25,14 @@ pub(super) fn users(fs: &dyn FileSystem, directory: &Path) -> Result<Option<Docu
     }
 }
 
-/// Writes the initial users for the node of `directory`.
+/// Writes to a data directory the users with which its node will bootstrap a cluster.
 pub(super) fn write_users(directory: &Path, users: &Document) -> Result<(), Error> {
     replace_file(&RealFileSystem, directory, USERS, users.to_json().as_bytes())
         .map_err(|error| Error::file("write", &directory.join(USERS), error))
 }
 
 /// Verifies the backup in `path` and restores it into the data directory of `config`, which must be
-/// empty or missing. Blocks.
+/// empty or missing. Performs blocking I/O.
 ///
 /// # Errors
 ///

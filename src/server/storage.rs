@@ -35,8 +35,8 @@ pub(super) struct Storage {
 }
 
 impl Storage {
-    /// Opens or creates the data directory. Blocks. Must be called on the runtime that will run the
-    /// Raft groups.
+    /// Opens or creates the data directory. Performs blocking I/O. Must be called on the runtime
+    /// that will run the Raft groups.
     pub(super) fn open(config: &Config, stopping: &CancellationToken) -> Result<Self, Error> {
         let in_memory = config.storage.engine == Engine::Memory;
         let fs: Arc<dyn FileSystem> =
@@ -49,9 +49,9 @@ impl Storage {
         Ok(Self { environment, data, router: cluster.router(), cluster: Arc::new(cluster) })
     }
 
-    /// Starts the background tasks. They advance the shards' clocks, maintain the change logs,
-    /// resolve orphaned transactions, run scheduled backups and, if configured, sync the log
-    /// periodically.
+    /// Starts the background tasks. They advance the shard clocks used for TTL expiry, maintain the
+    /// change logs, resolve orphaned transactions, run scheduled backups and, if configured, sync
+    /// the Raft log periodically.
     pub(super) fn start_tasks(
         &self,
         config: &Config,
@@ -88,7 +88,7 @@ impl Storage {
         tasks
     }
 
-    /// Flushes the engines. Blocks.
+    /// Flushes the engines. Performs blocking I/O.
     pub(super) fn close(self) -> Result<(), Error> {
         match self.router.flush() {
             // A member that never joined its cluster has nothing to flush.

@@ -109,7 +109,8 @@ pub(super) struct Tls {
     security: Arc<NodeSecurity>,
     directory: PathBuf,
     key_source: KeySource,
-    /// Set by [`Self::authenticate`] if the keys come from a URL, and taken by [`Self::watch`].
+    /// The fetcher of the JWT issuer's keys, if they come from a URL. [`Self::authenticate`]
+    /// creates the fetcher, and [`Self::watch`] takes and runs it.
     fetcher: Mutex<Option<KeyFetcher>>,
     ports: ArcSwap<Ports>,
     watched: Mutex<DirectoryWatch>,
@@ -185,7 +186,7 @@ impl Ports {
 struct DirectoryWatch {
     /// The files in use.
     used: Files,
-    /// Why the files of the last poll could not be used.
+    /// The error from the last reload of the security directory, if that reload failed.
     unfit: Option<SecurityDirError>,
     is_reported: bool,
     /// True if the last poll found `ca.crt` or `jwks.json` emptied.
@@ -239,7 +240,8 @@ impl AcceptedStream {
 }
 
 impl Tls {
-    /// Loads the security directory of `config`, or returns `None` if none is configured. Blocks.
+    /// Loads the security directory of `config`, or returns `None` if none is configured. Performs
+    /// blocking I/O.
     pub(super) fn open(config: &Config, metrics: &Metrics) -> Result<Option<Arc<Self>>, Error> {
         let Some(directory) = config.security.dir.clone() else { return Ok(None) };
         let expected = NodeRequirements {
@@ -421,7 +423,8 @@ impl Tls {
         }
     }
 
-    /// Reloads the directory once. Returns false if the reload should be retried soon. Blocks.
+    /// Reloads the directory once. Returns false if the reload should be retried soon. Performs
+    /// blocking I/O.
     fn reload(&self, now: Timestamp) -> bool {
         let read = Files::read(&self.directory);
         let mut watched = self.watched.lock();

@@ -16,8 +16,8 @@ use crate::node::{TABLE, is_empty};
 use crate::raft::log::{LogOptions, LogStore};
 use crate::util::fs::RealFileSystem;
 
-/// True if the data directory of `config`, which this process has locked, has never had a write.
-/// Blocks.
+/// True if the configured data directory has never stored a write. This process must hold the
+/// directory's lock. Performs blocking I/O.
 pub(super) fn is_unused(config: &Config) -> Result<bool, Error> {
     let failed = |error: &dyn std::fmt::Display| Error::Storage(error.to_string());
     let log = config.storage.data_dir.join(LOG);

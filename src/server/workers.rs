@@ -25,7 +25,7 @@ pub(super) struct Workers {
     taking: AtomicUsize,
 }
 
-/// Numbers of threads by purpose.
+/// The number of threads to use for each purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Threads {
     /// Threads of the main runtime.
@@ -92,7 +92,8 @@ impl Workers {
         self.taking.store(count.clamp(1, self.handles.len()), Ordering::Relaxed);
     }
 
-    /// Stops the threads, aborting any calls that are still running. Blocks briefly.
+    /// Stops the threads, aborting any calls that are still running. Blocks briefly until the
+    /// threads have exited.
     pub(super) fn stop(&self) {
         self.stopping.cancel();
         for thread in self.threads.lock().drain(..) {

@@ -35,7 +35,7 @@ impl<'a> Document<'a> {
     }
 }
 
-/// Returns all components.
+/// Builds a response with the health of all components.
 pub(super) fn all_components(health: &Health) -> Answer {
     let whole = health.overall();
     Answer::health(whole.status, &Document { groups: &GROUPS, ..Document::new(&whole) })
@@ -50,7 +50,7 @@ pub(super) fn component(health: &Health, names: &[String]) -> Answer {
     }
 }
 
-/// Returns only a status.
+/// Builds a health response that contains only the status, without component details.
 pub(super) fn state(status: Status) -> Answer {
     Answer::health(status, &Document::new(&ComponentHealth::new(status)))
 }

@@ -217,7 +217,7 @@ impl Actuator {
         }
     }
 
-    /// Runs `question` on a blocking thread, because it may wait for the disk or for locks.
+    /// Runs the closure on a blocking thread, because it may wait for the disk or for locks.
     async fn run_blocking<F>(&self, question: F) -> Answer
     where
         F: FnOnce(&Metrics, &Health) -> Answer + Send + 'static,
@@ -255,7 +255,7 @@ impl Actuator {
         let mut response = Response::new(content);
         *response.status_mut() = status;
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
-        // No path here reads a body.
+        // Actuator endpoints never read the request body.
         if body::is_awaited(version, headers) {
             body::close(&mut response);
         }

@@ -41,7 +41,7 @@ impl TestResponse {
 }
 
 impl Node {
-    /// A node that accepts requests at 2026-11-24T02:50:03.123Z.
+    /// Creates a node that accepts requests, with its clock set to 2026-11-24T02:50:03.123Z.
     fn new() -> Self {
         let (metrics, health) = (Arc::new(Metrics::new()), Arc::new(Health::new()));
         health.set_accepting(true);
@@ -107,7 +107,7 @@ async fn links_use_the_host_of_the_request() {
     }});
     assert_eq!(got.json(), expected);
     for (request, href) in [
-        // HTTP/2 has no Host header but an absolute address.
+        // An HTTP/2 request has an absolute URL instead of a Host header.
         (http::Request::get("https://kv.example/actuator"), "https://kv.example/actuator"),
         // An HTTP/1.0 request may have neither a Host header nor an absolute URL.
         (http::Request::get("/actuator"), "/actuator"),

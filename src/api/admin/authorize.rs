@@ -64,8 +64,9 @@ impl AdminApi {
         self.api.authorize(caller, Permission::Admin)
     }
 
-    /// Like [`Self::begin`], for a change that the meta group commits. Waits for that group first,
-    /// because a node that cannot reach it has not received recent revocations either.
+    /// Like [`Self::begin`], for a change that the meta group commits. Waits for the meta group
+    /// before authorizing, because a node that cannot reach the meta group may have missed a
+    /// revocation of the caller's permissions.
     pub(super) async fn begin_cluster_change(
         &self,
         caller: &Caller,

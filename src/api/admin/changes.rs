@@ -12,10 +12,12 @@ use crate::access::{Document, TokenHash};
 /// description means that a long value cannot hide the change of another field.
 const VALUE_MAX: usize = 4_096;
 
-/// The field that records the author and time of a change, which the audit entry already has.
+/// The name of the field that holds the author and time of a change. Descriptions omit this field,
+/// because the audit entry already has that information.
 const CHANGE_RECORD: &str = "changed";
 
-/// Describes the differences between two access documents. Tokens are named by their id.
+/// Describes how users, roles and tokens differ between `before` and `after`. Tokens are identified
+/// by their id.
 pub(super) fn of_users(before: &Document, after: &Document) -> String {
     let token = |hash: &str| TokenHash::parse(hash).map(|hash| hash.id()).unwrap_or_default();
     let mut changes = entries(&before.roles, &after.roles, |name| format!("role {name}"));

@@ -67,14 +67,14 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     /// Returns the nodes, sorted by name, and the placement epoch.
     fn nodes(&self) -> ListNodesResponse;
 
-    /// Returns the serving shards, sorted by number, without storage statistics.
+    /// Returns the serving shards, sorted by shard id, without storage statistics.
     fn shards(&self) -> Vec<Shard>;
 
     /// Transfers the leadership of `shard` to `node`. Resolves once `node` is the leader.
     fn move_leader(&self, shard: ShardId, node: NodeName) -> ClusterFuture<()>;
 
-    /// Returns the command that starts the new `node`, which then joins on its own. For an existing
-    /// member, cancels its drain and returns an empty command.
+    /// Returns the shell command with which to start the new `node`, which then joins
+    /// automatically. If `node` is already a member, cancels its drain and returns an empty string.
     fn add(&self, node: NodeName, address: String) -> ClusterFuture<String>;
 
     /// Removes `node` permanently once its replicas have moved. With `force`, no data is copied
@@ -94,7 +94,8 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     /// Moves all replicas away from `node`, which stays a member.
     fn drain(&self, node: NodeName) -> ClusterFuture<()>;
 
-    /// Moves all replicas of `node` to `by`, and then removes `node` permanently.
+    /// Moves all replicas of `node` to the replacement node (`by`), and then removes `node`
+    /// permanently.
     fn replace(&self, node: NodeName, by: NodeName) -> ClusterFuture<()>;
 
     /// Lets `node`, whose data directory was wiped, rejoin under its old id. The id is assigned to
@@ -167,8 +168,8 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     }
 
     /// Changes roles, users and tokens. Resolves once all live nodes have applied the change, or
-    /// after a timeout. Whenever `change` runs, this node already authorizes requests with the
-    /// document that `change` receives, or with a newer one.
+    /// after a timeout. The `change` callback can safely check permissions, because this node's
+    /// authorization state is at least as new as the document passed to the callback.
     fn change_users(&self, change: UserMutation) -> ClusterFuture<UserChangeResult>;
 }
 

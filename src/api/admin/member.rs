@@ -32,7 +32,7 @@ use crate::raft::Status;
 use crate::raft::types::{GroupId, NodeName};
 use crate::types::ShardId;
 
-/// The step reported for a shard whose rows are being copied to its child shards.
+/// The progress label reported for a shard while a split copies its data to the child shards.
 pub(crate) const SPLITTING: &str = "splitting";
 
 /// How long the ring is cached before the leaders are looked up again.
@@ -56,9 +56,9 @@ type Transition =
     Box<dyn FnMut(&mut ClusterState) -> std::result::Result<(), TransitionError> + Send>;
 
 impl Member {
-    /// Creates the member `own`. `node` is set once the node has joined or bootstrapped its
-    /// cluster. `reaches` returns whether a peer is reachable, and `is_wiped` whether the peer has
-    /// lost its data directory.
+    /// Creates the admin interface for the local node, whose name is `own`. `node` is set once the
+    /// node has joined or bootstrapped its cluster. The `reaches` callback returns whether a peer
+    /// is reachable, and `is_wiped` returns whether a peer has lost its data directory.
     pub fn new(
         own: NodeName,
         node: Arc<OnceLock<Arc<Node>>>,
@@ -78,8 +78,8 @@ impl Member {
     }
 
     fn is_up(&self, node: &NodeName) -> bool {
-        // If the reachable process has the member's id but a wiped data directory, the member
-        // itself counts as down.
+        // A member that has lost its data directory counts as down, even if its process is
+        // reachable.
         *node == self.own || (self.reaches)(node) && !(self.is_wiped)(node)
     }
 
@@ -110,7 +110,7 @@ impl Member {
         seen.map_or_else(|| state.preferred_leader(shard).cloned(), |status| status.leader.clone())
     }
 
-    /// Describes the effect on the cluster while `name` is down.
+    /// Describes how an outage of the named node affects the cluster.
     fn describe_outage(&self, name: &NodeName, state: &ClusterState) -> String {
         if (self.is_wiped)(name) {
             return format!(
@@ -543,8 +543,7 @@ fn describe_change(shard: &Shard, change: &ReplicaChange, status: Option<&Status
     }
 }
 
-/// Returns the change that is reported for the cluster's initial, unsplit shard while it is being
-/// split.
+/// Returns the `ShardChange` status that shows that the cluster's initial shard is being split.
 fn being_split() -> ShardChange {
     ShardChange { step: SPLITTING.to_owned(), ..ShardChange::default() }
 }

@@ -210,7 +210,8 @@ fn reject(error: Error) -> Status {
     status::to_tonic(&error)
 }
 
-/// Returns the resource name for the audit log: the shard if one is given, and otherwise `whole`.
+/// Returns the resource name for the audit log: the shard's name if a shard is given, and otherwise
+/// the fallback name in the `whole` argument.
 fn shard_or(shard: Option<u32>, whole: &str) -> String {
     shard.map_or_else(|| whole.to_owned(), |shard| ShardId(shard).to_string())
 }

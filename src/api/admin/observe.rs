@@ -5,9 +5,10 @@
 //! Calls that arrive during or shortly after a collection share its result, so many open consoles
 //! put no more load on the cluster than one.
 //!
-//! A peer request is the single byte [`KIND`], which no request of `router`, `node/users` or
-//! `backup/rpc` starts with. The response is the same byte followed by an `ObserveResponse` for
-//! that node only. Older releases respond with something else.
+//! A peer request is the single byte [`KIND`], which distinguishes it from the peer requests of
+//! `router`, `node/users` and `backup/rpc`. The response is the same byte followed by an
+//! `ObserveResponse` for the responding node only. Responses from older releases do not have this
+//! format.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};

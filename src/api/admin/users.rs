@@ -39,7 +39,8 @@ impl Api {
         let by = caller.name().unwrap_or_default().to_owned();
         let changed = ChangeRecord { by, at: SystemClock.now().as_millis() };
         let mut change = change(changed)?;
-        // A mutation can only fail with FAILED_PRECONDITION, so a denial is returned separately.
+        // Store an authorization error here to preserve its reason, because every error that the
+        // mutation returns is reported as FAILED_PRECONDITION.
         let denial = Arc::new(OnceLock::<Error>::new());
         let (api, caller, denied) = (self.clone(), caller.clone(), Arc::clone(&denial));
         let authorized: UserMutation = Box::new(move |document| {

@@ -45,7 +45,7 @@ impl<T> Stream for ResponseStream<T> {
 /// A response extension that creates a new encoder for the rest of a stream.
 #[derive(Clone)]
 pub(super) struct EncoderFactory {
-    /// The largest buffer that the stream keeps.
+    /// The maximum size of the encoder buffer that the stream keeps between messages.
     kept_bytes: usize,
     /// Creates an encoder for the given message size limit. Returns `None` once the stream has
     /// ended, because the current encoder must then send the final gRPC status.
@@ -74,7 +74,7 @@ pub(in crate::api) fn streaming<T: Message + Default + 'static>(
 pub(super) struct RenewedEncoder {
     pub(super) inner: Body,
     pub(super) factory: EncoderFactory,
-    /// The largest allowed message.
+    /// The maximum size of a response message, in bytes.
     pub(super) max: usize,
 }
 

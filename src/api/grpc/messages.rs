@@ -36,7 +36,7 @@ pub(super) struct RequestMessages {
     inner: Body,
     api: Api,
     memory: CallMemory,
-    /// The largest allowed message.
+    /// The maximum size of a request message, in bytes.
     max: usize,
     compression: Option<Compression>,
     kind: Kind,
@@ -45,8 +45,8 @@ pub(super) struct RequestMessages {
     /// The beginning of a message that spans several frames, with its prefix.
     partial: Vec<u8>,
     deadline: ReceiveDeadline,
-    /// True while the latest message of a request stream counts against the memory budget, which
-    /// lasts until tonic polls for the next message.
+    /// True while the latest message of a request stream counts against the memory budget. The
+    /// message stops counting when tonic polls for the next message.
     is_charged: bool,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct RequestMessages {
 enum Kind {
     Single,
     Stream,
-    /// A stream whose messages each wrap a request.
+    /// The request stream of the `Session` RPC, in which each message wraps one operation.
     Session,
 }
 
@@ -85,8 +85,8 @@ impl RequestMessages {
         })
     }
 
-    /// Returns the size of the message that `data` begins with, including its prefix. Returns only
-    /// the size of the prefix if the prefix is incomplete, or if tonic will reject it.
+    /// Returns the size of the first message in `data`, including its length prefix. If the prefix
+    /// is incomplete or tonic will reject it, returns `PREFIX_BYTES`.
     fn size_of(&self, data: &[u8]) -> usize {
         let Some(&[flag, ref length @ ..]) = data.first_chunk::<PREFIX_BYTES>() else {
             return PREFIX_BYTES;

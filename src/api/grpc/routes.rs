@@ -34,8 +34,8 @@ pub(super) const SMALL_REQUEST_BYTES: usize = 4 << 10;
 /// All gRPC services.
 pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
     let max = api.limits().request_bytes;
-    // A response must fit a page or a whole batch, because Poll never divides the changes of a
-    // transaction or batch.
+    // The response size limit must allow for a full page or a whole batch, because Poll returns all
+    // changes of a transaction or batch in one response.
     let answer = api.limits().page_bytes.max(api.limits().batch_bytes);
     let response_bytes = answer + RESPONSE_MARGIN_BYTES;
     let kv = KvServiceServer::new(api.clone())
@@ -146,8 +146,9 @@ where
     }
 }
 
-/// Adds a reason to an error response that has none. Only immediate (trailers-only) errors have
-/// their status in the headers, and the API's own errors already carry details there.
+/// Adds an error reason to a gRPC error response that lacks one. Only immediate (trailers-only)
+/// errors are affected, because only they have their status in the headers. Errors from this API's
+/// handlers already include a reason.
 fn with_reason(response: Response<Body>, max: usize) -> Response<Body> {
     if !response.headers().contains_key(Status::GRPC_STATUS) {
         return response;

@@ -196,8 +196,8 @@ impl Session {
         true
     }
 
-    /// Returns the next operation that may start. Pending while there is none, or while the session
-    /// is at its limit of in-flight operations or bytes.
+    /// Returns the next operation that may start. Returns `Pending` if no operation is ready, or if
+    /// the session is at its limit of in-flight operations or bytes.
     fn poll_operation(&mut self, context: &mut Context<'_>) -> Poll<Option<SessionRequest>> {
         if self.end.is_some() {
             return Poll::Ready(None);
@@ -233,8 +233,8 @@ impl Session {
             Some(Operation::Get(get)) => self.writing.has(&get.key),
             Some(Operation::BatchGet(_) | Operation::Range(_)) => !self.writing.0.is_empty(),
             _ if self.guarded.0.is_empty() => false,
-            // These writes wait only for reads and transactions, because the shard's queue already orders
-            // them with other writes.
+            // These writes wait only for reads and transactions, because the shard's queue already
+            // orders them relative to other writes.
             Some(Operation::Put(put)) => self.guarded.has(&put.key),
             Some(Operation::Delete(delete)) => self.guarded.has(&delete.key),
             Some(Operation::BatchPut(batch)) => {

@@ -79,8 +79,9 @@ impl Api {
         self.observed_since(RunningCall::now(op, subject), work)
     }
 
-    /// Like [`Self::observed`], for a write that is already queued. It skips the serving check: a
-    /// node that has closed since then must not reject the write, because it may still be applied.
+    /// Like [`Self::observed`], for a write that is already queued. Does not check that the node is
+    /// still serving, because a queued write may be applied during shutdown and so must not be
+    /// reported as rejected.
     pub(super) async fn observed_since<T>(
         &self,
         started: RunningCall,
@@ -306,7 +307,8 @@ impl Api {
         self.end_get(key, started, response).map(GetAttempt::Done)
     }
 
-    /// Reads one key, waiting until the required consistency is reached.
+    /// Reads one key, after waiting until the read can be served at the requested consistency
+    /// level.
     pub(super) async fn get_fresh(&self, read: WaitingGet, call: Call) -> Result<GetResponse> {
         let WaitingGet { key, freshness, started } = read;
         let response = async {
@@ -514,8 +516,8 @@ impl Api {
 pub(super) enum GetAttempt {
     /// The read completed.
     Done(GetResponse),
-    /// A quorum must confirm the read, the read saw a write that is not durable yet, or the client
-    /// has no memory left for the value.
+    /// The read must wait for one of three things: a quorum's confirmation, the durability of a
+    /// write that the read saw, or space for the value in the client's memory budget.
     Wait(WaitingGet),
 }
 

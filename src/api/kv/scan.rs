@@ -35,7 +35,7 @@ struct State {
     /// `None` after the last page was read.
     query: Option<Query>,
     freshness: Freshness,
-    /// True if the first page has to take a snapshot.
+    /// True if the scan must take a snapshot before it reads the first page.
     wants_snapshot: bool,
     deadline: Option<Instant>,
     /// Number of items left until the client's limit.
@@ -132,7 +132,8 @@ impl State {
         if std::mem::take(&mut self.wants_snapshot) {
             query = query.within(open.take(router, &self.memory, deadline).await?.id);
         }
-        // A page holds at least one item, however large it is.
+        // Reserve enough memory for the largest allowed value, because a page holds at least one
+        // item even if that item exceeds the page size.
         let most = STEP.bytes.max(self.api.limits().value_bytes);
         self.memory.reserve_response(most, deadline).await?;
         self.page = self.memory.take_response();

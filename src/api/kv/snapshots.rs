@@ -24,7 +24,7 @@ const SNAPSHOTS_MAX: usize = 128;
 /// Number of evicted snapshots that a node remembers, so that it can explain why they are gone.
 const EVICTED_MAX: usize = 4096;
 
-/// A snapshot's views expire after this long without a read.
+/// A snapshot expires after this long without a read.
 pub(super) const IDLE_MAX: Duration = Duration::from_mins(1);
 
 /// The snapshots that were taken through this node and have not expired.
@@ -86,8 +86,8 @@ impl OpenSnapshots {
         Ok(open.remove(&oldest).map(|(charge, _)| charge))
     }
 
-    /// Adds the cause to the `error` of a read from `snapshot`, if this node evicted the snapshot.
-    /// The router's error can only list the possible causes.
+    /// If a read failed because this node evicted `snapshot`, adds that cause to `error`. The
+    /// router does not know about evictions, so its error only lists the possible causes.
     pub(super) fn explain(&self, snapshot: Option<Uuid>, error: Error) -> Error {
         let was_evicted = |id| self.evicted.lock().contains(&id);
         if error.reason() != Reason::SnapshotGone || !snapshot.is_some_and(was_evicted) {
@@ -100,14 +100,14 @@ impl OpenSnapshots {
         Error::new(Reason::SnapshotGone, message)
     }
 
-    /// Records that the snapshot `id` expires after `after`, unless it is read again.
+    /// Records that the snapshot `id` expires after the given duration, unless it is read again.
     pub(super) fn expires(&self, id: Uuid, after: Duration) {
         if let Some((_, expires)) = self.open.lock().get_mut(&id) {
             *expires = Instant::now() + after;
         }
     }
 
-    /// Releases the snapshot `id` on all nodes once it has been idle for `after`.
+    /// Releases the snapshot `id` on all nodes once it has been idle for the given duration.
     pub(super) fn end(&self, router: &Router, id: Uuid, after: Duration) {
         self.expires(id, after);
         router.end_snapshot(id, after);

@@ -23,7 +23,7 @@ use crate::router::Item;
 use crate::telemetry::{Op, Subject};
 use crate::types::{Key, RequestLimits, Version};
 
-/// Names of the two lists of operations.
+/// The request field names of a transaction's two branches, each of which is a list of operations.
 const OPERATIONS: &str = "operations";
 const OTHERWISE: &str = "otherwise";
 
@@ -204,8 +204,8 @@ fn needs(txn: &Txn) -> (Vec<&Key>, Vec<&Key>) {
     (read, write)
 }
 
-/// The keys of the gets in each of the two operation lists, in order. They are kept because the
-/// outcome does not include keys.
+/// The keys of the Get operations in each of a transaction's two branches, in order. The response
+/// needs these keys, and the transaction's outcome does not include them.
 struct Gets([Vec<Key>; 2]);
 
 impl Gets {

@@ -85,7 +85,8 @@ fn value_size(bytes: usize, limits: &RequestLimits) -> Result<()> {
 /// A hint appended to invalid JSON errors, for clients that meant to send a plain document.
 const DOCUMENT_HINT: &str = "; a value must be JSON text in a string; send plain documents to ";
 
-/// Rewords an error for the document endpoint, removing the hint that points to that endpoint.
+/// Adapts an invalid JSON error for a request to `/api/v1/json/{key}`, by removing the hint that
+/// recommends that same endpoint.
 pub(in crate::api) fn of_document(error: Error) -> Error {
     let Some((message, _)) = error.message().split_once(DOCUMENT_HINT) else { return error };
     let message = message.replacen("the value", "the document", 1);
@@ -97,8 +98,8 @@ pub(in crate::api) fn of_document(error: Error) -> Error {
 
 /// Checks that `text` is a single JSON document, without building it. Safe for any input and depth.
 pub(in crate::api) fn json_text(text: &str) -> Result<()> {
-    // The skipping parser is not recursive, so it can run before the depth check. Counting brackets
-    // avoids the depth scan for most documents.
+    // Parsing into `IgnoredAny` does not recurse, so it is safe before the depth check. Most
+    // documents skip the depth check, because they have too few brackets to exceed the limit.
     serde_json::from_str::<IgnoredAny>(text).map_err(|error| {
         let (line, column) = (error.line(), error.column());
         let message = format!("the value is not JSON: {error}{DOCUMENT_HINT}{DOCUMENT_PATH}");

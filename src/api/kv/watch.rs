@@ -65,7 +65,8 @@ struct State {
     _place: WatchPermit,
 }
 
-/// A slot under the limit on concurrent Watch and Poll calls, and the memory for its filter.
+/// Counts one Watch or Poll call against the limit on concurrent watchers, and its key filter
+/// against the memory budget.
 struct WatchPermit {
     _slot: Charge,
     _filter: Option<Charge>,

@@ -51,8 +51,9 @@ struct Entry {
     changes: Option<String>,
 }
 
-/// Marks the current call as a change of `target`. `changes` may be empty if the action and the
-/// target say everything. Neither may contain a secret.
+/// Records for the audit log that the current call is about to change `target`. `changes` gives the
+/// details, and may be empty if the RPC name and `target` fully describe the change. Neither
+/// argument may contain a secret.
 pub(in crate::api) fn begin_change(target: &str, changes: &str) {
     update(|entry| {
         entry.asked.set_target(target);

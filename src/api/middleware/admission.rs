@@ -198,7 +198,7 @@ impl Class {
     }
 }
 
-/// True for calls whose request is a stream of messages, which may be idle for any time.
+/// True for client-streaming calls, whose request stream may stay idle indefinitely.
 pub(in crate::api) fn streams_requests(path: &str) -> bool {
     path == SESSION
         || path == "/kvstore.admin.v1.AdminService/EchoStream"

@@ -199,8 +199,9 @@ impl Audit {
         }
     }
 
-    /// Like [`Self::refused`], but takes the reason's name, the detailed cause that is withheld
-    /// from the client, and the key hash.
+    /// Like [`Self::refused`], but takes the parts of the error separately: the name of the error
+    /// reason, the detailed cause (which is not sent to the client), and the hash of the denied
+    /// key.
     pub(in crate::api) fn refused_for(
         &self,
         caller: Option<&Caller>,

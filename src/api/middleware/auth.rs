@@ -12,9 +12,9 @@
 //! only require more privileges. The credential is removed from the request, so that inner layers
 //! cannot leak it.
 //!
-//! This layer sees only the head of a request, so handlers authenticate the caller again once the
-//! body has arrived. While this node's copy of the users may be stale, it serves health checks,
-//! `observe` paths and the operator only.
+//! This layer sees only the request headers, so handlers authenticate the caller again once the
+//! body has arrived. While this node's cached user list may be stale, the node serves only health
+//! checks, `observe` paths and requests from the operator.
 //!
 //! If authentication is disabled, requests carry no [`Connection`] and pass through. Admin changes
 //! are still audited.
@@ -274,7 +274,7 @@ impl AuthorizedCall {
 }
 
 pin_project! {
-    /// The response future, which audits a denial on completion.
+    /// The response future. If the response denies access, the future writes an audit log entry.
     pub struct Answer<F> {
         #[pin]
         inner: Option<F>,

@@ -20,7 +20,7 @@ use crate::error::{Error, Reason};
 /// How long a request body may stall during shutdown before the request is aborted.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// Number of consecutive session frames after which the connection is checked for draining.
+/// A busy session checks whether its connection is draining after this many consecutive frames.
 const FRAMES_IN_A_ROW: u32 = 256;
 
 /// Cancelled when a connection is about to close because it has reached its maximum age. Attached
@@ -32,8 +32,8 @@ pub struct ConnectionDraining(pub CancellationToken);
 pub(in crate::api) struct DrainingBody<B> {
     inner: B,
     in_flight: Arc<InFlight>,
-    /// True for HTTP/1. Such a body needs no stall timer before shutdown, because shutdown wakes
-    /// its connection, which then polls the body.
+    /// True for HTTP/1, where the stall timer is not created until shutdown begins. That is early
+    /// enough, because shutdown wakes an HTTP/1 connection, which then polls the body.
     is_http1: bool,
     /// The stall timer, which is set while no bytes arrive.
     stall_timer: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,

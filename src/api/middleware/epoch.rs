@@ -20,7 +20,7 @@ use crate::api::Api;
 /// Carries the client's ring epoch in requests, and the node's ring epoch in responses.
 pub(in crate::api) const EPOCH_HEADER: HeaderName = HeaderName::from_static("kvstore-epoch");
 
-/// An epoch that no ring has.
+/// A sentinel that never equals a real ring epoch, because epochs start at 1.
 const NO_EPOCH: u64 = 0;
 
 /// The epoch that a client sent, kept to compare with the node's epoch when responding.
@@ -30,7 +30,7 @@ pub(in crate::api) struct EpochHeader {
 }
 
 impl EpochHeader {
-    /// Reads the epoch from a request's headers; `None` without one.
+    /// Reads the client's ring epoch from a request. Returns `None` if the header is absent.
     pub(in crate::api) fn from_request(api: &Api, headers: &HeaderMap) -> Option<Self> {
         let known = headers.get(EPOCH_HEADER)?;
         let known = known.to_str().ok().and_then(|text| text.parse().ok()).unwrap_or(NO_EPOCH);

@@ -49,7 +49,8 @@ impl ReceiveDeadline {
         }
     }
 
-    /// Call this while no data is available. Ready with the error once the deadline has passed.
+    /// Returns `Ready` with an error once the deadline has passed. Call this while waiting for
+    /// data.
     pub(in crate::api) fn poll_expired(&mut self, context: &mut Context<'_>) -> Poll<Error> {
         let credit = self.credit;
         ready!(self.timer.get_or_insert_with(|| Box::pin(sleep(credit))).as_mut().poll(context));
@@ -106,7 +107,8 @@ mod tests {
 
     use super::*;
 
-    /// Receives 100 parts of `bytes` each. Returns the seconds until the deadline, if it passed.
+    /// Simulates a body that arrives in 100 chunks of the given size. Returns the number of seconds
+    /// after which the deadline expired, or `None` if the body arrived in time.
     async fn fails_after(bytes: usize, interval: Duration) -> Option<u64> {
         let parts = stream::iter(0..100).then(|_| async {
             sleep(interval).await;

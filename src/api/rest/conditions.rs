@@ -53,7 +53,7 @@ impl Conditions {
         Ok((conditions != Self::default()).then_some(conditions))
     }
 
-    /// Returns the one version for which the conditions hold, if the headers name exactly one.
+    /// If the headers require the key to have one specific version, returns that version.
     pub(in crate::api) fn only_version(&self) -> Option<u64> {
         match (&self.matching, &self.none_matching) {
             (Some(Tags::Listed(tags)), _) => {
@@ -91,7 +91,7 @@ impl Conditions {
         if version == NO_VERSION { error } else { error.with("actual", version) }
     }
 
-    /// True if a write may proceed at this version.
+    /// True if a key with this version satisfies the preconditions, so that a write may proceed.
     pub(in crate::api) fn hold(&self, version: u64) -> bool {
         self.matches(version) && self.is_new(version)
     }

@@ -17,7 +17,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 /// The console's content security policy.
 const POLICY: &str = "default-src 'self'; frame-ancestors 'none'; base-uri 'none'";
 
-/// Paths with their content type and content.
+/// The console's files, as tuples of URL path, content type and content.
 const FILES: [(&str, &str, &[u8]); 5] = [
     ("/", "text/html; charset=utf-8", include_bytes!("../../../console/dist/index.html")),
     ("/app.js", "text/javascript; charset=utf-8", include_bytes!("../../../console/dist/app.js")),

@@ -62,8 +62,8 @@ pub(in crate::api) fn before(
     if names_key { same_key(path, query, content) } else { Ok(()) }
 }
 
-/// Diagnoses the router's error response `refusal`. Returns `None` if the error came from an
-/// operation, because it then already has a reason.
+/// Builds a precise error from the generated router's error response (`refusal`). Returns `None` if
+/// a key/value operation produced the response, because such errors already have a reason.
 pub(in crate::api) fn after(
     refusal: &[u8],
     path: &str,
@@ -90,8 +90,9 @@ pub(in crate::api) fn after(
     Some(with_position(error, &refusal.message))
 }
 
-/// Falls back to the router's own `message`. A body with unknown fields may be a plain document
-/// sent to an endpoint that expects a request message.
+/// Builds an error from the generated router's `message` when no more precise cause was found. If
+/// the body has unknown fields, the client may have sent a plain JSON document to an endpoint that
+/// expects a request message.
 fn fallback_error(path: &str, content: &[u8], message: &str) -> Error {
     if !message.contains("unknown field") {
         return Error::new(Reason::InvalidRequest, message);
@@ -102,7 +103,8 @@ fn fallback_error(path: &str, content: &[u8], message: &str) -> Error {
     Error::new(Reason::UnknownField, format!("{message}{pointer}"))
 }
 
-/// Adds the line and column in the body, if the router's message includes them.
+/// Adds the line and column of a JSON parse failure to `error`, if the generated router's `message`
+/// includes them.
 fn with_position(error: Error, message: &str) -> Error {
     let Some((_, position)) = message.rsplit_once(" at line ") else { return error };
     let Some((line, column)) = position.split_once(" column ") else { return error };

@@ -16,7 +16,7 @@ use serde_json::value::RawValue;
 use crate::api::rest::paths;
 use crate::error::{Error, Reason, Result};
 
-/// Integer fields, in both spellings.
+/// The names of the integer request fields, in lowerCamelCase and snake_case.
 const NUMBERS: [&str; 4] = ["ttl", "limit", "ifVersion", "if_version"];
 
 /// Characters to percent-encode in a query. The decimal point of numbers is left as is.
@@ -272,7 +272,7 @@ fn unquoted(value: &RawValue) -> String {
     serde_json::from_str::<String>(value.get()).unwrap_or_else(|_| value.get().to_owned())
 }
 
-/// True if both are the same field, in `lowerCamelCase` or `snake_case`.
+/// True if `left` and `right` name the same field, in `lowerCamelCase` or `snake_case`.
 pub(in crate::api) fn is_same_name(left: &str, right: &str) -> bool {
     left == right || lower_camel(left) == lower_camel(right)
 }

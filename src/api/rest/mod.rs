@@ -50,7 +50,8 @@ const ATTEMPTS_MAX: usize = 16;
 /// Suggested retry delay after all attempts have failed.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// Memory that an entry counted by [`elements::in_json`] may use when it is parsed.
+/// Estimated memory use of one parsed entry of a JSON request. [`elements::in_json`] counts the
+/// entries.
 const ENTRY_BYTES: usize = 4 * ELEMENT_BYTES;
 
 /// The REST handler. Cheap to clone.
@@ -276,7 +277,8 @@ impl Rest {
 /// fails.
 fn checked(conditions: &Conditions, response: Response<Body>) -> Response<Body> {
     let tag = response.headers().get(header::ETAG);
-    // A response without an ETag counts as existing, but matches no listed tag.
+    // If the response has no ETag, treat the key as existing with a version that matches none of
+    // the request's entity tags.
     let version = tag.and_then(version_of).unwrap_or(NO_VERSION);
     if !conditions.matches(version) {
         return precondition_failed(&conditions.refusal(version));

@@ -1,4 +1,4 @@
-//! Parses REST paths. No other module does.
+//! Parses REST paths. All REST path parsing belongs in this module.
 //!
 //! The key follows the path prefix, either verbatim or percent-encoded, and may contain slashes:
 //! `a/b` and `a%2Fb` are the same key. It is decoded exactly once. Slashes are encoded before a
@@ -47,9 +47,9 @@ pub(in crate::api) const POLL: &str = "/api/v1/poll";
 /// The path of the node's statistics.
 pub(in crate::api) const STATS: &str = "/api/v1/kv/stats";
 
-/// Paths that name both an endpoint and a key, depending on the method. For example, GET
-/// `/api/v1/kv/range` reads a range, but PUT writes the key `range`. Each is paired with a `Link`
-/// header value for the path under `/api/v1/keys/`, where every method addresses the key.
+/// Paths that name either an endpoint or a key, depending on the method. For example, GET
+/// `/api/v1/kv/range` reads a range, but PUT writes the key `range`. Each path is paired with a
+/// `Link` header that points to the key's unambiguous URL under `/api/v1/keys/`.
 const RESERVED_PATHS: [(&str, &str); 5] = [
     ("/api/v1/kv/range", "</api/v1/keys/range>; rel=\"canonical\""),
     ("/api/v1/kv/scan", "</api/v1/keys/scan>; rel=\"canonical\""),
@@ -144,7 +144,7 @@ pub(in crate::api) fn is_of_keys(path: &str) -> bool {
     ![RING, WATCH, POLL].contains(&path) && methods_of_users(path).is_none()
 }
 
-/// Returns the methods of a served path, for `Allow`.
+/// Returns the HTTP methods that `path` supports, as the value of an `Allow` header.
 pub(in crate::api) fn allowed_methods(path: &str) -> String {
     if let Some(methods) = methods_of_users(path) {
         return methods.to_owned();
@@ -174,8 +174,8 @@ pub(in crate::api) fn takes_post(path: &str) -> bool {
     POSTED.contains(&path)
 }
 
-/// Returns the part after `prefix` and its slash. Empty if `path` is `prefix`; `None` if it is not
-/// below it.
+/// Returns the rest of `path` after `prefix` and a slash. Returns an empty string if `path` equals
+/// `prefix`, and `None` if `path` is not under `prefix`.
 fn below<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
     let rest = path.strip_prefix(prefix)?;
     if rest.is_empty() { Some(rest) } else { rest.strip_prefix('/') }

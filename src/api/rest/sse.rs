@@ -46,9 +46,9 @@ impl StreamFormat {
         [id.as_bytes(), b"data: ", &line, b"\n"].concat()
     }
 
-    /// Returns the reset message that opens an SSE stream with an initial snapshot. A browser that
-    /// disconnects before the first event id requests the snapshot again, and must discard the part
-    /// it has received.
+    /// Returns a reset message to send first, if this is an SSE watch that begins with a snapshot.
+    /// A browser that disconnects before the first event id requests the snapshot again, and the
+    /// reset makes the client discard the partial snapshot that it has already received.
     pub(in crate::api) fn opening(self, query: &str) -> Option<Vec<u8>> {
         let wants_state = query.split('&').any(|pair| pair == "state=true");
         (self == Self::Events && wants_state).then(|| self.wrap(RESET.to_vec()))

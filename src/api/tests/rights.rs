@@ -111,7 +111,7 @@ const METHODS: [(&str, &str); 59] = [
     ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", KNOWN),
 ];
 
-/// A transaction that writes a key of the prefix.
+/// A transaction that writes a key under the test prefix `a/`.
 const TXN: &str = r#"{"conditions": [{"key": "a/1", "version": "0"}], "operations": [{"delete": {"key": "a/1"}}]}"#;
 
 /// The callers allowed to use each HTTP path, with a sample request for a key in the prefix.
@@ -366,7 +366,8 @@ fn operations() -> Vec<(&'static str, Operation)> {
     ]
 }
 
-/// Encodes a request for a key in the prefix. Methods without keys get an empty message.
+/// Encodes a request for a key under the test prefix `a/`. Methods that take no key get an empty
+/// message.
 fn message(method: &str) -> Vec<u8> {
     let name = method.rsplit('/').next().unwrap_or_default();
     let message =
@@ -382,11 +383,13 @@ fn message(method: &str) -> Vec<u8> {
             },
         );
     let scan = ScanRequest { prefix: Some("a/".to_owned()), ..ScanRequest::default() };
-    // An invalid token ends the call immediately for callers that may watch.
+    // Use an invalid resume token, so that an authorized watch fails immediately instead of staying
+    // open.
     let (prefixes, token) = (vec!["a/".to_owned()], "x".to_owned());
     let watch = WatchRequest { prefixes, token, ..WatchRequest::default() };
     message.unwrap_or_else(|| match name {
-        // Both messages use the same field numbers for the fields that are set.
+        // An encoded Scan request is also a valid DeleteRange request, because the fields set here
+        // have the same protobuf field numbers in both.
         "Scan" | "DeleteRange" => scan.encode_to_vec(),
         "Watch" | "Poll" => watch.encode_to_vec(),
         _ => Vec::new(),

@@ -167,7 +167,8 @@ fn simultaneous_snapshots_and_backups_do_not_block_each_other() {
     }
 }
 
-/// Also runs at cluster version 2, where only one snapshot or backup at a time may pause writes.
+/// This test also covers cluster version 2, where only one snapshot or backup at a time may pause
+/// writes.
 #[test]
 #[ignore = "long"]
 fn stream_of_snapshots_pauses_writes_for_a_tenth_of_the_time_and_starves_nobody() {
@@ -190,8 +191,8 @@ fn stream_of_snapshots_pauses_writes_for_a_tenth_of_the_time_and_starves_nobody(
     }
 }
 
-/// Writes pause for so long that the rate limit delays the next snapshot beyond the timeout of a
-/// peer request.
+/// On a slow network, each snapshot pauses writes for a long time. The rate limit on these pauses
+/// then delays the next snapshot for longer than the peer request timeout.
 #[test]
 #[ignore = "long"]
 fn snapshots_on_a_slow_network_take_turns_within_the_limit() {
@@ -246,8 +247,9 @@ fn released_request_leaves_the_queue_at_the_gate() {
     });
 }
 
-/// The coordinators bypass the rate limit at shard 0, as release 0.2.0 does, and never release
-/// their write barriers.
+/// A shard's leader must limit write pauses even if snapshot coordinators misbehave. Here they
+/// bypass the rate limit that shard 0 enforces, as release 0.2.0 does, and never release their
+/// write barriers.
 #[test]
 fn leader_limits_pauses_whatever_coordinators_do() {
     run(split(1, 2), async |nodes| {

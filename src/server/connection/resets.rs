@@ -40,7 +40,7 @@ enum FramePosition {
 const HEAD: FramePosition = FramePosition::Head(0, [0; 9]);
 
 impl Resets {
-    /// Creates a limiter that allows `most` resets per second.
+    /// Creates a limiter that allows the given number of stream resets per second.
     pub(super) fn new(most: usize) -> Self {
         Self { place: FramePosition::Preface(0), most, count: 0, since: Instant::now() }
     }

@@ -1,4 +1,4 @@
-//! Tests which data directories a node accepts, and its error messages for the others.
+//! Tests which data directories a node accepts, and the error messages for rejected directories.
 
 use super::*;
 use crate::config::{Engine, Member};
@@ -247,7 +247,8 @@ fn unrelated_directory_is_rejected_and_unchanged() {
     assert_eq!(RealFileSystem.list(directory).expect("it is there"), ["thesis.tex"]);
 }
 
-/// Writes the object `{"magic": ..., <parts>}` of `version` with its checksum.
+/// Writes a checksummed identity file with the given format version. `parts` holds additional JSON
+/// fields.
 fn write(world: &World, version: u32, parts: &str) {
     let json = format!(
         r#"{{"magic":"kvstore-data","version":{version},{parts},"incarnation":"0a1b2c3d-0000-4000-8000-000000000001","node":"n1","engine":"sled","shards":16}}"#

@@ -58,9 +58,9 @@ fn shard(status: &Status) -> ShardId {
     ShardId(status.group.0)
 }
 
-/// True if a group with `all` voters, of which only `up` are running, would lose its quorum after
-/// one more failure. A healthy group of two voters does not count as at risk, because it could
-/// never tolerate a failure.
+/// True if a Raft group would lose its quorum after one more failure. `all` is the number of
+/// voters, and `up` is the number of running voters. A healthy group of two voters does not count
+/// as at risk, because it could never tolerate a failure.
 const fn is_at_risk(up: usize, all: usize) -> bool {
     up < all && up == all / 2 + 1
 }

@@ -21,8 +21,8 @@ pub(super) enum Urgency {
     Expired,
 }
 
-/// The state of an expiring certificate. The node logs each change of this state, and the state
-/// changes at least once a day until the certificate has expired.
+/// The contents of a certificate expiry warning. The node logs a warning whenever this value
+/// changes. It includes the days left, so it changes at least daily until the certificate expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ExpiryNotice {
     pub(super) urgency: Urgency,
@@ -31,7 +31,7 @@ pub(super) struct ExpiryNotice {
 }
 
 impl ExpiryNotice {
-    /// Returns `None` if `certificate` does not need attention at `now`.
+    /// Returns the expiry warning for `certificate`, or `None` if its expiry is still far off.
     pub(super) fn of(certificate: &CertificateInfo, now: Timestamp) -> Option<Self> {
         let left = certificate.ends.saturating_since(now);
         let urgency = if left.is_zero() {

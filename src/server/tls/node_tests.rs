@@ -51,7 +51,7 @@ impl Receiver for Echo {
     }
 }
 
-/// How a node is secured: `required` and `peer-certificates`, or not at all.
+/// A node's `required` and `peer-certificates` settings, or `None` if security is disabled.
 type Security = Option<(bool, bool)>;
 
 const REQUIRED: Security = Some((true, false));

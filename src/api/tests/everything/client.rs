@@ -63,8 +63,8 @@ pub(super) const fn is_unknown(error: &Error) -> bool {
 pub(super) struct Client<'a> {
     pub(super) world: &'a World,
     pub(super) deployment: &'a Deployment,
-    /// The client's number within its workload. Client 0 avoids paused nodes, so that the workload
-    /// keeps running while the other clients are stuck there.
+    /// The client's index within its workload. Client 0 avoids paused nodes, so that the workload
+    /// keeps running while the other clients wait for a paused node.
     pub(super) number: u32,
     next_node: Cell<Option<NodeIndex>>,
 }
@@ -142,8 +142,8 @@ impl<'a> Client<'a> {
         self.call(async |node, call| request.send(&node.api, call).await).await
     }
 
-    /// Sends a write with a request id up to `attempts` times. If no attempt gets a result, the
-    /// error is OUTCOME_UNKNOWN if any attempt may have been applied.
+    /// Sends a write with a request id up to `attempts` times. Returns OUTCOME_UNKNOWN if no
+    /// attempt gets a result and at least one attempt may have been applied.
     pub(super) async fn send_with_retries<R: Request>(
         &self,
         request: R,
@@ -172,7 +172,8 @@ impl<'a> Client<'a> {
         self.until_ok(&request, async || self.send(request.clone()).await).await
     }
 
-    /// Repeats `attempt` until it succeeds. Reports `what` as a liveness violation if none does.
+    /// Repeats `attempt` until it succeeds. On timeout, reports a liveness violation with the
+    /// description in `what`.
     pub(super) async fn until_ok<T>(
         &self,
         what: impl Debug,

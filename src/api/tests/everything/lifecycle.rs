@@ -18,7 +18,7 @@ use crate::raft::types::GroupId;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Extent {
     Full,
-    /// Ends after the split, which makes the search for a bug in the split much cheaper.
+    /// The run ends after the shard split, which makes searching for bugs in splits much faster.
     UntilSplit,
 }
 
@@ -98,7 +98,8 @@ impl<'a> Operator<'a> {
                 if extent == Extent::UntilSplit {
                     break;
                 }
-                // A cross-shard write takes several times as much CPU time to simulate.
+                // Slow the clients down, because cross-shard writes take several times as much CPU
+                // time to simulate as single-shard writes.
                 self.world.slowdown.set(2);
             }
         }
@@ -184,7 +185,7 @@ impl<'a> Operator<'a> {
 
     /// Wipes a node's disk, and lets the node rejoin under its name.
     async fn renew(&mut self) -> Check {
-        // The meta group must survive the loss of any node.
+        // Wait until the meta group can keep its quorum after losing any one node.
         eventually(|| {
             let nodes = self.cluster.all_running().into_iter();
             let mut voters = nodes.map(|(_, node)| node.find_replica(GroupId::META));

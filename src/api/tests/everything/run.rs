@@ -24,7 +24,7 @@ use crate::shard::ChangeLogLimits;
 /// Interval at which conditions and Raft invariants are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// State hashes are compared once in this many polls.
+/// The replicas' state hashes are compared once in this many polling intervals.
 const POLLS_PER_HASH: u32 = 200;
 
 /// The result of a run.
@@ -43,7 +43,8 @@ pub(super) fn run(seed: u64, extent: Extent) -> Report {
     simulate(seed, async || {
         let (world, panics_before) = (World::new(seed), panics());
         let history = ChangeLogLimits {
-            // With the short retention, watchers fall behind the change log and are reset.
+            // Some runs keep the change log for only 2 seconds, so that watchers fall behind and
+            // are reset.
             time: Duration::from_secs(world.pick(&[2, 600, 600])),
             bytes: 1 << 20,
         };

@@ -58,8 +58,8 @@ fn stage(cluster: &Cluster) -> Stage {
     }
 }
 
-/// Starts a burst of load whenever the split advances or another node learns of its end. Returns
-/// when all nodes have learned of it.
+/// Starts a burst of load whenever the split reaches a new stage, or another node learns that the
+/// split has ended. Returns once all nodes know that the split has ended.
 async fn burst_at_each_step(world: &World, deployment: &Deployment) -> Check {
     let (deadline, mut last) = (Instant::now() + TIMEOUT, (Stage::NotStarted, usize::MAX));
     while last.1 > 0 {

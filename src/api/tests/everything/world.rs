@@ -63,7 +63,7 @@ impl Snapshot {
     }
 }
 
-/// The time span of the split.
+/// The start and end times of the shard split in a simulation run.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SplitSpan {
     pub(super) started: Moment,
@@ -174,7 +174,8 @@ impl World {
         self.events.borrow().clone()
     }
 
-    /// Converts an item of a response, and checks that its version never had another value.
+    /// Converts a response item to a key and an `Entry`. Checks that no earlier read returned a
+    /// different value for the same key and version.
     pub(super) fn observe(&self, item: Item) -> (String, Entry) {
         let Item { key, version, ttl, content } = item;
         let Some(item::Content::Value(value)) = content else { panic!("{key} has {content:?}") };
@@ -198,7 +199,8 @@ impl World {
         self.finals.borrow_mut().insert(key.to_owned(), (self.now(), value));
     }
 
-    /// Checks that a snapshot of all keys has the final values that were recorded before it.
+    /// Checks a snapshot of all keys against the values that `expect_final` recorded before the
+    /// snapshot began.
     pub(super) fn check_finals(&self, snapshot: &Snapshot) -> Check {
         for (key, (since, expected)) in &*self.finals.borrow() {
             let found = snapshot.entries.get(key).map(|entry| &entry.value);

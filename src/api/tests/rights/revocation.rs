@@ -23,7 +23,8 @@ impl Guarded {
         self.bench.cluster.access.follow(Some(&users));
     }
 
-    /// Sends `request` as `A`, and returns when the node waits for the body or the meta group.
+    /// Sends `request` as the admin `A`. Returns once the handler is waiting for the request body
+    /// or for the meta group.
     async fn begin(&self, request: Request<tonic::body::Body>) -> Pending {
         let mut answer = self.channel_for('A').call(request);
         assert!(matches!(futures::poll!(&mut answer), Poll::Pending), "it is waiting");

@@ -50,8 +50,8 @@ async fn transfer(client: &Client<'_>) -> Check {
 
 async fn audit(client: &Client<'_>) -> Check {
     if client.world.is_splitting() {
-        // Prefer nodes that still route to the source shard, because only there can the split
-        // complete in the middle of a read.
+        // Prefer nodes that still route to the shard being split, because only those nodes can
+        // switch to the child shards in the middle of a read.
         client.prefer(&client.deployment.unaware_of_split());
     }
     let Ok(found) = client.get_many(&keys(PREFIX, ACCOUNTS), Consistency::Snapshot).await else {

@@ -15,7 +15,7 @@ use super::{Profile, Step, Workload};
 
 const KEYS: usize = 4;
 
-/// The outcome of one step.
+/// The outcome of one round of concurrent batches on the same keys.
 struct Race {
     prefix: String,
     ended: Moment,

@@ -23,7 +23,8 @@ use crate::proto::v1::{BatchPutRequest, Consistency, TxnRequest};
 const TTL_SECONDS: u32 = 1;
 const TTL_MS: u64 = 1_000;
 
-/// A shard's clock runs up to 0.1 % fast, and its timestamps are rounded to milliseconds.
+/// How much earlier than its TTL a key may expire. A tolerance is needed because a shard's clock
+/// runs up to 0.1 % fast, and its timestamps are rounded to milliseconds.
 const TOLERANCE_MS: u64 = 10;
 
 /// How long the reader keeps polling a key after the key's expiry time.
@@ -34,12 +35,13 @@ const POLLED_FOR_MS: u64 = 2_000;
 struct Lifetime {
     sent: Moment,
     acknowledged: Moment,
-    /// The end of the first read that did not find the key.
+    /// The completion time of the first read that did not find the key.
     expired: Option<Moment>,
 }
 
 impl Lifetime {
-    /// Before cluster version 3, a split may extend the life of the keys that it copies.
+    /// True if a shard split may have delayed this key's expiry, which is possible before cluster
+    /// version 3.
     fn may_be_extended(&self, world: &World) -> bool {
         world.split.get().is_some_and(|split| {
             split.cluster_version < Feature::SplitClock.since()

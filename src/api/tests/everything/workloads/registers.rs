@@ -1,7 +1,7 @@
 //! Get, Put and Delete on a few shared keys, with and without version conditions and retries.
 //!
-//! The history must be linearizable. That includes that versions grow, and that a write which
-//! failed as "not applied" is never visible.
+//! The operation history must be linearizable. In particular, key versions must increase, and a
+//! write that failed as "not applied" must never be visible.
 
 use linz::{Action, Answer, Outcome, STATES_MAX, Value, Verdict, Version, check};
 
@@ -55,7 +55,8 @@ impl Workload for Registers {
         })
     }
 
-    /// New versions must be above all earlier ones, including those written after the backup.
+    /// Checks that the restored cluster assigns higher key versions than the original cluster did,
+    /// even for writes that the original cluster accepted after the backup.
     fn check_restored<'a>(&'a self, client: &'a Client<'_>, _: &'a Snapshot) -> Step<'a> {
         Box::pin(async move {
             let world = client.world;

@@ -20,7 +20,7 @@ use crate::error::Result;
 use crate::proto::v1::session_response::Result as Response;
 use crate::proto::v1::{BatchPutRequest, Consistency, DeleteRequest, PutRequest, TxnRequest};
 
-/// Clients with this number or a higher one send their retries only to nodes that have just
+/// Clients whose index is at least this value send their retries only to nodes that have just
 /// started.
 const RESTART_CLIENTS_FROM: u32 = 2;
 
@@ -76,7 +76,7 @@ impl Retries {
         let world = client.world;
         let keys = keys(&format!("retry/{}/", world.unique()), 3);
         let request_id = Some(world.request_id());
-        // Each write, and the number of keys that it sets to 1.
+        // Pick a random kind of write. `ones` is the number of keys that the write sets to 1.
         let (write, ones) = match world.random(0..7) {
             0 => (Write::Put(PutRequest { request_id, ..put(&keys[0], 1) }), 1),
             1 => {

@@ -97,7 +97,8 @@ impl Watch {
             }
             Ok(())
         });
-        // A watch always ends with an error, and the next one resumes it.
+        // Ignore the result, because a watch always ends with an error. The next watch resumes from
+        // the last token.
         let _ = timeout(WATCH_MAX, watched).await;
         if is_resumed && responses.first().is_some_and(|first| !first.events.is_empty()) {
             client.world.count("watch: resumed");
