@@ -150,8 +150,9 @@ fn all_differ<'a>(mut names: impl Iterator<Item = &'a str>) -> bool {
     names.all(|name| seen.insert(name))
 }
 
-/// Returns the violated rules. Skips rules that read a key for which `is_bad` is true, because that
-/// key's error is already reported.
+/// Returns the constraints that `config` violates. Skips a constraint if it depends on an invalid
+/// setting (a key for which `is_bad` returns true), because that setting's error is already
+/// reported.
 pub(super) fn conflicts(config: &Config, is_bad: &dyn Fn(&str) -> bool) -> Vec<Conflict> {
     RULES
         .iter()

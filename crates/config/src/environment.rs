@@ -32,8 +32,9 @@ impl Layers {
         }
     }
 
-    /// Reads one key from, in order of precedence: its own variable, indexed list elements, or an
-    /// alias.
+    /// Reads one setting from the environment. In order of precedence, the value comes from the
+    /// setting's own variable `NAME`, from the list elements `NAME_0`, `NAME_1`, ..., or from an
+    /// alias of the variable.
     fn environment_key(
         &mut self,
         index: usize,
@@ -108,7 +109,7 @@ impl Layers {
         is_legal
     }
 
-    /// Handles a variable that matches no key in the table.
+    /// Handles an environment variable that matches no known configuration key.
     fn environment_other(&mut self, name: &str, value: &str) {
         if let Some(logger) =
             strip_environment(name, "logging.level.").filter(|rest| !rest.is_empty())

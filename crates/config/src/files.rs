@@ -48,7 +48,8 @@ impl Document {
         Some((entry.line, items)).filter(|(_, items)| !items.is_empty())
     }
 
-    /// Returns the document's profile expressions. The document is active if any of them is true.
+    /// Returns the Spring profile expressions (such as `prod & !eu`) of this configuration
+    /// document. The document's settings apply if any expression is true.
     fn condition(&self) -> Option<(u64, Vec<String>)> {
         // `spring.profiles` is the name used by Spring Boot 2.
         self.property("spring.config.activate.onprofile")
@@ -75,7 +76,7 @@ struct FileSelection<'a> {
 }
 
 impl Layers {
-    /// Reads all files.
+    /// Finds and reads all configuration files.
     pub(super) fn files(&mut self, said: &SpringProperties<'_>) {
         let groups = self.location_groups(said);
         let names = said.get("spring.config.name").map(|(_, text)| value::list(&text));
@@ -88,7 +89,8 @@ impl Layers {
             self.notes.push(format!("no {names}.yml in {directory}: defaults are used"));
         }
         choice.profiles = self.profiles(said, &plain);
-        // A profile needs no file of its own if a document in a base file is conditional on it.
+        // Do not report a profile's file as missing if a base file, such as `application.yml`, has
+        // a section for that profile.
         let conditions = plain.iter().flatten().filter_map(Document::condition);
         let mut known: Vec<String> = conditions.flat_map(|(_, expressions)| expressions).collect();
         for (group, documents) in groups.iter().zip(plain) {
@@ -110,7 +112,8 @@ impl Layers {
         }
     }
 
-    /// Returns the location groups to search, lowest precedence first.
+    /// Returns the groups of directories and files to search for configuration, lowest precedence
+    /// first.
     fn location_groups(&mut self, said: &SpringProperties<'_>) -> Vec<Vec<Location>> {
         let working_dir = &said.sources.working_dir;
         let location = said.get("spring.config.location");
@@ -230,8 +233,8 @@ impl Layers {
         names
     }
 
-    /// Reads the documents of a location group: from the base files, or from the files of
-    /// `profile`.
+    /// Reads the configuration documents in a group of search locations. Reads the files of
+    /// `profile` if it is given, and otherwise the base files, such as `application.yml`.
     fn documents(
         &mut self,
         choice: &FileSelection<'_>,

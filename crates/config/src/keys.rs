@@ -166,7 +166,7 @@ pub(super) fn show_size(bytes: u64) -> String {
     show(bytes, &[("TB", 1 << 40), ("GB", 1 << 30), ("MB", 1 << 20), ("KB", 1 << 10)], "B")
 }
 
-/// Formats milliseconds in the largest unit that divides them exactly.
+/// Formats a duration, given in milliseconds, in the largest unit that divides it exactly.
 fn show_duration(millis: u64) -> String {
     show(millis, &[("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000)], "ms")
 }

@@ -84,7 +84,8 @@ pub(super) struct SpringProperties<'a> {
 }
 
 impl SpringProperties<'_> {
-    /// Returns the non-empty value of `path` with the highest precedence.
+    /// Returns the value of the property `path` from the highest-precedence source that sets it to
+    /// a non-empty value.
     pub(super) fn get(&self, path: &str) -> Option<(Origin, String)> {
         let name = canonical(path);
         let set = self.sources.set.iter().rev().filter_map(|assignment| assignment.split_once('='));
@@ -156,7 +157,7 @@ fn unrelated_or_unknown(path: &str, name: &str) -> PathKind {
 }
 
 impl Layers {
-    /// Reads all layers.
+    /// Reads the settings from all configuration sources.
     pub(super) fn read(sources: &Sources) -> Self {
         let mut layers = Self::default();
         let json = layers.json(sources);
@@ -194,7 +195,7 @@ impl Layers {
         });
     }
 
-    /// Returns the entries of [`JSON`].
+    /// Parses the settings in the `SPRING_APPLICATION_JSON` environment variable ([`JSON`]).
     fn json(&mut self, sources: &Sources) -> Vec<Entry> {
         let variable = sources.environment.iter().find(|(name, _)| name == JSON);
         let text = variable.map(|(_, value)| unquoted(value)).filter(|text| !text.is_empty());
@@ -205,8 +206,8 @@ impl Layers {
         })
     }
 
-    /// Adds the entries of one document. `origin` maps a line number to its origin, and `name`
-    /// identifies the document in warnings.
+    /// Adds the settings of one configuration document. `origin` converts a line number to the
+    /// source location shown in messages, and `name` identifies the document in warnings.
     pub(super) fn entries(
         &mut self,
         origin: &dyn Fn(u64) -> Origin,

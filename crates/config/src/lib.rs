@@ -111,9 +111,9 @@ impl Sources {
 /// An effective value, for display. A secret's value is replaced with [`MASK`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Setting {
-    /// The documented path.
+    /// The setting's name as documented, for example `kvstore.storage.data-dir`.
     pub key: String,
-    /// The text as it was given.
+    /// The setting's value, as unparsed text.
     pub value: String,
     /// The source of the value.
     pub origin: Origin,
@@ -124,13 +124,13 @@ pub struct Setting {
 /// A valid configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoadedConfig {
-    /// The values.
+    /// The parsed values of all settings.
     pub config: Config,
     /// All values with their origin: the keys in the order of [`KEYS`], then loggers, then ignored
     /// keys.
     pub settings: Vec<Setting>,
-    /// Informational log messages about what was read, searched for or ignored: files, profiles
-    /// without a file, and other applications' keys.
+    /// Informational messages to log. They list the files that were read or searched for, the
+    /// profiles that have no file, and the ignored keys of other applications.
     pub notes: Vec<String>,
     /// Warnings to log about values that may not do what the user intended.
     pub warnings: Vec<String>,

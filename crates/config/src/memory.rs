@@ -44,8 +44,9 @@ impl Memory {
     /// The amount of memory for which the default memtable, cache and request budgets are sized.
     pub const USUAL: u64 = 2 << 30;
 
-    /// Scales a memory budget down to fit a node with this much memory, rounding to whole MiB.
-    /// `usual` is the budget of a node with at least `Memory::USUAL` bytes.
+    /// Scales a default memory budget down to fit this node's memory, rounding to whole MiB. The
+    /// `usual` argument is the unscaled budget, which a node with at least `Memory::USUAL` bytes
+    /// gets.
     pub fn share(self, usual: usize) -> usize {
         let room = u128::from(self.0.clamp(Self::LEAST, Self::USUAL) - BASE);
         let share = usual as u128 * room / u128::from(Self::USUAL - BASE);
@@ -96,8 +97,8 @@ pub(super) fn derive_budgets(
         text: show_size(now as u64),
         origin: Origin::Found(KEY),
     }));
-    // Treat each connection as 1 MiB while scaling the connection limit, because `share` rounds its
-    // result to whole MiB.
+    // `share` scales byte counts and rounds to whole MiB. To scale the connection limit with it,
+    // multiply the limit by 1 MiB first and divide the result by 1 MiB.
     let usual = config.http2.connections_max;
     let connections = memory.share(usual.saturating_mul(1 << 20)) >> 20;
     if connections != usual && !is_set(CONNECTIONS) {

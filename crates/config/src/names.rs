@@ -18,8 +18,9 @@ pub fn environment_name(path: &str) -> String {
         .collect()
 }
 
-/// Strips the environment variable form of `path` from the start of `name`, and returns the rest. A
-/// dash may be omitted or written as `_`. Ignores case, as Spring does.
+/// If the environment variable `name` starts with the variable name of the setting `path`, returns
+/// the rest of `name`. A dash in `path` may be omitted or written as `_`. Ignores case, as Spring
+/// does.
 pub(super) fn strip_environment<'a>(name: &'a str, path: &str) -> Option<&'a str> {
     let mut rest = name;
     for wanted in path.bytes() {
@@ -56,9 +57,10 @@ pub(super) fn is_service_link(name: &str, value: &str) -> bool {
         || name.split("_PORT_").skip(1).any(names_protocol)
 }
 
-/// Returns the name that `wrong` is most likely a misspelling of: the closest within one edit per
-/// four characters (at least 1, at most 4), or else the only name that ends with `wrong`
-/// (`kvstore.grpc.port` for `grpc.port`).
+/// Suggests a correction for the misspelled name `wrong`. Returns the name with the smallest edit
+/// distance, allowing one edit per four characters (at least 1 edit, at most 4). If no name is that
+/// close but exactly one ends with `wrong`, returns that name (`kvstore.grpc.port` for
+/// `grpc.port`).
 pub(super) fn nearest<'a>(
     wrong: &str,
     names: impl Iterator<Item = &'a str> + Clone,

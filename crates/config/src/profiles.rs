@@ -64,8 +64,8 @@ impl Reader<'_> {
     }
 }
 
-/// Returns the active profiles, lowest precedence first: `included`, then `active`, each profile
-/// followed by the members of its group.
+/// Returns the active profiles, lowest precedence first. The `included` list comes before the
+/// `active` list. A profile that names a Spring profile group is followed by the group's members.
 pub(super) fn expand(
     included: &[String],
     active: &[String],

@@ -98,7 +98,7 @@ words! {
 words! {
     /// The log level. `debug` and `trace` events are compiled out of release builds.
     LogLevel {
-        /// Nothing.
+        /// Logs nothing.
         Off = "off",
         /// Failures that need an operator.
         Error = "error",
@@ -109,7 +109,7 @@ words! {
         Info = "info",
         /// Detailed decisions, which may include keys.
         Debug = "debug",
-        /// Everything.
+        /// Logs everything.
         Trace = "trace",
     }
 }
@@ -188,7 +188,7 @@ pub struct Logging {
     pub format: LogFormat,
     /// `file.name`: a file that also receives the log; `None` if empty.
     pub file: Option<PathBuf>,
-    /// `file.path`: the directory of `file` when `file.name` is empty.
+    /// `file.path`: the directory in which the log file is created if `file.name` is empty.
     pub directory: Option<PathBuf>,
     /// `kvstore.audit.file`: a separate file for the audit log; with `None`, audit events go to the
     /// main log.
@@ -277,14 +277,14 @@ pub struct Raft {
 /// `kvstore.hash-ring.*`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HashRing {
-    /// `virtual-nodes-per-node`.
+    /// `virtual-nodes-per-node`: the number of hash ring tokens of a node with the default weight.
     pub virtual_nodes_per_node: u32,
     /// `replication-factor`: the number of replicas of each shard.
     pub replication_factor: u32,
     /// `shards`: the number of shards, which is fixed when the cluster is created.
     pub shards: u32,
-    /// `split-at-start`: if false, a cluster starts with one shard and splits it once there are
-    /// more nodes than replicas.
+    /// `split-at-start`: if false, a cluster starts with one shard, and splits that shard once the
+    /// number of nodes exceeds the replication factor.
     pub split_at_start: bool,
 }
 
@@ -461,8 +461,8 @@ pub struct Traces {
 /// `kvstore.backup.*`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Backup {
-    /// `dir`: the only directory under which this node writes local backups on request; with `None`
-    /// (empty), such requests are rejected.
+    /// `dir`: the directory under which clients may ask this node to write local backups. Other
+    /// locations are not allowed. With `None` (empty), all requests for local backups are rejected.
     pub dir: Option<PathBuf>,
     /// `url`: the target for scheduled backups; `None` if empty.
     pub url: Option<String>,
@@ -518,7 +518,8 @@ impl Security {
 }
 
 impl Config {
-    /// Returns a configuration with all sections blank, for the table of keys to fill.
+    /// Returns a configuration of placeholder values. Unlike `Config::default`, it does not apply
+    /// the documented defaults.
     pub(super) fn blank() -> Self {
         Self {
             server: Server::default(),

@@ -634,9 +634,9 @@ pub static KEYS: &[Key] = &[
     ),
 ];
 
-/// Key prefixes of the legacy Java system and its frameworks that kvstore ignores, each with the
-/// reason or the key that replaces it. A key matches if it equals the prefix, or starts with the
-/// prefix followed by a dot.
+/// Key prefixes of the legacy Java system and its frameworks that kvstore ignores. Each entry
+/// explains why the prefix is ignored, or names the kvstore key to use instead. A key matches if it
+/// equals the prefix, or starts with the prefix followed by a dot.
 pub(super) static FOREIGN: &[(&str, &str)] = &[
     ("spring.profiles", "only used to select profiles"),
     ("spring", "Spring Boot only"),
@@ -687,7 +687,7 @@ const fn key(path: &'static str, default: &'static str, about: &'static str, kin
     Key { path, default, about, secret: false, aliases: &[], kind }
 }
 
-/// Converts `number` to the type of its field.
+/// Converts a setting's validated value to the integer type of its configuration field.
 fn narrow<T: TryFrom<u64>>(number: u64) -> T {
     let Ok(number) = T::try_from(number) else {
         unreachable!("a setting's allowed range fits the integer type of its field")
@@ -712,7 +712,7 @@ fn is_claim(text: &str) -> bool {
 }
 
 impl Default for Config {
-    /// Returns the values of an empty configuration.
+    /// Returns a configuration in which every setting has its default value.
     fn default() -> Self {
         let mut config = Self::blank();
         for key in KEYS {

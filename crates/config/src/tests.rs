@@ -14,7 +14,7 @@ use super::*;
 mod spring;
 mod traces;
 
-/// A working directory with files, and the sources that read it.
+/// A test fixture: a working directory for configuration files, and the `Sources` that point to it.
 struct World {
     dir: TempDir,
     sources: Sources,

@@ -165,8 +165,8 @@ impl Builder {
 
     /// Adds a complete node to the enclosing list or mapping.
     fn node(&mut self, node: YamlNode, anchor: usize) -> Result<(), YamlError> {
-        // `self.nodes` counts each YAML node once more for each of its ancestors. The limit on that
-        // counter is therefore the node limit times the maximum depth.
+        // `self.nodes` sums the sizes of all subtrees, so it counts a YAML node up to `DEPTH_MAX`
+        // times: once for itself and once per ancestor. Its limit is scaled accordingly.
         self.nodes = self.nodes.saturating_add(node.size);
         if self.nodes > NODES_MAX * DEPTH_MAX || node.size > NODES_MAX {
             return unreadable(node.line, format!("more than {NODES_MAX} values"));

@@ -353,7 +353,8 @@ impl Error {
         Self(Box::new(Inner { reason, message, metadata, retry_after: None, why: None }))
     }
 
-    /// Creates the error for `what` exceeding `max`.
+    /// Creates a LIMIT_EXCEEDED error. `what` names the item that is too large, `got` is its actual
+    /// size, and `max` is the allowed size.
     pub fn limit(
         limit: &'static str,
         what: &str,
@@ -430,7 +431,8 @@ impl Error {
         self.0.retry_after
     }
 
-    /// Converts the error of a failed **write**, which may nevertheless have been applied.
+    /// Converts the storage error of a failed **write** to OUTCOME_UNKNOWN, because the write may
+    /// have been applied despite the error.
     pub fn from_failed_write(error: &storage::Error) -> Self {
         // The engine does not know how much of the write reached the disk.
         Self::new(

@@ -62,8 +62,8 @@ impl Caller {
         self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, take).is_ok()
     }
 
-    /// Releases the claim on a command that was definitely not applied, so that the waiting task
-    /// can cancel it again. A cancelled command stays cancelled.
+    /// Marks a command as queued again after an execution attempt that definitely did not apply it,
+    /// so that the waiting task can still cancel it. A cancelled command stays cancelled.
     pub fn put_back(&self) {
         let _ = self.state.compare_exchange(TAKEN, QUEUED, Ordering::AcqRel, Ordering::Relaxed);
     }

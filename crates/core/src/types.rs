@@ -62,7 +62,7 @@ pub enum Value {
 }
 
 impl Value {
-    /// Returns the bytes of either kind.
+    /// Returns the value's bytes, whether it is JSON or raw.
     pub const fn bytes(&self) -> &Bytes {
         match self {
             Self::Json(bytes) | Self::Raw(bytes) => bytes,
@@ -105,9 +105,9 @@ impl fmt::Display for Version {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShardId(pub u32);
 
-/// The id of the unsplit shard, which holds all keys until the cluster splits it into the
-/// configured shards. The value is process-wide because every layer formats shard ids in messages,
-/// and most layers do not know the shard count from which the id is derived.
+/// The id of the cluster's initial shard, which holds all keys until it is split into the
+/// configured shards. The id is derived from the shard count, which most layers do not know. It is
+/// stored process-wide because every layer needs it to format shard ids in messages.
 static UNSPLIT: OnceLock<ShardId> = OnceLock::new();
 
 impl ShardId {

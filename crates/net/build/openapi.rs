@@ -32,7 +32,8 @@ const FILE_SERVICES: i32 = 6;
 const MESSAGE_FIELDS: i32 = 2;
 const SERVICE_METHODS: i32 = 2;
 
-/// Comments by name: `PutRequest`, `PutRequest.ttl`, `KvService.Put`. No two packages share a name.
+/// The comments of the proto files, keyed by unqualified name, such as `PutRequest`,
+/// `PutRequest.ttl` or `KvService.Put`. These names are unique across packages.
 struct Comments {
     texts: HashMap<String, String>,
     /// Request message names by method name.

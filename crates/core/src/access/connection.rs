@@ -31,7 +31,8 @@ pub struct Connection {
 pub struct LastToken(ArcSwapOption<(Box<str>, Caller)>);
 
 impl LastToken {
-    /// Returns the cached caller if `token` matches. The caller's permissions may be stale.
+    /// Returns the cached client identity if `token` equals the last token on this connection. The
+    /// cached permissions may be stale.
     pub(super) fn caller_of(&self, token: &str) -> Option<Caller> {
         let last = self.0.load();
         let (text, caller) = &**last.as_ref()?;

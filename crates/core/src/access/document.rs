@@ -49,7 +49,8 @@ pub const ANONYMOUS: &str = "anonymous";
 /// in logs. It is reserved, so no user can have it.
 pub const OPERATOR: &str = "operator";
 
-/// Maximum size of the document, which is enough for about 4,000 tokens.
+/// Maximum size of the JSON document that stores all users, roles and tokens. It is enough for
+/// about 4,000 tokens.
 pub const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum number of roles or certificate names per user, and of prefixes per role.

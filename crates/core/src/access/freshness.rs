@@ -15,7 +15,8 @@ use crate::error::{Error, Reason, Result};
 
 const UNLIMITED: u64 = u64::MAX;
 
-/// The monotonic time, in milliseconds, until which the access document is trusted.
+/// The monotonic time, in milliseconds, until which this node trusts its copy of the users, roles
+/// and tokens.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Freshness(AtomicU64);
@@ -35,7 +36,8 @@ impl Freshness {
         self.0.store(millis.unwrap_or(UNLIMITED), Ordering::Release);
     }
 
-    /// True if the document is trusted at the monotonic time `now`.
+    /// True if this node still trusts its copy of the users, roles and tokens at the monotonic time
+    /// `now`.
     #[inline]
     pub fn is_fresh(&self, now: impl FnOnce() -> Duration) -> bool {
         let deadline = self.0.load(Ordering::Acquire);

@@ -36,8 +36,8 @@ const KEYS_MAX: usize = 64;
 /// Tolerated clock skew between the issuer and this node.
 const LEEWAY: Duration = Duration::from_mins(1);
 
-/// Upper bound for a token's expiry. It is below `Timestamp::NEVER`, because a credential that
-/// never expires skips revalidation, so the token would stay valid after its signing key was
+/// Upper bound for a JWT's expiry time. It must be below `Timestamp::NEVER`, because credentials
+/// that never expire skip revalidation. Such a JWT would stay valid after its signing key was
 /// removed.
 const EXPIRY_MAX: Timestamp = Timestamp::from_millis(Timestamp::NEVER.as_millis() - 1);
 
@@ -167,8 +167,9 @@ impl IssuerKeys {
         self.saw_unknown_key.swap(false, Ordering::Relaxed)
     }
 
-    /// Prepares this key set to replace `before`. Tokens signed with a key that is in both sets
-    /// stay valid, unless the issuer settings have changed. All other keys of `before` are revoked.
+    /// Prepares this key set to replace the previous set, `before`, by revoking the keys that were
+    /// removed. Tokens signed with a key that is in both sets stay valid. If the issuer settings
+    /// have changed, all keys of the previous set are revoked.
     pub(super) fn follow(&mut self, before: &Self) {
         for old in &before.keys {
             match self.keys.iter_mut().find(|key| key.is_same(old)) {
@@ -178,9 +179,9 @@ impl IssuerKeys {
         }
     }
 
-    /// Authenticates `token` at time `now`. Returns the cached `Caller` if `is_current` accepts it.
-    /// Otherwise returns the result of `find`, which receives either the token's claims or the
-    /// reason why the token is invalid.
+    /// Authenticates `token` at time `now`. Returns the cached `Caller` if the `is_current`
+    /// callback reports that it is up to date. Otherwise the `find` callback produces the result,
+    /// from either the token's claims or the reason why the token is invalid.
     pub(super) fn caller(
         &self,
         token: &str,

@@ -29,8 +29,9 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    /// Returns the limits of `user`, if it has any. Reuses `before` if the limits are unchanged, so
-    /// that the usage is preserved.
+    /// Returns the limiter for `user`, or `None` if the user has no limits. Reuses the previous
+    /// limiter (`before`) if the limits are unchanged, so that the user's current usage is
+    /// preserved.
     pub(super) fn of(user: &User, before: Option<&Arc<Self>>) -> Option<Arc<Self>> {
         let User { rate, in_flight, .. } = *user;
         if (rate, in_flight) == (0, 0) {

@@ -4,7 +4,7 @@
 //! permissions as key intervals. A call therefore never waits for the meta group, a lock or the
 //! disk.
 //!
-//! Permissions can be revoked while a stream is open, so the table has a generation number, which
+//! Permissions can be revoked while a stream is open, so the table has a version number, which
 //! increases each time the table is rebuilt. Before each operation, a stream calls
 //! [`Access::renew`], which authenticates the client again if the table has been rebuilt.
 
@@ -70,8 +70,7 @@ pub(super) struct AuthenticatedCaller {
     pub(super) shown: CredentialKind,
     pub(super) limits: Option<Arc<Limits>>,
     pub(super) calls: Calls,
-    /// The generation (rebuild count) of the lookup table from which these permissions were
-    /// resolved.
+    /// The version number of the authentication table from which these permissions were read.
     number: u64,
 }
 
@@ -80,7 +79,7 @@ impl AuthenticatedCaller {
         Self::new(ANONYMOUS, Rights::default(), CredentialKind::Nothing { is_guarded: true })
     }
 
-    /// Creates a caller that is not defined in the access document.
+    /// Creates a client identity that does not correspond to a stored user.
     fn new(name: &str, rights: Rights, shown: CredentialKind) -> Self {
         let (name, rights) = (name.into(), Arc::new(rights));
         Self { name, rights, shown, limits: None, calls: Calls::default(), number: 0 }
@@ -134,8 +133,8 @@ struct CertificateUser {
     made_after: Option<Timestamp>,
 }
 
-/// Returns the call counters for the users in `document`, reusing the counters of the table
-/// `before`.
+/// Returns call counters for the users in `document`, reusing the counters of the previous table
+/// (`before`).
 fn calls(document: Option<&Document>, before: Option<&Table>) -> BTreeMap<Arc<str>, Calls> {
     let kept = |name: &str| before.and_then(|table| table.calls.get(name)).cloned();
     let users = document.iter().flat_map(|document| document.users.keys()).map(String::as_str);
@@ -145,7 +144,8 @@ fn calls(document: Option<&Document>, before: Option<&Table>) -> BTreeMap<Arc<st
 }
 
 impl Table {
-    /// Builds the table for `document`. Counters and limits carry over from `before`.
+    /// Builds the authentication table for the users in `document`. Call counters and limiters
+    /// carry over from the previous table (`before`).
     fn new(document: Option<&Document>, before: Option<&Self>, number: u64) -> Self {
         let calls = calls(document, before);
         let mut limits = HashMap::new();
@@ -286,20 +286,21 @@ impl Table {
 /// This node's view of the cluster's users. Thread-safe.
 pub struct Access {
     table: ArcSwap<Table>,
-    /// The lookup table's generation, which increases with each rebuild. It is updated after the
-    /// table, so that a thread that sees the new number also sees the new table.
+    /// The authentication table's version number, which increases with each rebuild. It is updated
+    /// after the table, so that a thread that sees the new number also sees the new table.
     number: AtomicU64,
     secrets: ArcSwap<Secrets>,
     issuer: ArcSwapOption<IssuerKeys>,
     operator: Caller,
-    /// Limits how long the table is trusted.
+    /// Limits how long this node trusts its authentication table without confirming with a quorum
+    /// that the table is current.
     #[doc(hidden)]
     pub freshness: super::Freshness,
 }
 
 impl Default for Access {
-    /// Creates a view without users. Until the access document is loaded, only operators can use
-    /// connections that require authentication.
+    /// Creates an `Access` without any users. Until the users are loaded, only operators (clients
+    /// that hold the cluster secret) can use connections that require authentication.
     fn default() -> Self {
         let operator = AuthenticatedCaller::new(OPERATOR, Rights::all(), CredentialKind::Proof);
         Self {
@@ -314,8 +315,8 @@ impl Default for Access {
 }
 
 impl Access {
-    /// Installs a new version of the access document, or `None` if it cannot be parsed. Must not be
-    /// called concurrently.
+    /// Replaces the users, roles and tokens with those in `document`. The caller passes `None` if
+    /// the stored document cannot be parsed. Must not be called concurrently.
     pub fn follow(&self, document: Option<&Document>) {
         let number = self.number.load(Ordering::Relaxed) + 1;
         let table = Table::new(document, Some(&self.table.load()), number);

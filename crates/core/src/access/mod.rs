@@ -139,7 +139,8 @@ impl fmt::Debug for Caller {
 /// A permission that a call requires.
 #[derive(Debug, Clone, Copy)]
 pub enum Permission<'a> {
-    /// The client must be authenticated, unless anonymous clients have at least one permission.
+    /// Requires no specific permission. Any authenticated client qualifies. An anonymous client
+    /// qualifies only if anonymous clients have been granted at least one permission.
     Known,
     /// To read the value under a key.
     Read(&'a Key),
@@ -225,7 +226,8 @@ fn has(known: &AuthenticatedCaller, need: Permission<'_>) -> bool {
     }
 }
 
-/// Returns the first key in `need` that the caller may not access, or the start key for a range.
+/// Returns the first requested key that the caller may not access. If a range was requested,
+/// returns the range's start key.
 fn denied_key<'a>(rights: &Rights, need: Permission<'a>) -> Option<&'a [u8]> {
     match need {
         Permission::Read(key) | Permission::Write(key) => Some(key.as_bytes()),

@@ -150,8 +150,8 @@ mod tests {
         assert!(!Keys::default().covers(nothing) && Keys::below(["x"]).covers(nothing));
     }
 
-    /// Returns all keys of up to three letters. The generated prefixes and range bounds have at
-    /// most two.
+    /// Returns all keys of up to three letters, which is one letter longer than any prefix or range
+    /// bound that the test generates.
     fn keys() -> Vec<Vec<u8>> {
         let letters = [b'a', b'b', b'c'];
         let mut keys = vec![Vec::new()];
@@ -185,7 +185,8 @@ mod tests {
                 (end, beyond) => end.or(beyond),
             };
             let range = KeyRange::new(start, end);
-            // A key ending in 0xff represents all keys between two consecutive letters.
+            // Also test each key with 0xff appended, to cover the gaps between the generated keys.
+            // For example, `a\xff` stands for the keys just below `b`.
             let mut asked = keys();
             asked.extend(keys().into_iter().map(|key| [&key[..], b"\xff"].concat()));
             let each = asked.iter().filter(|key| range.contains(key)).all(|key| is_own(key));

@@ -35,7 +35,8 @@ fn set(document: &mut Document, name: &str, change: UserChange) {
     document.set_user(name, change, ChangeRecord::default(), false).expect("a legal change");
 }
 
-/// Returns a document in which ada may read and write the prefix `a/`, and her token.
+/// Returns an access document in which the user `ada` may read and write the prefix `a/`. Also
+/// returns that user's token.
 fn document() -> (Document, String) {
     let mut document = Document::default();
     let prefix = vec!["a/".to_owned()];

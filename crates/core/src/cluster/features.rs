@@ -6,8 +6,8 @@
 //! version (`state/version`). A node uses a [`Feature`] only once the cluster has reached the
 //! version that introduces it.
 //!
-//! A release that adds a feature must also add a cluster version. The exception is when no feature
-//! is gated on the previous release's cluster version yet.
+//! A release that adds a feature must also add a cluster version. As an exception, it may reuse the
+//! previous release's cluster version if no feature requires that version yet.
 
 use serde::{Deserialize, Serialize};
 
@@ -35,7 +35,8 @@ pub enum Feature {
     ConsistencyChecks,
     /// Range deletes whose result is the same on every replica, however many keys a command has.
     DeterministicDeletes,
-    /// Splits that carry the source shard's clock over to the new shards.
+    /// Shard splits that carry the source shard's clock (the time used for TTL checks) over to the
+    /// new shards.
     SplitClock,
     /// Concurrent snapshots and backups can share one write barrier (a brief pause of a shard's
     /// writes).

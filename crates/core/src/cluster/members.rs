@@ -149,7 +149,8 @@ impl Spread {
     }
 }
 
-/// Returns a number for the zone of each node.
+/// Assigns an index to each zone, and returns each node's zone index. A node without a zone gets an
+/// index of its own.
 fn zones(members: &Members) -> Vec<usize> {
     let mut numbers = BTreeMap::new();
     let mut next = 0;
@@ -227,7 +228,8 @@ mod tests {
         list.iter().enumerate().map(named).collect()
     }
 
-    /// Returns floor, ceil and bound of each node for 16 shards with three replicas.
+    /// Returns each node's target replica counts in a cluster of 16 shards with three replicas
+    /// each: its fair share rounded down, its fair share rounded up, and its maximum.
     fn loads(list: &[(u16, &str)]) -> Vec<[usize; 3]> {
         let loads = Spread::new(&members(list), 16, 3).loads;
         loads.iter().map(|it| [it.floor, it.ceil, it.bound]).collect()
@@ -246,8 +248,8 @@ mod tests {
     #[test]
     fn shares_follow_the_weights_until_a_node_has_every_shard() {
         let ceil = |list: &[(u16, &str)]| loads(list).iter().map(|it| it[1]).collect::<Vec<_>>();
-        // By weight (3/8), the last node would get 18 of the 48 replicas, but there are only 16
-        // shards. The other nodes therefore divide 32 replicas instead of 30.
+        // The last node has 3/8 of the weight, which corresponds to 18 of the 48 replicas. It can
+        // hold only 16, one per shard, so the other nodes share 32 replicas instead of 30.
         let unequal = [(100, ""), (100, ""), (100, ""), (200, ""), (300, "")];
         assert_eq!(ceil(&unequal), [7, 7, 7, 13, 16]);
         assert_eq!(loads(&[(100, ""), (200, ""), (100, ""), (200, "")])[0], [8, 8, 10]);

@@ -161,8 +161,9 @@ struct Slot {
 }
 
 impl Plan {
-    /// Starts a plan with the replicas of `previous` that may stay in `topology`. Each missing
-    /// replica leaves a gap (an empty slot) in its shard's node list.
+    /// Starts a new placement that keeps the replicas of the previous placement wherever `topology`
+    /// still allows them. Each missing replica leaves a gap (an empty slot) in its shard's node
+    /// list.
     fn keep(previous: &Placement, topology: &Topology) -> Self {
         let Topology { members, replication_factor, virtual_nodes_per_node } = topology;
         let count = previous.shards.len();
@@ -253,9 +254,9 @@ impl Plan {
         found.is_some()
     }
 
-    /// Fills the empty slot `gap` along an augmenting path: a node at its load bound takes the slot
-    /// and passes one of its `movable` replicas to another node, and so on until a node has spare
-    /// capacity.
+    /// Assigns a node to the unassigned replica `gap`, using an augmenting path. A full node takes
+    /// the replica and passes one of its own replicas to another node, and so on until a node has
+    /// spare capacity. Only replicas for which `movable` returns true are passed on.
     fn fill_by_chain(&mut self, gap: Slot, movable: impl Fn(&Self, Slot, usize) -> bool) -> bool {
         // Breadth-first search, which records for each node the replica that would move to it. The
         // shortest chain moves the least data, and its steps never conflict with each other.
@@ -278,8 +279,8 @@ impl Plan {
         false
     }
 
-    /// Applies the augmenting path that ends at `node`, working backwards to the empty slot. Each
-    /// node on the path takes over the slot that `coming` lists for it.
+    /// Moves replicas along the augmenting path that ends at `node`, working backwards to the
+    /// unassigned replica. Each node `n` on the path takes over the replica slot `coming[n]`.
     fn shift(&mut self, node: usize, coming: &[Option<Slot>]) {
         let mut next = Some(node);
         while let Some((node, slot)) = next.and_then(|node| Some((node, coming[node]?))) {
@@ -339,8 +340,8 @@ impl Plan {
         for first in self.shards.iter().filter_map(|nodes| *nodes.first()?) {
             leads[first] += 1;
         }
-        // The loop terminates, because each swap decreases the sum of `leads * leads / held` over
-        // all nodes.
+        // The loop terminates, because each swap decreases the sum over all nodes of (shards led)^2
+        // / (replicas held).
         let mut changed = true;
         while changed {
             changed = false;
@@ -401,8 +402,9 @@ impl Plan {
         !self.before[slot.shard].contains(&node)
     }
 
-    /// Returns a sort key for how overloaded a node is: the number of its replicas above its bound,
-    /// then its replica count minus its rounded-down share.
+    /// Returns a sort key that ranks nodes by overload. The first element is the number of replicas
+    /// above the node's maximum. The second, which breaks ties, is the node's replica count minus
+    /// its rounded-down fair share.
     fn excess(&self, node: usize) -> (usize, isize) {
         let (count, load) = (self.held[node].len(), &self.spread.loads[node]);
         (count.saturating_sub(load.bound), count.cast_signed() - load.floor.cast_signed())

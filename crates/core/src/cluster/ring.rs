@@ -48,8 +48,8 @@ impl Ring {
         after.iter().chain(before).map(|(_, node)| *node)
     }
 
-    /// Returns the clockwise distance from each of `places`, which are sorted, to the next token of
-    /// `node`. The node must have a token.
+    /// For each ring position in the sorted list `places`, returns the clockwise distance to the
+    /// next token of `node`. The node must have at least one token.
     pub(super) fn distances(&self, places: &[u64], node: usize) -> Vec<u64> {
         let own: Vec<u64> =
             self.tokens.iter().filter(|(_, it)| *it == node).map(|(token, _)| *token).collect();

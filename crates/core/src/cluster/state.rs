@@ -65,8 +65,8 @@ use self::wiped::Absence;
 /// The format version of the document.
 const FORMAT: u32 = 1;
 
-/// The format version while [`ClusterState::whole`] is set. It keeps older releases from modifying
-/// the document.
+/// The format version of the cluster state while the initial shard has not been split
+/// ([`ClusterState::whole`] is set). It keeps older releases from modifying the cluster state.
 const FORMAT_WHOLE: u32 = 2;
 
 /// Maximum number of nodes in a cluster.
@@ -76,8 +76,9 @@ pub const NODES_MAX: usize = 1_024;
 /// failures.
 const META_VOTERS_MAX: usize = 5;
 
-/// Maximum number of replicas that a node receives concurrently. A limit of two would speed up
-/// rebalancing, but would slow down client calls by the same factor (`benches/README.md`).
+/// Maximum number of replicas that a node receives concurrently. A limit of two would make
+/// rebalancing faster, but client calls would slow down as much as rebalancing speeds up
+/// (`benches/README.md`).
 const ARRIVING_MAX: usize = 1;
 
 /// A replica's Raft node id.
@@ -235,7 +236,8 @@ impl Default for Settings {
     }
 }
 
-/// A rejected transition, with a message that gives the reason and the remedy.
+/// The error for a rejected change to the cluster state. Its message gives the reason and the
+/// remedy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransitionError(pub String);
 
@@ -443,9 +445,10 @@ impl ClusterState {
         self.members.iter().filter(holds).map(|(name, _)| name)
     }
 
-    /// Starts the replica changes that the placement requires, as far as the limits allow, and
-    /// cancels obsolete changes. `reached` contains the reachable nodes, and `gone` the nodes that
-    /// have been unreachable for too long to wait for. Returns true if the state changed.
+    /// Starts the membership changes that move shards toward their planned placement, within the
+    /// limits on concurrent moves, and cancels obsolete changes. The set `reached` lists the
+    /// reachable nodes. The set `gone` lists the nodes that have been unreachable for so long that
+    /// moves to them are cancelled. Returns true if the state changed.
     pub fn plan(&mut self, reached: &BTreeSet<NodeName>, gone: &BTreeSet<NodeName>) -> bool {
         let mut changed = self.begin_split(reached);
         let mut arriving: BTreeMap<NodeName, usize> = BTreeMap::new();
@@ -556,7 +559,8 @@ impl ClusterState {
         *shard != before
     }
 
-    /// Returns the desired voters of the meta group, given the current voters `now`.
+    /// Returns the replicas that should be voters in the meta group. The `now` argument is the set
+    /// of current voters.
     pub fn meta_voters(&self, now: &BTreeSet<ReplicaNumber>) -> BTreeSet<ReplicaNumber> {
         let stays = |life| matches!(life, NodeLifecycle::Member | NodeLifecycle::Draining);
         let mut candidates: Vec<(&NodeName, &NodeRecord)> =
@@ -595,8 +599,8 @@ impl ClusterState {
             && !self.numbered().any(|(_, shard)| shard.names(name))
     }
 
-    /// Removes the departed nodes that no longer appear in `meta`, the meta group's current
-    /// replicas. Returns true if any node was removed.
+    /// Removes departed nodes from the member list once they no longer have a replica in the meta
+    /// group. `meta` lists that group's current replicas. Returns true if any node was removed.
     pub fn forget(&mut self, meta: &Replicas) -> bool {
         let gone: Vec<NodeName> = self
             .members
@@ -662,8 +666,9 @@ impl Shard {
         here.chain(comes.map(|(replica, node)| (*replica, node)))
     }
 
-    /// True if a majority of the voters is up after `remove` has left and `added` replicas have
-    /// joined. Without that majority a membership change cannot commit.
+    /// True if a majority of the voters would be up after a membership change, which cannot commit
+    /// otherwise. `remove` is the replica that the change removes, and `added` is the number of
+    /// replicas that it adds.
     fn keeps_majority(
         &self,
         remove: Option<ReplicaNumber>,

@@ -140,11 +140,12 @@ impl Proposal {
         &self.0
     }
 
-    /// Returns the stamp and the commands. Their values share the memory of the encoding.
+    /// Decodes the leader's timestamp and the commands. The commands' values reference the encoded
+    /// buffer instead of copying it.
     ///
     /// # Errors
     ///
-    /// [`DecodeError`].
+    /// Returns [`DecodeError`] if the proposal is malformed or has an unsupported version.
     pub fn decode(&self) -> Result<(Timestamp, Vec<Command>), DecodeError> {
         self.read().ok_or(DecodeError(self.0.len()))
     }
@@ -449,7 +450,7 @@ pub fn encode_outcomes(outcomes: &[Outcome]) -> Bytes {
 ///
 /// # Errors
 ///
-/// [`DecodeError`].
+/// Returns [`DecodeError`] if the input is malformed or has an unsupported version.
 pub fn decode_outcomes(bytes: &[u8]) -> Result<Vec<Outcome>, DecodeError> {
     let read = || {
         let mut cursor = Cursor::new(bytes);

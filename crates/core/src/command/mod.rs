@@ -45,7 +45,8 @@ impl Command {
         match &self.change {
             Change::Delete { .. } | Change::DeleteMany { .. } | Change::History(_) => true,
             Change::Txn(txn) => txn.is_delete(),
-            // The steps after the commit decision only release locks and records.
+            // The two-phase commit steps after the decision count as deletes, because they release
+            // locks and transaction records.
             Change::TxnStep(step) => !matches!(**step, TxnStep::Prepare(_) | TxnStep::Commit(_)),
             _ => false,
         }
@@ -116,8 +117,9 @@ pub enum Change {
     Split(Split),
     /// Trims or initializes the shard's change log.
     History(ChangeLogUpdate),
-    /// Marks the log position at which every replica hashes its state for a consistency check.
-    /// Like [`Self::Tick`], it changes only the clock. Needs cluster version 3.
+    /// Marks the log position at which every replica hashes its state for a consistency check. Like
+    /// [`Self::Tick`], it only advances the shard's clock (the time used for TTL checks). Needs
+    /// cluster version 3.
     Check {
         /// Identifies the check.
         id: u64,
@@ -165,12 +167,12 @@ impl Change {
 pub enum Outcome {
     /// The value is stored.
     Put {
-        /// Its version.
+        /// The key's new version.
         version: Version,
     },
-    /// The key is absent.
+    /// The key was deleted, or did not exist.
     Delete {
-        /// True if it was there before.
+        /// True if the key existed before the delete.
         deleted: bool,
     },
     /// The values are stored.
@@ -202,7 +204,7 @@ pub enum Outcome {
     },
     /// The request id belongs to another write; nothing changed.
     RequestIdReused,
-    /// The clock advanced, or the change log was updated.
+    /// The shard advanced its clock (the time used for TTL checks), or updated its change log.
     Tick,
     /// The result of a split step.
     Split {

@@ -15,36 +15,37 @@ pub enum Split {
     /// Starts an attempt to copy the source shard's data. The source shard accepts writes during
     /// the copy, even if an earlier attempt had closed it for writes.
     Begin {
-        /// The attempt.
+        /// The sequence number of the split attempt.
         attempt: u64,
     },
-    /// The source stops accepting writes.
+    /// The shard that is being split stops accepting writes.
     Close {
-        /// The attempt.
+        /// The sequence number of the split attempt.
         attempt: u64,
     },
     /// A child shard discards all its data, and waits for the data that this split attempt copies.
     Receive {
-        /// The attempt.
+        /// The sequence number of the split attempt.
         attempt: u64,
     },
     /// A child shard receives a batch of rows.
     Rows {
-        /// The attempt.
+        /// The sequence number of the split attempt.
         attempt: u64,
         /// The batch's sequence number within this attempt and shard, starting at 0.
         number: u64,
-        /// The rows.
+        /// The key/value pairs copied from the source shard's storage engine.
         rows: Vec<CopiedRow>,
     },
-    /// Aligns a child shard's clock with the source's clock, so that a key which has expired in the
-    /// source does not reappear in the child. Needs cluster version 3.
+    /// Aligns a child shard's clock (the time used for TTL checks) with the source shard's clock,
+    /// so that a key which has expired in the source does not reappear in the child. Needs cluster
+    /// version 3.
     ///
     /// On the first `AlignClock` step of a split attempt, the child shard records its current time
     /// as the *origin*, from which the TTLs of all copied rows are measured. Every `AlignClock`
     /// step advances the child's clock to at least `elapsed_ms` after the origin.
     AlignClock {
-        /// The attempt.
+        /// The sequence number of the split attempt.
         attempt: u64,
         /// Milliseconds by which the source's clock has advanced since just before the attempt's
         /// first `AlignClock` step.
@@ -52,7 +53,7 @@ pub enum Split {
     },
     /// A child shard has received all rows, and starts accepting writes.
     Serve {
-        /// The attempt.
+        /// The sequence number of the split attempt.
         attempt: u64,
         /// The last key version that the source shard assigned. The child shard assigns higher
         /// versions to its own writes.
@@ -60,7 +61,7 @@ pub enum Split {
     },
 }
 
-/// A raw engine row copied from the source.
+/// A raw key/value pair copied from the storage engine of the shard that is being split.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CopiedRow {
     /// The key in the engine.
@@ -74,7 +75,7 @@ pub struct CopiedRow {
 }
 
 impl Split {
-    /// Returns the bytes of all rows.
+    /// Returns the total size in bytes of the key/value pairs that this step carries.
     pub fn size_bytes(&self) -> usize {
         match self {
             Self::Rows { rows, .. } => rows.iter().map(CopiedRow::size_bytes).sum(),

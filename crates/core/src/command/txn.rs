@@ -123,7 +123,7 @@ pub enum OperationError {
 pub enum OperationResult {
     /// The value is stored.
     Put(Version),
-    /// The key is absent. True if it was there before.
+    /// The result of a delete: true if the key existed before.
     Delete(bool),
     /// The key as it was before the transaction.
     Get(Option<FoundValue>),
@@ -189,7 +189,7 @@ impl Txn {
         conditions.chain(self.operations.iter().chain(&self.otherwise).map(Operation::key))
     }
 
-    /// True if no operation stores anything.
+    /// True if both branches contain only delete and get operations.
     pub fn is_delete(&self) -> bool {
         let frees = |operation: &Operation| {
             matches!(operation, Operation::Delete { .. } | Operation::Get { .. })
@@ -244,7 +244,7 @@ impl Txn {
         }
     }
 
-    /// Reads a transaction. Its values share the memory of `bytes`.
+    /// Decodes a transaction. Its values reference the `bytes` buffer instead of copying it.
     pub(super) fn read(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<Self> {
         let found_bytes_max = cursor.varint()?;
         let mut conditions = Vec::new();
@@ -271,7 +271,7 @@ impl Txn {
 }
 
 impl Operation {
-    /// Its key.
+    /// Returns the key that the operation reads or writes.
     pub const fn key(&self) -> &Key {
         match self {
             Self::Put { key, .. }
@@ -362,7 +362,7 @@ impl TxnOutcome {
         }
     }
 
-    /// Reads an outcome. Its values are copied.
+    /// Decodes a transaction outcome, copying its values out of the input buffer.
     #[doc(hidden)]
     pub fn read(cursor: &mut Cursor<'_>) -> Option<Self> {
         let succeeded = match cursor.u8()? {
@@ -425,7 +425,7 @@ impl OperationResult {
         }
     }
 
-    /// Reads a result. Its value is copied.
+    /// Decodes an operation's result, copying its value out of the input buffer.
     pub(super) fn read(cursor: &mut Cursor<'_>) -> Option<Self> {
         Some(match cursor.u8()? {
             STORED => Self::Put(Version(cursor.varint()?)),

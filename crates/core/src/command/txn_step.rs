@@ -120,11 +120,12 @@ pub struct ParticipantResults {
     pub conditions: Vec<u32>,
     /// The indexes of the conditions that failed on participants.
     pub failed: Vec<u32>,
-    /// For each branch, the maximum number of bytes that the get operations on the primary shard
-    /// may return.
+    /// The maximum number of bytes that the get operations on the primary shard may return, for the
+    /// transaction's success branch and its failure branch.
     pub room: [u64; 2],
-    /// For each of the two branches, one result per operation of the entire transaction. `None`
-    /// marks an operation that the primary shard has yet to execute.
+    /// The operation results of the entire transaction, with one list for the success branch and
+    /// one for the failure branch. `None` marks an operation that the primary shard has yet to
+    /// execute.
     pub lists: [Vec<Option<PreparedResult>>; 2],
 }
 
@@ -146,7 +147,8 @@ pub enum TxnStepResult {
         vote: PrepareNumber,
         /// The indexes of the failed conditions within the sub-transaction.
         failed: Vec<u32>,
-        /// The results that each branch of the sub-transaction would have.
+        /// The results that the participant's operations would have if the transaction's conditions
+        /// hold (first list) or fail (second list).
         lists: [Vec<PreparedResult>; 2],
     },
     /// The primary shard has determined the transaction's outcome.
@@ -268,7 +270,8 @@ impl TxnStep {
         }
     }
 
-    /// Reads a step. Its values share the memory of `bytes`.
+    /// Decodes a two-phase commit step. Its values reference the `bytes` buffer instead of copying
+    /// it.
     pub(super) fn read(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<Self> {
         let tag = cursor.u8()?;
         if tag == FORGET {
@@ -341,7 +344,7 @@ impl TxnStepResult {
         }
     }
 
-    /// Decodes a result. Its values are copied.
+    /// Decodes the result of a two-phase commit step, copying its values out of the input buffer.
     pub(super) fn read(cursor: &mut Cursor<'_>) -> Option<Self> {
         let foreseen = |cursor: &mut Cursor<'_>| read_prepared_result(cursor.u8()?, cursor);
         Some(match cursor.u8()? {
@@ -425,7 +428,8 @@ fn read_decision(cursor: &mut Cursor<'_>) -> Option<u8> {
     cursor.u8().filter(|decision| [ABORTED, OPERATIONS, OTHERWISE].contains(decision))
 }
 
-/// Returns whether a decision chose the first branch, or `None` if the transaction aborted.
+/// Decodes a commit decision. Returns whether the committed transaction's conditions held, or
+/// `None` if the transaction aborted.
 fn picked(decision: u8) -> Option<bool> {
     (decision != ABORTED).then_some(decision == OPERATIONS)
 }

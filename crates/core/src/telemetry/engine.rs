@@ -117,8 +117,9 @@ struct MonotonicCounter {
 }
 
 impl MonotonicCounter {
-    /// Returns the counter's value, given the statistic's current value `now`. The result never
-    /// decreases, because Prometheus would interpret that as a restart.
+    /// Converts the engine statistic's current value (the `now` argument) to the exported counter
+    /// value. The result never decreases, because Prometheus would interpret a decrease as a
+    /// restart.
     fn up_to(&mut self, now: f64) -> f64 {
         self.closed += (self.last - now).max(0.0);
         self.last = now;
@@ -180,7 +181,8 @@ impl Collector for EngineCollector {
     }
 }
 
-/// Returns the help text of the family `name`, which has neither the prefix nor `_total`.
+/// Returns the help text of a metric family. `name` must be given without the metric prefix and the
+/// `_total` suffix.
 fn help_text(name: &str) -> &'static str {
     HELP.iter().find(|(known, _)| *known == name).map_or(FALLBACK_HELP, |(_, help)| *help)
 }

@@ -47,7 +47,8 @@ pub struct EpisodeSummary {
 }
 
 impl Episode {
-    /// Creates a tracker whose episodes end once the condition has been absent for `quiet`.
+    /// Creates a tracker for an intermittent condition. The `quiet` argument is how long the
+    /// condition must be absent before it is reported as over.
     pub const fn new(quiet: Duration) -> Self {
         Self { quiet, open: AtomicBool::new(false), met: Mutex::new(None) }
     }
@@ -67,12 +68,12 @@ impl Episode {
         self.unmet_at(Instant::now())
     }
 
-    /// True from the first observation until the episode's end is reported.
+    /// True from the time the condition is first observed until it is reported as over.
     pub fn is_open(&self) -> bool {
         self.open.load(Ordering::Relaxed)
     }
 
-    /// Does the same as [`Self::met`] at `now`.
+    /// Like [`Self::met`], but takes the current time as an argument.
     pub(super) fn met_at(&self, now: Instant) -> bool {
         let mut met = self.met.lock();
         self.open.store(true, Ordering::Relaxed);
@@ -85,7 +86,7 @@ impl Episode {
         true
     }
 
-    /// Does the same as [`Self::unmet`] at `now`.
+    /// Like [`Self::unmet`], but takes the current time as an argument.
     pub(super) fn unmet_at(&self, now: Instant) -> Option<EpisodeSummary> {
         let mut met = self.met.lock();
         let over = met.take_if(|met| now.saturating_duration_since(met.last) >= self.quiet)?;

@@ -38,14 +38,16 @@ impl HistogramState {
 }
 
 impl ExternalHistogram {
-    /// Creates an empty histogram with `bounded` finite buckets and `+Inf`. Recorded values are
-    /// divided by `units_in_one` on export, for example by 1e6 to convert microseconds to seconds.
+    /// Creates an empty histogram. The `bounded` argument is the number of buckets besides `+Inf`.
+    /// Recorded values are divided by `units_in_one` on export, for example by 1e6 to convert
+    /// microseconds to seconds.
     pub(super) fn new(name_and_help: (&str, &str), units_in_one: f64, bounded: usize) -> Self {
         Self { desc: desc(name_and_help, &[]), units_in_one, bounded, kept: Arc::default() }
     }
 
-    /// Replaces the counts. Counts that are older than the stored ones, as a slower concurrent
-    /// scrape may supply, are ignored because Prometheus would interpret a decrease as a restart.
+    /// Replaces the histogram's counts, unless the new counts are older than the stored ones. A
+    /// slow concurrent scrape can supply such stale counts, and Prometheus would interpret the
+    /// decrease as a restart.
     pub fn set(&self, buckets: &[u64], sum: u64) {
         let mut kept = self.kept.lock();
         if buckets.iter().sum::<u64>() >= kept.count() {

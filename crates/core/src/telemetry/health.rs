@@ -26,13 +26,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// its components.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Status {
-    /// Does not work.
+    /// The component has failed.
     Down,
-    /// Works, but should not be used at the moment.
+    /// The component works, but should not be used at the moment.
     OutOfService,
-    /// Works.
+    /// The component works.
     Up,
-    /// Not known.
+    /// The component's health is unknown.
     Unknown,
 }
 

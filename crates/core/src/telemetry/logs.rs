@@ -61,7 +61,7 @@ const MOVED_TARGETS: [(&str, &str); 2] =
 /// Logging options: levels, format and destinations.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogOptions {
-    /// Level of every target that `levels` does not name.
+    /// The default log level, for `tracing` targets that are not listed in `levels`.
     pub level: LevelFilter,
     /// Levels by target. The longest matching target wins.
     pub levels: Vec<(String, LevelFilter)>,

@@ -65,7 +65,8 @@ impl Counts {
         counts
     }
 
-    /// Returns the rates since the sample `earlier`, which was taken `passed` ago.
+    /// Returns the rates between an earlier sample and this one. `passed` is the time between the
+    /// two samples.
     #[expect(clippy::cast_precision_loss, reason = "rates are only displayed")]
     pub fn pace_since(&self, earlier: &Self, passed: Duration) -> RecentRates {
         let between = |now: &[u64], then: &[u64]| -> Vec<u64> {
@@ -86,8 +87,8 @@ impl Counts {
     }
 }
 
-/// Estimates the quantile `part` of a histogram, interpolating linearly within a bucket.
-/// `counts[n]` is the bucket whose upper bound is `2^n` microseconds.
+/// Estimates a quantile of a histogram, interpolating linearly within a bucket. `part` selects the
+/// quantile, for example 0.99. `counts[n]` is the bucket whose upper bound is `2^n` microseconds.
 #[expect(clippy::cast_precision_loss, reason = "an estimate")]
 fn quantile(counts: &[u64], part: f64) -> Option<Duration> {
     let all: u64 = counts.iter().sum();

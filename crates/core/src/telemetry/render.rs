@@ -58,7 +58,8 @@ pub enum ReadingError {
 }
 
 impl Metrics {
-    /// Returns the families whose name is `wanted` as Prometheus text 0.0.4.
+    /// Renders metrics as Prometheus text 0.0.4. The `wanted` predicate selects the metric families
+    /// by name.
     pub fn text(&self, wanted: &dyn Fn(&str) -> bool) -> String {
         let mut text = Vec::new();
         let families = self.wanted(wanted);
@@ -66,7 +67,8 @@ impl Metrics {
         String::from_utf8(text).expect("the encoder writes UTF-8")
     }
 
-    /// Returns the families whose name is `wanted` as OpenMetrics 1.0.
+    /// Renders metrics as OpenMetrics 1.0. The `wanted` predicate selects the metric families by
+    /// name.
     pub fn open_metrics(&self, wanted: &dyn Fn(&str) -> bool) -> String {
         let mut text = String::new();
         for family in self.wanted(wanted) {
@@ -80,7 +82,7 @@ impl Metrics {
         self.gather().into_iter().filter(|family| wanted(family.name())).collect()
     }
 
-    /// Returns all names, sorted.
+    /// Returns all metric names, sorted.
     pub fn names(&self) -> Vec<String> {
         self.gather().iter().map(|family| family.name().to_owned()).collect()
     }

@@ -92,7 +92,7 @@ pub struct SlowCall {
 
 /// The slowest calls on a node. Thread-safe.
 pub struct SlowList {
-    /// The reference point for `outdated_at`.
+    /// The instant from which the seconds in `outdated_at` are counted.
     origin: Instant,
     /// The duration in nanoseconds that a call must exceed to enter the list.
     shortest: AtomicU64,
@@ -144,8 +144,8 @@ impl SlowList {
         }
     }
 
-    /// Records a call. If it is among the slowest, it is retained with the keys that `subject`
-    /// returns.
+    /// Records a finished call. If the call is among the slowest, it is retained together with its
+    /// keys, which the `subject` callback supplies.
     #[inline]
     pub fn note(&self, call: &FinishedCall, subject: impl FnOnce() -> Subject) {
         if self.line_from.is_some_and(|least| call.took >= least) {

@@ -54,7 +54,8 @@ impl Stages {
 #[derive(Debug, Clone, Copy)]
 pub struct EntryTimings {
     taken: Instant,
-    /// `queue` is zero here, because it differs for each command.
+    /// The latencies that all commands in the log entry share. The queue time is left at zero,
+    /// because it differs for each command.
     stages: Stages,
 }
 
@@ -82,18 +83,20 @@ impl EntryTimings {
         Self { taken: now.checked_sub(stages.total()).unwrap_or(now), stages }
     }
 
-    /// Returns the stages of a command in this entry that was enqueued at `queued`.
+    /// Returns the per-stage latencies of one command in this log entry. `queued` is the time at
+    /// which the command was enqueued.
     pub fn stages_since(&self, queued: Instant) -> Stages {
         Stages { queue: self.taken.saturating_duration_since(queued), ..self.stages }
     }
 }
 
 tokio::task_local! {
-    /// The stages of the slowest write that the running call has waited for.
+    /// The per-stage latencies of the slowest write that the current client call has waited for.
     static SLOWEST: Cell<Option<Stages>>;
 }
 
-/// Runs `call`. Returns its result, and the stages of the slowest write that it has waited for.
+/// Runs `call`. Returns its result, and the per-stage latencies of the slowest write that the call
+/// waited for.
 pub async fn timed<T>(call: impl Future<Output = T>) -> (T, Option<Stages>) {
     let call = async {
         let result = call.await;
@@ -102,7 +105,8 @@ pub async fn timed<T>(call: impl Future<Output = T>) -> (T, Option<Stages>) {
     SLOWEST.scope(Cell::new(None), call).await
 }
 
-/// Reports a write's stages to the current call. Does nothing outside of `timed`.
+/// Records a write's per-stage latencies for the current client call. Does nothing unless the call
+/// runs inside the `timed` function.
 pub fn tell(stages: Stages) {
     let _ = SLOWEST.try_with(|slowest| {
         if slowest.get().is_none_or(|known| known.total() < stages.total()) {

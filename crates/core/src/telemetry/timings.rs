@@ -37,7 +37,8 @@ impl Default for Stripe {
 
 /// A thread-safe histogram of durations. A read may include only some of the concurrent recordings.
 pub struct Timings {
-    /// The length is a power of two.
+    /// Separate counters for different threads, to avoid contention. The number of stripes is a
+    /// power of two.
     stripes: Box<[Stripe]>,
 }
 
@@ -68,7 +69,7 @@ impl Timings {
         self.record_many(duration, 1);
     }
 
-    /// Records `times` samples that each have the value `duration`.
+    /// Records the same `duration` repeatedly. `times` is the number of samples to add.
     #[inline]
     pub fn record_many(&self, duration: Duration, times: u64) {
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);

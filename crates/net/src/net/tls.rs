@@ -99,7 +99,7 @@ impl fmt::Debug for Files {
 }
 
 impl Files {
-    /// Reads `directory`. Blocks.
+    /// Reads the certificates, keys and secrets in `directory`. Performs blocking I/O.
     pub fn read(directory: &Path) -> Result<Self, SecurityDirError> {
         let unfit =
             |path: PathBuf, error: io::Error| SecurityDirError { path, why: error.to_string() };
@@ -131,7 +131,8 @@ impl Files {
         })
     }
 
-    /// True if `ca.crt` or `jwks.json` is empty or missing, but had content in `before`.
+    /// True if `ca.crt` or `jwks.json` is now empty or missing, but had content when the directory
+    /// was previously read (`before`).
     #[doc(hidden)]
     pub fn has_emptied(&self, before: &Self) -> bool {
         [(&self.ca, &before.ca), (&self.issuer_keys, &before.issuer_keys)].iter().any(

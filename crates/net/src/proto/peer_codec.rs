@@ -58,9 +58,9 @@ pub fn decode<M: PeerMessage>(encoded: Bytes) -> Option<M> {
     M::decode(encoded).ok()
 }
 
-/// Counts the fields in `encoded`, including those of the embedded message with field number
-/// `nested`, and subtracts the count from `left`. Returns `None` if the count exceeds `left`, or if
-/// the encoding is invalid.
+/// Counts the protobuf fields in a message, and subtracts the count from the remaining budget
+/// `left`. If `nested` gives the field number of an embedded message, that message's fields count
+/// too. Returns `None` if the budget is exceeded or the encoding is invalid.
 fn count_fields(mut encoded: &[u8], nested: Option<u32>, left: &mut usize) -> Option<()> {
     while !encoded.is_empty() {
         *left = left.checked_sub(1)?;

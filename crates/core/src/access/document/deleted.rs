@@ -20,8 +20,8 @@ pub(super) const PREFIX: &str = "(deleted) ";
 /// Maximum number of tombstones. They take about 90 KB with typical names.
 const TOMBSTONES_MAX: usize = 512;
 
-/// The name of the catch-all tombstone, which revokes old certificates for every newly created
-/// user.
+/// The name of the catch-all tombstone, into which the oldest tombstones of deleted users are
+/// merged. Its certificate revocation time applies to every newly created user, regardless of name.
 const EVERYONE: &str = "";
 
 /// For each deleted user, the time in milliseconds up to which its certificates are revoked.

@@ -76,7 +76,8 @@ fn keys(signers: &[&Signer]) -> IssuerKeys {
     IssuerKeys::new(issuer(), set.as_bytes()).expect("a key that can be used")
 }
 
-/// Returns claims for ada, valid for an hour, with the role for `a/` and a nonexistent role.
+/// Returns JWT claims for the user `ada` that are valid for an hour. They list two roles: one that
+/// grants access to the prefix `a/`, and one that does not exist.
 fn claims() -> Value {
     json!({
         "iss": "https://id.example", "aud": ["kv", "mail"], "sub": "ada",

@@ -88,7 +88,8 @@ fn topology(nodes: usize, replication_factor: u32) -> Topology {
     Topology { members, replication_factor, virtual_nodes_per_node: 20 }
 }
 
-/// Returns the first placement of a cluster, and the one after each effective change.
+/// Returns a cluster's initial placement, followed by the placement after each change that alters
+/// the topology.
 fn history(nodes: usize, factor: u32, shards: u32, changes: &[Change]) -> Vec<Placement> {
     let mut placements = vec![Placement::first(shards, topology(nodes, factor))];
     for change in changes {
@@ -137,9 +138,10 @@ enum Point {
     Room,
 }
 
-/// True if the gaps left by a change can be filled within the zone limits and bounds, without
-/// moving any other replica. Computes a maximum flow (Ford and Fulkerson, 1956) from the gaps,
-/// through each shard's zones, to each node's spare capacity, and checks that it fills all gaps.
+/// True if the replicas that a topology change left unassigned can be placed without moving any
+/// other replica, and without exceeding a zone or node limit. Solves this as a maximum flow problem
+/// (Ford and Fulkerson, 1956): flow runs from the unassigned replicas, through each shard's zones,
+/// to each node's spare capacity.
 fn all_could_stay(before: &Placement, after: &Placement) -> bool {
     let spread = spread(after);
     let names: Vec<&NodeName> = after.topology.members.keys().collect();
@@ -357,7 +359,8 @@ proptest! {
     }
 }
 
-/// Returns a cluster of equal nodes named `m0000` and so on, after `change`.
+/// Returns a topology of identical nodes named `m0000` and so on, and lets the `change` callback
+/// modify each node.
 fn cluster(nodes: usize, change: impl Fn(usize, &mut Member)) -> Topology {
     let mut topology = topology(nodes, 3);
     for (number, member) in topology.members.values_mut().enumerate() {

@@ -14,11 +14,13 @@ const EVERY_SECONDS: std::ops::RangeInclusive<u32> = 60..=31 * 24 * 3_600;
 pub struct RetentionPolicy {
     /// Keeps this many of the most recent backups.
     pub last: u32,
-    /// Keeps the newest backup of each hour, for this many hours that have backups.
+    /// Keeps the newest backup of each hour for this many hours. Hours without a backup do not
+    /// count.
     pub hourly: u32,
-    /// Keeps the newest backup of each day, for this many days that have backups.
+    /// Keeps the newest backup of each day for this many days. Days without a backup do not count.
     pub daily: u32,
-    /// Keeps the newest backup of each week, for this many weeks that have backups.
+    /// Keeps the newest backup of each week for this many weeks. Weeks without a backup do not
+    /// count.
     pub weekly: u32,
 }
 

@@ -122,8 +122,8 @@ impl ClusterState {
         })
     }
 
-    /// Returns the latest time since which every Raft group has started and passed a consistency
-    /// check. Returns 0 if some group has never passed a check.
+    /// Takes the start time of each Raft group's last successful consistency check, and returns the
+    /// earliest of those times. Returns 0 if some group has never passed a check.
     #[doc(hidden)]
     pub fn all_checked_since_ms(&self) -> u64 {
         let passed = |group| self.checks.get(&group).map_or(0, |record| record.passed_ms);

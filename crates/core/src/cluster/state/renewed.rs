@@ -84,7 +84,7 @@ impl ClusterState {
 }
 
 impl Shard {
-    /// Returns the voters that are not retired.
+    /// Returns the voters, except for replicas that were retired because they lost their data.
     pub(super) fn intact_voters(&self) -> impl Iterator<Item = ReplicaNumber> {
         self.voters.keys().copied().filter(|replica| !self.void.contains(replica))
     }

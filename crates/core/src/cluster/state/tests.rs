@@ -281,7 +281,7 @@ fn first_shard_is_split_when_nodes_outnumber_replicas() {
     settle(&mut state);
 }
 
-/// Runs the changes of an unsplit cluster to completion.
+/// Completes all membership changes in a cluster whose initial shard has not been split yet.
 fn settle_unsplit(state: &mut ClusterState) {
     let id = ShardId(SHARDS);
     while state.plan(&all(state), &BTreeSet::new()) {
@@ -306,8 +306,8 @@ enum Event {
     Lose(u8, u8),
     /// A node loses its data directory and rejoins under its old name.
     Renew(u8),
-    /// The controller plans changes. The bit mask selects the reachable nodes, and the flag says
-    /// whether the other nodes count as gone.
+    /// The controller plans replica moves. The bit mask selects the reachable nodes. If the flag is
+    /// true, the other nodes have been unreachable for so long that moves to them are cancelled.
     Plan(u16, bool),
     CarryOn,
     Forget,

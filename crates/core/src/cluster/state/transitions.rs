@@ -20,9 +20,9 @@ impl ClusterState {
     ///
     /// # Errors
     ///
-    /// Fails if the name belongs to another data directory and has not been released
-    /// ([`Self::renew`]), if the node was removed while it waited to rejoin, if its release does
-    /// not support the cluster version, or if the cluster is full.
+    /// Fails in four cases: a node with a different data directory has the same name, and the name
+    /// has not been released for reuse ([`Self::renew`]); the node was removed while it waited to
+    /// rejoin; the node's binary does not support the cluster version; or the cluster is full.
     pub fn admit(&mut self, newcomer: JoiningNode) -> Result<(), TransitionError> {
         self.check_release(&newcomer)?;
         let known = self.members.get(&newcomer.name);
@@ -134,8 +134,8 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Replaces the node `name` with `by`: immediately if `by` is a member, and otherwise when it
-    /// joins.
+    /// Replaces the node `name` with the node given in `by`. The replacement starts immediately if
+    /// the new node is already a member, and otherwise when the new node joins.
     ///
     /// # Errors
     ///
@@ -185,7 +185,7 @@ impl ClusterState {
         self.update_placement();
     }
 
-    /// Fails if too few nodes would remain for the replication factor without `name`.
+    /// Fails if removing the node `name` would leave too few nodes for the replication factor.
     fn check_spare(&self, name: &NodeName, what: &str) -> Result<(), TransitionError> {
         let rest: Vec<_> = self.usable().filter(|other| *other != name).collect();
         let wanted = self.settings.replication_factor as usize;

@@ -34,7 +34,8 @@ pub struct UnsplitShard {
     pub placement: Placement,
     /// True once the child shards have replicas and can receive rows.
     pub is_splitting: bool,
-    /// The number of the latest copy attempt, or 0 if there was none.
+    /// The sequence number of the latest attempt to copy data into the child shards, or 0 if there
+    /// was none.
     pub attempt: u64,
 }
 
@@ -89,10 +90,10 @@ impl ClusterState {
         }
     }
 
-    /// Reserves 2^32 attempt numbers (the fencing tokens for copying data into shards) for an
-    /// import such as a restore, and returns the first. The reserved numbers are greater than
-    /// `newest` and the numbers of all earlier split attempts. Later split attempts get still
-    /// greater numbers.
+    /// Reserves a range of 2^32 fencing tokens for an import, such as a restore, and returns the
+    /// first token. Shard splits draw their attempt numbers from the same sequence. The range lies
+    /// above the `newest` argument and all earlier split attempts, and below all later split
+    /// attempts.
     ///
     /// # Errors
     ///

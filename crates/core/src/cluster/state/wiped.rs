@@ -45,8 +45,8 @@ pub enum Absence {
 }
 
 impl ClusterState {
-    /// Marks the nodes in `silent` as absent, and clears the mark of the nodes in `reached`.
-    /// Returns true if the state changed.
+    /// Marks the long-unreachable nodes (`silent`) as absent, and clears that mark from the
+    /// reachable nodes (`reached`). Returns true if the state changed.
     pub fn note_absence(
         &mut self,
         reached: &BTreeSet<NodeName>,
@@ -130,7 +130,8 @@ impl ClusterState {
         self.numbered().flat_map(on_node).collect()
     }
 
-    /// Fails if any shard in which `name` is a voter has no quorum without it.
+    /// Fails if any shard that has a voter on the node `name` would have no quorum without that
+    /// node.
     fn check_majorities(&self, name: &NodeName) -> Result<(), TransitionError> {
         let mut stuck = 0;
         let mut missing = BTreeSet::new();
@@ -248,8 +249,8 @@ mod tests {
         let TransitionError(why) = state.admit(wiped("n3")).expect_err("it was not renewed");
         assert!(why.ends_with("let the node rejoin with: kvstore node renew n3"), "{why}");
         state.renew(&"n3".into()).expect("it is silent");
-        // The node turns out to be reachable with its old data directory, which cancels the release
-        // of its name.
+        // The node turns out to be reachable with its old data directory, so a wiped node may no
+        // longer rejoin under its name.
         silence(&mut state, &[]);
         state.admit(wiped("n3")).expect_err("the name is taken");
         assert!(state.renew(&"n9".into()).is_err());

@@ -34,7 +34,8 @@ impl Trend {
         let passed = now.duration_since(first);
         let used = before.checked_sub(free).filter(|used| *used > 0)?;
         let left = free.saturating_sub(reserve) as f64 / used as f64;
-        // The cap exceeds any disk's lifetime, and keeps the `Duration` from overflowing.
+        // Cap the estimate so that the `Duration` cannot overflow. The cap is longer than any
+        // disk's lifetime.
         let left = left.min(1e6);
         (passed >= OBSERVED_MIN).then(|| passed.mul_f64(left))
     }
@@ -52,7 +53,7 @@ mod tests {
             assert_eq!(note(minute, 10_000 - u64::from(minute)), None, "too little is known");
         }
         for minute in 15..200 {
-            // One byte a minute.
+            // Free space shrinks by one byte per minute.
             let left = note(minute, 10_000 - u64::from(minute)).expect("it gets less");
             let minutes = left.as_secs_f64() / 60.0;
             let expected = f64::from(9_900 - minute);

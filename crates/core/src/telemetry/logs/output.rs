@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 use crate::telemetry::Episode;
 use crate::util::fs::private;
 
-/// How long a destination must accept every line before it counts as recovered. The delay is needed
-/// because the line that reports the recovery may itself fail.
+/// How long a log destination must go without write errors before it counts as recovered. The delay
+/// is needed because writing the log line that reports the recovery may itself fail.
 const QUIET: Duration = Duration::from_secs(5);
 
 /// Interval between checks for a rotated file.

@@ -29,8 +29,8 @@ const STATE_MEMBERS_MAX: usize = 32;
 /// Maximum size of a member's key or value, in bytes.
 const STATE_WORD_MAX: usize = 256;
 
-/// Maximum number of calls listed in a peer message. Further calls get no span on the receiving
-/// node.
+/// Maximum number of traced client calls whose trace contexts one peer message carries. Further
+/// calls get no span on the receiving node.
 const CALLS_MAX: usize = 64;
 
 /// A trace id, which also serves as the id of a call. Never all zeros.
@@ -192,8 +192,8 @@ pub struct TraceContext {
 }
 
 impl TraceContext {
-    /// Encodes the contexts for a peer message. Without any calls, the result is empty and does not
-    /// allocate.
+    /// Encodes the trace contexts of `calls` for a peer message. If there are none, returns an
+    /// empty buffer without allocating.
     pub fn write<'a>(calls: impl Iterator<Item = &'a Self>) -> Bytes {
         let mut lines = String::new();
         for Self { trace, span, state } in calls.take(CALLS_MAX) {

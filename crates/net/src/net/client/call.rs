@@ -208,7 +208,7 @@ impl Peer {
 }
 
 impl Client {
-    /// Returns the failover counter and the current endpoint.
+    /// Returns the number of failovers so far, and the endpoint that is currently in use.
     fn peer(&self) -> (usize, &Peer) {
         let turn = self.turn.load(Ordering::Relaxed);
         (turn, &self.peers[turn % self.peers.len()])

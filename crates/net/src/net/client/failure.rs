@@ -129,18 +129,19 @@ impl Failure {
         self.reason.is_empty() && self.is_transient()
     }
 
-    /// True if this error also determines the outcome of earlier attempts. That holds when a node
-    /// rejects the request because of its content, since the node has then already checked the
-    /// request id for an earlier result.
+    /// True if this error shows that earlier attempts of the write were not applied either. That is
+    /// the case when a node rejects the request because of its content, because the node first
+    /// checks whether the request id already has a result.
     fn is_definitive(&self) -> bool {
         let settling =
             matches!(self.code, Code::InvalidArgument | Code::Aborted | Code::FailedPrecondition);
         settling && !self.reason.is_empty()
     }
 
-    /// Converts the failure of a write to OUTCOME_UNKNOWN if this attempt or an earlier one
-    /// (`maybe_applied`) may have been applied. A definitive rejection is not converted, because
-    /// the node deduplicates by request id, so the rejection also covers the earlier attempts.
+    /// Converts the failure of a write to OUTCOME_UNKNOWN if any attempt may have been applied.
+    /// `maybe_applied` says whether that is true of an earlier attempt. If a node rejected the
+    /// request because of its content, the failure is kept: nodes deduplicate by request id, so the
+    /// rejection shows that no earlier attempt was applied.
     pub(super) fn for_write(mut self, maybe_applied: bool) -> Self {
         self.maybe_applied = !self.is_definitive() && (maybe_applied || self.maybe_applied);
         if self.maybe_applied && self.reason != "OUTCOME_UNKNOWN" {

@@ -76,13 +76,14 @@ pub struct Client {
     connects_within: Option<Duration>,
 }
 
-/// Defines methods that send one message and await one.
+/// Defines the client methods for unary RPCs.
 macro_rules! unary {
     ($($(#[$doc:meta])* $name:ident: $service:ident($request:ty) -> $response:ty, $policy:ident;)+) => {
         $(
             $(#[$doc])*
             pub fn $name(&self, request: $request) -> BoxFuture<'_, Result<$response, Failure>> {
-                // Boxed so that the call is compiled once instead of once per command that uses it.
+                // The future is boxed so that the RPC is compiled once, instead of once per CLI
+                // command that uses it.
                 Box::pin(async move {
                     let policy = CallPolicy::$policy(self.timeout);
                     self.call(policy, &request, |channel, request| async move {
@@ -191,7 +192,7 @@ impl Client {
         Scan::new(self, request)
     }
 
-    /// Watches keys. Resumes a broken stream from the last token.
+    /// Watches keys. Reopens a broken stream from the last resume token.
     pub fn watch(&self, request: WatchRequest) -> Watch<'_> {
         Watch::new(self, request)
     }
@@ -266,7 +267,7 @@ impl Client {
         end_backup: admin(EndBackupRequest) -> EndBackupResponse, once;
         /// Puts an empty cluster into restore mode, which closes it to clients.
         begin_restore: admin(BeginRestoreRequest) -> BeginRestoreResponse, slow_write;
-        /// Loads rows from a backup. Idempotent.
+        /// Loads key/value pairs from a backup. Idempotent.
         load_rows: admin(LoadRowsRequest) -> LoadRowsResponse, slow_write;
         /// Loads request ids from a backup. Idempotent.
         load_request_ids: admin(LoadRequestIdsRequest) -> LoadRequestIdsResponse, slow_write;

@@ -77,9 +77,9 @@ impl<'a> Watch<'a> {
         };
         self.waits = Backoff::default();
         if message.reset {
-            // The caller discards all keys on a reset. If the stream breaks before the next token,
-            // the client must therefore request a full snapshot instead of resuming from the old
-            // token.
+            // A reset message makes the caller discard all keys that it has received. Clear the old
+            // resume token, so that the client requests a full snapshot if the stream breaks before
+            // the next token arrives.
             self.request.token.clear();
             self.request.state = true;
         }

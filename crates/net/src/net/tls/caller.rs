@@ -52,8 +52,8 @@ impl Credential {
     }
 }
 
-/// Computes the operator's proof: the HMAC-SHA256 of the TLS channel binding, keyed with the
-/// secret. It is valid only on that connection.
+/// Computes the proof that a client knows the cluster secret: the HMAC-SHA256 of the TLS channel
+/// binding, keyed with the secret. The proof is valid only on that TLS connection.
 pub fn operator_proof(secret: &str, channel: &[u8; 32]) -> String {
     let mut mac =
         Hmac::<Sha256>::new_from_slice(secret.as_bytes()).expect("HMAC accepts keys of any length");
@@ -71,7 +71,8 @@ pub struct CallerSecurity {
 }
 
 impl CallerSecurity {
-    /// Reads a client's security directory, or a node's directory to act as the operator. Blocks.
+    /// Reads a client's security directory. Given a node's security directory instead, the client
+    /// authenticates as the operator with the cluster secret. Performs blocking I/O.
     pub fn read(directory: &Path) -> Result<Self, SecurityDirError> {
         let files = Files::read(directory)?;
         let roots = match files.authorities()? {
@@ -90,8 +91,8 @@ impl CallerSecurity {
         };
         let builder = builder(roots);
         let client = match files.identity()? {
-            // A node rejects any invalid credential, so present the certificate only if there is no
-            // other credential.
+            // Present the client certificate only if there is no other credential, because a node
+            // rejects a client with an invalid certificate even if its other credential is valid.
             Some(identity) if credential.is_none() => {
                 builder.with_client_auth_cert(identity.chain, identity.key)
             }
@@ -102,8 +103,8 @@ impl CallerSecurity {
         Ok(Self { client: with_alpn(client), authorities, credential })
     }
 
-    /// Creates the configuration for a client without a security directory, which trusts the system
-    /// CAs. Blocks.
+    /// Creates the configuration for a client without a security directory. The client trusts the
+    /// system CAs. Performs blocking I/O.
     ///
     /// # Errors
     ///

@@ -23,8 +23,8 @@ pub struct CertificateInfo {
 }
 
 impl CertificateInfo {
-    /// Returns the user or node name: the rest of the first alternative name that starts with
-    /// `kind`.
+    /// Extracts the user or node name. Finds the first subject alternative name that starts with
+    /// the prefix `kind`, and returns the text after the prefix.
     pub fn named(&self, kind: &str) -> Option<&str> {
         self.names.iter().find_map(|name| name.strip_prefix(kind))
     }
@@ -71,7 +71,8 @@ pub(super) struct Usages {
     pub(super) client: bool,
 }
 
-/// Returns the roles in which `certificate` is accepted. Without the extension, both are allowed.
+/// Returns whether `certificate` may be used by a TLS server and by a TLS client. Both uses are
+/// allowed if it has no extended key usage extension.
 pub(super) fn usages(certificate: &CertificateDer<'_>) -> Usages {
     let parsed = X509Certificate::from_der(certificate).ok();
     let usage = parsed.as_ref().and_then(|(_, parsed)| parsed.extended_key_usage().ok()?);

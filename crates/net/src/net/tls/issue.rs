@@ -178,8 +178,8 @@ mod tests {
         assert_eq!(facts.made(), Timestamp::from_millis(1_800_000_001_000), "never too old");
         assert_eq!(facts.made().saturating_since(facts.begins), BACKDATE);
         assert_eq!(facts.ends.saturating_since(facts.made()), LIFETIME);
-        // Only node and user certificates are recognized as backdated, so a CA's issue time is the
-        // start of its validity.
+        // `made` corrects for backdating only in node and user certificates. For a CA certificate,
+        // it returns the start of the validity period.
         let authority = read(authority.certificate());
         assert_eq!(authority.made(), authority.begins);
     }

@@ -181,7 +181,8 @@ impl NodeFiles {
         overdue.map(|(file, it)| (*file, it.ends)).collect()
     }
 
-    /// Creates the TLS configuration for the issuer's JWKS URL. Blocks.
+    /// Creates the TLS configuration for fetching the JWT issuer's keys from its JWKS URL. Performs
+    /// blocking I/O.
     #[doc(hidden)]
     pub fn issuer_client(&self) -> Result<Arc<ClientConfig>, String> {
         let roots = self.issuer_authorities.clone().map_or_else(system_authorities, Ok);
@@ -198,7 +199,7 @@ impl NodeFiles {
         self.trusts_server(&self.identity.chain, UnixTime::since_unix_epoch(time))
     }
 
-    /// True if `ca.crt` accepts `chain` from a client at `time`.
+    /// True if the client certificate `chain` is valid at `time` and signed by a CA in `ca.crt`.
     pub(super) fn trusts_client(&self, chain: &[CertificateDer<'_>], time: UnixTime) -> bool {
         let (Ok(Some(verifier)), [first, rest @ ..]) = (self.client_verifier(), chain) else {
             return false;
@@ -206,13 +207,14 @@ impl NodeFiles {
         verifier.verify_client_cert(first, rest, time).is_ok()
     }
 
-    /// True if `ca.crt` accepts `chain` from a peer that this node connects to at `time`.
+    /// True if a peer's server certificate `chain` is valid at `time` and signed by a CA in
+    /// `ca.crt`.
     pub(super) fn trusts_server(&self, chain: &[CertificateDer<'_>], time: UnixTime) -> bool {
         let (Some(roots), [first, rest @ ..]) = (&self.authorities, chain) else { return false };
         verify_peer(roots, first, rest, time).is_ok()
     }
 
-    /// Returns `None` if no CA is trusted.
+    /// Creates the verifier for client certificates. Returns `None` if no CA is trusted.
     fn client_verifier(&self) -> Result<Option<Arc<dyn ClientCertVerifier>>, String> {
         let Some(roots) = &self.authorities else { return Ok(None) };
         let (roots, provider) = (Arc::clone(roots), Arc::clone(provider()));
@@ -383,7 +385,8 @@ impl ServerCertVerifier for PeerVerifier {
 pub struct NodeSecurity {
     expected: NodeRequirements,
     current: ArcSwap<NodeFiles>,
-    /// Cancelled and replaced after the CAs in `current` have changed.
+    /// Notifies open connections that the trusted CAs have changed. After each change, this token
+    /// is cancelled and replaced with a new one.
     authorities_replaced: ArcSwap<CancellationToken>,
     /// Called with each configuration that takes effect.
     listener: OnceLock<Listener>,
@@ -398,8 +401,8 @@ impl fmt::Debug for NodeSecurity {
 }
 
 impl NodeSecurity {
-    /// Reads and validates `directory`. Blocks. Also returns the raw files, so that the caller can
-    /// detect later changes.
+    /// Reads and validates the security directory. Also returns the raw files, so that the caller
+    /// can detect later changes. Performs blocking I/O.
     pub fn open(
         directory: &Path,
         expected: NodeRequirements,

@@ -50,7 +50,8 @@ impl<T> Certified for client::TlsStream<T> {
 /// Detects changes of the trusted CAs for one connection.
 pub struct TrustWatch {
     security: Arc<NodeSecurity>,
-    /// Cancelled when the CAs that last accepted the certificate are replaced.
+    /// Cancelled when the trusted CAs change, which means that the remote certificate must be
+    /// verified again.
     replaced: CancellationToken,
 }
 
