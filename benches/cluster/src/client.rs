@@ -220,12 +220,12 @@ impl Choice {
 /// Connections to all nodes of a cluster.
 #[derive(Debug)]
 pub struct Connections {
-    /// The configured number of connections to each node.
+    /// The connections, with one list per node. Each list has the configured number of connections.
     nodes: Vec<Vec<Client>>,
     /// The index of the node that receives all requests in single-node workloads. For etcd this is
     /// the leader. For kvstore it can be any node, because every node leads some shards.
     one: usize,
-    /// The node that leads each shard of kvstore.
+    /// For each kvstore shard, the index of the node that leads the shard.
     leaders: Arc<[usize]>,
 }
 

@@ -21,7 +21,7 @@ use crate::{Outcome, System};
 /// How long a process may take to stop.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Start of the search for free ports, below the ephemeral port range.
+/// The first port to try when searching for free ports. It is below the ephemeral port range.
 const PORT_MIN: u16 = 21_000;
 
 /// Number of trailing log bytes to show when a process fails.
@@ -61,7 +61,7 @@ struct Member {
 }
 
 impl Cluster {
-    /// Starts all nodes; does not wait for them.
+    /// Starts all nodes, without waiting for them to become ready.
     pub fn start(system: System, options: &Options, settings: &[String]) -> Outcome<Self> {
         let directory = options.directory.join(system.name());
         erase(&directory)?;

@@ -18,12 +18,12 @@ const SETTINGS: [&str; 2] =
 const CPU_PERCENT_BAR: f64 = 3.0;
 const RESIDENT_MIB_BAR: f64 = 120.0;
 
-/// Length of a CPU sampling window. A cluster has settled once its CPU use stops falling from one
-/// window to the next, with a tolerance of 10 % plus a few clock ticks (`WINDOW_NOISE`).
+/// Length of each interval over which CPU use is sampled. The cluster counts as idle once its CPU
+/// use stops falling between intervals, with a tolerance of 10 % plus `WINDOW_NOISE`.
 const WINDOW: Duration = Duration::from_secs(2);
 const WINDOW_NOISE: Duration = Duration::from_millis(30);
 
-/// Maximum number of windows to wait for the cluster to settle.
+/// Maximum number of sampling intervals to wait for the cluster's CPU use to stop falling.
 const WINDOWS_MAX: usize = 30;
 
 /// Measures the idle CPU and memory use of a kvstore or etcd cluster.

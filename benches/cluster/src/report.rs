@@ -196,7 +196,7 @@ impl Report {
 /// Ratios between kvstore and etcd. Above 1 favours kvstore.
 struct Ratios {
     of_medians: f64,
-    /// The lowest per-round ratio. `max` is the highest.
+    /// The lowest ratio measured in any benchmark round.
     min: f64,
     max: f64,
 }

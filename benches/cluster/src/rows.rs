@@ -118,7 +118,7 @@ pub const ROWS: [Row; 15] = [
 pub struct Figures {
     pub latencies: Histogram<u64>,
     pub time: Duration,
-    /// Total usage of all server processes.
+    /// Total CPU time and disk writes of all server processes.
     pub servers: Usage,
     /// CPU time of the busiest node.
     pub busiest_cpu: Duration,
@@ -188,7 +188,7 @@ impl Caller {
 
     async fn batch_put(&mut self, count: u32) -> Result<(), String> {
         let first = self.random.below(self.keys);
-        // Consecutive indexes map to keys that are far apart.
+        // The batch's keys are scattered over the key space, because `key` hashes each index.
         let indexes = (first..first + u64::from(count)).map(|index| index % self.keys);
         let pairs = indexes.map(|index| (key(index), value(index, &mut self.random))).collect();
         let client = self.connections.next(&key(first));

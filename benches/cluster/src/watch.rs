@@ -65,7 +65,7 @@ impl Times {
         u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// Records the arrival of the event with this value.
+    /// Records when a watch event arrived. `value` identifies the put that caused the event.
     fn note(&self, value: &[u8]) {
         let number = value.get(1..=DIGITS).and_then(|digits| std::str::from_utf8(digits).ok());
         let number = number.and_then(|digits| digits.trim().parse::<usize>().ok());

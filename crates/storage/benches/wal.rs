@@ -21,7 +21,7 @@ const BODY: [u8; 116] = [7; 116];
 const FILE_BYTES: u64 = 64 << 20;
 
 fn main() {
-    // cargo passes `--bench`.
+    // Skip flags, because cargo adds `--bench` to the arguments.
     let dir = std::env::args().skip(1).find(|argument| !argument.starts_with("--"));
     let dir =
         PathBuf::from(dir.as_deref().unwrap_or(env!("CARGO_TARGET_TMPDIR"))).join("wal-bench");

@@ -7,7 +7,7 @@ pub type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 /// durability level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
-    /// In the page cache: survives `kill -9`, not a power loss.
+    /// The write is in the OS page cache, so it survives `kill -9` but not a power loss.
     PageCache,
     /// On stable storage.
     Synced,

@@ -45,9 +45,9 @@ impl Kind {
         }
     }
 
-    /// True if the engine's durability is weaker than `class` requires. redb and sled lose some
-    /// unsynced writes when the process is killed. sled flushes with `sync_file_range`, which syncs
-    /// neither the disk's cache nor the file's metadata.
+    /// True if the engine provides less durability than the level `class` requires. Both redb and
+    /// sled lose some unsynced writes when the process is killed. In addition, sled flushes with
+    /// `sync_file_range`, which syncs neither the disk's cache nor the file's metadata.
     pub const fn promises_less(self, class: Class) -> bool {
         match class {
             Class::PageCache => matches!(self, Self::Redb | Self::Sled),

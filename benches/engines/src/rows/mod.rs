@@ -21,7 +21,7 @@ use crate::options::Options;
 pub enum Unit {
     /// Operations per second.
     Rate,
-    /// Amplification: bytes per byte of user data.
+    /// Write or space amplification: bytes written or stored per byte of user data.
     Times,
     Milliseconds,
     Mebibytes,

@@ -112,7 +112,7 @@ fn workloads(run: &mut Run<'_>) -> Outcome<()> {
 
 struct Client<'a> {
     db: &'a dyn Contestant,
-    /// The index of the next insert.
+    /// The index of the next key to insert.
     next: &'a AtomicU64,
     zipfian: &'a Zipfian,
     records: u64,

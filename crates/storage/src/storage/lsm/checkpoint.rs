@@ -80,7 +80,7 @@ pub(in crate::storage) fn open(fs: &Arc<dyn FileSystem>, directory: &Path) -> Re
     Ok(ClosedEngine::new(directory.display().to_string(), version))
 }
 
-/// Returns the names of the tables in `directory` with their uids.
+/// Returns the file name and unique id of each table of the checkpoint in `directory`.
 pub(in crate::storage) fn uids(
     fs: &dyn FileSystem,
     directory: &Path,

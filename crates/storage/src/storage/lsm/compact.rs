@@ -20,8 +20,8 @@ use super::engine::Engine;
 use super::version::Version;
 use crate::storage::{KeyRange, Result};
 
-/// A picked compaction and the version it was picked from. It counts as running until it is
-/// dropped.
+/// A compaction plan and the tree version from which it was picked. The compaction stays registered
+/// as running until this value is dropped.
 struct PickedCompaction<'a> {
     version: Arc<Version>,
     reason: CompactionReason,
@@ -166,7 +166,7 @@ impl Engine {
         Ok(Some(PickedCompaction { version, reason, choice, _turn: turn }))
     }
 
-    /// Waits for progress if another thread is running a compaction.
+    /// If another thread is running a compaction, waits until a background job signals progress.
     fn wait_for_compaction(&self) {
         let mut trouble = self.background_error.lock();
         if !self.running.lock().is_empty() && !self.is_aborted() && self.is_alive() {

@@ -28,7 +28,8 @@ use parking_lot::Mutex;
 
 use crate::storage::{Direction, KeyRange, Operation, Seqno, WriteBatch};
 
-/// Minimum number of consecutive dead keys that a scan must step over to record a deleted range.
+/// A scan caches a key range as empty only after skipping at least this many consecutive deleted or
+/// expired keys.
 pub(super) const KEYS_MIN: usize = if cfg!(test) { 2 } else { 512 };
 
 /// Maximum number of cached ranges. The ranges with the most keys are kept.
@@ -59,7 +60,7 @@ struct DeletedRange {
     /// The first seqno at which the range is known to be empty. `None` while the range is
     /// tentative, until a second scan confirms that it is empty.
     since: Option<Seqno>,
-    /// The approximate number of dead keys in the range.
+    /// The approximate number of deleted or expired keys in the range.
     keys: usize,
 }
 
@@ -90,8 +91,8 @@ impl DeletedRanges {
         self.any.store(!state.deleted_ranges.is_empty(), Ordering::Relaxed);
     }
 
-    /// Records that a scan at seqno `at` stepped over `keys` dead keys in `start..end` and found no
-    /// live key.
+    /// Records that a scan at seqno `at` found no live key in `start..end`. `keys` is the number of
+    /// deleted or expired keys that the scan skipped.
     pub(super) fn note(&self, start: &[u8], end: &[u8], at: Seqno, keys: usize) {
         let mut state = self.state.lock();
         let watched = state.announced;
@@ -160,8 +161,8 @@ impl State {
             let says_more = other.since.is_some() && deleted.since.is_none();
             let stays = says_more || !other.is_within(&deleted);
             if !stays && other.since.is_some() {
-                // The scan skipped `other` instead of stepping over its keys, so `deleted.keys`
-                // does not include them yet.
+                // Add the key count of the cached range `other`, because the scan jumped over that
+                // range without counting its keys.
                 deleted.keys += other.keys;
             }
             stays

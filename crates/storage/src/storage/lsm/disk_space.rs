@@ -17,8 +17,8 @@ use crate::util::fs::{FileSystem, Operation};
 /// table until the log is truncated.
 const DISK_BYTES_PER_BYTE: u64 = 2;
 
-/// Writes may use 1/`CREDIT_PARTS` of the unreserved free space before it is queried again. They
-/// get only a fraction because other processes use the disk too.
+/// After each free-space query, writes may use 1/`CREDIT_PARTS` of the free space above the reserve
+/// before the next query. They get only a fraction because other processes use the disk too.
 const CREDIT_PARTS: u64 = 8;
 
 /// Maximum number of disk bytes that writes may use between two free-space queries.
@@ -36,7 +36,7 @@ pub(super) struct DiskSpaceGuard {
 }
 
 impl DiskSpaceGuard {
-    /// Keeps `reserve_bytes` free.
+    /// Creates a guard that keeps `reserve_bytes` of disk space free.
     pub(super) const fn new(reserve_bytes: u64) -> Self {
         Self { reserve_bytes, credit_bytes: AtomicU64::new(0) }
     }

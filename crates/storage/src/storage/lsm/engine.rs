@@ -43,7 +43,7 @@ pub(super) struct Engine {
     pub(super) directory: Arc<TableDirectory>,
     // Internally synchronised.
     tree: ArcSwap<Tree>,
-    /// The newest write that is known to survive a power loss.
+    /// The seqno of the newest write that is known to survive a power loss.
     durable: AtomicU64,
     failure: Failure,
     aborted: AtomicBool,
@@ -140,14 +140,14 @@ impl Engine {
         Owner(self.id.0)
     }
 
-    /// Returns the current tree, for short-lived use.
+    /// Returns the current memtables and tables, as a guard that should be held only briefly.
     #[inline]
     pub(super) fn tree(&self) -> arc_swap::Guard<Arc<Tree>> {
         self.tree.load()
     }
 
-    /// Returns the current tree and read point, for short-lived use. The tree must be loaded before
-    /// the read point, see [`Tree`].
+    /// Returns the current tree, and the seqno and time at which to read it. The returned guard
+    /// should be held only briefly. [`Tree`] explains why the tree must be loaded first.
     #[inline]
     pub(super) fn pin(&self) -> (arc_swap::Guard<Arc<Tree>>, ReadPoint) {
         let tree = self.tree();
@@ -157,13 +157,13 @@ impl Engine {
         (tree, moment)
     }
 
-    /// Returns the current tree and read point, for long-lived use.
+    /// Like `pin`, but returns an `Arc`, which the caller may hold for a long time.
     pub(super) fn pin_owned(&self) -> (Arc<Tree>, ReadPoint) {
         let (tree, moment) = self.pin();
         (arc_swap::Guard::into_inner(tree), moment)
     }
 
-    /// Returns the current tree, for long-lived use.
+    /// Returns the current memtables and tables as an `Arc`, which may be held for a long time.
     pub(super) fn tree_owned(&self) -> Arc<Tree> {
         self.tree.load_full()
     }
@@ -250,8 +250,8 @@ impl Engine {
         self.notify_progress();
     }
 
-    /// Poisons the engine if a flush or compaction error cannot be retried safely. Returns the
-    /// error.
+    /// Disables further writes if the flush or compaction that failed with `error` cannot be
+    /// retried safely. Returns the error.
     pub(super) fn poison_if_fatal(&self, error: Error) -> Error {
         let error = super::shared::classify_resource_error(error);
         if !is_safe_to_retry(&error) {
@@ -297,8 +297,8 @@ mod tests {
     use crate::storage::testing::put;
     use crate::util::fs::sim::SimFileSystem;
 
-    /// Spins, because the model checker runs all its threads on one OS thread, so blocking on a
-    /// real lock would deadlock.
+    /// Spins until the engine's `switch` lock is free. Blocking on the lock would deadlock, because
+    /// the model checker runs all its threads on one OS thread.
     fn wait_until_unlocked(engine: &Engine) {
         while engine.switch.is_locked() {
             thread::yield_now();

@@ -213,8 +213,9 @@ impl EnvironmentState {
         Ok(Engine::new(id, Arc::clone(&self.shared), Arc::clone(directory), manifest))
     }
 
-    /// Stores `next` as the catalogue. If a failure may have replaced the file, the environment is
-    /// poisoned, because it is unknown which catalogue the next open will find.
+    /// Writes `next` to the catalogue file, which lists the engines. If the write fails but may
+    /// have replaced the file, all engines reject further writes, because it is unknown which list
+    /// a restart will find.
     fn store(&self, catalogue: &mut Catalogue, next: Catalogue) -> Result<()> {
         if let Err(error) = next.store(&*self.shared.fs, &self.shared.directory) {
             if !is_safe_to_retry(&error) {
@@ -423,7 +424,7 @@ impl StorageEngine for LsmEngine {
     }
 }
 
-/// A point-in-time view of an engine, which pins its own tree.
+/// A snapshot of an engine. It keeps the memtables and tables that it reads alive.
 struct LsmView {
     tree: Arc<Tree>,
     moment: ReadPoint,

@@ -60,7 +60,8 @@ pub(crate) struct TableDirectory {
     // Internally synchronised.
     next: AtomicU64,
     garbage: Mutex<Vec<FileNumber>>,
-    /// Held while garbage is deleted. Acquired before `garbage`, which readers also lock.
+    /// Held while obsolete files are deleted. Acquire this lock before the `garbage` lock, which
+    /// readers take too.
     removing: Mutex<()>,
     /// Files that the manifest did not reference when it was opened.
     orphans: Mutex<Vec<String>>,
@@ -102,7 +103,7 @@ impl TableDirectory {
         self.path.join(number.table_name())
     }
 
-    /// Returns a number for a new file, and a uid in case the file is a table.
+    /// Allocates a file number and a unique table id. The id is only needed if the file is a table.
     pub(crate) fn allocate(&self) -> (FileNumber, TableUid) {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let uid = xxh3_64_with_seed(&number.to_le_bytes(), self.uid_seed);
@@ -121,9 +122,9 @@ impl TableDirectory {
             .map_err(|error| classify_resource_error(Error::io(Operation::Sync, &self.path, error)))
     }
 
-    /// Deletes garbage files and returns their count, after waiting for any concurrent call. A file
-    /// that cannot be deleted is retried by the next call, or treated as an orphan by the next
-    /// open.
+    /// Deletes the files of obsolete tables and returns how many were deleted. Waits for any
+    /// concurrent call first. If a deletion fails, the next call retries it, or the file is removed
+    /// when the engine is reopened.
     pub(crate) fn remove_garbage(&self) -> Result<usize> {
         let _removing = self.removing.lock();
         let garbage = std::mem::take(&mut *self.garbage.lock());

@@ -28,9 +28,9 @@ impl Engine {
         flushed.inspect(|()| _ = self.directory.remove_garbage())
     }
 
-    /// Durably flushes all writes so far, and no later writes. Calls `taken` as soon as the set of
-    /// writes is fixed, before any table is written. Returns the version that contains exactly
-    /// these writes.
+    /// Durably flushes all writes so far, and no later writes. Invokes the callback `taken` as soon
+    /// as the set of writes is fixed, before any table is written. Returns the tree version that
+    /// contains exactly these writes.
     pub(super) fn flush_at(&self, taken: &mut dyn FnMut()) -> Result<Arc<Version>> {
         self.check_alive()?;
         // The lock keeps other flushes from adding later writes to the version.

@@ -119,8 +119,8 @@ impl Inspection {
         Ok(self.engines()?.iter().map(ClosedEngine::figures).collect())
     }
 
-    /// Calls `visit` for each live entry, engine by engine and in key order, with the engine's name
-    /// and clock. Stops at the first error from `visit`.
+    /// Calls `visit` for each live entry, engine by engine and in key order. Also passes the
+    /// engine's name and the time it uses for TTL checks. Stops at the first error from `visit`.
     pub fn dump<E: From<Error>>(
         &self,
         mut visit: impl FnMut(&str, Timestamp, EntryRef<'_>) -> Result<(), E>,
@@ -214,7 +214,7 @@ impl Inspection {
         checkpoint::write(&*self.fs, directory, &files, &version)
     }
 
-    /// Returns `None` if there is no log.
+    /// Calls `visit` for each record of the write-ahead log. Returns `None` if there is no log.
     fn read_log(
         &self,
         mut visit: impl FnMut(&Path, RecordRef<'_>) -> Result<()>,

@@ -55,13 +55,13 @@ impl Kind {
 pub(crate) struct Ordinal(u64);
 
 impl Ordinal {
-    /// Before every entry of its user key; the same as [`Self::seek`] at the largest seqno.
+    /// Sorts before every version of a user key. Equal to [`Self::seek`] at the largest seqno.
     pub(crate) const FIRST: Self = Self(0);
 
-    /// After every entry of its user key.
+    /// Sorts after every version of a user key.
     pub(crate) const LAST: Self = Self(u64::MAX);
 
-    /// Returns the ordinal of a write.
+    /// Packs a write's seqno and kind into a value that sorts newer writes first.
     pub(crate) const fn new(seqno: Seqno, kind: Kind) -> Self {
         assert!(seqno.0 <= SEQNO_MAX.0, "a sequence number has 56 bits");
         Self::from_packed(seqno.0 << 8 | kind as u64)
@@ -73,12 +73,12 @@ impl Ordinal {
         Self::from_packed(seqno.0 << 8 | 0xff)
     }
 
-    /// From `seqno << 8 | kind`.
+    /// Creates an ordinal from a seqno and kind that are packed as `seqno << 8 | kind`.
     pub(crate) const fn from_packed(packed: u64) -> Self {
         Self(!packed)
     }
 
-    /// `seqno << 8 | kind`.
+    /// Returns the seqno and kind, packed as `seqno << 8 | kind`.
     pub(crate) const fn packed(self) -> u64 {
         !self.0
     }

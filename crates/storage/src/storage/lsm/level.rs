@@ -59,8 +59,8 @@ pub(crate) struct Level {
     deletes_ranges: bool,
     /// The common prefix of the tables' largest keys.
     prefix: Vec<u8>,
-    /// The 8 bytes after `prefix` of each table's largest key. Binary search uses this array to
-    /// avoid chasing pointers to a table and its key at each step.
+    /// For each table, the first 8 bytes of its largest key after removing the common prefix.
+    /// Binary search uses this array to avoid chasing pointers to a table and its key at each step.
     heads: Vec<u64>,
 }
 

@@ -47,7 +47,7 @@ impl Source {
         }
     }
 
-    /// Key and ordinal of the entry, without its value.
+    /// Returns the current entry's user key and its packed seqno and kind, without the value.
     #[inline]
     fn key(&self) -> Option<(&[u8], Ordinal)> {
         match self {
@@ -290,7 +290,7 @@ impl Merge {
             return;
         };
         if self.order.len() == 1 {
-            // The only remaining source is never compared, so its prefix need not be updated.
+            // Do not update the cached key prefix, because no other source is left to compare with.
             return;
         }
         let moved = PositionedSource { head: KeyPrefix::of(key), source };

@@ -260,8 +260,8 @@ mod tests {
         }
         let (_, opened) = open_files.stats();
         read(&*hot);
-        // The first evictions happen while all reference bits are still set, and may close the hot
-        // file.
+        // Allow two extra opens. The first evictions may close the frequently read file, because
+        // all files are still marked as recently used.
         assert!(opened <= 50 + 2, "{opened} times for 50 files");
         assert_eq!(open_files.stats().1, opened, "the hot file is still open");
     }

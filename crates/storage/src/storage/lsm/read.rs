@@ -11,8 +11,7 @@ use super::memtable::{Memtable, ReadPoint};
 use super::tree::Tree;
 use crate::storage::{EntryRef, Result, Seqno};
 
-/// Calls `visit` with the entry for `key` at the read point `moment`. Returns whether the key
-/// exists.
+/// Calls `visit` with the entry for `key` in the given snapshot. Returns whether the key exists.
 pub(super) fn get(
     tree: &Tree,
     moment: ReadPoint,
@@ -45,8 +44,8 @@ pub(super) fn get(
     Ok(false)
 }
 
-/// True if `entry` is live at `moment`. `covered` is the seqno of the newest range deletion that
-/// covers the key.
+/// True if `entry` is neither deleted nor expired in the given snapshot. `covered` is the seqno of
+/// the newest range deletion that covers the key.
 #[inline]
 pub(super) fn is_visible(
     entry: &InternalEntry<'_>,

@@ -39,8 +39,8 @@ use crate::wal::{RecordRef, Wal};
 /// Name of the directory of the log.
 pub(super) const LOG_DIRECTORY: &str = "wal";
 
-/// Log replay checks total memtable memory each time it has replayed 1/`BUDGET_CHECKS` of the
-/// memory limit.
+/// Sets how often log replay checks the memory use of all memtables. The number of bytes replayed
+/// between two checks is the memory limit divided by this value.
 const BUDGET_CHECKS: usize = 64;
 
 type Engines = BTreeMap<EngineId, Arc<Engine>>;
@@ -48,7 +48,8 @@ type Engines = BTreeMap<EngineId, Arc<Engine>>;
 /// Engines that could not be opened, with their corruption errors.
 pub(super) type CorruptEngines = BTreeMap<EngineId, Error>;
 
-/// Reads or creates the catalogue (step 1). The directory must be locked.
+/// Reads or creates the catalogue, which lists the engines. The directory must be locked. This is
+/// step 1 in the module documentation.
 pub(super) fn open_catalogue(shared: &Shared) -> Result<Catalogue> {
     let (fs, directory) = (&*shared.fs, &shared.directory);
     if let Some(catalogue) = Catalogue::open(fs, directory)? {
@@ -72,7 +73,7 @@ pub(super) fn open_catalogue(shared: &Shared) -> Result<Catalogue> {
     Ok(catalogue)
 }
 
-/// Deletes engine directories that are not in the catalogue (step 6).
+/// Deletes engine directories that are not in the catalogue (step 6 in the module documentation).
 fn erase_strays(shared: &Shared, catalogue: &Catalogue) -> Result<()> {
     let (fs, directory) = (&*shared.fs, &shared.directory);
     let names = fs.list(directory).map_err(|error| Error::io(Operation::List, directory, error))?;
@@ -90,7 +91,8 @@ fn erase_strays(shared: &Shared, catalogue: &Catalogue) -> Result<()> {
     Ok(())
 }
 
-/// Opens all engines and replays the log (steps 2 to 6). Returns the corrupt engines.
+/// Opens all engines and replays the log (steps 2 to 6 in the module documentation). Returns the
+/// corrupt engines.
 pub(super) fn open_engines(shared: &Arc<Shared>, catalogue: &Catalogue) -> Result<CorruptEngines> {
     let (mut engines, mut damaged) = (Engines::new(), CorruptEngines::new());
     for &id in catalogue.engines().values() {
@@ -108,8 +110,8 @@ pub(super) fn open_engines(shared: &Arc<Shared>, catalogue: &Catalogue) -> Resul
         if shared.options.log {
             shared.log.set(log).expect("the log is opened once");
         } else {
-            // The log is disabled now but was enabled earlier. Flush its records so that none is
-            // lost, then release them.
+            // The write-ahead log is disabled, but an earlier run left records in it. Flush the
+            // replayed writes to tables so that none is lost, then let the log discard them.
             for engine in engines.values() {
                 engine.flush()?;
                 log.release_all(engine.owner());
@@ -196,7 +198,7 @@ fn replay(
 }
 
 impl Engine {
-    /// Replays one log record (step 3).
+    /// Replays one log record (step 3 in the module documentation).
     fn replay(&self, path: &Path, record: &RecordRef<'_>) -> Result<()> {
         let newest = self.writer.lock().last;
         let Some(LoggedBatch { first, last, batch }) = LoggedBatch::after(newest, path, record)?

@@ -43,25 +43,25 @@ impl Deletions {
 
 /// A scan in progress. The guard `G` keeps the engine open.
 pub(super) struct TreeScan<G> {
-    /// The merge iterator over the current piece (the subrange up to the next known deleted range).
+    /// The merge iterator. It stops at the next key range that is known to have no live keys.
     merge: Option<Merge>,
     deletions: Vec<Deletions>,
-    /// The start key and optional end key of the range that is left to scan after skipping the next
-    /// known deleted range.
+    /// The key range (start, optional end) at which the scan resumes after it skips the next range
+    /// that is known to be empty.
     left: Option<(Vec<u8>, Option<Vec<u8>>)>,
     moment: ReadPoint,
     direction: Direction,
     /// Forward scans: true if the merge's current entry has already been returned.
     current_returned: bool,
-    /// In a reverse scan, the key whose versions are being examined. In a forward scan, a recent
-    /// key in a long run of deleted or expired keys, used as the end of the deleted range to
-    /// record.
+    /// In a reverse scan, the key whose versions are being examined. A forward scan periodically
+    /// saves its position here while it skips deleted or expired keys, so that it can cache the
+    /// range up to this key as empty.
     key: Vec<u8>,
     /// Reverse scans: the value of the newest version of `key` so far.
     value: Vec<u8>,
     expires_at: Option<Timestamp>,
-    /// In a forward scan, `passed` counts the consecutive deleted or expired keys that were
-    /// skipped, and `passed_from` is the start key of the deleted range to record for them.
+    /// Number of consecutive deleted or expired keys that a forward scan has skipped. If there are
+    /// enough, the scan caches the range that starts at `passed_from` as empty.
     passed: usize,
     passed_from: Vec<u8>,
     tree: Arc<Tree>,
@@ -69,7 +69,7 @@ pub(super) struct TreeScan<G> {
 }
 
 impl<G> TreeScan<G> {
-    /// Scans the entries of `range` in `tree` at `moment`.
+    /// Starts a scan of `range` in `tree`, reading at the given snapshot.
     pub(super) fn new(
         tree: Arc<Tree>,
         moment: ReadPoint,
@@ -96,8 +96,8 @@ impl<G> TreeScan<G> {
         Ok(scan)
     }
 
-    /// Starts scanning `range` up to the first known deleted range, and saves the part beyond that
-    /// deleted range in `left`.
+    /// Starts scanning `range`, up to the first subrange that is known to be empty. Saves the part
+    /// beyond that subrange in `self.left`.
     fn start(&mut self, range: KeyRange<'_>) -> Result<()> {
         let deleted = self.tree.deleted_ranges.first_in(range, self.direction, self.moment.seqno);
         let (piece, left) = match &deleted {
@@ -138,9 +138,9 @@ impl<G> TreeScan<G> {
             }
             if !self.next_piece()? {
                 if self.passed >= KEYS_MIN {
-                    // The scan found no live key after the dead keys, so end the deleted range just
-                    // after the last dead key that was saved. Appending a zero byte gives that
-                    // exclusive bound.
+                    // The scan ended in a long run of deleted or expired keys. Cache that run as an
+                    // empty range, up to and including `self.key`. Appending a zero byte turns the
+                    // key into an exclusive end bound.
                     self.key.push(0);
                     let Self { key, passed_from, passed, moment, .. } = self;
                     self.tree.deleted_ranges.note(passed_from, key, moment.seqno, *passed);
@@ -262,8 +262,8 @@ fn is_shown(entry: &InternalEntry<'_>, deletions: &[Deletions], moment: ReadPoin
     is_visible(entry, deletions.iter().filter_map(covering).max(), moment)
 }
 
-/// Returns a merge over all entries of `tree`, including dead ones. The tree must outlive the
-/// merge.
+/// Returns a merge iterator over all entries of `tree`, including overwritten, deleted and expired
+/// entries. The tree must outlive the iterator.
 pub(super) fn merge_of(tree: &Tree) -> Result<Merge> {
     let (sources, _) = sources(tree, KeyRange::ALL, None)?;
     Merge::start(sources, Direction::Forward)

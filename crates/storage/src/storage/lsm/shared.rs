@@ -66,7 +66,7 @@ impl Shared {
         }
     }
 
-    /// Returns a pseudo-random seed that differs for each call and each open.
+    /// Returns a pseudo-random seed that differs for each call, and across restarts.
     pub(super) fn seed(&self) -> u64 {
         let number = self.seeds.fetch_add(1, Ordering::Relaxed);
         xxh3_64_with_seed(&number.to_le_bytes(), self.options.seed)
@@ -82,7 +82,8 @@ impl Shared {
         self.log.get()
     }
 
-    /// Converts a log error that occurred before the batch was applied, so the write had no effect.
+    /// Converts a WAL error into an engine error, for a batch that was not applied yet. Such a
+    /// write had no effect.
     pub(super) fn refused(&self, error: wal::Error) -> Error {
         if let wal::Error::Poisoned { .. } = &error {
             let cause = error.to_string();
@@ -92,8 +93,8 @@ impl Shared {
         from_log(error)
     }
 
-    /// Converts a log error that occurred after the batch was applied, so the write may or may not
-    /// survive a crash.
+    /// Converts a WAL error into an engine error, for a batch that was already applied to the
+    /// memtable. Such a write may or may not survive a crash.
     pub(super) fn in_doubt(&self, error: wal::Error) -> Error {
         if let wal::Error::Poisoned { operation, path, source } = error {
             let cause = Error::Io { operation, path, source };

@@ -14,7 +14,7 @@ pub(crate) struct Allocations {
     pub(crate) largest_bytes: usize,
 }
 
-/// Runs `what`, and returns what this thread has allocated meanwhile.
+/// Runs the closure, and returns its result and the allocations that it made on this thread.
 pub(crate) fn allocations<R>(what: impl FnOnce() -> R) -> (R, Allocations) {
     COUNTED.set(Allocations::default());
     let result = what();

@@ -47,7 +47,7 @@ impl Tree {
         std::iter::once(&self.active).chain(self.sealed.iter().map(|sealed| &sealed.memtable))
     }
 
-    /// Returns the seqno and clock of the newest batch that is visible to readers.
+    /// Returns the newest seqno that readers can see, and the time that they use for TTL checks.
     #[inline]
     pub(super) fn read_point(&self) -> ReadPoint {
         self.active.read_point()

@@ -35,15 +35,15 @@ pub(crate) const LAST_LEVEL: usize = LEVELS - 1;
 pub(crate) struct FlushPoint {
     /// All writes up to and including this seqno are in tables, and no later writes are.
     pub(crate) seqno: Seqno,
-    /// The engine's clock after the last flushed write. Compaction must not use a later time to
-    /// decide which entries have expired, because a crash may lose the tail of the log and set the
-    /// clock back. Entries dropped as expired would then be wrongly missing.
+    /// The time used for TTL checks, as of the last flushed write. Compaction must not use a later
+    /// time, because a crash may lose the tail of the log and set the engine's time back. Entries
+    /// dropped as expired would then be wrongly missing.
     pub(crate) clock: Timestamp,
     /// The engine needs no log records before this position.
     pub(crate) log: Position,
 }
 
-/// An immutable set of tables, arranged in levels, and its flush point.
+/// An immutable set of tables, arranged in levels, with a record of which writes were flushed.
 #[derive(Debug, Default)]
 pub(crate) struct Version {
     levels: [Arc<Level>; LEVELS],
@@ -69,7 +69,7 @@ pub(crate) struct VersionEdit {
     pub(crate) added: Vec<AddedTable>,
     /// Level and file number of each removed table.
     pub(crate) removed: Vec<(usize, FileNumber)>,
-    /// The new flush point, if it changes.
+    /// The engine's new flush progress, or `None` if the edit does not change it.
     pub(crate) flushed: Option<FlushPoint>,
 }
 
@@ -92,7 +92,7 @@ impl Version {
         &self.levels[number]
     }
 
-    /// Returns the flush point.
+    /// Returns how far the engine's writes have been flushed to tables.
     pub(crate) const fn flushed(&self) -> FlushPoint {
         self.flushed
     }

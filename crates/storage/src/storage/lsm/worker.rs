@@ -36,7 +36,7 @@ enum Job {
     Compact,
 }
 
-/// The jobs that a thread takes.
+/// The kinds of job that a background thread runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum WorkerRole {
     Flushes,

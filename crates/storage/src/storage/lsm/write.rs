@@ -13,8 +13,8 @@ use crate::storage::{Durability, Error, Result, Seqno, WriteBatch};
 use crate::util::blocking::may_block;
 use crate::wal::{Level, Position};
 
-/// Overwritten versions and reserved (metadata) keys may use up to 1/`COLD_PARTS_MIN` of the total
-/// memtable memory limit before they trigger a flush.
+/// A flush is triggered when rarely read entries exceed 1/`COLD_PARTS_MIN` of the memory limit for
+/// all memtables. Such entries are overwritten versions and reserved (metadata) keys.
 const COLD_PARTS_MIN: usize = 12;
 
 impl Engine {
@@ -74,8 +74,8 @@ impl Engine {
         tree.deleted_ranges.begin(batch, batch.last_seqno(first));
         let last = tree.active.apply(first, batch).seqno;
         (writer.last, writer.position) = (last, position.or(writer.position));
-        // Check the budgets only when the memtable has allocated memory. This is rare, because
-        // memtables allocate in large chunks.
+        // Check the memory and log size limits only when the memtable has allocated more memory.
+        // This is rare, because memtables allocate in large chunks.
         if tree.active.memory_bytes() > memory_bytes {
             self.enforce_budgets();
         }

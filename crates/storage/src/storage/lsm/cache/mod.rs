@@ -48,8 +48,8 @@ use super::table::Lookups;
 /// A block larger than the budget divided by this number is not cached.
 const BLOCK_PARTS_MIN: usize = 4;
 
-/// Cached blocks may always use at least 1/`FLOOR_PARTS` of the cache's capacity, regardless of how
-/// much memory open tables hold.
+/// At least 1/`FLOOR_PARTS` of the cache's capacity is always available for blocks, even if the
+/// metadata of open tables takes more than the remaining capacity.
 const FLOOR_PARTS: usize = 4;
 
 /// An S3-FIFO cache for the blocks of all open tables.

@@ -8,8 +8,8 @@ use std::sync::Weak;
 /// 1/`SMALL_PARTS` of the capacity.
 const SMALL_PARTS: usize = 10;
 
-/// Queue items of closed tables are purged once there are more than this many, and they make up
-/// more than half of all queue items.
+/// Closing a table leaves stale items in the eviction queues. They are purged once their count
+/// exceeds both this threshold and half of all queue items.
 const STALE_MIN: usize = 1024;
 
 /// The interface through which eviction accesses one table's cached blocks. Its methods are called
@@ -71,22 +71,23 @@ impl Queues {
         self.evictions
     }
 
-    /// Returns the current eviction number, a wrapping logical clock. It is never zero, because
-    /// zero means "never evicted".
+    /// Returns the eviction counter, which serves as a wrapping logical clock. The counter is never
+    /// zero, because zero marks a block that was never evicted.
     fn now(&self) -> u32 {
         u32::try_from(self.evictions & 0x7fff_ffff).expect("31 bits") | 1 << 31
     }
 
-    /// True if eviction number `then` is among the last N evictions, where N is the number of
-    /// blocks in the main queue. This replaces S3-FIFO's ghost queue.
+    /// True if a block was among the last N blocks evicted, where N is the number of blocks in the
+    /// main queue. `then` is the value of the eviction counter when the block was evicted. This
+    /// check replaces S3-FIFO's ghost queue.
     pub(super) fn evicted_recently(&self, then: u32) -> bool {
         self.is_within(then, self.main.len())
     }
 
-    /// Decides whether to admit a block of size `bytes` that was last evicted or rejected at
-    /// eviction number `then`. The block is admitted if it fits, or if `then` is among the last N
-    /// evictions, where N is the number of cached blocks. A rejection counts as an eviction, and
-    /// its eviction number is returned as the error.
+    /// Decides whether to cache a block of size `bytes`. The block is admitted if it fits, or if it
+    /// was evicted or rejected within the last N evictions, where N is the number of cached blocks.
+    /// `then` is the value of the eviction counter at that eviction or rejection. A new rejection
+    /// counts as an eviction, and returns the counter's value as the error.
     pub(super) fn admit(
         &mut self,
         then: u32,
@@ -105,7 +106,7 @@ impl Queues {
         then != 0 && (ago as usize) <= evictions
     }
 
-    /// Queues a block that was put into its slot.
+    /// Adds a newly cached block to an eviction queue.
     pub(super) fn push(&mut self, queue: Queue, owner: Weak<dyn Owner>, index: u32, bytes: usize) {
         let item = Item { owner, index, bytes };
         match queue {

@@ -24,7 +24,7 @@ pub(super) const BLOCK_OVERHEAD_BYTES: usize = 64;
 /// Selects the S3-FIFO queue that a newly cached block enters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Priority {
-    /// The small queue: the block must be accessed again to stay cached.
+    /// The block enters S3-FIFO's small queue, and must be accessed again to stay cached.
     Data,
     /// The block enters the main queue with the maximum access count. Used for filter and index
     /// blocks, because each of them serves many keys.
@@ -77,7 +77,7 @@ type SharedRead<T> = OnceLock<Result<Arc<CachedBlock<T>>>>;
 #[derive(Debug)]
 struct Inner<T> {
     slots: Box<[Slot<T>]>,
-    // Written under the lock of the queues.
+    // The fields below are only modified while the eviction queues are locked.
     closed: AtomicBool,
     small_bytes: AtomicUsize,
     main_bytes: AtomicUsize,
@@ -145,7 +145,8 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
         }
         let shared = self.join(index);
         let load = || {
-            // Another read may have completed between the slot check and `join`.
+            // Check the cache again, because another thread may have loaded the block since the
+            // first check.
             if let Some(block) = self.get_owned(index) {
                 return Ok(block);
             }
@@ -184,8 +185,8 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
         shared
     }
 
-    /// Removes the read from the in-flight list, unless another thread already has. A later read of
-    /// the same block is not affected.
+    /// Removes `shared` from the list of in-flight reads, if it is still listed. A newer read of
+    /// the same block stays in the list.
     fn leave(&self, index: u32, shared: &Arc<SharedRead<T>>) {
         let mut reads = self.reads.lock();
         let same = |(number, other): &(u32, Arc<SharedRead<T>>)| {

@@ -31,7 +31,8 @@ pub struct PacerOptions {
     pub debt_soft_bytes: u64,
     /// Compaction debt at which writes are throttled to `rate_min`. Default 64 GiB.
     pub debt_hard_bytes: u64,
-    /// Sealed memtables at which writes stop. More than one slows writes down. Default 4.
+    /// Writes stop when this many memtables are waiting to be flushed, and are slowed down when
+    /// more than one is waiting. Default 4.
     pub sealed_stop: usize,
     /// Write rate in bytes per second when throttling begins. Default 512 MiB.
     pub rate_max: u64,
@@ -61,7 +62,7 @@ pub(crate) struct Load {
     pub(crate) l0_tables: usize,
     /// Pending compaction bytes, as estimated by the picker's `debt_bytes`.
     pub(crate) debt_bytes: u64,
-    /// Sealed memtables that are not flushed.
+    /// Number of immutable memtables that are waiting to be flushed.
     pub(crate) sealed: usize,
 }
 
@@ -91,9 +92,9 @@ pub(crate) enum Admission {
 /// Cumulative write stall statistics for one cause.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Stalls {
-    /// Writes that had to wait.
+    /// Number of writes that were delayed.
     pub(crate) delays: u64,
-    /// Total time of these delays.
+    /// Total time for which writes were delayed.
     pub(crate) delayed: Duration,
     /// Times a write was stopped.
     pub(crate) stops: u64,
@@ -240,7 +241,7 @@ impl PacerOptions {
     }
 }
 
-/// Returns how long `bytes` bytes take at `rate`.
+/// Returns the time needed to write `bytes` bytes at `rate` bytes per second.
 fn duration_of(bytes: u64, rate: u64) -> Duration {
     let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(rate.max(1));
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
@@ -305,7 +306,7 @@ mod tests {
     #[test]
     fn small_writes_wait_together() {
         let pacer = pacer(l0(20));
-        // 2 MiB a second: 20 bytes take some 10 us.
+        // At 2 MiB per second, each 20-byte write adds about 10 microseconds of delay.
         let admitted = (0..300).map(|_| pacer.admit(20, || Duration::ZERO));
         let at_once = admitted.take_while(|admission| *admission == Admission::Now).count();
         assert!((100..110).contains(&at_once), "{at_once}");
@@ -321,7 +322,7 @@ mod tests {
         let pacer = pacer(Load::default());
         for (cause, load) in loads {
             pacer.report(load);
-            // The following write has to wait for these bytes.
+            // This large write delays the next write.
             pacer.admit(1000 * MIB, || Duration::ZERO);
             let before = pacer.stalls(cause).delays;
             assert!(matches!(pacer.admit(1, || Duration::ZERO), Admission::After(_)), "{cause:?}");

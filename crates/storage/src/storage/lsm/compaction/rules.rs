@@ -53,34 +53,34 @@ impl Stripe {
 }
 
 impl Readers {
-    /// Combines the read points of open views, in any order, with the latest read point, whose
-    /// clock is `clock`. `clock` must be the clock of the flushed writes, see
-    /// [`FlushPoint::clock`](crate::storage::lsm::version::FlushPoint). An older view never has a
-    /// later clock than a newer view.
+    /// Collects the snapshots to preserve: those in `views`, in any order, and the latest state.
+    /// `clock` is the time used for TTL checks of the latest state. It must be the time of the last
+    /// flushed write, see [`FlushPoint::clock`](crate::storage::lsm::version::FlushPoint). An older
+    /// snapshot never checks TTLs at a later time than a newer snapshot.
     pub(crate) fn new(views: &[ReadPoint], clock: Timestamp) -> Self {
-        // Never expire entries by a time later than that of the last flushed write. A view's clock
-        // may come from unflushed log records, and a crash that loses them sets the clock back.
+        // Cap the time used for TTL checks at the time of the last flushed write. A later time
+        // comes from unflushed log records, and the engine's time moves back if a crash loses them.
         let view = |view: &ReadPoint| ReadPoint { clock: view.clock.min(clock), ..*view };
         let mut moments: Vec<_> = views.iter().map(view).collect();
         moments.push(ReadPoint { seqno: SEQNO_MAX, clock });
-        // If several snapshots have the same seqno, keep the snapshot with the earliest clock,
-        // because the fewest entries have expired for it.
+        // Snapshots with the same seqno differ only in the time at which they check TTLs. Keep the
+        // snapshot with the earliest time, because it sees every entry that the other ones see.
         moments.sort_unstable_by_key(|moment| (moment.seqno, moment.clock));
         moments.dedup_by_key(|moment| moment.seqno);
         Self { moments }
     }
 
-    /// Returns the oldest read point.
+    /// Returns the oldest snapshot that the compaction must preserve.
     pub(crate) fn oldest(&self) -> ReadPoint {
         self.moments[0]
     }
 
-    /// Returns the read point that sees all writes.
+    /// Returns the snapshot of the latest state, which sees all writes.
     pub(crate) fn present(&self) -> ReadPoint {
         self.moments[self.moments.len() - 1]
     }
 
-    /// True if some reader's seqno is at least `from` but below `hiding`.
+    /// True if any snapshot has a seqno in the range `from..hiding`.
     pub(crate) fn any_between(&self, from: Seqno, hiding: Seqno) -> bool {
         self.stripe(from) != self.stripe(hiding)
     }
@@ -89,7 +89,7 @@ impl Readers {
         Stripe(self.moments.partition_point(|moment| moment.seqno < seqno))
     }
 
-    /// True if every reader that sees this version finds it expired.
+    /// True if `entry` has expired for every snapshot that includes it.
     fn is_expired(&self, stripe: Stripe, entry: &InternalEntry<'_>) -> bool {
         entry.expires_at.is_some_and(|expires_at| expires_at <= self.moments[stripe.0].clock)
     }
@@ -118,7 +118,8 @@ pub(crate) struct KeyRules<'a> {
     covering: &'a [Seqno],
     /// True if no deeper level can contain the key.
     is_last: bool,
-    /// The snapshot stripe of the key's last visited version. Versions are visited newest first.
+    /// Identifies the oldest snapshot that includes the previously visited version of the key.
+    /// Versions are visited newest first.
     newer: Option<Stripe>,
 }
 
@@ -135,8 +136,8 @@ impl<'a> KeyRules<'a> {
         let has_newer = self.newer.replace(stripe) == Some(stripe);
         let newer_deletions = self.covering.partition_point(|&deletion| deletion > entry.seqno);
         let (newer, older) = self.covering.split_at(newer_deletions);
-        // A newer range deletion hides this version from all readers if no snapshot lies between
-        // the two. Checking the oldest such deletion is enough, because its seqno is closest.
+        // Drop this version if a newer range deletion covers it and no snapshot was taken between
+        // the two writes. Only the first deletion after this version needs to be checked.
         if has_newer || newer.last().is_some_and(|&seqno| self.readers.stripe(seqno) == stripe) {
             return None;
         }
@@ -229,18 +230,19 @@ mod tests {
             (&[(8, 0)], 0, "9- 7=", &[], LAST, "9- 0="),
             (&[(8, 0)], 0, "9- 7-", &[], LAST, "9-"),
             (&[(6, 0)], 0, "9- 7=", &[], LAST, "9-"),
-            // Expired values become tombstones, and are dropped under the same conditions.
+            // Expired values become tombstones, which are then dropped like any other tombstone.
             (&[], 50, "9=@50 7=", &[], DEEPER, "9-"),
             (&[], 49, "9=@50 7=", &[], DEEPER, "9=@50"),
             (&[], 50, "9=@50 7=", &[], LAST, ""),
             (&[], 49, "9=@50 7=", &[], LAST, "0=@50"),
-            // An entry that has expired by now is still live for a view with an older clock.
+            // An expired entry is kept for a snapshot that was taken before the entry expired.
             (&[(9, 40)], 60, "9=@50 7=", &[], LAST, "0=@50"),
             (&[(9, 50)], 60, "9=@50 7=", &[], LAST, ""),
             (&[(8, 40)], 60, "9=@50 7=@50", &[], LAST, "9- 0=@50"),
-            // If two views have the same seqno, the earlier clock decides what has expired.
+            // If two snapshots have the same seqno, TTLs are checked at the earlier snapshot's
+            // time.
             (&[(9, 55), (9, 40)], 60, "9=@50", &[], LAST, "0=@50"),
-            // A view's clock is clamped to the flushed clock.
+            // TTLs are never checked at a time later than that of the last flushed write.
             (&[(9, 70)], 40, "9=@50", &[], DEEPER, "9=@50"),
             // Range deletions shadow older versions, unless a view lies between them.
             (&[], 0, "9= 7=", &[8], DEEPER, "9="),
@@ -311,9 +313,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(4000))]
 
-        /// Compaction must not change what any view reads, or what a read of the latest state
-        /// returns at any later clock. This must also hold when a deeper level has an older write
-        /// to the key.
+        /// Compaction must not change what any snapshot reads, or what a read of the latest state
+        /// returns at any later time. This must also hold when a deeper level has an older write to
+        /// the key.
         #[test]
         fn every_reader_sees_the_same_as_before(
             writes in proptest::collection::vec((write(), 1..3u64), 0..12),
@@ -321,7 +323,7 @@ mod tests {
             clock in 50..100u64,
             deeper in proptest::option::of(proptest::option::of(0..100u64)),
         ) {
-            // Later views have later clocks.
+            // Sort the times used for TTL checks, so that newer snapshots get later times.
             let mut clocks: Vec<_> = views.iter().map(|view| view.1.min(clock)).collect();
             clocks.sort_unstable();
             views.sort_unstable();

@@ -35,13 +35,13 @@ pub struct EngineStats {
     pub newest: Seqno,
     /// The last flushed seqno. Log records up to this seqno are not needed.
     pub flushed: Seqno,
-    /// The clock that reads use for expiry.
+    /// The time against which reads check whether a key has expired.
     pub clock: Timestamp,
     /// Estimated number of live keys, excluding reserved keys.
     pub keys: u64,
     /// Total size of the tables.
     pub table_bytes: u64,
-    /// Entries that are in the log only.
+    /// Number of entries that are in the write-ahead log but not yet in a table.
     pub log_entries: u64,
     /// The levels that have tables.
     pub levels: Vec<LevelStats>,

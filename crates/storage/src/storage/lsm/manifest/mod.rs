@@ -62,11 +62,12 @@ use crate::util::fs::{File, Operation, is_disk_full, replace_file};
 /// Name of the file that names the manifest in use.
 pub(super) const CURRENT: &str = "CURRENT";
 
-/// A manifest smaller than this is never replaced by a new file with a fresh snapshot. The limit is
-/// small in tests, so that they exercise this rollover.
+/// Minimum size at which the manifest is rolled over, that is, replaced by a new file with a
+/// snapshot of the current tree. Small in tests, so that they exercise the rollover.
 const REWRITE_BYTES_MIN: u64 = if cfg!(test) { 1 << 10 } else { 64 << 10 };
 
-/// The manifest is rolled over when it is this many times as large as its snapshot.
+/// A new manifest file is started when the current file grows to this many times the size of its
+/// initial snapshot.
 const REWRITE_FACTOR: u64 = 4;
 
 /// Maximum number of tables per snapshot record.
@@ -252,8 +253,8 @@ impl CurrentFile {
         Ok(())
     }
 
-    /// Writes a sync mark, an empty record which shows recovery that all earlier records were
-    /// synced.
+    /// Appends an empty record (a sync mark). If recovery finds this record, all earlier records
+    /// are known to have been synced.
     fn mark(&mut self, path: &Path) -> Result<()> {
         let mut bytes = Vec::new();
         put(&mut bytes, self.number, self.end, &[]);

@@ -14,7 +14,7 @@ use crate::storage::lsm::version::{AddedTable, FlushPoint, Version, VersionEdit}
 use crate::storage::{Error, Result};
 use crate::util::fs::{Operation, read_file, write_again};
 
-/// Larger files are rejected without being read.
+/// Maximum size of a manifest file. A larger file is rejected without being read.
 const MANIFEST_BYTES_MAX: u64 = 4 << 30;
 
 /// Largest size of `CURRENT`.
@@ -115,7 +115,8 @@ fn replay(
         let edit = edit::decode(body).map_err(|why| (at, why))?;
         tree.apply(edit).map_err(|why| (at, why))?;
     }
-    // Overlapping tables are only detected here, so the error cannot point to the responsible edit.
+    // Tables are checked for overlaps only after all edits have been read, so an error cannot
+    // identify the edit that caused the overlap.
     let (version, _) =
         Version::default().apply(&tree.into_edit(), directory).map_err(|why| (records.end, why))?;
     Ok(version)

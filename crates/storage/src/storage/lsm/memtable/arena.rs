@@ -55,7 +55,7 @@ impl ArenaOffset {
 #[derive(Debug)]
 pub(super) struct Arena {
     chunks: [OnceLock<Chunk>; CHUNKS],
-    /// The first unallocated word.
+    /// The offset, in 8-byte words, at which the unallocated memory starts.
     next: AtomicU64,
     used_bytes: AtomicUsize,
 }
@@ -128,8 +128,8 @@ const fn locate(word: u64) -> (usize, usize) {
     (chunk, (word - chunk_words(chunk)) as usize)
 }
 
-/// Returns the first word at or after `next` where `words` words fit without crossing a chunk
-/// boundary.
+/// Returns the first offset at or after `next` at which an allocation fits within a single chunk.
+/// Offsets and the allocation size `words` are in 8-byte words.
 const fn first_fit(next: u64, words: u64) -> u64 {
     let mut start = next;
     loop {

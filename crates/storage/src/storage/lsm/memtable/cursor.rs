@@ -108,7 +108,7 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
     #[inline]
     fn find_visible_forward(&mut self, passed: Option<ArenaOffset>) -> bool {
         self.place = self.after();
-        // The entry `passed`, if any, immediately precedes the current position.
+        // `passed` is the entry that the cursor just left, directly before the current position.
         let is_passed =
             |place| !self.run.starts_new_key(self.position) && self.is_passed(place, passed);
         if let (Some(place), Some(at)) = (self.place, self.at)
@@ -185,7 +185,8 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
         passed.is_some_and(|passed| self.node(passed).key() == self.node(place).key())
     }
 
-    /// Seeks to the internal key made of `ordinal` and the user key of the entry at `place`.
+    /// Seeks to a version of a key. `place` is the arena offset of an entry with that key, and
+    /// `ordinal` selects the version.
     fn seek(&mut self, place: ArenaOffset, ordinal: Ordinal) {
         let Self { memtable, run, .. } = self;
         self.position = memtable.list.seek(run, memtable.list.node(place).key(), ordinal);

@@ -49,8 +49,8 @@ const SLOTS_MIN: usize = if cfg!(test) { 8 } else { 64 };
 /// Approximate factor by which the hash table grows in each resize, except for the last resize.
 const GROWTH: usize = 4;
 
-/// Maximum number of hash tables that resizing may allocate, more than any memtable needs. Each
-/// resize at least doubles the slot count, or widens the arena offset stored in each slot.
+/// Maximum number of hash tables that the index may allocate as it grows. No memtable reaches this
+/// limit, because each resize at least doubles the slot count or widens the stored arena offsets.
 const GENERATIONS: usize = 40;
 
 /// Maximum number of slots that one lookup probes. At a load factor of 3/4, clusters of a few
@@ -111,7 +111,8 @@ struct Generation {
 }
 
 impl Index {
-    /// Creates the index for a memtable whose arena is full at approximately the given offset.
+    /// Creates an empty index. `last_place` estimates the highest arena offset that the memtable
+    /// will use.
     pub(super) fn new(last_place: u64) -> Self {
         Self {
             last_place,
@@ -302,7 +303,7 @@ impl Index {
     }
 }
 
-/// No slot within the probe limit holds the key or is free.
+/// The error returned when probing reaches its limit without finding the key or a free slot.
 #[derive(Debug, Clone, Copy)]
 struct ProbeLimitExceeded;
 

@@ -100,8 +100,8 @@ impl Order {
         if known <= length && self.known.load(Memory::Relaxed) == known { known } else { 0 }
     }
 
-    /// Extends the cached order from `known` to `length` slots, unless another thread changed it
-    /// first.
+    /// Caches `numbers` as the sort order of the first `length` entries. Does nothing if another
+    /// thread has updated the cache since it covered `known` entries.
     fn extend(&self, known: u8, numbers: &[u8], length: u8) {
         if self.known.compare_exchange(known, CHANGING, Memory::Acquire, Memory::Relaxed).is_ok() {
             fence(Memory::Release);

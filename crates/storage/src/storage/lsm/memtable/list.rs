@@ -157,8 +157,8 @@ pub(super) struct InsertResult<'a> {
     pub(super) allocated_bytes: usize,
     /// The part of the allocated memory that is in use, in bytes.
     pub(super) used_bytes: usize,
-    /// The previously newest version of the key. The index may be partial and miss that version, so
-    /// statistics derived from this field are estimates.
+    /// The version of the key that was newest before this insertion. Statistics based on this field
+    /// are estimates, because the version is looked up in the hash index, which may omit keys.
     pub(super) replaced: Option<InternalEntry<'a>>,
 }
 
@@ -189,8 +189,8 @@ impl Run {
         self.entries.len()
     }
 
-    /// True if comparing the abbreviated keys is enough to show that the entry at `position` has a
-    /// different user key than the previous entry.
+    /// True if the entry at `position` and the previous entry have different abbreviated keys,
+    /// which proves that their user keys differ.
     #[inline]
     pub(super) fn starts_new_key(&self, position: usize) -> bool {
         position > 0 && self.entries[position - 1].head != self.entries[position].head
@@ -204,7 +204,8 @@ impl Run {
 }
 
 impl List {
-    /// Creates an empty list that uses `heads` and is expected to grow to `full_bytes`.
+    /// Creates an empty skiplist that is expected to grow to `full_bytes`. `heads` abbreviates keys
+    /// to integers for fast comparison.
     pub(super) fn new(heads: Heads, full_bytes: usize) -> Self {
         let writer = Writer {
             splice: [None; HEIGHT_MAX],
@@ -287,7 +288,7 @@ impl List {
     /// advances the cached search path (the splice) to the new leaf.
     fn link_leaf(&self, writer: &mut Writer, entries: &[Entry], follow: bool) -> *mut Slots {
         let fence = entries[0];
-        // Discard the other cached search path, because the new leaf may have made it outdated.
+        // Discard the search path cached for another key range, because it may miss the new leaf.
         writer.other_splice = [None; HEIGHT_MAX];
         let slots = writer.take_slots(self, entries);
         let height = writer.random_height();
@@ -375,8 +376,8 @@ impl List {
         true
     }
 
-    /// Samples this list's keys to choose the common prefixes that the next memtable omits from its
-    /// abbreviated keys.
+    /// Estimates common key prefixes from a sample of this list's keys. The next memtable strips
+    /// these prefixes when it abbreviates keys to integers for fast comparison.
     pub(super) fn sample_heads(&self) -> Heads {
         let mut sample = Vec::new();
         for level in (0..HEIGHT_MAX).rev() {
@@ -414,8 +415,8 @@ impl List {
         self.read(run, leaf, |fence| fence.is_before(target, &self.arena));
     }
 
-    /// Loads the entries of `leaf` into `run`. While `skips` returns true for the next leaf's fence
-    /// (its first entry), loads that next leaf instead.
+    /// Copies the entries of one leaf into `run`. Starts at `leaf`, and advances to the next leaf
+    /// as long as the predicate `skips` accepts the first entry of that next leaf.
     fn read(&self, run: &mut Run, leaf: Option<Leaf>, skips: impl Fn(&Entry) -> bool) {
         let Run { entries, leaf: at, next } = run;
         *at = leaf;
@@ -502,8 +503,8 @@ impl List {
         }
     }
 
-    /// Starting at `before`, returns the last leaf on `level` whose first entry precedes the
-    /// target.
+    /// Walks along `level` from the leaf `before`, and returns the last leaf whose first entry
+    /// precedes the target.
     #[inline]
     fn last_before_on_level(
         &self,

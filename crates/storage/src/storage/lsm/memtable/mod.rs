@@ -50,8 +50,8 @@ pub(super) struct Counts {
     pub(super) keys: u64,
     /// Total size of the keys counted in `keys` and of their values.
     pub(super) key_value_bytes: u64,
-    /// Non-reserved keys that were deleted without having had a value in this memtable. Their
-    /// tombstones may shadow keys in older memtables or SSTables.
+    /// Number of deleted keys that had no value in this memtable, excluding reserved (metadata)
+    /// keys. Their tombstones may shadow keys in older memtables or SSTables.
     pub(super) deletions: u64,
 }
 
@@ -66,8 +66,8 @@ pub(super) struct Memtable {
     used_bytes: AtomicUsize,
     cold_bytes: AtomicUsize,
     counts: [AtomicU64; 5],
-    /// The earliest expiry time, and the latest expiry time plus one. They are `u64::MAX` and 0 if
-    /// no entry expires.
+    /// The earliest expiry time of any entry, or `u64::MAX` if no entry expires. The next field
+    /// holds the latest expiry time plus one, or 0 if no entry expires.
     earliest_expiry: AtomicU64,
     latest_expiry: AtomicU64,
     /// Seqlock counter, odd while `seqno` and `clock` are being updated.
@@ -77,14 +77,14 @@ pub(super) struct Memtable {
 }
 
 impl Memtable {
-    /// Creates an empty memtable that starts at the given read point. It should be sealed once it
-    /// uses `full_bytes`.
+    /// Creates an empty memtable. `moment` gives its initial seqno and its time for TTL checks. The
+    /// memtable counts as full once it uses `full_bytes`.
     pub(super) fn new(moment: ReadPoint, full_bytes: usize) -> Self {
         Self::with_heads(moment, Heads::default(), full_bytes)
     }
 
-    /// Creates the empty memtable that replaces this memtable. Its key abbreviation is tuned to the
-    /// prefixes that this memtable's keys share.
+    /// Creates the empty memtable that replaces this memtable. To speed up comparisons, the new
+    /// memtable skips the key prefixes that were common in this memtable.
     pub(super) fn next(&self) -> Self {
         Self::with_heads(self.read_point(), self.list.sample_heads(), self.full_bytes)
     }
@@ -106,9 +106,9 @@ impl Memtable {
         }
     }
 
-    /// Inserts a batch's operations, numbered from seqno `first`, and makes them visible to readers
-    /// together with the batch's clock. Returns the seqno and clock after the batch. An empty batch
-    /// still consumes one seqno. Calls must not be concurrent.
+    /// Inserts a batch's operations, numbered from seqno `first`. Then atomically makes them
+    /// visible to readers and advances the time used for TTL checks. Returns the new seqno and
+    /// time. An empty batch still consumes one seqno. Calls must not be concurrent.
     pub(super) fn apply(&self, first: Seqno, batch: &WriteBatch) -> ReadPoint {
         let mut seqno = first;
         for operation in batch.operations() {
@@ -128,7 +128,7 @@ impl Memtable {
         moment
     }
 
-    /// Returns the seqno and clock of the newest batch that is visible to readers.
+    /// Returns the newest seqno that readers can see, and the time that they use for TTL checks.
     #[inline]
     pub(super) fn read_point(&self) -> ReadPoint {
         for spins in 0u32.. {
@@ -198,9 +198,9 @@ impl Memtable {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
-    /// Estimates the size of the entries that are not worth keeping in memory for reads. These are
-    /// overwritten versions and, if the memtable also has ordinary keys, reserved keys (the
-    /// caller's metadata).
+    /// Estimates the size of the entries that are rarely read, and so not worth keeping in memory.
+    /// Overwritten versions always count. Reserved (metadata) keys count only if the memtable also
+    /// has ordinary keys.
     pub(super) fn cold_bytes(&self) -> usize {
         self.cold_bytes.load(Ordering::Relaxed)
     }
@@ -212,7 +212,7 @@ impl Memtable {
         Counts { entries, range_deletions, keys, key_value_bytes, deletions }
     }
 
-    /// Returns the earliest and the latest expiry of its entries.
+    /// Returns the earliest and the latest expiry time of the memtable's entries.
     pub(super) fn expiries(&self) -> Option<(Timestamp, Timestamp)> {
         let latest = self.latest_expiry.load(Ordering::Relaxed).checked_sub(1)?;
         let earliest = self.earliest_expiry.load(Ordering::Relaxed);

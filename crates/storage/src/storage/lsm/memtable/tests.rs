@@ -338,7 +338,7 @@ fn published_seqno_and_clock_are_seen_as_one_pair() {
 #[cfg(not(miri))]
 #[test]
 fn keys_are_found_at_every_step_of_a_rehash() {
-    /// Returns the key of the given write, which is either new or was written earlier.
+    /// Returns the key for write `number`. Some writes add a new key, and some overwrite a key.
     fn key(number: u64) -> [u8; 8] {
         (1 + number * 31 % (number / 2 + 1)).to_le_bytes()
     }

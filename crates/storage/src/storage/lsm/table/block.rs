@@ -222,7 +222,7 @@ impl DataBlock {
         self.key_piece(self.piece(index))
     }
 
-    /// Returns the ordinal of entry `index`, which orders the versions of a key.
+    /// Returns the packed seqno and kind of entry `index`, which order the versions of a key.
     #[inline]
     pub(crate) fn ordinal(&self, index: usize) -> Ordinal {
         Ordinal::from_packed(self.base.wrapping_add(self.ordinal_delta(index)))
@@ -286,8 +286,8 @@ impl DataBlock {
             partition(0, bundles, |bundle| self.compare(first(bundle), key, target).is_lt());
         let Some(bundle) = after.checked_sub(1) else { return 0 };
         let end = first(after).min(self.len());
-        // This group of entries starts before the target. If `key` does not start with the group's
-        // shared prefix, the entire group sorts before the target.
+        // The first entry of this prefix-compressed group sorts before the search target. If `key`
+        // does not start with the group's prefix, the entire group sorts before the target.
         let Some(rest) = key.strip_prefix(self.prefix(bundle)) else { return end };
         partition(first(bundle) + 1, end, |index| {
             self.suffix(index).cmp(rest).then_with(|| self.ordinal(index).cmp(&target)).is_lt()
@@ -337,7 +337,8 @@ impl DataBlock {
             .find(|&index| fingerprints[index] == fingerprint && self.key_is(index, key))
     }
 
-    /// Position of the suffix of entry `index` among all prefixes and suffixes.
+    /// Returns the position of entry `index` in the block's array of key end offsets. That array
+    /// has one element per shared prefix and one per key suffix.
     #[inline]
     const fn piece(&self, index: usize) -> usize {
         index + (index >> self.bundle_shift) + 1
@@ -406,8 +407,8 @@ const fn bytes_equal(word: u64, byte: u8) -> u64 {
     !(((difference & LOW) + LOW) | difference | LOW)
 }
 
-/// Returns the first number in `low..high` for which `before` does not hold. `before` must hold for
-/// all numbers up to some point, and for none after it.
+/// Binary-searches `low..high` for the first number at which the predicate `before` is false. The
+/// predicate must be true for all numbers up to some point, and false for all later numbers.
 #[inline]
 fn partition(mut low: usize, mut high: usize, before: impl Fn(usize) -> bool) -> usize {
     while low < high {

@@ -64,7 +64,7 @@ pub(crate) struct TableBuilder {
     filter: FilterBuilder,
     range_deletions: Vec<(Vec<u8>, Vec<u8>, Seqno)>,
     properties: Properties,
-    /// The ordinal of the last entry added. That entry's key is `properties.largest`.
+    /// The packed seqno and kind of the last entry added. Its key is `properties.largest`.
     last_ordinal: Ordinal,
 }
 

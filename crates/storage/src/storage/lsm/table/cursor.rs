@@ -33,9 +33,9 @@ pub(crate) struct TableCursor<T> {
     /// The number and contents of the current index partition, if the index is partitioned.
     piece: Option<(usize, Arc<CachedBlock<IndexBlock>>)>,
     block: Option<Arc<CachedBlock<DataBlock>>>,
-    /// Number of the block.
+    /// The position of the current block among the table's data blocks.
     number: u32,
-    /// Entries of the block that lie within the bounds.
+    /// The indexes of the current block's entries that lie within the cursor's key range.
     within: Range<usize>,
     index: usize,
     // The reassembled key of the current entry.
@@ -84,13 +84,13 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         self.block.as_ref().map(|_| &self.key[..])
     }
 
-    /// Returns the current entry's ordinal, which orders the versions of a key.
+    /// Returns the current entry's packed seqno and kind, which order the versions of a key.
     #[inline]
     pub(crate) fn ordinal(&self) -> Option<Ordinal> {
         Some(self.block.as_ref()?.block().ordinal(self.index))
     }
 
-    /// Returns the user key and the ordinal of the entry.
+    /// Returns the current entry's user key, and its packed seqno and kind.
     #[inline]
     pub(crate) fn internal_key(&self) -> Option<(&[u8], Ordinal)> {
         let block = self.block.as_ref()?.block();

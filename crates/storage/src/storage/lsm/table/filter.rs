@@ -86,8 +86,9 @@ impl FilterShape {
     }
 }
 
-/// Returns the bit positions of a key within its line. The high bits of the hash already chose the
-/// line, so each step multiplies by an odd constant to mix the remaining bits into the high bits.
+/// Returns the Bloom filter bits to test for a key, as positions within one cache line. The hash is
+/// multiplied by an odd constant for each probe, because its high bits were already used to select
+/// the cache line and must be mixed with the other bits.
 #[inline]
 fn bits(hash: KeyHash, probes: u8) -> impl Iterator<Item = usize> {
     let mut state = hash.0;
@@ -135,7 +136,7 @@ impl FilterPiece {
     }
 }
 
-/// Number of hashes per allocation.
+/// Number of key hashes in each chunk of the filter builder's buffer.
 const RUN_HASHES: usize = 8192;
 
 /// Collects a table's key hashes, using 8 bytes per key until the table is finished.

@@ -221,9 +221,9 @@ fn seal_kind(payload: &[u8], kind: u8, uid: TableUid, offset: u32, out: &mut Vec
     out.extend_from_slice(&checksum.to_le_bytes());
 }
 
-/// Verifies a sealed block and returns its decompressed payload. An uncompressed block needs no
-/// allocation. A compressed block allocates at most [`PAYLOAD_BYTES_MAX`], and only after its
-/// checksum has been verified.
+/// Verifies the checksum of a block read from disk, and returns its decompressed payload. An
+/// uncompressed block needs no allocation. A compressed block allocates at most
+/// [`PAYLOAD_BYTES_MAX`], and only after its checksum has been verified.
 pub(crate) fn unseal(
     mut sealed: Vec<u8>,
     uid: TableUid,
@@ -262,8 +262,8 @@ fn check_seal(sealed: &[u8], uid: TableUid, offset: u32) -> Result<(u8, usize), 
 }
 
 thread_local! {
-    /// Reused, because creating a context queries the CPU's features, which is slow in a virtual
-    /// machine.
+    /// The Zstandard decompression context. It is reused because creating a context queries the
+    /// CPU's features, which is slow in a virtual machine.
     static ZSTD: RefCell<zstd::bulk::Decompressor<'static>> = RefCell::default();
 }
 

@@ -36,8 +36,7 @@ const TRAILER_BYTES: usize = 24;
 const FLAG_ORDINALS: u32 = 1;
 const HEAD_BYTES: usize = 8;
 
-/// Maximum size of the fixed-width fields of an index entry, which exclude only the variable-length
-/// remainder of its key.
+/// Maximum size of an index entry, not counting the variable-length part of its key.
 const FIXED_BYTES_MAX: usize = HEAD_BYTES + 4 + 4 + 1 + 8;
 
 /// The location of a block in a table.
@@ -164,7 +163,7 @@ impl IndexBlock {
         self.checked_handle(index).expect("handles were checked when the index was read")
     }
 
-    /// The separator of block `index`.
+    /// Returns the index key of block `index`, which is a lower bound on the block's entries.
     pub(crate) fn separator(&self, index: usize) -> (Vec<u8>, Ordinal) {
         let head = self.head(index).to_be_bytes();
         let head = &head[..usize::from(self.head_bytes(index))];
@@ -307,8 +306,8 @@ impl IndexBuilder {
         self.len() * FIXED_BYTES_MAX + self.keys.len() + TRAILER_BYTES
     }
 
-    /// Groups the data blocks into ranges, each of which needs an index partition of about `bytes`
-    /// bytes.
+    /// Splits the index into partitions of about `bytes` bytes. Returns the range of data blocks
+    /// that each partition covers.
     pub(crate) fn partition(&self, bytes: usize) -> Vec<Range<usize>> {
         let mut runs = Vec::new();
         let (mut start, mut size) = (0, 0);
@@ -322,7 +321,7 @@ impl IndexBuilder {
         runs
     }
 
-    /// The separator of block `index`.
+    /// Returns the index key of block `index`, which is a lower bound on the block's entries.
     pub(crate) fn separator(&self, index: usize) -> (&[u8], Ordinal) {
         (self.key(index), self.ordinals[index])
     }
@@ -375,8 +374,8 @@ impl IndexBuilder {
     }
 }
 
-/// Returns the shortest prefix of `first` that is greater than `before`. `before` must be less than
-/// `first`.
+/// Returns the shortest prefix of the key `first` that sorts after the key `before`. Requires
+/// `before < first`.
 pub(crate) fn shortest_separator<'a>(before: &[u8], first: &'a [u8]) -> &'a [u8] {
     &first[..min(common_prefix(before, first) + 1, first.len())]
 }

@@ -4,7 +4,7 @@
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Sampling interval. Each sampled lookup adds this much to its counters.
+/// One in this many lookups is sampled. To compensate, each sample counts as this many lookups.
 const SAMPLE: u32 = 64;
 
 thread_local! {

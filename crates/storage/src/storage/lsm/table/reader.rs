@@ -28,8 +28,8 @@ use crate::util::fs::{File, FileSystem, Operation};
 /// Maximum size of the properties block.
 const PROPERTIES_BYTES_MAX: u32 = 64 << 10;
 
-/// Minimum size of a sealed data block. Limits how many cache slots a corrupt block count can
-/// allocate.
+/// Minimum on-disk size of a data block. Used to validate a table's block count, so that a corrupt
+/// count cannot cause a huge allocation.
 const DATA_BLOCK_BYTES_MIN: u32 = 24 + SEAL_BYTES_U32;
 
 /// An open SSTable, shared by all its readers.

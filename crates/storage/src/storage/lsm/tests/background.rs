@@ -60,7 +60,7 @@ fn level_zero_does_not_wait_for_a_merge_of_deeper_levels() {
     deep.flush().expect("flushes");
     fs.wait_for_held_sync();
 
-    // Level 0 of every engine is compacted while that merge is blocked.
+    // Every engine must still compact level 0 while the last-level compaction is blocked.
     for engine in &engines {
         for value in [b"1", b"2"] {
             engine.write(&put(b"z", value), Durability::None).expect("writes");

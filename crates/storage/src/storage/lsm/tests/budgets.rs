@@ -83,7 +83,8 @@ fn memtables_of_all_engines_keep_within_their_budget() {
         let memory: u64 = engines.iter().map(|engine| engine.status().memory_bytes).sum();
         most = most.max(memory);
     }
-    // Memory is allocated in chunks of up to a quarter of the maximum memtable size.
+    // Allow some excess over the budget, because memtables allocate memory in chunks of up to a
+    // quarter of their maximum size.
     assert!(most < BUDGET + BUDGET / 2, "{most} bytes, the budget is {BUDGET}");
     let flushes = |engine: &Arc<dyn StorageEngine>| engine.status().figures["flushes"];
     let flushes: f64 = engines.iter().map(flushes).sum();
@@ -105,7 +106,8 @@ fn reserved_keys_take_a_small_part_of_the_budget() {
     });
 }
 
-/// Writes 40 MB under the keys that `key` makes, and checks that little of it stays in memory.
+/// Writes 40 MB, using the function `key` to generate the keys, and checks that most of the data is
+/// flushed out of memory.
 fn assert_flushed_early(key: impl Fn(u32) -> Vec<u8>) {
     const BUDGET: usize = 24 << 20;
     let options = LsmOptions {

@@ -32,8 +32,8 @@ use crate::util::fs::{FileSystem, read_file};
 /// piece.
 const ALLOCATION_BYTES_MAX: usize = 1 << 20;
 
-/// In a run of zero bytes, only this many leading bytes are corrupted as often as other data. The
-/// rest of the run is sampled more sparsely.
+/// The test corrupts only a sparse sample of the bytes in a long run of zeros. Sparse sampling
+/// starts after this many consecutive zero bytes.
 const ZEROS: usize = 4;
 
 /// One byte in this many is flipped, except in long runs of zeros. `KVSTORE_TEST_SEED` shifts which
@@ -123,8 +123,8 @@ impl Sample {
         files_in(&self.fs)
     }
 
-    /// Opens and reads everything. The content must be the newest, or an older state that `extent`
-    /// allows. Returns all errors encountered.
+    /// Opens the database, reads all data and returns the errors encountered. Successful reads must
+    /// return the latest data, unless `extent` allows the loss of unsynced writes.
     fn check_reads(&self, fs: &SimFileSystem, extent: Extent, what: &str) -> Vec<Error> {
         let (errors, used) = allocations(|| self.read_all(fs, extent, what));
         assert!(
@@ -228,7 +228,7 @@ fn scan(reader: &dyn Reader, direction: Direction) -> Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// Checks that each error names one of the files, in the database or in its copy.
+/// Checks that each error mentions one of `files`, in the database or in a checkpoint of it.
 fn assert_names(errors: &[Error], files: &[&Path], what: &str) {
     for error in errors {
         let text = error.to_string();

@@ -50,8 +50,8 @@ fn workloads_flush_merge_copy_and_switch_manifests() {
     assert!(switches > copies, "{switches} manifests, {copies} of them of copies");
 }
 
-/// Checks that each engine contains the data expected after its last write, or before that write in
-/// case the write failed.
+/// Checks that each engine contains the expected data. The last write may be missing, because it
+/// may have failed.
 fn check_reads(workload: &Workload, what: &str) {
     for (engine, history) in workload.engines.iter().zip(&workload.histories) {
         let found = rows(&**engine);
@@ -148,7 +148,7 @@ fn missing_handle_at_any_call_loses_no_acknowledged_write() {
                 match workload.step() {
                     Ok(()) => {}
                     Err(error) if is_shortage(&error) => refused += 1,
-                    // A rename was not synced, so its durability is unknown.
+                    // Stop, because the fault kept a rename from being synced, which is fatal.
                     Err(_) => break,
                 }
                 if workload.engines.len() < NAMES.len() {
@@ -346,8 +346,8 @@ fn failed_opening_loses_nothing_for_the_next_one() {
                     assert!(kind, "{what}: {error}");
                 }
             }
-            // A fault that fired after the open is irrelevant. The disk must open again, both as it
-            // is and after a power loss.
+            // Whether or not the fault made the open fail, the database must open again, both after
+            // a process kill and after a power loss.
             for fs in [fs.restart_killed(), fs.restart(step)] {
                 let environment = open(&fs, seed).unwrap_or_else(|error| panic!("{what}: {error}"));
                 let found = survivors(&environment, &histories, &what);

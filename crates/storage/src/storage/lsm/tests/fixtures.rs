@@ -67,7 +67,7 @@ fn contents(environment: &LsmEnvironment) -> String {
     names.iter().map(lines).collect()
 }
 
-/// Returns the same lines, read without opening the environment.
+/// Returns the lines of `contents.ndjson`, read through offline inspection.
 fn inspected(inspection: &Inspection) -> String {
     let mut lines = String::new();
     let dumped = inspection.dump::<Error>(|engine, _, entry| {

@@ -78,7 +78,7 @@ fn scan_continues_in_compacted_and_closed_tables() {
     let mut seen = Vec::new();
     let before = tables(&fs);
     engine.compact(KeyRange::ALL).expect("compacts");
-    // A flush removes the files that are not in use.
+    // Trigger a flush, because it deletes the obsolete table files that no reader uses.
     add_table(&*engine, 0, ROUNDS);
     let is_there = |path: &PathBuf| fs.exists(path).expect("asked");
     assert!(before.iter().all(is_there), "the scan needs them");

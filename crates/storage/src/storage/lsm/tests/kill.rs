@@ -62,8 +62,8 @@ fn part_key(writer: usize, number: u64, part: u64) -> Vec<u8> {
     format!("batch/{writer}/{:04}/{part}", number % KEPT).into_bytes()
 }
 
-/// Returns batch `number` of a writer. The batch records which batches of the other writers were
-/// visible before it.
+/// Builds a writer thread's batch with sequence number `number`. The batch also stores `before`,
+/// the latest batch sequence numbers that this writer saw from the other writers.
 fn batch_of(writer: usize, number: u64, before: Numbers) -> WriteBatch {
     let mut batch = WriteBatch::new();
     let numbers = before.map(u64::to_le_bytes).concat();
@@ -76,8 +76,8 @@ fn batch_of(writer: usize, number: u64, before: Numbers) -> WriteBatch {
     batch
 }
 
-/// Returns the number of a writer's newest stored batch, and the batch numbers of the other writers
-/// that were visible when it was written.
+/// Returns the sequence number of a writer's newest stored batch. Also returns the other writers'
+/// sequence numbers that were visible when that batch was written.
 fn newest(engines: &[Arc<dyn StorageEngine>; 2], writer: usize) -> (u64, Numbers) {
     let Some(stored) = value(&*engines[WRITERS[writer].0], &newest_key(writer)) else {
         return (0, Numbers::default());

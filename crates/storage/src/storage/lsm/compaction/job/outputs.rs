@@ -23,8 +23,8 @@ use crate::storage::lsm::level::Span;
 use crate::storage::lsm::table::{Fragment, TableBuilder};
 use crate::storage::lsm::version::AddedTable;
 
-/// Limit on the grandparent bytes that one output table overlaps, as a multiple of the target table
-/// size.
+/// Limits how many bytes of the next deeper level one output table may overlap. The limit is this
+/// number times the target table size.
 const GRANDPARENT_TABLES_MAX: u64 = 10;
 
 /// Splits the merged entries and range deletions into output tables.
@@ -43,8 +43,8 @@ pub(super) struct Outputs<'a> {
     /// Index of the first grandparent (a table one level below the output level) that ends at or
     /// after the last key written.
     ahead: usize,
-    /// Total size of the grandparents whose end the merge has crossed since it started the current
-    /// output table.
+    /// Estimates how many bytes of the next deeper level the current output table overlaps. A table
+    /// in that level is counted once the merge has passed the table's last key.
     passed_bytes: u64,
 }
 
@@ -68,12 +68,13 @@ impl<'a> Outputs<'a> {
         self.deletions = deletions.into_iter().peekable();
     }
 
-    /// Starts a new user key, whose newest entry is `entry`. Tables may only be split here.
+    /// Starts a new user key, whose newest entry is `entry`. A new output table may only start
+    /// here, so that all versions of a key stay in one table.
     pub(super) fn begin_key(&mut self, entry: &InternalEntry<'_>) -> Result<()> {
         let passed = self.pass_grandparents(entry.key);
         let Some(builder) = &self.builder else {
-            // No output table is open, so the grandparents crossed so far do not overlap the next
-            // output table.
+            // Reset the overlap count, because the next output table starts after the deeper-level
+            // tables that were counted so far.
             self.passed_bytes = 0;
             return Ok(());
         };

@@ -10,13 +10,13 @@ use crate::storage::lsm::files::TableFile;
 use crate::storage::lsm::level::Span;
 use crate::storage::lsm::version::LAST_LEVEL;
 
-/// Limit on the overlap of a moved table with its grandparents (the tables one level below the
-/// output level), as a multiple of the target table size. A table with more overlap is rewritten
-/// and split instead of moved, because its next compaction would be too expensive.
+/// A table is moved down without rewriting only if it overlaps little data in the level below its
+/// destination. The limit is this number times the target table size. A table with more overlap is
+/// rewritten and split, because its next compaction would be too expensive.
 const GRANDPARENT_TABLES_MAX: u64 = 10;
 
-/// A merge may take additional tables from its source level only up to this total input size, given
-/// as a multiple of the target table size.
+/// Limits the total input size when a compaction is expanded with more tables from its source
+/// level. The limit is this number times the target table size.
 const GROWN_TABLES_MAX: u64 = 25;
 
 impl Picker<'_> {
@@ -36,8 +36,8 @@ impl Picker<'_> {
         self.allowed(merge(0, tables, to, into))
     }
 
-    /// Returns the tables of level 0 that overlap nothing in level `to`, and no older table of
-    /// level 0.
+    /// Returns the level 0 tables that can move to level `to` without rewriting. Such a table
+    /// overlaps neither a table in that level nor an older level 0 table.
     fn movable_of_level_zero(self, to: usize) -> Vec<Arc<TableFile>> {
         let tables = self.version.level(0).tables();
         let mut movable = Vec::new();
@@ -122,9 +122,9 @@ impl Picker<'_> {
         self.allowed(merge(level, tables, level + 1, into))
     }
 
-    /// Expands the inputs `taken` with other tables of `level` that lie entirely within the merge's
-    /// key range. Such tables are cheap to include, because they need no further inputs from the
-    /// next level.
+    /// Adds the tables of `level` that lie entirely within the merge's key range to the inputs,
+    /// whose indexes are in `taken`. Such tables are cheap to include, because they need no further
+    /// inputs from the next level.
     fn expand_inputs(self, level: usize, taken: Range<usize>, into: &Range<usize>) -> Range<usize> {
         let (from, to) = (self.version.level(level), self.version.level(level + 1));
         let both = from.tables()[taken.clone()].iter().chain(&to.tables()[into.clone()]);
@@ -160,7 +160,8 @@ impl Picker<'_> {
     }
 }
 
-/// Returns a plan that merges `tables` with the overlapping tables `into` of level `to`.
+/// Returns a plan that merges `tables` into level `to`. The parameter `into` selects the tables of
+/// that level that they overlap.
 fn merge(
     level: usize,
     tables: &[Arc<TableFile>],

@@ -105,8 +105,8 @@ pub struct PickerOptions {
     /// A table is rewritten when this percentage of its entries is estimated to have expired.
     /// Default 10.
     pub expired_percent: u64,
-    /// A table is always rewritten once its earliest expiry is this far in the past, because the
-    /// estimate for `expired_percent` may be wrong. Default one day.
+    /// A table is always rewritten once any of its entries has been expired for this long. This is
+    /// a fallback, because the estimate for `expired_percent` may be wrong. Default one day.
     pub expired_for: Duration,
 }
 
@@ -244,7 +244,7 @@ pub(crate) struct PickerContext<'a> {
     pub(crate) scope: Scope,
 }
 
-/// The inputs of one picking decision.
+/// The state from which the picker chooses the next compaction.
 #[derive(Clone, Copy)]
 struct Picker<'a> {
     version: &'a Version,

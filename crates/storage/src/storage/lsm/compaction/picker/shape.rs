@@ -19,8 +19,8 @@ impl Shape {
     pub(super) fn of(version: &Version, options: &PickerOptions) -> Self {
         let bytes = |level| version.level(level).size_bytes();
         let largest = (1..LEVELS).map(bytes).max().unwrap_or(0);
-        // The base level must not be below a non-empty level, or newer data would end up below
-        // older data.
+        // Level 0 must not be compacted past a non-empty level, because newer data would end up
+        // below older data.
         let highest = (1..LEVELS).find(|&level| bytes(level) > 0).unwrap_or(LAST_LEVEL);
         let mut targets = [0; LEVELS];
         targets[LAST_LEVEL] = largest.max(options.base_bytes);
@@ -37,8 +37,8 @@ impl Shape {
         self.base
     }
 
-    /// Returns the target size of a level. The target is 0 for levels that should be empty, which
-    /// are those above the first level whose target is at most `base_bytes`.
+    /// Returns the target size of a level, or 0 if the level should be empty. Targets shrink from
+    /// the last level upwards. Once a target is at most `base_bytes`, all higher levels get 0.
     pub(super) const fn target_bytes(&self, level: usize) -> u64 {
         self.targets[level]
     }

@@ -48,9 +48,9 @@ impl Picker<'_> {
         !among_level_zero && self.is_bottommost(level, Span::of(table))
     }
 
-    /// True if newer range deletions shadow the entire table for every reader that could otherwise
-    /// see any of its entries. The table's own tombstones are then redundant too, because those
-    /// range deletions shadow the same entries in deeper levels.
+    /// True if newer range deletions cover the entire table, and no snapshot can still read any of
+    /// its entries. The table's own tombstones are then redundant too, because the range deletions
+    /// hide the same entries in deeper levels.
     fn is_deleted(self, table: &TableFile, run: &[Fragment]) -> bool {
         let (span, properties) = (Span::of(table), table.properties());
         let readers = self.hints.readers;
@@ -108,8 +108,8 @@ impl Picker<'_> {
         })
     }
 
-    /// Plans a cleanup of the available table with the highest `badness`. Tables scored `None` are
-    /// skipped.
+    /// Plans a compaction that removes obsolete entries from one table. Picks the available table
+    /// to which `badness` gives the highest score, and skips tables for which it returns `None`.
     fn clean_worst(self, badness: impl Fn(&Properties) -> Option<u64>) -> Option<CompactionPlan> {
         let mut worst = Vec::new();
         for level in 0..LEVELS {
@@ -122,8 +122,8 @@ impl Picker<'_> {
     }
 }
 
-/// Estimates the percentage of expired entries, as if they were spread evenly from the first to the
-/// last expiry.
+/// Estimates the percentage of a table's entries that have expired. Assumes that expiry times are
+/// spread evenly between the table's earliest and latest expiry time.
 fn expired_percent(properties: &Properties, clock: Timestamp) -> u64 {
     let (Some(earliest), Some(latest)) = (properties.earliest_expiry, properties.latest_expiry)
     else {

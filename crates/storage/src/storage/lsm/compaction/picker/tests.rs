@@ -50,7 +50,7 @@ enum Command {
     New {
         #[arg(key)]
         l0: Option<usize>,
-        /// Sizes in MiB.
+        /// The maximum target size of the base level, in MiB. The `table` size is in MiB too.
         #[arg(key)]
         base: Option<u64>,
         #[arg(key)]
@@ -238,7 +238,7 @@ impl Runner {
         self.running = RunningCompactions::default();
     }
 
-    /// Returns the tables with these numbers, each as an input of its own.
+    /// Returns a separate compaction input for each table whose file number is in `numbers`.
     fn inputs(&self, numbers: &[u64]) -> Result<Vec<Input>, String> {
         let find = |&number: &u64| {
             let (level, table) = self

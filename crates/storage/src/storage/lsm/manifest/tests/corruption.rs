@@ -22,8 +22,9 @@ fn contents(fs: &SimFileSystem) -> Vec<(String, Vec<u8>)> {
     names(fs).iter().map(|name| (name.clone(), read(name))).collect()
 }
 
-/// Returns true if opening reports corruption, in which case the error must name the file and no
-/// file may change. Otherwise the state must equal `expected`.
+/// Opens the manifest, and returns true if it is rejected as corrupt. After a rejection, checks
+/// that the error names the file and that no file changed. After a successful open, checks that the
+/// state equals `expected`.
 fn is_refused_or_harmless(fs: &SimFileSystem, expected: &VersionEdit, what: &str) -> bool {
     let before = contents(fs);
     match open(fs) {

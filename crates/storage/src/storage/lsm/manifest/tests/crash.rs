@@ -10,7 +10,7 @@ const SURVIVALS: u64 = 6;
 /// the commit that was in progress.
 fn check(disk: &SimFileSystem, outcome: &ScenarioOutcome, what: &str) -> Option<Engine> {
     let Some(expected) = &outcome.state else {
-        // The creation of the engine had not returned yet, so it may be missing.
+        // The crash interrupted the engine's creation, so the engine may not exist.
         return Engine::open(disk).ok();
     };
     let engine = Engine::open(disk).unwrap_or_else(|error| panic!("{what}: {error}"));

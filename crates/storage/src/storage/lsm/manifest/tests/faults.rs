@@ -35,7 +35,8 @@ fn a_failure_at_any_step_poisons_or_changes_nothing() {
                 let before = state(&engine.manifest);
                 let Err(error) = engine.step(number, &mut outcome) else { continue };
                 if outcome.pending.is_none() || engine.manifest.poison().is_none() {
-                    // Writing a table, removing garbage or reserving space for the edit has failed.
+                    // The manifest is still writable, because the fault hit a table write, the
+                    // deletion of an obsolete file, or the preallocation of manifest space.
                     let again =
                         outcome.pending.is_some() || outcome.state.as_ref() == Some(&before);
                     assert!(engine.manifest.poison().is_none(), "{what}: {error}");

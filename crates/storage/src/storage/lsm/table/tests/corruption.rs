@@ -261,7 +261,7 @@ proptest! {
     }
 }
 
-/// Changes the kind of a sealed block and recomputes its checksum.
+/// Changes the compression type byte of an encoded block and recomputes its checksum.
 fn resealed(mut sealed: Vec<u8>, kind: u8, offset: usize) -> Vec<u8> {
     use super::super::format::seed;
     let body = sealed.len() - SEAL_BYTES + 1;

@@ -23,7 +23,7 @@ use crate::util::time::Timestamp;
 struct Row {
     key: Vec<u8>,
     seqno: u64,
-    /// `None`: a deletion.
+    /// The value, or `None` for a tombstone.
     value: Option<Vec<u8>>,
     expires_at: Option<u64>,
 }

@@ -55,8 +55,9 @@ impl Drop for Repeat {
     }
 }
 
-/// Returns when all senders of `finished` are dropped. Aborts the process if `done` stops
-/// increasing, because a hung thread cannot be stopped, and the test would never print its seed.
+/// A watchdog that aborts the process if the progress counter `done` stops increasing. It aborts
+/// because a hung thread cannot be stopped, and the test would never print its seed. Returns when
+/// all senders of the channel `finished` are dropped.
 fn abort_if_stuck(finished: &Receiver<()>, done: &AtomicU64, seed: u64) {
     let mut before = 0;
     while finished.recv_timeout(STUCK_AFTER) == Err(RecvTimeoutError::Timeout) {

@@ -13,7 +13,8 @@ struct Subject {
     engine: Option<Arc<dyn StorageEngine>>,
     model: Model,
     newest: Seqno,
-    /// The seqnos that are guaranteed to survive a power loss and a process kill, respectively.
+    /// The newest seqno that must survive a power loss. The next field holds the newest seqno that
+    /// must survive a process kill.
     synced: Seqno,
     buffered: Seqno,
     /// The expected content after the last synced write, followed by the content after each later
@@ -63,8 +64,8 @@ impl Subject {
         self.engine = None;
     }
 
-    /// Reopens the engine after a crash, checks that write `safe` survived, and resets the model to
-    /// the recovered state.
+    /// Reopens the engine after a crash, checks that all writes up to the seqno `safe` survived,
+    /// and resets the model to the recovered state.
     fn survive(&mut self, environment: &LsmEnvironment, safe: Seqno) {
         let engine = environment.open(self.name).expect("opens");
         let seqno = engine.write(&WriteBatch::new(), Durability::Sync).expect("syncs");
@@ -373,7 +374,7 @@ impl Run {
 
     /// Simulates a crash by restarting from the disk `fs`.
     fn crash(&mut self, fs: SimFileSystem, safe: impl Fn(&Subject) -> Seqno) {
-        // The old engines use the old disk until they are closed.
+        // Closing the engines cannot modify `fs`, because they still use the pre-crash disk.
         self.close();
         self.fs = fs;
         self.start();

@@ -109,7 +109,7 @@ fn range_deletion_is_split_at_table_boundaries() {
     fill(&mut engine, 0..100);
     merge_all(&mut engine, 6);
     let range = (b"0010".to_vec(), b"0090".to_vec());
-    // A view still sees the deleted keys.
+    // Open a snapshot, so that the compaction must preserve the keys that are deleted next.
     engine.view();
     engine.history.push(Write::DeleteRange(range.0, range.1));
     fill(&mut engine, 40..60);

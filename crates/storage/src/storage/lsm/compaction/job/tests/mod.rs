@@ -57,7 +57,7 @@ struct Engine {
     views: Vec<ReadPoint>,
     reasons: BTreeSet<CompactionReason>,
     running: RunningCompactions,
-    /// The running compactions in start order, each with its edit.
+    /// The running compactions in start order, each with the version edit that it will commit.
     begun: Vec<(JobNumber, VersionEdit)>,
 }
 
@@ -269,7 +269,7 @@ impl Engine {
         panic!("a manual compaction does not come to an end");
     }
 
-    /// Returns the flushed data that the reference model expects at the read point `moment`.
+    /// Returns the flushed data that the reference model expects in the given snapshot.
     fn expected(&self, moment: ReadPoint) -> BTreeMap<Vec<u8>, Value> {
         let flushed = self.version().flushed().seqno.min(moment.seqno);
         let mut model = BTreeMap::new();
@@ -291,8 +291,8 @@ impl Engine {
         model
     }
 
-    /// Returns the tables' data at the read point `moment`. Like a real read, it searches level by
-    /// level and uses the first match.
+    /// Reads the tables' data at the given snapshot. Like a real read, it searches level by level
+    /// and uses the first match.
     fn found(&self, moment: ReadPoint) -> BTreeMap<Vec<u8>, Value> {
         let version = self.version();
         let mut answers: BTreeMap<Vec<u8>, Option<Value>> = BTreeMap::new();

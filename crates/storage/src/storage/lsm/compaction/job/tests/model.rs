@@ -103,7 +103,7 @@ proptest! {
         while !engine.begun.is_empty() {
             engine.end(0);
         }
-        // Without views, compaction drops all dead entries and then has no work left.
+        // Once all snapshots are closed, compaction must drop every obsolete entry and then stop.
         engine.views.clear();
         engine.flush();
         engine.settle(true);
