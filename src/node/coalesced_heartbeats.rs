@@ -67,7 +67,8 @@ impl Node {
         }
     }
 
-    /// Handles a coalesced heartbeat from another node. Responds with the groups that stay awake.
+    /// Handles a coalesced heartbeat from another node. Responds with the groups whose local
+    /// replica does not agree to quiesce.
     pub(super) fn handle_coalesced_heartbeat(
         &self,
         from: &NodeName,

@@ -44,8 +44,8 @@ use crate::util::fs::{DAMAGED, FileSystem};
 /// Advice in error messages on how to recover data that has no other replica.
 pub const RESTORE: &str = "put the file back from a copy and restart the node, or export the readable data with kvstore engine dump (docs/operations.md, Corrupt files)";
 
-/// Status text that says what happens next to a corrupt replica that no consistency check has
-/// marked for replacement yet.
+/// The status message for a corrupt replica that is still waiting for a consistency check to mark
+/// it for replacement.
 const AWAITS_MAJORITY: &str = "a consistency check will replace the replica once a majority of the replicas are intact and identical";
 
 /// How long a node keeps running after it has marked its replica of the meta group as lost, so that
@@ -86,8 +86,8 @@ pub fn lose_log(fs: &Arc<dyn FileSystem>, directory: &Path) -> std::io::Result<(
     table.lose(held.into_keys())
 }
 
-/// Verifies the node's replica of the meta group by reading all of it, which is cheap because it is
-/// small. If the replica is corrupt, marks it as lost and returns the corruption error. Blocks.
+/// Verifies the node's replica of the meta group by reading all of its data, which is small. If the
+/// replica is corrupt, marks it as lost and returns the corruption error. Performs blocking I/O.
 ///
 /// # Errors
 ///
@@ -240,7 +240,8 @@ impl Node {
         self.corrupt_replicas.lock().remove(&id).is_some()
     }
 
-    /// Describes this node's corrupt replicas, and the corrupt files that were moved aside. Blocks.
+    /// Describes this node's corrupt replicas, and the corrupt files that were moved aside.
+    /// Performs blocking I/O.
     pub fn damage(&self) -> Vec<String> {
         let is_alone = self.is_alone.load(Ordering::Acquire);
         let next = if is_alone { RESTORE } else { "the other nodes will replace the replica" };

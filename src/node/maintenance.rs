@@ -14,8 +14,8 @@ use crate::types::ShardId;
 /// Interval between two runs of a periodic maintenance task.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a node leads a group before it transfers leadership to the group's preferred node. The
-/// delay lets a preferred node that has just restarted catch up first.
+/// How long a node leads a group before it transfers leadership to the group's preferred leader.
+/// The delay lets a preferred leader that has just restarted catch up first.
 const MOVE_AFTER: Duration = Duration::from_secs(5);
 
 /// Maximum number of snapshots per log compaction pass, so that not all groups flush at once.

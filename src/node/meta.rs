@@ -119,7 +119,8 @@ impl Meta {
         access: Arc<Access>,
         patience: Duration,
     ) -> Self {
-        // The users may have changed while this node was down.
+        // Do not trust the stored user list until it is revalidated, because the users may have
+        // changed while this node was down.
         access.freshness.trust_until(Some(Duration::ZERO));
         let (known, users) = (watch::Sender::new(None), Mutex::default());
         Self { route, shards, known, users, access, change_timeout: patience }
@@ -205,9 +206,9 @@ impl Meta {
         self.users.lock().as_ref().map_or(0, |known| known.version.0)
     }
 
-    /// Reads the users linearizably. When the call returns, this node authorizes requests with
-    /// every change that was committed before the call, or rejects all credentials because it
-    /// cannot parse the document.
+    /// Reads the user list linearizably. After the call, this node's authorization reflects every
+    /// change that was committed before the call. If the node cannot parse the user list, it
+    /// rejects all credentials instead.
     ///
     /// # Errors
     ///
@@ -368,7 +369,8 @@ impl Meta {
     pub(super) async fn follow(self: Arc<Self>, pause: Duration) {
         loop {
             if let Some(replica) = self.route.local_replica() {
-                // Reload at once for a new replica, because it may already have state.
+                // Start with `None`, so that the metadata of a newly attached replica is loaded
+                // without waiting for another entry.
                 let mut seen = None;
                 while self.route.local_replica().is_some_and(|now| Arc::ptr_eq(&now, &replica)) {
                     let applied = replica.state().applied();
@@ -380,8 +382,8 @@ impl Meta {
                         if let Err(error) = self.reload_users(false) {
                             tracing::error!(%error, "the cluster's users cannot be read");
                         }
-                        // A lagging replica may not have applied the user list yet, so use a
-                        // linearizable read.
+                        // If the local replica has no user list, check with a linearizable read,
+                        // because the replica may only be lagging.
                         if self.users().is_none() && self.state().is_some() {
                             let _ = tokio::time::timeout(pause, self.confirm::<Document>()).await;
                         }

@@ -338,7 +338,8 @@ impl Node {
         let replicas = self.replicas.load();
         let why = |replica: &Arc<Replica>| match replica.state().engine().damage() {
             None => replica.failure(),
-            // On restart, the node gets a new replica of the meta group from its peers.
+            // Request a restart, because at startup the node replaces a corrupt replica of the meta
+            // group with a new replica from its peers.
             Some(damage) if replica.group() == GroupId::META && !replica.is_alone() => {
                 Some(damage.to_string())
             }

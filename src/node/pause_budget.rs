@@ -21,7 +21,8 @@ const TARGET: Rate = Rate { divisor: 10, burst: Duration::from_millis(20) };
 const LIMIT: Rate = Rate { divisor: 5, burst: Duration::from_millis(500) };
 
 struct Rate {
-    /// On average, writes may be paused for 1/`divisor` of the time.
+    /// On average, writes may be paused for 1/`divisor` of the time, for example 10% for a divisor
+    /// of 10.
     divisor: u32,
     /// The token bucket's capacity: how long writes may be paused in one burst.
     burst: Duration,

@@ -44,8 +44,9 @@ pub struct Recovery {
 }
 
 impl SurvivingNode {
-    /// Locks the files of `node` in `directory`, with its engines in `engines` and its log in
-    /// `log`. Blocks.
+    /// Locks the files of the surviving node `node`. `directory` is its data directory, and
+    /// `engines` and `log` are the locations of its engines and its Raft log. Performs blocking
+    /// I/O.
     ///
     /// # Errors
     ///
@@ -68,7 +69,8 @@ impl SurvivingNode {
 }
 
 impl Recovery {
-    /// Inspects the nodes' replicas and chooses the source of each shard. Blocks.
+    /// Inspects the nodes' replicas and chooses the replica from which to copy each shard. Performs
+    /// blocking I/O.
     ///
     /// # Errors
     ///
@@ -129,7 +131,8 @@ impl Recovery {
         self.shards.iter().filter_map(|found| Some(found.from?.1.uncertain)).sum()
     }
 
-    /// Copies every shard into `environment`. `scratch` must be an empty directory. Blocks.
+    /// Copies every shard into `environment`. `scratch` must be an empty directory. Performs
+    /// blocking I/O.
     ///
     /// # Errors
     ///

@@ -6,9 +6,9 @@
 //! tombstone before erasing any part of it. It never again creates a replica of that group with the
 //! same or a smaller id. Ids only increase, so one tombstone per group is enough.
 //!
-//! A wiped data directory has no tombstones. However, all earlier replica ids of the node are
-//! smaller than the id of the meta group replica that it received on joining, so those ids count as
-//! erased too.
+//! A wiped data directory has no tombstones. However, the node receives a new meta group replica
+//! when it rejoins, and that replica's id is larger than all of the node's earlier replica ids. All
+//! smaller ids therefore count as erased too.
 //!
 //! | Durable step | After a crash |
 //! |---|---|
@@ -61,7 +61,7 @@ struct Record {
 }
 
 impl Record {
-    /// Parses a record. An error describes the corruption.
+    /// Parses the contents of the replica table's file. An error describes the corruption.
     fn read(text: &[u8]) -> Result<Self, String> {
         let record: Self = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         if record.magic == MAGIC && (VERSION..=VERSION_LOST).contains(&record.version) {

@@ -55,7 +55,8 @@ struct ReconcileState {
 }
 
 impl Node {
-    /// Opens the replicas in the table, and removes the remaining files of erased replicas.
+    /// Opens the replicas that the replica table lists, and removes the remaining files of erased
+    /// replicas.
     pub(super) async fn open_held(&self, meta: Option<ReplicaId>) -> Result<()> {
         let is_empty = self.table.lock().held().is_empty();
         if is_empty && !(self.log.groups().is_empty() && self.environment.list()?.is_empty()) {
@@ -86,7 +87,8 @@ impl Node {
         Ok(())
     }
 
-    /// Erases a lost replica of the meta group, if the cluster has assigned the node a new one.
+    /// Erases this node's replica of the meta group if that replica is marked as lost and the
+    /// cluster has assigned the node a new replica id.
     async fn exchange_lost_meta(&self, meta: ReplicaId) -> Result<()> {
         let is_due = {
             let table = self.table.lock();
@@ -150,7 +152,8 @@ impl Node {
             let busy = !work.new_since.is_empty() || !work.leftovers.is_empty();
             let pause = if busy { BUSY_INTERVAL } else { POLL_INTERVAL };
             let changed = timeout(pause, self.meta.changed(version));
-            // Only the wait is cancellable here; the steps above run to completion.
+            // Shutdown cancels only this wait. The reconciliation steps above always run to
+            // completion.
             if self.stopping.run_until_cancelled(changed).await.is_none() {
                 return;
             }
@@ -269,8 +272,8 @@ impl Node {
         Ok(())
     }
 
-    /// Bootstraps a shard's group. The preferred node does so immediately, so that it becomes the
-    /// leader. The other nodes do so only after a timeout.
+    /// Bootstraps a shard's Raft group. The shard's preferred leader bootstraps the group
+    /// immediately, so that it wins the first election. The other nodes first wait for a timeout.
     async fn bootstrap_shard(
         &self,
         work: &mut ReconcileState,

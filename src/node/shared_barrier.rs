@@ -84,9 +84,9 @@ struct BarrierState {
     pause: Option<Pause>,
     /// The number of pauses so far.
     pauses: u64,
-    /// The snapshots and backups that still held the barrier the last time a write pause ended
-    /// early. A delayed duplicate of one of their requests must not pause writes again, because
-    /// writes have been applied in the meantime.
+    /// The ids of the snapshots and backups that shared the last interrupted write pause. A delayed
+    /// duplicate request with one of these ids must not pause writes again, because writes have
+    /// been applied in the meantime.
     interrupted: BTreeSet<Uuid>,
     budget: PauseBudget,
 }
@@ -149,8 +149,9 @@ impl SharedBarrier {
         self.state.lock().pause.as_ref().is_some_and(is_held)
     }
 
-    /// Releases the barrier for `id`, or cancels its request. Returns true if `id` held the barrier
-    /// until now, and no other node has led the shard since the barrier was raised.
+    /// Releases the write barrier for the snapshot or backup `id`, or cancels its pending request.
+    /// Returns true if `id` held the barrier until now, and no other node has led the shard since
+    /// the barrier was raised.
     pub(crate) fn release(&self, id: Uuid) -> bool {
         let mut state = self.state.lock();
         state.waiting.remove(&id);
@@ -206,8 +207,9 @@ impl SharedBarrier {
                         return Ok(turn);
                     }
                     if Instant::now() + wait >= deadline {
-                        // Suggest retrying after half of the wait. A retry after the full wait
-                        // would arrive just too late to share the next write pause.
+                        // Suggest that the caller retry after half of the rate limiter's delay. A
+                        // retry after the full delay would arrive just too late to share the next
+                        // write pause.
                         return Err(over_budget(route, wait / 2));
                     }
                     sleep(wait).await;
@@ -265,8 +267,9 @@ impl BarrierState {
             Some(pause) => budget.charge(pause.since, now),
             None => {}
         }
-        // Wait at most `COOLDOWN_MAX` for the soft target rate, because requests that pause writes
-        // without waiting could otherwise delay this request forever.
+        // Cap the delay that the soft rate limit imposes at `COOLDOWN_MAX`. Otherwise other
+        // requests, which pause writes without waiting for the rate limit, could starve this
+        // request.
         let cooldown_left = (arrived + COOLDOWN_MAX).saturating_duration_since(now);
         budget.wait(now).min(cooldown_left).max(budget.limit_wait(now))
     }

@@ -34,7 +34,7 @@ use crate::wal::Level;
 /// true and replicated otherwise.
 fn needs_restart(replica: &Replica, is_alone: bool) -> bool {
     if is_alone {
-        // A switch that failed halfway leaves a stopped replica.
+        // Also restart a stopped replica, which is left behind if a mode switch fails halfway.
         replica.could_be_standalone() || replica.is_stopped_standalone()
     } else {
         replica.is_alone()
@@ -66,7 +66,8 @@ impl Node {
 
     /// Restarts every replica whose mode does not match the cluster's size.
     pub(super) async fn reconcile_mode(&self, state: &ClusterState) -> Result<()> {
-        // A split requires replicas that run under openraft.
+        // Stay in replicated mode during a shard split, because a split requires replicas that run
+        // under openraft.
         let is_alone = state.members.len() == 1 && !state.is_splitting();
         if self.is_alone.swap(is_alone, Ordering::AcqRel) != is_alone {
             tracing::info!(
@@ -136,7 +137,7 @@ impl Node {
                 sleep(RETRY_PAUSE / 10).await;
             }
         };
-        // If the election takes longer, clients wait for a leader as usual.
+        // Ignore a timeout: if the election takes longer, clients wait for a leader as usual.
         let _ = timeout(self.settings.election_timeout, leads).await;
         tracing::debug!(group = %id, alone = replica.is_alone(), "restarted the local replica");
         let mut replicas = (**self.replicas.load()).clone();

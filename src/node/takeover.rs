@@ -26,7 +26,8 @@ use crate::util::time::{Clock as _, SystemClock};
 
 /// Turns the engines of `environment` into the first replicas of the groups in `state`.
 ///
-/// `node` must be the only member of `state`. The replica table is written to `directory`. Blocks.
+/// `node` must be the only member of `state`. The replica table is written to `directory`. Performs
+/// blocking I/O.
 ///
 /// # Errors
 ///
@@ -61,7 +62,7 @@ pub fn take_over(
     Ok(())
 }
 
-/// Returns true if no shard engine in `environment` was ever written to. Blocks.
+/// Returns true if no shard engine in `environment` was ever written to. Performs blocking I/O.
 ///
 /// # Errors
 ///

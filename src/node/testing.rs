@@ -33,7 +33,7 @@ pub(crate) const BUDGET_BYTES: usize = 64 << 20;
 /// Minimum free disk space, in bytes.
 const FREE_MIN: u64 = 1 << 20;
 
-/// Runs the replicas of all tests.
+/// The Tokio runtime that the replicas of all tests share.
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.worker_threads(1).enable_all().build().expect("a runtime starts")
@@ -145,12 +145,13 @@ impl Drop for TestReplica {
             // Closing fails after an injected disk failure, so ignore the result.
             let _ = log.map(LogStore::close);
         };
-        // A panic here would hide the test's own panic.
+        // Ignore a panic in the shutdown thread, because propagating it would hide the test's own
+        // panic.
         let _ = std::thread::spawn(stop).join();
     }
 }
 
-/// A transport without other nodes.
+/// A stub transport that reaches no other node.
 struct Nobody;
 
 impl Transport for Nobody {
@@ -261,8 +262,8 @@ impl File for GatedFile {
     }
 
     fn sync_data(&self) -> std::io::Result<()> {
-        // Block or fail only the syncs of committer threads. Other threads sync when the log
-        // creates its files.
+        // Inject faults only into the syncs of the group commit threads, and not into the syncs
+        // that other threads perform when the log creates its files.
         if !std::thread::current().name().is_some_and(|name| name.starts_with("commit-")) {
             return Ok(());
         }

@@ -26,7 +26,8 @@ use crate::error::{Error, Reason, Result};
 use crate::raft::types::GroupId;
 use crate::util::coding::{Cursor, put_varint};
 
-/// First byte of the request. The router's requests begin with 1.
+/// The first byte of a request to acknowledge a change to the users. It distinguishes these
+/// requests from the router's read requests, which begin with 1.
 const QUESTION: u8 = 2;
 
 /// How long to wait for peers to apply a change. Shorter than the clients' timeout of 5 seconds.
@@ -38,11 +39,11 @@ const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 /// Interval for polling the version of the local users document.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// How many times a node revalidates its cached user list during the period for which the list is
-/// trusted after one validation.
+/// Sets how often a node revalidates its cached user list: the interval is the cache's maximum age
+/// divided by this number, but at least one election timeout.
 const CONFIRMATIONS: u32 = 60;
 
-/// A peer's response to the request.
+/// A peer's response to a request to acknowledge a change to the users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PeerAcknowledgement {
     Follows,
@@ -72,7 +73,7 @@ pub(super) async fn answer(meta: &Meta, question: &Bytes) -> Option<Bytes> {
     Some(question.clone())
 }
 
-/// Returns true if `question` is a request of this module.
+/// Returns true if the message is a request to acknowledge a change to the users.
 pub(super) fn is_request(question: &Bytes) -> bool {
     question.first() == Some(&QUESTION)
 }
@@ -153,7 +154,8 @@ impl Node {
                 confirmed_at = Some(began);
             }
             if let Some(at) = confirmed_at {
-                // A standalone node cannot miss a change.
+                // The cached user list of a standalone node never expires, because such a node
+                // cannot miss a change.
                 let is_alone = self.replica(GroupId::META).is_some_and(|meta| meta.is_alone());
                 let deadline = limit.filter(|_| !is_alone).map(|limit| at + limit);
                 self.meta.freshness().trust_until(deadline);

@@ -33,7 +33,7 @@ enum BarrierGuard {
     Route(OwnedSemaphorePermit),
     /// Pauses the group commit threads of a standalone node.
     Committers(Arc<OwnedRwLockWriteGuard<()>>),
-    /// Blocks nothing. Used only by an injected bug.
+    /// Does not block writes. Used only by a bug that tests inject on purpose.
     Nothing,
 }
 

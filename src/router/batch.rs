@@ -19,10 +19,11 @@ use crate::injected_bugs::{self, Bug};
 use crate::state_machine::Fingerprint;
 use crate::types::{Key, RequestId, Value};
 
-/// Maximum number of keys in each list of an error.
+/// Maximum number of keys in each key list of a partial-write error.
 const KEYS_NAMED_MAX: usize = 20;
 
-/// Maximum key bytes in each list of an error, because error metadata is sent in headers.
+/// Maximum bytes of keys in each key list of a partial-write error. The lists must be short because
+/// error metadata is sent in headers.
 const KEYS_NAMED_BYTES_MAX: usize = 1024;
 
 /// Values to store with one request.
@@ -37,8 +38,8 @@ pub(crate) struct Batch {
 pub(crate) enum Atomicity {
     /// Atomically, by two-phase commit.
     Required,
-    /// Atomically if the function returns true, which means that the cluster version supports
-    /// transactions. Otherwise per shard.
+    /// Stores the batch atomically if the cluster version supports transactions, which the callback
+    /// reports. Otherwise each shard stores its part independently.
     IfSupported(Box<dyn Fn() -> BoxFuture<'static, Result<bool>> + Send + Sync>),
     /// Each shard stores its part independently.
     PerShard,
@@ -183,7 +184,7 @@ impl Router {
     }
 }
 
-/// The number of keys in some parts of a batch, and the first few of those keys.
+/// A summary of a set of a batch's keys for error reporting: their count, and the first few keys.
 #[derive(Debug, Default)]
 struct Keys {
     count: usize,
@@ -235,8 +236,8 @@ fn outcome(answers: Vec<(Keys, Result<Outcome>)>, id: Option<&RequestId>) -> Res
         } else {
             not_applied.add(keys);
         }
-        // Keep INVALID_REQUEST_ID over any other shard's error, because no retry can succeed after
-        // it.
+        // Report INVALID_REQUEST_ID in preference to any other shard's error, because it means that
+        // no retry can succeed.
         if failure.as_ref().is_none_or(|earlier| earlier.reason() != Reason::InvalidRequestId) {
             failure = Some(error);
         }

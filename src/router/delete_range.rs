@@ -3,9 +3,10 @@
 //! Shards are processed in parallel, page by page: a read finds the next keys, and one command
 //! deletes them. This keeps commands small and lets other writes interleave.
 //!
-//! A shard's first command returns the latest version that the shard has assigned, and values with
-//! later versions are not deleted. The child shards of a split continue their parent's version
-//! sequence, so deletion resumes on them with the parent's position and version bound.
+//! The first delete command in a shard returns the latest key version that the shard has assigned.
+//! Values with later versions were written after the deletion began, and are kept. The child shards
+//! of a split continue their parent's version sequence, so deletion resumes on them with the
+//! parent's position and version bound.
 
 use std::collections::BTreeSet;
 
@@ -25,13 +26,13 @@ const PAGE: PageLimits = PageLimits { items: 1_000, bytes: 512 << 10 };
 /// Maximum single-key commands in flight per shard.
 const PIPELINED_MAX: usize = 64;
 
-/// The size of the commands that delete a range.
+/// How many keys each command of a range deletion deletes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DeleteCommands {
     /// One command for each page of keys.
     ManyKeys,
     /// One command for each key. This is slower, but safe below cluster version 3, where replicas
-    /// may stop a longer command at different keys.
+    /// may disagree on how many keys of a multi-key command they process.
     OneKey,
 }
 
@@ -42,7 +43,8 @@ struct Part {
     commands: DeleteCommands,
     /// The range that remains to be scanned.
     left: Query,
-    /// The latest version to delete. `None` until the shard's first command returns it.
+    /// Only values up to this version are deleted. `None` until the shard's first delete command
+    /// returns the shard's latest version.
     upto: Option<Version>,
     /// The number of keys that were removed.
     deleted: u64,
@@ -154,7 +156,8 @@ impl Router {
     async fn delete_each(&self, part: &mut Part, keys: Vec<Key>, deadline: Instant) -> Result<()> {
         let mut keys = keys.into_iter().peekable();
         while keys.peek().is_some() {
-            // Send the first command by itself, because the rest need the version that it returns.
+            // Do not pipeline the first command, because it returns the version bound (`upto`) that
+            // the later commands need.
             let count = if part.upto.is_some() { PIPELINED_MAX } else { 1 };
             let propose = |key| self.propose_delete(part, vec![key], deadline);
             let outcomes = join_all(keys.by_ref().take(count).map(propose)).await;
@@ -196,8 +199,8 @@ impl Part {
     }
 }
 
-/// Builds the error for a call whose count may be too low, because the parent shard was split before
-/// its response to a delete command arrived.
+/// Builds the error for a range deletion whose count of deleted keys may be too low, because the
+/// shard was split before its response to a delete command arrived.
 fn uncounted_error(deleted: u64) -> Error {
     let message = format!(
         "the range is deleted, but a concurrent shard split made the exact count unavailable; the number of deleted keys is at least {deleted}"

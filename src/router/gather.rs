@@ -96,8 +96,8 @@ struct ScatterGather<'a> {
     freshness: Freshness,
     deadline: Instant,
     found: GatherResult<ReadResult>,
-    /// The nodes that failed to serve a shard since the last pause. The value is true if retrying
-    /// is pointless, because the node cannot read its data or lacks the snapshot view.
+    /// The nodes that have failed to serve a shard since the last retry backoff. The value is true
+    /// if retrying is pointless, because the node cannot read its data or lacks the snapshot view.
     tried: BTreeMap<(ShardId, ReadTarget), bool>,
     round: u32,
 }
@@ -169,8 +169,8 @@ impl ScatterGather<'_> {
         Ok(self.found)
     }
 
-    /// True if, for every remaining shard, all nodes tried cannot read their data or lack the
-    /// requested view. Retrying cannot help in that case.
+    /// True if retrying cannot help any remaining shard, because each node that was tried either
+    /// cannot read its data or lacks the requested snapshot view.
     fn is_unrecoverable(&self) -> bool {
         self.found.left.iter().all(|shard| {
             let of_shard = self.tried.range((*shard, None)..);
@@ -179,7 +179,8 @@ impl ScatterGather<'_> {
         })
     }
 
-    /// Returns the nodes for the next round, each with its shards. Empty if all were tried.
+    /// Returns the nodes to contact next, each with the shards to read from it. The result is empty
+    /// if every candidate node has already been tried.
     fn plan(&self) -> Result<BTreeMap<ReadTarget, Vec<ShardId>>> {
         let mut round = BTreeMap::<ReadTarget, Vec<ShardId>>::new();
         for id in &self.found.left {

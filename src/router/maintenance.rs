@@ -62,7 +62,8 @@ pub(crate) async fn resolve_orphaned_transactions(router: Router, stopping: Canc
     }
 }
 
-/// Advances the clock of each shard in which a key is due to expire.
+/// Periodically advances the replicated clock of each shard in which a key is due to expire. Keys
+/// expire according to that clock.
 pub(crate) async fn advance_clocks(router: Router, stopping: CancellationToken) {
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);

@@ -111,7 +111,7 @@ pub(super) fn join(mut pages: Vec<Page>, direction: Direction, limits: PageLimit
     Page { items, more }
 }
 
-/// Documents in order.
+/// A source of documents for the merge, in scan order.
 enum Rows<'a> {
     /// The rows of a shard.
     Scanned(DocumentScan<'a>),

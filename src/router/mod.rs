@@ -65,7 +65,7 @@ use crate::storage::KeyRange;
 use crate::ticket::Ticket;
 use crate::types::{Key, RequestId, ShardId, Value, Version};
 
-/// All shards of this node, by slice of the hash space. Cheap to clone.
+/// Routes operations to shards, each of which owns a slice of the key hash space. Cheap to clone.
 #[derive(Clone)]
 pub struct Router {
     /// One shard per slice, optionally followed by the unsplit shard that owns all keys.
@@ -79,7 +79,7 @@ pub struct Router {
     account: Option<Arc<Account>>,
 }
 
-/// Returns the shard that owns `key`, of `shards` equal slices of the hash space.
+/// Returns the shard that owns `key` when the hash space is divided into `shards` equal slices.
 pub fn shard_of(key: &[u8], shards: u32) -> ShardId {
     ShardId(slice_of(key_hash(key), shards))
 }
@@ -91,7 +91,7 @@ pub struct Put {
     pub key: Key,
     /// The value to store.
     pub value: Value,
-    /// Time until it expires.
+    /// The time until the key expires.
     pub ttl: Option<TtlSeconds>,
     /// If set, the value is stored only if the key has this version.
     pub if_version: Option<Version>,
@@ -110,8 +110,9 @@ impl Router {
         Self::with_slices(shards, slices)
     }
 
-    /// Creates a router over `shards`, in id order. The first `slices` shards own one slice each.
-    /// An optional extra shard owns all keys until it is split.
+    /// Creates a router over `shards`, which must be in id order. `slices` is the number of regular
+    /// shards, each of which owns one slice of the hash space. An optional extra shard at the end
+    /// owns all keys until it is split.
     ///
     /// # Panics
     ///
@@ -210,8 +211,9 @@ impl Router {
         })
     }
 
-    /// Reclaims the space of deleted and expired keys in all local shards, or in the shard at
-    /// position `only` in [`Self::shards`]. Blocks, and returns the number of compacted shards.
+    /// Reclaims the space of deleted and expired keys in all local shards. If `only` is set,
+    /// compacts just the shard at that position in [`Self::shards`]. Returns the number of
+    /// compacted shards. Performs blocking I/O.
     ///
     /// # Errors
     ///
@@ -232,7 +234,7 @@ impl Router {
         }
     }
 
-    /// Flushes the memtables of all local shards to SSTables. Blocks.
+    /// Flushes the memtables of all local shards to SSTables. Performs blocking I/O.
     ///
     /// # Errors
     ///

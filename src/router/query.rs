@@ -93,8 +93,8 @@ impl Query {
         })
     }
 
-    /// Selects the keys in `[start, end)`, for internal reads. The query has no fingerprint, so its
-    /// tokens are not usable.
+    /// Selects the keys in `[start, end)`, for internal reads. The query's page tokens cannot be
+    /// used, because the query lacks the fingerprint that ties a token to its query.
     pub(super) const fn of_bounds(
         start: Vec<u8>,
         end: Option<Vec<u8>>,

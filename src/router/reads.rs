@@ -282,7 +282,8 @@ impl Router {
                     return Ok(true);
                 }
                 match prepared(self.shard_of_id(*id)?, handle, freshness, deadline).await {
-                    // Another node may serve the shard.
+                    // Report the shard as unserved instead of failing, because another node may
+                    // serve it.
                     Err(error) if error.reason() == Reason::NotServing => Ok(false),
                     other => other.map(|()| true),
                 }
@@ -320,8 +321,8 @@ impl Router {
                 (request.empty_result(), Vec::new())
             }
             Err(error) => {
-                // Log it here, because the caller may succeed on another replica and drop the
-                // error.
+                // Log the error here, because the caller discards it if the read succeeds on
+                // another replica.
                 if is_unreadable(&error) {
                     tracing::error!(%error, "cannot read the local replica's data");
                 }
@@ -420,8 +421,8 @@ impl Router {
 }
 
 impl ReadRequest {
-    /// True if the read is cheaper than handing it to another thread. `next_changes` yields the
-    /// next change log sequence number of each shard.
+    /// True if running the read inline is cheaper than handing it to another thread. `next_changes`
+    /// yields the next change log sequence number of each shard.
     fn is_short(&self, mut next_changes: impl Iterator<Item = u64>) -> bool {
         match self {
             Self::Documents(wanted) => wanted.keys.len() <= SHORT_MAX,
@@ -431,7 +432,8 @@ impl ReadRequest {
             Self::Changes { from: Some(from), .. } => {
                 next_changes.all(|next| next.saturating_sub(*from) <= SHORT_MAX as u64)
             }
-            // Decisions are recent and therefore in memory, and the other requests read no data.
+            // These requests are cheap: commit decisions are recent and therefore in memory, and
+            // the other requests read no data.
             Self::Changes { .. } | Self::Decisions(_) | Self::Snapshot { .. } => true,
         }
     }

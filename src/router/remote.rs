@@ -107,11 +107,11 @@ pub(super) enum ReadRequest {
     },
     /// Which of these cross-shard transactions the primary shard has committed.
     Decisions(Vec<TxnId>),
-    /// A step of a snapshot.
+    /// One step of the protocol that takes, reads and releases a snapshot.
     Snapshot {
         /// The snapshot id.
         id: Uuid,
-        /// The step.
+        /// The protocol step to perform.
         step: Step,
     },
 }
@@ -168,7 +168,7 @@ impl ReadResponse {
 pub(super) enum ReadResult {
     /// The documents that exist, with the positions of their keys.
     Documents(Vec<(usize, Document)>),
-    /// A page over these shards.
+    /// One page of a range, merged from the shards that the node serves.
     Page(Page),
     /// Statistics per shard.
     Figures(Vec<ShardStatistics>),
@@ -204,19 +204,19 @@ pub(super) struct UnservedShard {
 pub struct ShardStatistics {
     /// The shard id.
     pub shard: ShardId,
-    /// The latest version assigned.
+    /// The latest key version that the shard has assigned.
     pub last_version: Version,
     /// Commands applied since the replica was opened.
     pub writes: u64,
     /// Reads served since the replica was opened. A page counts as one read.
     pub reads: u64,
-    /// Keys that reads can see.
+    /// The number of keys that are visible to reads.
     pub keys: u64,
     /// Total bytes of the visible keys and their values.
     pub bytes: u64,
     /// The leader, or `None` if there is currently none or the shard is not replicated.
     pub leader: Option<NodeName>,
-    /// The nodes that have a replica; empty when it is not replicated.
+    /// The nodes that have a replica of the shard; empty if the shard is not replicated.
     pub replicas: Vec<NodeName>,
 }
 
@@ -618,7 +618,7 @@ fn read_key(cursor: &mut Cursor<'_>) -> Option<Key> {
     Key::new(read_text(cursor)?.to_owned()).ok()
 }
 
-/// A version, and a ttl in seconds.
+/// Decodes a key's version, followed by its TTL in seconds.
 fn read_version(cursor: &mut Cursor<'_>) -> Option<(Version, u32)> {
     Some((Version(cursor.varint()?), u32::try_from(cursor.varint()?).ok()?))
 }

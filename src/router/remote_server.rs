@@ -1,9 +1,9 @@
 //! Serves reads forwarded by other nodes from this node's replicas. It never forwards a read again,
 //! so a read takes at most one hop.
 //!
-//! Responses in progress share a memory budget of up to [`MEMORY_BUDGET_BYTES`]. Each request reserves
-//! its estimated response size (`size_bytes`), and waits until its deadline if the budget is
-//! exhausted.
+//! Responses in progress share a memory budget of up to [`MEMORY_BUDGET_BYTES`]. Each request
+//! reserves its estimated response size (`size_bytes`), and waits until its deadline if the budget
+//! is exhausted.
 //!
 //! Called by `node` for each incoming read request.
 

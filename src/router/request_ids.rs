@@ -31,7 +31,8 @@ pub(super) struct RequestIds {
     parts: [Mutex<Part>; PARTS],
 }
 
-/// One stripe, keyed by id hash. When `recent` is full it replaces `older`, evicting those ids.
+/// One lock stripe of the cache, keyed by the hash of the request id. When the `recent` map is
+/// full, it replaces the `older` map, whose ids are evicted.
 #[derive(Default)]
 struct Part {
     recent: HashMap<u64, ClaimedId>,

@@ -10,9 +10,9 @@ use crate::types::{Key, ShardId};
 /// The consecutive range of shards that currently own the keys, one shard per hash slice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ShardMap {
-    /// The shard of the first slice.
+    /// The id of the shard that owns the first slice of the hash space.
     pub(super) first: u32,
-    /// The number of slices.
+    /// The number of equal slices into which the hash space is divided.
     pub(super) count: u32,
 }
 

@@ -60,9 +60,10 @@ pub(super) struct Snapshots {
     /// Serializes and rate-limits this node's snapshots in a mixed-version cluster, because leaders
     /// that run release 0.2.0 neither share write pauses between snapshots nor limit them.
     mixed_budget: Mutex<PauseBudget>,
-    /// True if the last attempt failed because a shard was unavailable.
+    /// True if the last attempt to take a snapshot failed because a shard was unavailable.
     has_failed: AtomicBool,
-    /// Limit on the flushed memtables that this node's views keep in memory; 0 if there is none.
+    /// Maximum bytes of flushed memtables that this node's snapshots may keep in memory; 0 means
+    /// unlimited.
     pinned_bytes_max: AtomicU64,
 }
 
@@ -103,7 +104,7 @@ impl Drop for SnapshotGuard<'_> {
     }
 }
 
-/// The right to pause writes for one snapshot.
+/// A permit that allows one snapshot to pause writes. It is released when dropped.
 struct BarrierTurn<'a> {
     _slot: SemaphorePermit<'a>,
     mixed_budget: Option<MutexGuard<'a, PauseBudget>>,
@@ -224,7 +225,8 @@ impl Router {
         Ok(items.collect())
     }
 
-    /// Runs a transaction that only reads. An unknown outcome is retried, because it has no effect.
+    /// Runs a read-only transaction. Retries after an unknown outcome, which is safe because the
+    /// transaction changes nothing.
     async fn read_only_txn(&self, txn: &Txn, deadline: Instant) -> Result<TxnOutcome> {
         loop {
             match self.txn(txn.clone(), None, deadline)?.await {
@@ -259,13 +261,13 @@ impl Router {
         });
     }
 
-    /// Releases the local views that have expired or exceed the memory limit.
+    /// Releases this node's snapshot views that have expired or exceed the memory limit.
     pub fn end_old_views(&self) {
         self.shards().iter().for_each(Shard::end_old_views);
         self.enforce_memory_limit();
     }
 
-    /// Limits the flushed memtables that this node's views keep in memory.
+    /// Limits the bytes of flushed memtables that this node's snapshots keep in memory.
     pub(crate) fn limit_snapshot_memory(&self, bytes_max: usize) {
         self.snapshots.pinned_bytes_max.store(bytes_max as u64, Ordering::Relaxed);
     }
@@ -288,7 +290,8 @@ impl Router {
         }
     }
 
-    /// Takes a view of every shard. `held` is true if their writes were paused for this snapshot.
+    /// Takes a point-in-time view of every shard. `held` is true if the shards' writes were paused
+    /// for this snapshot.
     async fn take_views(
         &self,
         id: Uuid,
@@ -340,8 +343,9 @@ impl Router {
         let (fresh, mut shards) =
             (Freshness::Linearizable, slices.shards().collect::<BTreeSet<_>>());
         if self.snapshots.has_failed.load(Ordering::Relaxed) {
-            // Check that every shard has a quorum again, because otherwise this attempt would pause
-            // the healthy shards until it times out. This read returns no data.
+            // The previous snapshot attempt failed, so first check that every shard has a quorum.
+            // Otherwise this attempt would pause writes to the healthy shards until it times out.
+            // This read returns no data.
             let probe = Read::decisions(Vec::new());
             self.gather(&probe, (slices, shards.clone()), fresh, deadline)
                 .await?
@@ -377,7 +381,8 @@ impl Router {
         Ok(taken)
     }
 
-    /// Resolves the views' write intents, using the decisions in the primary shards' views.
+    /// Adds the pending writes of committed cross-shard transactions to the snapshot. A transaction
+    /// counts as committed if the snapshot of its primary shard contains the commit decision.
     async fn finish_views(
         &self,
         id: Uuid,
@@ -499,8 +504,9 @@ impl Router {
         Ok(answer)
     }
 
-    /// False if `request` is a snapshot step that needs the leader of `shard` or its write barrier,
-    /// and this node has neither.
+    /// Returns false if this node cannot run the snapshot step in `request`. Pausing writes
+    /// requires that this node leads `shard`, and taking a view during a pause requires that it
+    /// holds the write barrier. Returns true for requests that are not snapshot steps.
     pub(super) fn may_serve(&self, request: &ReadRequest, shard: ShardId) -> bool {
         let ReadRequest::Snapshot { id, step } = request else { return true };
         let Ok(route) = self.shard_of_id(shard).map(Shard::route) else { return false };
@@ -511,8 +517,8 @@ impl Router {
         }
     }
 
-    /// Takes a view of each local replica in `handles`. If `held`, also releases the snapshot's
-    /// write barriers.
+    /// Takes a point-in-time view of each local replica in `handles`. If writes were paused for the
+    /// snapshot (`held` is true), also releases its write barriers.
     ///
     /// # Errors
     ///

@@ -17,7 +17,7 @@ use crate::error::{Error, Reason, Result};
 use crate::shard::{Document, ViewInfo};
 use crate::types::{Key, ShardId};
 
-/// A read request for which each node that serves some of the shards returns a `T`.
+/// A read request with a typed response: each node that serves a part of the read returns a `T`.
 pub(super) struct Read<T> {
     request: Arc<ReadRequest>,
     unpack: fn(ReadResult) -> Option<T>,
@@ -102,17 +102,18 @@ impl Read<Vec<Decisions>> {
 }
 
 impl Read<Vec<(ShardId, ViewInfo)>> {
-    /// Pauses the writes of each shard for the snapshot `id`. Returns no views.
+    /// Pauses the writes of each shard for the snapshot `id`. The response is an empty list.
     pub(super) fn pause_writes(id: Uuid) -> Self {
         read!(ReadRequest::Snapshot { id, step: Step::Hold } => Taken)
     }
 
-    /// Takes a view of each shard. `held` is true if the shard's writes were paused for it.
+    /// Takes a point-in-time view of each shard for the snapshot `id`. `held` is true if the
+    /// shard's writes were paused for that snapshot.
     pub(super) fn take_views(id: Uuid, held: bool) -> Self {
         read!(ReadRequest::Snapshot { id, step: Step::Take { held } } => Taken)
     }
 
-    /// Applies the `committed` transactions to the views. Returns no views.
+    /// Applies the `committed` transactions to the snapshot `id`. The response is an empty list.
     pub(super) fn resolve_intents(id: Uuid, committed: Vec<(TxnId, bool)>) -> Self {
         read!(ReadRequest::Snapshot { id, step: Step::Decide(committed) } => Taken)
     }

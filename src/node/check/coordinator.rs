@@ -31,7 +31,7 @@ const STALL_MAX: Duration = Duration::from_mins(10);
 const POLL_MIN: Duration = Duration::from_millis(5);
 const POLL_MAX: Duration = Duration::from_millis(250);
 
-/// Identifies one check of one group.
+/// Identifies one consistency check of one Raft group.
 #[derive(Clone, Copy)]
 struct CheckId {
     id: u64,
@@ -150,8 +150,8 @@ impl Node {
         }
     }
 
-    /// Waits for a prepared replica's result, unless proposing the check's entry failed. Then asks
-    /// the replica to release its hashing job.
+    /// Waits for a replica's result of a consistency check, and then asks the replica to release
+    /// its hashing job. Skips the wait if the check's log entry could not be proposed.
     async fn collect_result(
         &self,
         check: CheckId,

@@ -41,7 +41,7 @@ use crate::raft::types::random_id;
 #[derive(Default)]
 pub(super) struct Checks {
     worker: Worker,
-    /// The newest on-demand runs that this node has coordinated, oldest first.
+    /// The most recent on-demand consistency checks that this node has coordinated, oldest first.
     runs: Mutex<VecDeque<Run>>,
 }
 

@@ -17,7 +17,7 @@ const KIND: u8 = 5;
 /// Time to wait for a response, in election timeouts.
 const RESPONSE_TIMEOUTS: u32 = 2;
 
-/// True if `message` is a request of this module.
+/// True if `message` is a consistency check request.
 pub(in crate::node) fn is_request(message: &[u8]) -> bool {
     message.first() == Some(&KIND)
 }

@@ -26,7 +26,7 @@ use crate::types::ShardId;
 /// Maximum number of on-demand consistency checks whose results a node keeps.
 const RUNS_MAX: usize = 4;
 
-/// Maximum number of groups in one page of a run's report.
+/// Maximum number of groups in one page of the report of an on-demand consistency check.
 const PAGE_GROUPS_MAX: usize = 64;
 
 /// Pause before the scheduler looks for the next group that is due.
@@ -56,8 +56,9 @@ impl Node {
         Ok(reports)
     }
 
-    /// Returns the group of `shard`, or all groups. The meta group comes first, because recording a
-    /// result rewrites the cluster's state from this node's replica of that group.
+    /// Returns the groups to check: the group of `shard`, or all groups if `shard` is `None`. The
+    /// meta group is checked first, because recording any result rewrites the cluster state based
+    /// on this node's replica of the meta group.
     fn groups_to_check(&self, shard: Option<ShardId>) -> Result<VecDeque<GroupId>> {
         let state = self.meta.state().ok_or_else(|| {
             Error::new(Reason::NotServing, "this node has not loaded the cluster's state yet")

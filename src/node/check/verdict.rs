@@ -147,9 +147,9 @@ impl GroupReport {
         }
     }
 
-    /// Keeps only the digests taken at the lowest log index. Indexes can differ because a retried
-    /// proposal can be in the log twice, and a replica that skipped the first entry by installing a
-    /// snapshot hashes its state at the second entry.
+    /// Keeps only the digests taken at the lowest log index. Replicas can hash their state at
+    /// different indexes, because a retried proposal can put the check's entry in the log twice. A
+    /// replica that skips the first copy by installing a snapshot then hashes at the second copy.
     fn keep_one_index(&mut self) {
         let indexes = self.replicas.iter().filter_map(|replica| Some(replica.digest?.index));
         self.index = indexes.min().unwrap_or(0);
@@ -221,8 +221,9 @@ impl GroupReport {
 mod tests {
     use super::*;
 
-    /// Compares replicas that are described by one word each. A letter is a hash, `?` an
-    /// unavailable replica, `!` corruption, `+` a later index, and `~` a learner.
+    /// Runs the comparison on replicas that are described by a string with one word per replica. In
+    /// a word, a letter stands for the replica's hash, `?` means unavailable, `!` means corrupt,
+    /// `+` means hashed at a later log index, and `~` means learner.
     fn compare(group: GroupId, replicas: &str) -> (Verdict, Vec<usize>) {
         let mut report = GroupReport::new(group, None);
         for (id, word) in (1..).zip(replicas.split_whitespace()) {

@@ -54,14 +54,14 @@ pub(super) struct Worker {
     corruption: Mutex<BTreeMap<GroupId, (ReplicaId, String)>>,
 }
 
-/// The state of a job, as a poll returns it.
+/// The state of a consistency check job, which the coordinator polls.
 struct JobStatus {
     lease_end: Instant,
     progress: CheckProgress,
     outcome: Option<Outcome>,
 }
 
-/// One replica's work for one check.
+/// The hashing and checksum verification that one replica performs for one consistency check.
 struct Job {
     id: u64,
     group: GroupId,
@@ -110,8 +110,8 @@ impl Worker {
         self.jobs.lock().remove(&id);
     }
 
-    /// Accounts for a step that started at `started` and read `bytes`. Returns the earliest time
-    /// for the job's next step.
+    /// Updates the rate limiter after a read step that began at time `started` and read `bytes`
+    /// bytes. Returns the earliest time for the job's next step.
     fn reserve(&self, started: Instant, bytes: u64) -> Instant {
         let micros = bytes.saturating_mul(1_000_000) / self.rate.load(Ordering::Relaxed);
         let mut next_step = self.next_step.lock();
@@ -260,9 +260,9 @@ impl Node {
         }
     }
 
-    /// Fails if the job was released, its lease has expired, or its replica was erased. The job
-    /// must end in the last case, because its view would prevent the removal of the replica's
-    /// engine.
+    /// Fails if the job was released, its lease has expired, or its replica was erased. The job of
+    /// an erased replica must end, because its engine snapshot would prevent the removal of the
+    /// replica's engine.
     fn ensure_wanted(&self, job: &Job) -> Result<(), JobError> {
         self.replica_with_id(job.group, job.replica).map_err(JobError::Aborted)?;
         let jobs = self.checks.worker.jobs.lock();

@@ -12,9 +12,9 @@ use crate::error::Result;
 use crate::node::Node;
 use crate::raft::replica::{Replica, TargetMembership};
 
-/// The intervals between reconciliation passes: the first applies while no change is pending, and
-/// the second while a change is in progress.
+/// The interval between reconciliation passes while no change is pending.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval between reconciliation passes while a change is in progress.
 const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A node may receive replicas if it has responded within this many election timeouts.
@@ -82,7 +82,8 @@ impl FailureDetector {
         }
     }
 
-    /// Returns the drained nodes that are still within their grace period of `time`.
+    /// Returns the drained nodes that are not removed yet because their grace period has not ended.
+    /// `time` is the length of the grace period.
     fn parting(
         &mut self,
         state: &ClusterState,
@@ -94,9 +95,9 @@ impl FailureDetector {
             self.parting.entry(node.clone()).or_insert_with(Instant::now);
         }
         let stays = |(node, since): &(&NodeName, &Instant)| {
-            // A leaving node gets its grace period even if it appears unreachable. It may well be
-            // up, because a new leader has had no responses yet, and no leader gets responses from
-            // a former voter.
+            // A leaving node gets its grace period even if it appears unreachable, because it may
+            // well be up: a newly elected leader has not received any responses yet, and a former
+            // voter no longer sends Raft responses to any leader.
             let leaves = state.members[*node].life == NodeLifecycle::Leaving;
             (leaves || reached.contains(*node)) && since.elapsed() < time
         };

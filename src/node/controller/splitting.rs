@@ -21,13 +21,14 @@
 //!
 //! # Expiry
 //!
-//! Each shard has its own clock, and rows may arrive late. TTLs are therefore measured from one
-//! fixed time, the origin, and before the children open, their clocks advance by as much as the
-//! source's clock has advanced since the origin ([`Split::AlignClock`]). A key that has expired in
-//! the source has therefore expired in its child shard too.
+//! Each shard has its own clock for TTL checks, and copying a row takes time. The TTLs of copied
+//! keys are therefore measured from one fixed time, called the origin. Before the children open,
+//! their clocks are advanced by the time that has passed on the source's clock since the origin
+//! ([`Split::AlignClock`]). A key that has expired in the source has therefore expired in its child
+//! shard too.
 //!
-//! Reads of the source remain linearizable: if a child can have acknowledged a write, the read sees
-//! that the source is closed (`raft/state`).
+//! Reads of the source remain linearizable: by the time a child can acknowledge a write, every
+//! linearizable read of the source sees that the source is closed (`raft/state`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -71,7 +72,7 @@ const FEW_BYTES: usize = 64 << 10;
 /// accepting writes regardless of how many changed keys remain.
 const ROUNDS_MAX: usize = 20;
 
-/// Splits the only shard of the cluster when that is due and this node leads it.
+/// Splits the cluster's only shard once a split is due, if this node leads that shard.
 pub(crate) async fn split(node: Arc<Node>) {
     let mut pause = POLL_INTERVAL;
     loop {
@@ -92,8 +93,8 @@ pub(crate) async fn split(node: Arc<Node>) {
                 tracing::info!("splitting the only shard into {} shards", shards.len());
                 if let Err(error) = Attempt::run(&node, &replica, source, shards).await {
                     tracing::info!(%error, "shard split failed; retrying");
-                    // Retry quickly if the source is closed, because clients wait until the next
-                    // attempt reopens it.
+                    // Retry quickly if the source shard is closed to writes, because clients are
+                    // blocked until the next split attempt reopens the shard.
                     sleep(if replica.state().is_closed() { RETRY_PAUSE } else { pause }).await;
                     pause = PAUSE_MAX.min(pause * 2);
                     continue;

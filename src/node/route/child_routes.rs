@@ -46,7 +46,8 @@ impl ChildRoutes {
             }
         };
         if slices.len() > 1 {
-            // Only the router can keep a cross-shard write atomic, using two-phase commit.
+            // Reject a write whose keys now span several child shards, because only the router can
+            // keep such a write atomic, using two-phase commit.
             return queued.refuse(apart());
         }
         self.0[slices.first().copied().unwrap_or(0)].queue(queued);

@@ -10,7 +10,7 @@ use crate::raft::types::NodeName;
 /// The best guess at a group's leader.
 #[derive(Debug, Default)]
 pub(super) struct LeaderHint {
-    /// The leader according to the local replica when the hint arrived.
+    /// The node that the local replica considered the leader when the leader hint arrived.
     believed: Option<NodeName>,
     /// The leader, according to other nodes.
     leader: Option<NodeName>,
@@ -52,9 +52,9 @@ impl LeaderHint {
     /// Records that `node` is not the leader or does not respond. `hint` is the leader that it
     /// named, if any.
     ///
-    /// Returns true if the hinted node can be tried without a backoff. That is not the case if
-    /// `node` was itself tried only because of a hint, since two nodes that name each other would
-    /// cause a busy loop.
+    /// Returns true if the node in `hint` can be tried without a backoff. A backoff is needed if
+    /// `node` itself came from a leader hint, because two nodes that each report the other as the
+    /// leader would cause a busy loop.
     pub(super) fn not_leading(
         &mut self,
         node: &NodeName,

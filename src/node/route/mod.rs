@@ -133,8 +133,8 @@ impl ShardRoute {
         }
     }
 
-    /// Sends commands directly to the committer of the standalone replica `alone`. With `None`,
-    /// commands wait in the queue.
+    /// Sends commands directly to the group commit thread of the given standalone replica. If the
+    /// argument is `None`, commands wait in the proposal queue instead.
     pub(super) fn divert(&self, alone: Option<&Arc<Replica>>) {
         if let Some(active) = self.active.get() {
             active.queue.divert(alone);
@@ -146,7 +146,7 @@ impl ShardRoute {
         self.was_split.load(Ordering::Acquire)
     }
 
-    /// Redirects all queued and future commands to the child shards in `heirs`.
+    /// Redirects all queued and future commands to the given child shards of a split.
     pub(super) fn redirect_to_children(&self, heirs: &[Arc<Self>]) {
         if !self.was_split.swap(true, Ordering::AcqRel)
             && let Some(active) = self.active.get()
@@ -218,7 +218,7 @@ impl ShardRoute {
         let task = active.task.lock().take();
         if let Some(task) = task {
             task.abort();
-            // The task was aborted, or had ended.
+            // Ignore the result, because the task was just aborted or had already ended.
             let _ = task.await;
         }
         for queued in active.lock_waiters.take_all() {
@@ -345,9 +345,9 @@ impl ShardRoute {
                 (Err(error), _) => failed = Some(error),
                 (Ok(()), Some(Leader::Here)) => return Ok(Target::Here(replica)),
                 (Ok(()), Some(Leader::There(_, node))) => believed = Some(node),
-                // Fail if the local replica knows no leader, unless the replica is new. A new
-                // replica may still be joining its group, so the other members learn of the leader
-                // first and are tried instead.
+                // Fail if the local replica knows no leader. A new replica is the exception: it may
+                // still be joining its group, so try the other members, which learn of the leader
+                // earlier.
                 (Ok(()), None) if !replica.is_new() => return Err(self.no_leader()),
                 (Ok(()), None) => {}
             }
@@ -373,7 +373,8 @@ impl ShardRoute {
         others.into_iter().cloned().collect()
     }
 
-    /// The envelope of a message to any replica of the group on another node.
+    /// Builds the envelope for a message to this group on another node, without addressing a
+    /// specific replica id.
     fn envelope(&self, active: &ActiveRoute) -> Envelope {
         Envelope::of_caller(active.settings.cluster, self.id)
     }

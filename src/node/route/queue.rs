@@ -152,15 +152,15 @@ impl CommandQueue {
         None
     }
 
-    /// Sends all queued and future commands directly to the committer of the standalone replica
-    /// `alone`. With `None`, commands queue here again.
+    /// Bypasses the queue: sends all queued and future commands directly to the group commit thread
+    /// of the given standalone replica. If the argument is `None`, commands are queued again.
     pub(super) fn divert(&self, alone: Option<&Arc<Replica>>) {
         let mut waiting = self.waiting.lock();
         waiting.standalone = alone.and_then(StandaloneWriter::of);
         waiting.pass_on();
     }
 
-    /// Redirects all queued and future commands to the child shards in `heirs`.
+    /// Redirects all queued and future commands to the given child shards of a split.
     pub(super) fn redirect_to_children(&self, heirs: ChildRoutes) {
         let mut waiting = self.waiting.lock();
         waiting.children = Some(heirs);
@@ -219,8 +219,8 @@ impl CommandQueue {
         taken
     }
 
-    /// Records that there is no leader, because of `why`. Rejects forwarded commands, and local
-    /// commands whose retry timeout has expired.
+    /// Records that the group has no leader. Rejects all forwarded commands with the error `why`,
+    /// and likewise the local commands whose retry timeout has expired.
     pub(super) fn without_leader(&self, why: &Error) {
         let mut waiting = self.waiting.lock();
         let (late, rest): (VecDeque<_>, VecDeque<_>) =
@@ -252,8 +252,9 @@ impl CommandQueue {
         }
     }
 
-    /// Requeues commands that this attempt definitely did not apply. Commands past their retry
-    /// timeout fail with `why`. Forwarded commands are rejected, because their node retries them.
+    /// Requeues commands that were definitely not applied by their last proposal. Commands past
+    /// their retry timeout fail with the error `why`. Forwarded commands are rejected, because the
+    /// node that forwarded them retries them.
     pub(super) fn put_back(&self, commands: Vec<QueuedCommands>, why: &Error) {
         let mut waiting = self.waiting.lock();
         let mut late = Vec::new();
@@ -282,7 +283,7 @@ impl CommandQueue {
     }
 
     /// Handles commands with an unknown outcome. Idempotent commands are retried, and the rest fail
-    /// with `why`.
+    /// with the error message `why`.
     pub(super) fn lost(&self, commands: Vec<QueuedCommands>, why: &str) {
         let mut repeatable = Vec::new();
         for mut queued in commands {

@@ -15,8 +15,8 @@ use crate::raft::types::{GroupId, NodeName};
 use crate::storage::StorageEngine;
 use crate::telemetry::traces::{TraceContext, current};
 
-/// Timeout for a node's first response, in election timeouts. A partitioned leader is replaced
-/// within two election timeouts.
+/// How long the first attempt of a forwarded read waits for a response, in election timeouts. A
+/// partitioned leader is replaced within two election timeouts.
 const ASK_TIMEOUTS: u32 = 2;
 
 impl ShardRoute {

@@ -140,7 +140,8 @@ impl ShardRoute {
         }
     }
 
-    /// Sends commands to the leader's node, in the order of the calls.
+    /// Forwards commands to the leader's node. Batches are sent in the order in which this function
+    /// is called.
     fn forward(
         &self,
         active: &ActiveRoute,
@@ -287,9 +288,9 @@ impl ActiveRoute {
         }
     }
 
-    /// Completes a batch in which some commands had no effect, because a split had closed the
-    /// shard, a transaction had locked their keys, or their entry was full. Such commands from
-    /// local clients are requeued.
+    /// Completes a batch in which some commands had no effect. That happens if the shard is closed
+    /// for a split, a transaction has locked the command's keys, or the log entry was full. The
+    /// affected commands are requeued if they came from local clients.
     fn answer_refused(
         &self,
         commands: Vec<QueuedCommands>,

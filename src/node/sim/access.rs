@@ -61,7 +61,7 @@ pub(super) fn read(engine: &dyn StorageEngine, name: &str) -> Result<Option<(u64
     found
 }
 
-/// The number and version in a document's row.
+/// Decodes a stored row into the number that a test wrote as its value, and the key's version.
 pub(super) fn number_of(row: &[u8]) -> Result<(u64, Version)> {
     let stored = StoredDocument::decode(row);
     let number = stored.as_ref().and_then(|stored| {

@@ -21,7 +21,8 @@ async fn at_rest(nodes: u8) -> Arc<Cluster> {
     cluster
 }
 
-/// Runs a batched read barrier on the first node, for all groups except those led by node `spared`.
+/// Runs one batched ReadIndex barrier on node 0 for all groups. If `spared` names a node, the
+/// groups that this node leads are left out.
 async fn confirm(cluster: &Cluster, spared: Option<usize>) -> Vec<bool> {
     let running = cluster.running(0).expect("up");
     let groups = cluster.groups().filter(|group| cluster.leader(*group) != spared);

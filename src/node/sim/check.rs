@@ -74,7 +74,7 @@ fn alter(cluster: &Cluster, index: NodeIndex, group: GroupId) {
     engine.flush().expect("it is flushed");
 }
 
-/// Flips a bit in the first data block of every table of the node's only shard.
+/// Flips a bit in the first data block of every SSTable of the node's only shard.
 fn corrupt(cluster: &Cluster, index: NodeIndex) {
     let engine = node(cluster, index).replica(GROUP).expect("a replica").state().engine();
     engine.flush().expect("it is flushed");

@@ -66,12 +66,13 @@ struct Client {
     operations: u64,
 }
 
-/// The TTL of a key, and bounds on when it was stored.
+/// The TTL of a key, and the earliest and latest time at which the key may have been stored.
 struct Life {
     /// The key's TTL in milliseconds.
     ttl: u64,
     called: Instant,
-    /// The group's clock before the request, and after the response.
+    /// The Raft group's clock, which is used for TTL checks, before the put was sent. `after` is
+    /// the same clock after the response arrived.
     before: u64,
     after: u64,
 }
@@ -327,8 +328,8 @@ impl Client {
         self.ended(&key, seen(&ended), ended.err());
     }
 
-    /// Repeatedly stores the next number under all keys of a batch, or deletes them, while reading
-    /// the keys concurrently.
+    /// Repeatedly writes an increasing counter value to all keys of a batch, or deletes the keys,
+    /// while reading them concurrently.
     async fn store_batches(mut self) {
         let keys: Vec<_> = (0..BATCH).map(|number| format!("batch-{number}")).collect();
         let group = GroupId(self.random.random_range(0..self.cluster.shape.groups));

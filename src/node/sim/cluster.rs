@@ -32,8 +32,8 @@ use crate::util::fs::sim::SimFileSystem;
 use crate::util::time::{Clock, Timestamp};
 use crate::wal::{Background, Level};
 
-/// The largest log that a new replica receives as entries instead of a snapshot. It is small enough
-/// that simulations exercise both paths.
+/// The log size in bytes up to which a new replica catches up from log entries instead of a
+/// snapshot. The value is small enough that simulations exercise both paths.
 const LOG_SENT_BYTES: u64 = 2 << 10;
 
 /// The start time of a simulation, late enough that clocks can be set back.
@@ -133,7 +133,7 @@ impl Incarnation {
         self.node.route(id).expect("every node has a route to every group")
     }
 
-    /// The replica of a group that the node has.
+    /// Returns the node's replica of group `id`. Panics if the node has none.
     pub(crate) fn replica(&self, id: GroupId) -> Arc<Replica> {
         self.find_replica(id).expect("the node has a replica of it")
     }
@@ -171,7 +171,7 @@ pub(crate) struct Cluster {
     pub(super) reads: AtomicU64,
     /// Called for each node that starts.
     started: OnceLock<OnStart>,
-    /// The tasks that shut down the remains of crashed nodes.
+    /// The cleanup tasks that stop whatever is still running of each crashed node.
     endings: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -346,8 +346,8 @@ impl Cluster {
         (0..self.shape.groups + u32::from(self.shape.whole)).map(GroupId)
     }
 
-    /// Returns the Raft group that stores key `number` of the keys that all simulated clients
-    /// share.
+    /// Returns the Raft group that stores a key. `number` is the key's index among the keys that
+    /// all simulated clients share.
     pub(crate) fn group_of(&self, number: usize) -> GroupId {
         let number = u32::try_from(number).expect("few keys");
         GroupId(number % self.shape.groups)

@@ -19,7 +19,7 @@ use crate::node::LogLimits;
 use crate::raft::types::GroupId;
 use crate::util::fs::FileSystem as _;
 
-/// The node that joins.
+/// The index of the node that joins the cluster.
 const NEWCOMER: usize = 3;
 
 /// The number of seeds for scenarios that depend on exactly which writes a power cut loses.
@@ -58,8 +58,9 @@ async fn cut_power(cluster: &Cluster, node: usize) {
     sleep(Duration::from_secs(5)).await;
 }
 
-/// Lowers the replication factor before the planner knows that node `lost` is down. Returns true
-/// if every shard reaches its new placement.
+/// Lowers the replication factor after a node has failed, but before the placement planner has
+/// detected the failure. `lost` is the index of that node. Returns true if every shard reaches its
+/// new placement.
 async fn shrink_right_after_losing(lost: usize) -> bool {
     let cluster = founded(1).await;
     wait("all replicas are placed", || cluster.check_converged().is_ok()).await;
@@ -167,7 +168,8 @@ fn leadership_is_not_handed_to_a_learner() {
                         continue;
                     };
                     if leader.status().lag.len() == 1 {
-                        // The target has a new replica, which may be a voter by now.
+                        // The transfer may succeed or fail, because the target node's new replica
+                        // may or may not have been promoted to voter yet.
                         let handed = leader.hand_over_to(&target).await;
                         refused += usize::from(handed.is_err());
                     }

@@ -139,7 +139,7 @@ impl Nemesis {
         groups[self.random.random_range(0..groups.len())]
     }
 
-    /// Picks a node, preferably one that leads.
+    /// Picks the node for the next fault, preferably the leader of a Raft group.
     pub(crate) fn victim(&mut self) -> NodeIndex {
         let group = self.some_group();
         let any = self.some_node();

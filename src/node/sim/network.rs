@@ -199,8 +199,9 @@ impl SimNetwork {
         }
     }
 
-    /// Returns whether the reply from this `incarnation` of `from` reaches `to`. `Ok(false)` is a
-    /// silent drop, and `Err` is a failure that `to` observes.
+    /// Returns whether a reply from node `from` reaches node `to`. The reply is lost if `from` has
+    /// crashed since the start that `incarnation` identifies. `Ok(false)` is a silent drop, and
+    /// `Err` is a failure that `to` observes.
     fn reply_fate(
         &self,
         from: NodeIndex,

@@ -216,8 +216,8 @@ impl Nemesis {
         }
     }
 
-    /// Starts the spare nodes that the cluster admitted although the operator got no response.
-    /// Returns true if all of them have joined.
+    /// Starts the spare nodes whose admission to the cluster was committed although the operator
+    /// received no response. Returns true if all of these nodes have joined.
     async fn spares_are_in(&mut self) -> bool {
         let members = self.ask(|state| {
             // Write a new state as a fence, so that any change still in flight fails its

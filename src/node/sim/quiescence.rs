@@ -22,7 +22,8 @@ fn all_sleep(cluster: &Cluster) -> bool {
     })
 }
 
-/// Runs the scenario `story` on a group that has been quiesced for a different time in each seed.
+/// Runs the given scenario on a quiesced group. The time for which the group has been quiesced
+/// varies with the seed.
 fn while_asleep(story: impl AsyncFn(&Cluster)) {
     for seed in 0..SEEDS {
         println!("seed {seed}");

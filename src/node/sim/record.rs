@@ -23,7 +23,7 @@ struct Inner {
     next_value: u64,
     /// All values that were ever proposed, by key.
     proposed: BTreeMap<String, BTreeSet<u64>>,
-    /// Acknowledged keys that are written only once.
+    /// The value and version of each write-once key whose write was acknowledged.
     promised: BTreeMap<String, (u64, Version)>,
     violation: Option<String>,
     trace: Xxh3,
@@ -39,11 +39,11 @@ pub(super) struct Counts {
     pub(super) failed: u64,
     /// Operations with an unknown outcome.
     pub(super) unknown: u64,
-    /// Writes with an unknown outcome that a retry resolved.
+    /// The number of writes whose outcome was unknown until a retry returned it.
     pub(super) settled: u64,
     /// Completed writes that were resent.
     pub(super) repeated: u64,
-    /// Keys that were observed to expire.
+    /// The number of keys that were observed to expire.
     pub(super) expired: u64,
 }
 

@@ -75,7 +75,8 @@ fn node_without_a_replica_finds_the_leader() {
             put(&cluster, 2, 4).await;
             cluster.running(1).expect("up").node.hand_over().await;
             cluster.crash(1, true);
-            // Reattach this replica, because the quorum needs it. Writes wait until then.
+            // Reattach node 2's replica, because the group has no quorum without it now that node 1
+            // is down. Writes wait until the quorum is restored.
             cluster.attach_replica(2, GROUP);
             put(&cluster, 2, 5).await;
             cluster.end().await;
@@ -160,8 +161,8 @@ fn writes_with_request_ids_survive_the_loss_of_their_leader() {
     }
 }
 
-/// Two of five nodes have no replica of the shard, and one of them tries the other first when it
-/// looks for the leader.
+/// Two of five nodes have no replica of the shard. While searching for the leader, one of these two
+/// nodes contacts the other first.
 #[test]
 fn other_node_without_a_replica_is_skipped() {
     simulate(1, async || {

@@ -34,7 +34,8 @@ const LIVELY_WITHIN: Duration = Duration::from_secs(20);
 /// Timeout for replica placement to converge after the last fault.
 const ARRIVED_WITHIN: Duration = Duration::from_mins(1);
 
-/// The interval between invariant checks, and the number of checks per full state comparison.
+/// The interval between invariant checks. Once every `LOOKS_PER_STATE` checks, the replicas' data
+/// is compared as well.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 const LOOKS_PER_STATE: u32 = 50;
 

@@ -67,7 +67,7 @@ fn ends(story: impl FnOnce() + Send + 'static) {
     let (over, ended) = std::sync::mpsc::sync_channel(1);
     let thread = std::thread::spawn(move || {
         story();
-        // The waiting thread may have given up.
+        // Ignore a send error, because the waiting thread may have timed out.
         let _ = over.send(());
     });
     match ended.recv_timeout(Duration::from_mins(1)) {
@@ -217,7 +217,7 @@ fn leader_hands_over_to_restarted_nodes() {
             assert!(second != 0, "seed {seed}: the first has handed over");
             cluster.crash(0, true);
             put(&cluster, second, 3).await;
-            // From here on, both remaining voters are freshly restarted.
+            // From here on, the two voters that remain have both just restarted.
             cluster.running(second).expect("up").node.hand_over().await;
             assert_eq!(cluster.leader(GROUP), Some(3 - second), "seed {seed}");
             assert!(begun.elapsed() < ELECTION_TIMEOUT / 2, "seed {seed}: {:?}", begun.elapsed());
@@ -377,8 +377,8 @@ fn deposed_leader_is_confirmed_by_no_voter() {
     }
 }
 
-/// The boot quarantine: a follower that acknowledged the leader just before restarting must not
-/// vote for another candidate while the leader's lease is valid.
+/// A follower that acknowledged the leader just before restarting must not vote for another
+/// candidate while the leader's lease is valid. This rule is called the boot quarantine.
 #[test]
 #[ignore = "long"]
 fn lease_read_fails_after_a_new_leader_has_committed() {
@@ -455,7 +455,7 @@ async fn restart_the_follower_that_voted(seed: u64) -> Option<bool> {
     wait("another node leads", || leads(0) || leads(1)).await;
     put(&cluster, 0, 2).await;
     cluster.network.heal();
-    // Wait until node 2's stale leadership is resolved.
+    // Node 2 may still consider itself the leader, so give the group time to agree on one leader.
     sleep(PATIENCE).await;
     let look = |engine: &dyn StorageEngine| access::read(engine, "k");
     let found = cluster.get(0, GROUP, PATIENCE, look).await;

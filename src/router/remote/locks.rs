@@ -29,7 +29,7 @@ pub(in crate::router) struct EncounteredLock {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::router) struct Decisions {
     pub(in crate::router) shard: ShardId,
-    /// The shard's clock before and after the lookup.
+    /// The time on the primary shard's clock before and after the decisions were looked up.
     pub(in crate::router) clocks: [Timestamp; 2],
     /// The committed transactions, each with its chosen branch (true if its conditions held) and
     /// the sequence number of each participant's Prepare.

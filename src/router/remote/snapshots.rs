@@ -22,16 +22,18 @@ const DECIDE: u8 = 4;
 const PAGE: u8 = 5;
 const END: u8 = 6;
 
-/// A step of a snapshot.
+/// One step of the protocol that takes, reads and releases a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::router) enum Step {
     /// Raises a write barrier on the shards that the node leads.
     Hold,
-    /// Takes a view of each shard. If `held`, the write barrier must still be in place.
+    /// Takes a point-in-time view of each shard. If `held` is true, writes were paused for the
+    /// snapshot, and the write barrier must still be in place.
     Take { held: bool },
     /// Returns which of these transactions are committed in the primary shard's view.
     Decisions(Vec<TxnId>),
-    /// Applies these committed transactions to the views. True selects the success branch.
+    /// Applies these committed transactions to the snapshot's views. Each flag is true if the
+    /// transaction's conditions held, which selects its success branch.
     Decide(Vec<(TxnId, bool)>),
     /// Reads a page from the views.
     Page { query: Query, limits: PageLimits },

@@ -104,7 +104,8 @@ fn retry_deletes_the_keys_of_a_failed_shard() {
         let deleting = tokio::spawn(async move {
             work.delete_range(below("a/"), within(Duration::from_secs(3))).await
         });
-        // The call has found the keys, and no command has been applied.
+        // After this sleep, the range deletion has found its keys, but no delete command has been
+        // applied yet.
         tokio::time::sleep(Duration::from_millis(100)).await;
         for holder in nodes.cluster.holders(GroupId(gone.0)) {
             nodes.detach_replica(holder, gone);
@@ -140,7 +141,8 @@ fn keys_count_once_when_a_leader_crashes() {
             let work = router.clone();
             let deleting =
                 tokio::spawn(async move { work.delete_range(below("a/"), within(PATIENCE)).await });
-            // The crash happens during the reads, the commands or their responses.
+            // Depending on the seed, the leader crashes while the reads, the delete commands or
+            // their responses are in flight.
             tokio::time::sleep(Duration::from_millis(30 + 25 * seed)).await;
             nodes.cluster.crash(crashes.expect("others lead as well"), true);
             let deleted = deleting.await.expect("no panic");

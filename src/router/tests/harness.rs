@@ -25,7 +25,8 @@ use crate::error::Kind;
 use crate::injected_bugs::{self, Bug};
 use crate::node::sim::{Cluster, Shape, disturb, shape};
 
-/// Keys whose history is checked.
+/// The number of keys that all clients share. Their operation histories are checked for
+/// linearizability.
 pub(super) const SHARED: usize = 4;
 
 /// Maximum number of seeds to try before an injected bug counts as undetected.
@@ -40,7 +41,8 @@ const CALLS_AT_ONCE_MAX: u32 = 1_000;
 /// Time within which the cluster must converge once faults stop.
 const SETTLED_WITHIN: Duration = Duration::from_mins(1);
 
-/// Returns the seeds to run: `usual` of them, unless the environment overrides that.
+/// Returns the seeds to run. `usual` is the default number of seeds, which the environment can
+/// override.
 pub(super) fn seeds(usual: u64) -> Range<u64> {
     let variable =
         |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
@@ -61,7 +63,8 @@ pub(super) struct Play<T> {
     pub(super) history: History,
     /// The next value to write. Values are unique.
     pub(super) next: AtomicU64,
-    /// The millisecond of the last call, and the number of calls in it.
+    /// The virtual time of the last call in milliseconds, and the number of calls made during that
+    /// millisecond.
     calls: Mutex<(u64, u32)>,
     over: AtomicBool,
     wrong: Mutex<Option<String>>,
@@ -285,7 +288,8 @@ pub(super) fn random_shape(random: &mut StdRng) -> Shape {
     }
 }
 
-/// Asserts that `run` detects the injected `bug` with some seed, trying `known` first.
+/// Asserts that `run` detects the injected `bug` with at least one seed. `known` is the seed to try
+/// first.
 pub(super) fn is_caught(bug: Bug, known: u64, run: fn(u64) -> Option<String>) {
     let seeds = std::iter::once(known).chain((0..SEEDS_OF_BUG).filter(|seed| *seed != known));
     let found = (1..).zip(seeds).find_map(|(tried, seed)| {

@@ -162,7 +162,8 @@ fn with_figures(
     answer
 }
 
-/// Returns a key with the given prefix, in a requested shard if `asked` and otherwise in another.
+/// Returns a key with the given prefix. The key belongs to one of the request's shards if `asked`
+/// is true, and to some other shard if it is false.
 fn of_shard(beginning: &str, question: &RemoteRead<ReadRequest>, asked: bool) -> Key {
     let mut keys = (0..).map(|number| key(&format!("{beginning}{number}")));
     let is_asked = |key: &Key| question.shards.contains(&shard_of(key.as_bytes(), 6));
@@ -186,7 +187,8 @@ async fn begin(seed: u64) -> (Nodes, Vec<Key>) {
     (nodes, keys)
 }
 
-/// Runs `read` with one node's responses altered by `lie`, and then with all nodes' responses.
+/// Runs `read` twice: first with the responses of one node altered by the function `lie`, and then
+/// with the responses of all nodes altered.
 async fn check<T: PartialEq + Debug>(
     nodes: &Nodes,
     name: &str,
@@ -267,7 +269,8 @@ fn invalid_page_responses_are_rejected() {
             for keys_only in [false, true] {
                 let asked = Asked { reverse, keys_only, ..Asked::prefix("k/") };
                 let router = nodes.router(1);
-                // The last fault has no effect on a keys-only read.
+                // Skip the last fault in `OF_PAGES` for a keys-only read, on which that fault has
+                // no effect.
                 let lies = &OF_PAGES[..OF_PAGES.len() - usize::from(keys_only)];
                 check_all(&nodes, lies, async |limit| {
                     let freshness = Freshness::Linearizable;

@@ -9,7 +9,8 @@ struct Vector {
     shards: std::collections::BTreeMap<String, u32>,
 }
 
-/// Client libraries and other tools are tested against the same vectors.
+/// Checks the key-to-shard mapping against the test vectors in `tests/data/shard_of.json`. Client
+/// libraries and other tools are tested against the same vectors.
 #[test]
 fn shard_of_gives_the_published_vectors() {
     let vectors: Vec<Vector> =
@@ -284,8 +285,8 @@ async fn timed_out_batch_has_an_unknown_outcome_only_if_a_shard_started_it() {
     let bench = Bench::new(2);
     let parked = [park(&bench, 0), park(&bench, 1)];
     let entries = one_each(&bench, 2);
-    // Both parts are still queued. The time is paused: it jumps to the deadline as soon as all
-    // tasks wait.
+    // Both shards' parts of the batch are still queued. Pause Tokio's clock, so that it jumps to
+    // the deadline as soon as all tasks are idle.
     tokio::time::pause();
     let error = bench.batch_put(entries.clone()).await.expect_err("too late");
     tokio::time::resume();

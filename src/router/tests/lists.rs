@@ -20,7 +20,7 @@ use crate::error::Kind;
 use crate::injected_bugs::Bug;
 use crate::node::sim::simulate;
 
-/// Lists in use at a time.
+/// The number of lists that the workload uses at a time.
 const LISTS: u64 = 8;
 
 /// Number of transactions after which a new list replaces the oldest, to keep lists short.

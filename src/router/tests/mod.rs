@@ -61,7 +61,7 @@ struct Bench {
     clock: ManualClock,
     /// The disk of each shard.
     disks: Vec<Files>,
-    /// Dropped after the router.
+    /// The shards' replicas. They are declared after the router, so that they are dropped after it.
     replicas: Vec<TestReplica>,
 }
 

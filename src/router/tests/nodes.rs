@@ -207,7 +207,7 @@ impl Nodes {
         self.take_requests().iter().map(|heard| heard.node).collect()
     }
 
-    /// Applies `bend` to all later responses.
+    /// Passes all later responses through the given function, which may alter them.
     pub(super) fn alter_responses(
         &self,
         bend: impl Fn(NodeIndex, &RemoteRead<ReadRequest>, Bytes) -> Bytes + Send + Sync + 'static,
@@ -233,7 +233,8 @@ impl Nodes {
     }
 }
 
-/// Builds a router over the routes of `node`: `slices` shards, and possibly the unsplit shard.
+/// Builds a router over the routes of `node`. `slices` is the number of regular shards. An extra
+/// route, if any, belongs to the shard that owns all keys before a split.
 pub(super) fn router_of(node: &crate::node::Node, slices: u32) -> Router {
     let shard =
         |route: &Arc<crate::node::ShardRoute>| Shard::new(ShardId(route.id().0), Arc::clone(route));

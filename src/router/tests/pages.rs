@@ -14,7 +14,7 @@ use crate::storage::testing::property;
 
 const WIDE: PageLimits = PageLimits { items: usize::MAX, bytes: usize::MAX };
 
-/// A query as a client states it.
+/// The parameters of a range query, as a client sends them.
 #[derive(Debug, Clone)]
 pub(super) struct Asked {
     pub(super) start: String,
@@ -190,7 +190,7 @@ fn token_of_another_query_is_refused() {
         Asked { start: "a".to_owned(), ..asked.clone() },
         Asked { reverse: true, ..asked.clone() },
         Asked { prefix: "m/".to_owned(), ..asked.clone() },
-        // The same strings in different fields.
+        // These queries use the original query's strings, but in different fields.
         Asked { start: "m".to_owned(), end: "z".to_owned(), ..Asked::all() },
         Asked { start: "m".to_owned(), ..Asked::prefix("z") },
     ];
@@ -259,7 +259,8 @@ async fn pages_have_no_gaps_and_no_duplicates_while_others_write() {
             let mut rounds = 0u32;
             while !finished.load(std::sync::atomic::Ordering::SeqCst) {
                 rounds += 1;
-                // Create and delete keys in between, and keep overwriting the permanent keys.
+                // Create and delete temporary keys between the permanent keys, and keep overwriting
+                // the permanent keys.
                 let passing = format!("k/{:03}x", rounds * 7 % 150);
                 store(&bench, &[&passing, &format!("k/{:03}", rounds * 13 % 150)]).await;
                 let delete = bench.router.delete(key(&passing), None, None, deadline());
@@ -283,7 +284,7 @@ async fn pages_have_no_gaps_and_no_duplicates_while_others_write() {
     assert!(writing.await.expect("no panic") > 0, "the writer ran");
 }
 
-/// A change between two pages.
+/// A write that happens between the reads of two pages.
 #[derive(Debug, Clone)]
 enum Change {
     Put(String, usize),

@@ -17,8 +17,8 @@ const SOON: Duration = Duration::from_millis(50);
 /// The timeout for the first node tried: two election timeouts.
 const FIRST_ANSWER: Duration = Duration::from_secs(2);
 
-/// Starts nodes and stores a key in each shard. Returns both, and a node that has no replica of
-/// [`SHARD`].
+/// Starts a cluster and stores a key in each shard. Returns the cluster, the keys, and a node that
+/// has no replica of [`SHARD`].
 async fn begin(shape: Shape, seed: u64) -> (Nodes, Vec<Key>, NodeIndex) {
     let nodes = Nodes::start(shape, seed).await;
     let keys = nodes.one_each("k").await;
@@ -195,7 +195,8 @@ fn unserved_shard_is_asked_for_in_rounds_until_the_deadline() {
 fn read_completes_as_soon_as_a_replica_returns() {
     scenario(wide, async |nodes, keys, stranger| {
         let holders = nodes.cluster.holders(GroupId(SHARD.0));
-        // Make sure that the replica has the document first, because the later read is stale.
+        // Make sure that the replica has applied the write, because the later read is a stale read
+        // and does not wait for that.
         nodes.get(holders[1], key_of(keys)).await.expect("all are up");
         for holder in &holders {
             nodes.detach_replica(*holder, SHARD);
@@ -242,8 +243,9 @@ fn error_of_a_shard_that_was_served_later_is_not_returned() {
         simulate(seed, async || {
             let nodes = Nodes::start(wide(), seed).await;
             let keys = nodes.one_each("k").await;
-            // The reader hosts neither shard. Its first choice for `silent` is down, and all
-            // replicas of `gone` are detached.
+            // Find a reading node that hosts neither of two shards. For the shard `silent`, the
+            // first node that the reader tries is down. For the shard `gone`, all replicas are
+            // detached.
             let pairs = nodes.all().flat_map(|node| nodes.shards().map(move |shard| (node, shard)));
             let is_here = |node: NodeIndex, shard: ShardId| {
                 nodes.cluster.holders(GroupId(shard.0)).contains(&node)
@@ -282,7 +284,8 @@ fn read_fails_over_from_an_unresponsive_node() {
         let begun = Instant::now();
         let found = nodes.get(stranger, key_of(keys)).await.expect("the second answers");
         assert_eq!(found.as_deref(), Some(key_of(keys).as_str()));
-        // The second node gets a longer timeout than the first, and needs it.
+        // The second node that is tried gets a longer timeout than the first, which is why its
+        // delayed response arrives in time.
         let took = begun.elapsed();
         let least = FIRST_ANSWER + Duration::from_secs(3);
         assert!((least..least + SOON).contains(&took), "{took:?}");
@@ -354,7 +357,8 @@ fn read_fails_over_when_the_local_replica_is_removed() {
     });
 }
 
-/// The local replica exists, but no leader confirms its reads, so the node tries all the others.
+/// The local replica exists, but no leader confirms its reads, so the node tries all other nodes
+/// that host the shard.
 #[test]
 fn replica_without_a_leader_tries_all_other_replicas() {
     scenario(wide, async |nodes, keys, stranger| {
@@ -393,8 +397,8 @@ fn without_follower_reads_only_leaders_answer_fresh_reads() {
             assert_eq!(read(Freshness::Lease).await, (false, vec![leader]));
             assert_eq!(read(Freshness::Stale).await, (true, vec![]), "the local replica serves it");
         }
-        // The same holds for forwarded reads. This node has no replica and does not know the
-        // leader.
+        // Repeat the reads on a node that has no replica and does not know the leader. Forwarded
+        // reads follow the same rules on which replica may serve them.
         let read = async |freshness| {
             let found = nodes.get_within(stranger, key, freshness, PATIENCE).await;
             assert!(found.expect("they are up").is_some());

@@ -56,7 +56,7 @@ struct Play {
 #[derive(Debug, Default, Clone, Copy)]
 struct Counts {
     pages: usize,
-    /// Pages for which other nodes were asked.
+    /// The number of pages that required a request to another node.
     gathered: usize,
     drained: usize,
     too_large: usize,
@@ -96,7 +96,7 @@ impl Play {
         if self.random.random() { Value::Json(bytes.into()) } else { Value::Raw(bytes.into()) }
     }
 
-    /// Retries `work` while it is unavailable, as a client would.
+    /// Retries `work` for as long as it fails with an "unavailable" error, as a client would.
     async fn insist<T>(mut work: impl AsyncFnMut() -> Result<T>) -> Result<T> {
         let deadline = within(GIVE_UP);
         loop {
@@ -179,7 +179,7 @@ impl Play {
                 let target = self.nodes.cluster.name(node).clone();
                 let running = self.nodes.cluster.running(0).expect("up");
                 let route = running.route(GroupId(shard.0));
-                // The target may have no replica of the shard.
+                // Ignore errors, because the target node may have no replica of the shard.
                 let _ = route.move_leader(&target).await;
             }
             Event::Wait => {
@@ -189,7 +189,7 @@ impl Play {
         self.hide();
     }
 
-    /// Sometimes detaches a follower. It is reattached before the next one is detached.
+    /// Sometimes detaches a follower from its route. At most one follower is detached at a time.
     fn hide(&mut self) {
         let shard = ShardId(self.random.random_range(0..self.nodes.cluster.shape.groups));
         let group = GroupId(shard.0);
@@ -300,7 +300,8 @@ impl Play {
         let there = names.iter().filter_map(|name| Some((name.clone(), self.model.get(name)?)));
         let there: Vec<_> = there.collect();
         let bytes: usize = there.iter().map(|(name, value)| name.len() + value.bytes().len()).sum();
-        // Often the limit is just enough, or just too small.
+        // Include the boundary cases: a size limit that fits the result exactly, and a limit that
+        // is one byte too small.
         let most = [bytes, bytes.saturating_sub(1), bytes / 2, usize::MAX];
         let most = *most.choose(&mut self.random).expect("some");
         let keys: Vec<_> = names.iter().map(|name| key(name)).collect();

@@ -89,7 +89,8 @@ impl Play {
         }
     }
 
-    /// Checks that a range has all keys that were acknowledged before.
+    /// Checks that a range read returns every key whose write was acknowledged before the read
+    /// began.
     async fn list(&self, random: &mut StdRng) {
         let expected = self.own.0.lock().clone();
         let limit = limit(random);
@@ -124,7 +125,8 @@ impl Play {
             if found.as_ref().ok() != Some(&Some(value)) {
                 return Some(format!("{name} was stored, and reads as {found:?}"));
             }
-            // A standalone node responds in zero time, and `ask` limits the calls per millisecond.
+            // Let virtual time advance, because a standalone node responds in zero virtual time and
+            // `ask` limits the calls per millisecond.
             sleep(Duration::from_millis(1)).await;
         }
         None

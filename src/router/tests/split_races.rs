@@ -67,7 +67,8 @@ fn keys(group: &str) -> Vec<Key> {
     (0..8).map(|number| key(&format!("{group}/{number}"))).collect()
 }
 
-/// Checks that `scenario` reports no violation, and that it reports one with `bug`.
+/// Checks that `scenario` reports no violation normally, and reports a violation when `bug` is
+/// injected.
 fn holds_unless(bug: Bug, scenario: impl AsyncFn(&Race)) {
     let run = |seed| {
         simulate(seed, async || {
@@ -132,7 +133,8 @@ fn retried_batch_returns_its_first_result() {
         race.put_all(0, "k", "1", Some("first")).await.expect("stored");
         race.put_all(0, "k", "2", None).await.expect("stored");
         race.split_during(wait("the shard is split", || race.is_split())).await;
-        // The first node also remembers the request id in memory.
+        // Retry on node 0, whose router has cached the request id, and on node 1, whose router has
+        // not.
         for node in [0, 1] {
             let retried = race.put_all(node, "k", "1", Some("first")).await;
             if retried.as_ref().ok() != Some(&8) {

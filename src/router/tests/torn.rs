@@ -8,7 +8,7 @@ use crate::raft::types::GroupId;
 
 const SEEDS: u64 = 3;
 
-/// Returns the keys that an error names in `list`.
+/// Returns the keys in the error's metadata entry with the name `list`.
 fn named(error: &Error, list: &str) -> Vec<String> {
     let found = error.metadata().iter().find(|(name, _)| *name == list);
     let found = found.map(|(_, json)| serde_json::from_str(json).expect("a list in JSON"));
@@ -31,7 +31,8 @@ fn of_shards(nodes: &Nodes, keys: &[Key], shards: &[ShardId]) -> Vec<String> {
     keys
 }
 
-/// Returns the keys that a node finds. Each read waits until a quorum can answer.
+/// Returns which of `keys` exist, reading through `node`. Each read waits until a quorum can
+/// respond.
 async fn stored(nodes: &Nodes, node: NodeIndex, keys: &[Key]) -> Vec<String> {
     let mut found = Vec::new();
     for key in keys {
@@ -64,7 +65,8 @@ fn torn_batch_names_its_unknown_and_its_unapplied_keys() {
         simulate(seed, async || {
             let nodes = Nodes::start(wide(), seed).await;
             let gone = ShardId(0);
-            // Crash a node other than the client's that leads one of the available shards.
+            // Choose the node to crash: it must lead one of the available shards, and must not be
+            // the node that the client uses.
             let asker = nodes.node_without_replica(gone);
             let crashes = nodes.all().find(|node| {
                 let leads = |shard: ShardId| shard != gone && nodes.leader(shard) == *node;

@@ -36,7 +36,7 @@ const SEEDS: u64 = 6;
 
 const ACCOUNTS: usize = 6;
 
-/// The initial balance of each account, and the total.
+/// The initial balance of each account. `MONEY_OF_ALL` is the sum over all accounts.
 const MONEY: i64 = 100;
 const MONEY_OF_ALL: i64 = 600;
 
@@ -54,11 +54,11 @@ fn number(value: &Value) -> i64 {
 /// Counts the operations that completed in one simulation run.
 #[derive(Default)]
 struct Counts {
-    /// Completed checks of the total.
+    /// The number of completed checks of the total balance.
     audits: AtomicU64,
-    /// Snapshots that were read to their end.
+    /// The number of snapshots that were read to their end.
     snapshots: AtomicU64,
-    /// Transactions that were answered.
+    /// The number of transactions that received a response.
     done: AtomicU64,
 }
 
@@ -368,7 +368,8 @@ impl Play {
     }
 }
 
-/// Runs one seed. Returns any violation, and the numbers of completed transactions and snapshots.
+/// Runs one seed. Returns any violation, the count of completed transactions, and the count of
+/// completed snapshots.
 fn run(seed: u64) -> (Option<String>, u64, u64) {
     simulate(seed, async || {
         let mut random = StdRng::seed_from_u64(seed);

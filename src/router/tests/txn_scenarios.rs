@@ -22,7 +22,8 @@ use crate::raft::types::GroupId;
 const ID: TxnId = TxnId(1);
 const HOME: ShardId = ShardId(0);
 
-/// One transaction, whose coordinator is the test. It stores `1` under two keys.
+/// A cross-shard transaction for which the test acts as the coordinator. The transaction stores `1`
+/// under two keys.
 struct Scenario {
     nodes: Nodes,
     /// The router of the node that hosts the primary shard.
@@ -89,7 +90,8 @@ impl Scenario {
         self.nodes.get(self.nodes.leader(HOME), key).await.expect("it reads")
     }
 
-    /// Makes the participant resolve its lock with the primary shard.
+    /// Makes the participant query the primary shard for the transaction's decision, and release
+    /// its lock accordingly.
     async fn settle(&self) {
         self.nodes.router(self.nodes.leader(self.other)).end_left_transactions().await;
     }
@@ -260,7 +262,8 @@ fn snapshot_shows_a_locked_key_whose_ttl_is_over() {
     });
 }
 
-/// The primary shard's view is taken immediately, and the other view one message delay later.
+/// The snapshot captures the primary shard immediately, and the participant shard one network delay
+/// later.
 #[test]
 fn snapshot_is_causally_consistent() {
     holds_unless(Bug::NoWriteBarrier, async |scenario| {
@@ -292,14 +295,15 @@ fn snapshot_is_causally_consistent() {
     });
 }
 
-/// The network is so slow that each attempt holds its locks past the timeout after which a leader
-/// treats a first attempt as orphaned. The transaction must still commit.
+/// The transaction must commit even on a very slow network. Each attempt holds its locks for longer
+/// than a leader waits before it treats a transaction's first attempt as orphaned.
 #[test]
 fn transaction_on_a_slow_network_commits() {
     commits_with_delays(400..=400);
 }
 
-/// Some shards release an attempt's locks long before the others.
+/// Network delays vary widely, so some shards release the locks of a transaction attempt long
+/// before other shards do.
 #[test]
 fn transaction_on_an_uneven_network_commits() {
     commits_with_delays(100..=500);

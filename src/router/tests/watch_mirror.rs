@@ -33,7 +33,8 @@ fn count(value: &Value) -> u64 {
 struct Mirror {
     counts: Counts,
     token: Option<String>,
-    /// The number of events received after a token.
+    /// The number of events that were checked for order. Events are checked only once the watch has
+    /// delivered a resume token.
     events: usize,
 }
 
@@ -61,7 +62,7 @@ impl Play {
             }
             Ok(())
         });
-        // The next call tries again.
+        // Ignore errors, because the next call tries again.
         let _ = begun.await;
     }
 
@@ -82,7 +83,8 @@ impl Play {
         }
     }
 
-    /// Watches briefly on one node. Changes after the last token are discarded.
+    /// Updates `mirror` from a short watch on one node. Changes received after the last resume
+    /// token are discarded.
     async fn follow(&self, mirror: &mut Mirror, random: &mut StdRng) {
         let (pairs, until) = (self.pairs(), within(limit(random) / 10));
         let filter = Arc::new(Filter::new(pairs.concat(), &[], "", "").expect("they are keys"));

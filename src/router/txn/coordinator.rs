@@ -74,9 +74,10 @@ const FOLLOWED_MAX: usize = 100_000;
 /// State shared by all coordinators on a node.
 #[derive(Default)]
 pub(in crate::router) struct Transactions {
-    /// The last clock reading from each primary shard, and when it was received.
+    /// The last time read from each primary shard's clock, and the local time at which that reading
+    /// was received.
     clocks: Mutex<BTreeMap<ShardId, (Timestamp, Instant)>>,
-    /// Decisions that all participants have applied, by primary shard.
+    /// The ids of the committed transactions that all participants have applied, by primary shard.
     followed: Mutex<BTreeMap<ShardId, Vec<TxnId>>>,
 }
 
@@ -100,9 +101,9 @@ pub(super) struct TxnRequest {
     pub(super) txn: Txn,
     pub(super) fingerprint: Fingerprint,
     pub(super) request_id: Option<RequestId>,
-    /// For a batch with a request id, the fingerprint that the batch has as a single-shard command.
-    /// An earlier request may have recorded the id that way, if one shard owned all the keys before
-    /// a split or a restore.
+    /// The fingerprint that this batch would have as a single-shard command. Set only for a batch
+    /// with a request id. If one shard owned all the keys before a split or a restore, an earlier
+    /// attempt may have recorded the request id with this fingerprint.
     pub(super) batch_fingerprint: Option<Fingerprint>,
 }
 
@@ -218,8 +219,8 @@ impl Coordinator {
         let CommitResponse { answer, was_resent } = match self.commit(this, commit).await {
             Ok(response) => response,
             Err(error) => {
-                // If the outcome is unknown, keep the locks: the participants will query the
-                // primary.
+                // If the outcome of Commit is unknown, leave the participants' locks in place. The
+                // participants will query the primary shard for the decision.
                 if error.kind() != Kind::Unknown || injected_bugs::is(Bug::BlindAbort) {
                     self.abort(this.id, &shards);
                 }
@@ -449,7 +450,8 @@ fn random() -> TxnId {
     TxnId(u128::from_str_radix(&random_id(), 16).expect("it has 32 hexadecimal digits"))
 }
 
-/// Returns 16 random bits of an id.
+/// Returns 16 bits of a random transaction id, for use as a random number. `part` selects the
+/// 16-bit word.
 const fn bits(id: TxnId, part: usize) -> u16 {
     let bytes = id.0.to_le_bytes();
     u16::from_le_bytes([bytes[2 * part], bytes[2 * part + 1]])

@@ -35,8 +35,8 @@ const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 impl Router {
-    /// As [`Self::gather`], but retries until no transaction that committed before the read began
-    /// can be missing from the results.
+    /// As [`Self::gather`], but retries until the results are certain to include every transaction
+    /// that committed before the read began.
     ///
     /// # Errors
     ///
@@ -83,9 +83,9 @@ impl Router {
         }
     }
 
-    /// Asks the primary shards whether the transactions behind the locks in `met` have committed.
-    /// Returns `None` if the read's result is valid. Otherwise the read must be retried, and this
-    /// returns the locks of the committed transactions.
+    /// Asks the primary shards whether the transactions whose locks a read encountered (`met`) have
+    /// committed. Returns `None` if the read's result is valid. Otherwise the read must be retried,
+    /// and this function returns the locks of the committed transactions.
     ///
     /// `late` accumulates the locks whose commit deadline has passed without a decision. If a retry
     /// sees such a lock again, its transaction was aborted.

@@ -18,8 +18,8 @@ use crate::types::ShardId;
 /// longer could resend Commit after the commit record was deleted, and apply the transaction twice.
 pub(super) const COORDINATED_MAX: Duration = Duration::from_mins(1);
 
-/// Age of a commit decision at which the primary shard's leader starts delivering it to the
-/// participants itself. The coordinator has stopped by then.
+/// Once a commit decision is this old, the primary shard's leader takes over sending it to the
+/// participants. The coordinator has stopped by then.
 const DECIDED_FOR: Duration = COORDINATED_MAX.saturating_mul(2);
 
 /// Timeout of one recovery pass. The next pass retries.
@@ -81,7 +81,8 @@ impl Router {
         self.finish(shard, id, decided, deadline).await
     }
 
-    /// Delivers a decision of the primary shard `home` to all participants, and then deletes it.
+    /// Sends a commit decision to all participants, and then deletes the decision from the primary
+    /// shard (`home`).
     async fn finish_and_forget(
         &self,
         home: ShardId,

@@ -14,8 +14,9 @@ use crate::types::{Key, ShardId};
 pub(super) struct SubTxn {
     /// The conditions and operations on this shard's keys.
     pub(super) txn: Txn,
-    /// The positions of those conditions and operations in the whole transaction.
+    /// The position of each of this shard's conditions in the whole transaction.
     conditions: Vec<u32>,
+    /// For each branch, the positions of this shard's operations in the whole transaction.
     operations: [Vec<u32>; 2],
 }
 
@@ -27,7 +28,8 @@ pub(super) struct PreparedSubTxn {
     pub(super) vote: PrepareNumber,
     /// The positions of the failed conditions within the sub-transaction.
     pub(super) failed: Vec<u32>,
-    /// The results that each branch of the sub-transaction would produce.
+    /// The results that the sub-transaction would produce in each of its two branches, that is, if
+    /// the conditions hold and if they do not.
     pub(super) lists: [Vec<PreparedResult>; 2],
 }
 
@@ -124,7 +126,7 @@ mod tests {
 
     const SLICES: ShardMap = ShardMap { first: 0, count: 2 };
 
-    /// A key of the shard with this number.
+    /// Returns a key that belongs to the shard with id `shard`.
     fn key(shard: u32, name: &str) -> Key {
         let keys = (0..).map(|number| Key::new(format!("{name}{number}")).expect("a key"));
         let mut keys = keys.filter(|key| SLICES.shard_of(key.as_bytes()) == ShardId(shard));

@@ -36,7 +36,7 @@ use crate::types::ShardId;
 /// divided evenly among all shards.
 const RECENT_BYTES: usize = 64 << 20;
 
-/// Minimum buffer size of a feed.
+/// Minimum size in bytes of one shard's buffer of recent changes.
 const FEED_BYTES_MIN: usize = 256 << 10;
 
 /// Maximum bytes of changes that a feed fetches per request.
@@ -58,7 +58,7 @@ pub(in crate::router) struct Hub {
     pub(super) index: RwLock<Index>,
     /// Limits concurrent initial-scan and catch-up reads.
     turns: Semaphore,
-    /// The total buffer size of the feeds.
+    /// The size limit in bytes for the buffers of recent changes of all shards together.
     cache_bytes: AtomicUsize,
 }
 
@@ -104,8 +104,8 @@ impl Hub {
         self.cache_bytes.store(scale(RECENT_BYTES), Ordering::Relaxed);
     }
 
-    /// Returns the feed of `shard`, starting one if needed. `next` is the shard's next sequence
-    /// number, which a quorum has just confirmed.
+    /// Returns the feed that tails the change log of `shard`, starting the feed if needed. `next`
+    /// is the shard's next sequence number, which a quorum has just confirmed.
     pub(super) fn feed(
         &self,
         router: &Router,
@@ -147,7 +147,8 @@ async fn follow(router: Router, slices: ShardMap, shard: ShardId, feed: Weak<Fee
                 feed.restart(next);
                 index.read().notify_all(shard, 0);
             }
-            // The shard was split. Wake the watchers so that they reset onto the child shards.
+            // The shard was split. Wake the watchers, so that they restart with a scan of the child
+            // shards.
             Ok(_) | Err(_) if router.slices() != slices => {
                 return index.read().notify_all(shard, 0);
             }
@@ -201,7 +202,8 @@ impl Feed {
         Some(rest.take_while(within).cloned().collect())
     }
 
-    /// Adds changes, and returns them.
+    /// Decodes `changes` and appends them to the buffer, evicting the oldest changes if it is full.
+    /// Returns the decoded changes.
     fn add(&self, changes: &Changes) -> Vec<Arc<Change>> {
         let added: Vec<_> = decode(changes).into_iter().map(Arc::new).collect();
         let mut recent = self.recent.write();
@@ -243,9 +245,10 @@ pub(super) fn decode(changes: &Changes) -> Vec<Change> {
 }
 
 impl Router {
-    /// Runs `read` under the catch-up semaphore. It runs as a separate task, because a watcher
-    /// whose client stops reading is not polled and would otherwise hold its permit indefinitely.
-    /// The result counts against the memory budget of `account` until the watcher takes it.
+    /// Runs `read` with a permit from the semaphore that limits watchers' concurrent reads. The
+    /// read runs as a separate task, because a watcher whose client stops reading is not polled and
+    /// would otherwise hold its permit indefinitely. The result counts against the memory budget of
+    /// `account` until the watcher takes it.
     pub(super) async fn with_read_permit<T, F>(
         &self,
         account: Option<&Arc<Account>>,

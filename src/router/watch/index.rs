@@ -59,7 +59,7 @@ pub(super) struct Registration {
 /// The index key of a watched key or prefix.
 struct IndexKey {
     hash: u64,
-    /// The length of a prefix.
+    /// The length of the watched prefix, or `None` if a single key is watched.
     length: Option<usize>,
 }
 
@@ -211,7 +211,8 @@ mod tests {
         Arc::new(Change { events: keys.iter().map(event).collect(), bytes: 1 })
     }
 
-    /// Takes each watcher's pending sequence number.
+    /// Removes and returns each watcher's pending notification, which is the sequence number from
+    /// which the watcher must read.
     fn told(watchers: &[Registration]) -> Vec<Option<u64>> {
         let look = |watcher: &Registration| std::mem::take(&mut *watcher.news.from.lock());
         watchers.iter().map(|watcher| look(watcher).remove(&SHARD)).collect()

@@ -83,7 +83,7 @@ pub enum Start<'a> {
 pub struct Message {
     /// True if the client must discard its state. A full scan follows.
     pub reset: bool,
-    /// A page of the state scan.
+    /// A page of the scan of the watched keys' current values.
     pub state: Vec<Item>,
     /// The key changes that this message delivers.
     pub events: Vec<Event>,
@@ -99,12 +99,13 @@ pub struct Watcher {
     cursors: Vec<Cursor>,
     /// The shard to read first. It rotates so that a busy shard cannot starve the others.
     turn: usize,
-    /// Ranges that the state scan has yet to read.
+    /// The key ranges whose current values have yet to be scanned.
     state: VecDeque<Query>,
     listed: Registration,
     /// The time at which the next token is due.
     token_due: Instant,
-    /// Fires when a token is due. Reused, because a reset is cheaper than a new timer per event.
+    /// Fires when a resume token is due. The timer is reused, because resetting it is cheaper than
+    /// creating a timer for each event.
     timer: Pin<Box<Sleep>>,
     /// The client's memory budget account, which must have enough free memory for each message.
     account: Option<Arc<Account>>,
@@ -118,8 +119,8 @@ struct Cursor {
     /// True if there may be matching changes to read. If false, the watcher index reports the next
     /// matching change.
     is_unread: bool,
-    /// No resume token is issued until the cursor reaches this sequence number, because the state
-    /// scan may reflect earlier changes only partially.
+    /// No resume token is issued until the cursor reaches this sequence number, because the initial
+    /// scan ran concurrently with earlier changes and may reflect only some of them.
     token_safe_from: u64,
     feed: Arc<Feed>,
 }
@@ -180,8 +181,8 @@ impl Watcher {
             // Collect notifications first, because the index does not wake the watcher again for a
             // shard whose notification is still uncollected.
             self.collect_notifications();
-            // The next two futures are boxed, because they are large and rarely needed. Inline,
-            // they would enlarge the future that every event creates.
+            // The next two futures are boxed, because they are large and rarely needed. Without
+            // boxing, they would enlarge this function's future, which is created for every event.
             if self.slices != router.slices() {
                 return Box::pin(self.reset(router)).await;
             }
@@ -192,9 +193,10 @@ impl Watcher {
                 && self.cursors.iter().any(|cursor| cursor.is_unread)
                 && !account.can_reserve(MESSAGE_BYTES)
             {
-                // One change can wake thousands of watchers, and each copies it, so wait until
-                // memory is available. The reservation need not be kept, because the transport
-                // accounts for the copy.
+                // Wait until memory is available, because one change can wake thousands of
+                // watchers, each of which copies the change. The reservation is dropped
+                // immediately, because the transport counts the copy against the memory budget
+                // itself.
                 let deadline = until.unwrap_or_else(|| Instant::now() + READ_WITHIN);
                 drop(account.reserve(MESSAGE_BYTES, deadline).await?);
             }
@@ -208,8 +210,8 @@ impl Watcher {
                 return Ok(Message { events, token, ..Message::default() });
             }
             let due = until.map_or(self.token_due, |until| until.min(self.token_due));
-            // If a token is due but not yet safe, poll until the changes made during the state scan
-            // have been read.
+            // If a resume token is due but cannot be issued yet, poll until the changes made during
+            // the initial scan have been read.
             let due = if is_due { now + BEGIN_POLL } else { due };
             // Wake up to send a token even if nothing changes.
             self.timer.as_mut().reset(due);
@@ -248,7 +250,8 @@ impl Watcher {
         }
     }
 
-    /// Moves the cursors back to `token`. If its position is invalid, the next message is a reset.
+    /// Moves the cursors back to the positions in the resume token. If a position is invalid, the
+    /// next message makes the client discard its state, and a new scan follows.
     fn seek_to_token(&mut self, token: &Token) {
         let fits = token.slices == self.slices && token.next.len() == self.cursors.len();
         for (position, stand) in self.cursors.iter_mut().enumerate() {
@@ -300,7 +303,8 @@ impl Watcher {
         Ok(Message { state: items, ..Message::default() })
     }
 
-    /// Collects the index's notifications and marks those cursors as unread.
+    /// Takes the pending notifications from the watcher index, and marks the cursor of each
+    /// notified shard as having unread changes.
     fn collect_notifications(&mut self) {
         let news = std::mem::take(&mut *self.listed.news.from.lock());
         for (shard, from) in news {

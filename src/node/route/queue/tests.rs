@@ -57,7 +57,7 @@ fn stored(version: u64) -> Outcome {
     Outcome::Put { version: Version(version) }
 }
 
-/// The keys of the next entry, in its order.
+/// Returns the keys of the commands that were batched into `entry`, in order.
 fn keys(entry: &[QueuedCommands]) -> Vec<&str> {
     let key = |command| match command {
         &Command {
@@ -251,7 +251,7 @@ fn commands_put_back_stay_in_front_in_order() {
     let _d = queue.push(put("d")).expect("queued");
     let later = queue.take(true);
     let _e = queue.push(put("e")).expect("queued");
-    // The later entry fails first.
+    // Requeue the two failed batches in the reverse of the order in which they were taken.
     queue.put_back(later, &no_quorum());
     queue.put_back(entry, &no_quorum());
     assert!(now(pin!(queue.wait())).expect("there is something to propose"));

@@ -26,13 +26,14 @@ const TEST: &str = "sim::tests::clusters";
 /// The default number of seeds, in addition to [`FOUND`].
 const SEEDS: u64 = 2;
 
-/// Regression seeds that found bugs: an isolated leader's clock value resurfaced; a write was
-/// applied after its retry had been rejected; a leader changed a group of which it was not a
-/// member. The first two also have dedicated tests, because a seed's behavior changes whenever the
-/// simulation does.
+/// Regression seeds, each of which found a bug. In the first, a clock value from an isolated leader
+/// reappeared later. In the second, a write was applied after its retry had been rejected. In the
+/// third, a leader changed a group of which it was not a member. The first two bugs also have
+/// dedicated tests, because a seed's behavior changes whenever the simulation does.
 const FOUND: [u64; 3] = [197, 2945, 5575];
 
-/// With at least this many seeds, every kind of event must occur at least once.
+/// If a test runs at least this many seeds, it requires every kind of event in the coverage report
+/// to occur at least once.
 const SEEDS_THAT_SHOW_ALL: u64 = 100;
 
 /// Sums the event counts of all runs.
