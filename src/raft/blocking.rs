@@ -28,9 +28,9 @@ use crate::util::blocking::Scheduler;
 /// Interval at which `wait_while` polls its condition.
 const POLL: Duration = Duration::from_millis(1);
 
-/// Maximum number of concurrent [`offload`] calls on multi-threaded runtimes. [`block_in_place`]
-/// takes the replacement worker from the same pool of 512 threads, and all tasks stall if slow reads
-/// have exhausted that pool.
+/// Maximum number of concurrent [`offload`] calls on multi-threaded runtimes. The limit keeps slow
+/// reads from using all 512 threads of tokio's blocking pool. That would stall every task, because
+/// [`block_in_place`] needs a thread from that pool to replace the worker that it blocks.
 const OFFLOADS_MAX: usize = 128;
 
 static OFFLOADS: Semaphore = Semaphore::const_new(OFFLOADS_MAX);

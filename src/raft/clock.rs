@@ -32,8 +32,9 @@ const PERSIST_INTERVAL: Duration = Duration::from_mins(1);
 /// is enough to compensate for drift between monotonic clocks.
 const SLEW_DIVISOR: u32 = 1_000;
 
-/// Returns true if the clock of `engine` should be advanced to `now`, either because a key may have
-/// expired, or because a key has a TTL and the stored clock is stale.
+/// Returns true if the stored time that `engine` uses for TTL checks should be advanced to `now`.
+/// That is the case if a key may have expired, or if a key has a TTL and the stored time is at
+/// least `PERSIST_INTERVAL` old.
 pub fn clock_is_due(engine: &dyn StorageEngine, now: Timestamp) -> bool {
     let age = now.saturating_since(engine.clock());
     engine.next_expiry().is_some_and(|at| at <= now || age >= PERSIST_INTERVAL)
@@ -69,7 +70,7 @@ struct ObservedStamp {
     at: Duration,
 }
 
-/// The inputs that only a leader's clock uses.
+/// The additional inputs that a replica uses to compute the group's time while it is the leader.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LeaderClockState {
     pub(super) term: u64,
@@ -77,8 +78,9 @@ pub(super) struct LeaderClockState {
 }
 
 impl GroupClock {
-    /// Returns the group's time, given the last `applied` timestamp and the monotonic clock reading
-    /// `at`. `leads` is `Some` if this replica is the leader.
+    /// Returns the Raft group's current time. `applied` is the timestamp of the last applied entry,
+    /// and `at` is the current monotonic clock reading. `leads` is `Some` if this replica is the
+    /// leader.
     pub(super) fn now(
         &self,
         at: Duration,
@@ -128,7 +130,7 @@ mod tests {
     const NOON: u64 = 1_000_000_000;
     const HOUR: u64 = 3_600_000;
 
-    /// A replica's group clock and its machine's monotonic clock.
+    /// Test fixture with a replica's estimate of the group's time and a simulated monotonic clock.
     #[derive(Default)]
     struct World {
         clock: GroupClock,

@@ -26,7 +26,8 @@ use super::types::{AppendRequest, LogId};
 pub(super) const COMMIT_DELAY_MAX: Duration = Duration::from_millis(5);
 
 struct DelayedCommits<S> {
-    /// Fused, because the stream is polled again after it ends while a request is being delayed.
+    /// The input stream. It is fused because it may be polled again after its end, which happens if
+    /// it ends while a request is being delayed.
     requests: stream::Fuse<S>,
     /// The last log id sent on this stream.
     sent: Option<LogId>,
@@ -84,8 +85,8 @@ mod tests {
         (sender, Arc::clone(&wanted), delay_commit_only(requests, wanted).boxed())
     }
 
-    /// Builds a request that carries entry `index` if `with` is true, and a commit-only request
-    /// otherwise.
+    /// Builds an AppendEntries request. If the `with` flag is set, the request carries the log
+    /// entry at `index`. Otherwise it carries only the commit index.
     fn request(index: u64, with: bool, commit: u64) -> AppendRequest {
         let log_id = |index| entry(1, index, 0).log_id;
         AppendRequest {

@@ -70,7 +70,7 @@ pub enum CommitterRuntime {
 }
 
 impl Committers {
-    /// Creates committers that will run on `runs_on`.
+    /// Creates a node's group commit workers. `runs_on` selects threads or async tasks.
     pub fn new(runs_on: CommitterRuntime) -> Self {
         Self { runs_on, queues: OnceLock::new(), gate: Arc::default(), paused: Weak::new().into() }
     }
@@ -134,7 +134,7 @@ impl Committers {
 }
 
 /// Closes the queues. The threads commit all queued commands and then exit. They are not joined,
-/// because the last owner may itself be a committer thread.
+/// because this destructor may itself run on one of those threads.
 impl Drop for Committers {
     fn drop(&mut self) {
         for queue in self.queues.get().into_iter().flatten() {
@@ -159,7 +159,7 @@ impl Drop for AbortOnPanic {
 
 /// An item in a committer's queue.
 pub(super) enum Item {
-    /// Commands of a group.
+    /// Commands to commit for one Raft group.
     Commands(Arc<StandaloneWriter>, QueuedCommands),
     /// Retries the group's commands that are waiting for a lock.
     RetryBlocked(Arc<StandaloneWriter>),

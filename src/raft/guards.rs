@@ -10,8 +10,8 @@ use tokio::time::Instant;
 use super::types::{AppendRequest, LeaderId, ReplicaId, Vote, VoteRequest};
 use crate::injected_bugs::{self, Bug};
 
-/// Removes the commit index from `request` if it refers to an entry of a leader that is newer than
-/// the request's sender.
+/// Removes the commit index from `request` if the committed entry was proposed by a newer leader
+/// than the one that sent the request.
 ///
 /// When a node loses and regains leadership, a replication task of the old term can pair its vote
 /// with the commit index of the new term (openraft issue 2245). A follower that is still in the
@@ -24,8 +24,8 @@ pub(super) fn drop_later_commit(request: &mut AppendRequest) {
     }
 }
 
-/// Downgrades a vote request that is flagged as a leadership transfer to an ordinary vote request,
-/// unless the transfer was started by the leader that this replica follows (`local_vote`).
+/// Clears the leadership transfer flag of a vote request, unless this replica's current leader
+/// started the transfer. `local_vote` identifies the current leader.
 ///
 /// openraft lets any transfer override the leader lease, even a delayed transfer from an earlier
 /// leader. The request does not name the leader that started the transfer. That leader can be
@@ -47,14 +47,16 @@ pub(super) fn drop_stale_transfer(request: &mut VoteRequest, local_vote: Option<
 pub(super) struct Acknowledgements(Mutex<BTreeMap<ReplicaId, (LeaderId, Instant)>>);
 
 impl Acknowledgements {
-    /// Records that `follower` acknowledged a request that `leader` sent at `sent`.
+    /// Records that `follower` acknowledged an AppendEntries request from `leader`. `sent` is the
+    /// request's send time.
     pub(super) fn record(&self, follower: ReplicaId, leader: LeaderId, sent: Instant) {
         let mut followers = self.0.lock();
         let latest = followers.entry(follower).or_insert((leader, sent));
         *latest = (leader, sent).max(*latest);
     }
 
-    /// Returns the followers that acknowledged a request that `leader` sent less than `age` ago.
+    /// Returns the followers that have acknowledged a recent request from `leader`. A request is
+    /// recent if it was sent less than `age` ago.
     pub(super) fn within(&self, leader: LeaderId, age: Duration) -> BTreeSet<ReplicaId> {
         let followers = self.0.lock();
         let recent = followers.iter().filter(|(_, (by, at))| *by == leader && at.elapsed() < age);

@@ -41,7 +41,7 @@ pub(crate) struct LockWaitQueue {
 enum LockVerdict {
     Go,
     Wait,
-    /// Respond to the transaction's coordinator that a key is locked.
+    /// Reject the command, and report to the transaction's coordinator that a key is locked.
     Refuse,
 }
 
@@ -118,8 +118,8 @@ impl<'a> AwaitedKeys<'a> {
     fn verdict_for(&mut self, engine: &dyn Reader, queued: &'a QueuedCommands) -> LockVerdict {
         let keys: Vec<&Key> =
             queued.commands().iter().flat_map(|command| command.change.keys()).collect();
-        // Errors are ignored here, because the state machine will hit the same corruption and
-        // report it.
+        // Ignore errors from reading a lock, because the state machine will hit the same corruption
+        // and report it.
         let lock = |key: &&Key| lock_of(engine, key.as_bytes()).ok().flatten();
         let is_late = queued.since.elapsed() >= self.wait_max;
         let Some(age) = queued.age() else {

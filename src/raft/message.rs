@@ -448,7 +448,7 @@ fn put_slices(buffer: &mut Vec<u8>, slices: &[Bytes]) {
     }
 }
 
-/// The slices share the memory of `bytes`.
+/// Decodes a list of byte strings, which share the memory of `bytes` instead of copying it.
 fn read_slices(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<Vec<Bytes>> {
     read_list(cursor, |cursor| Some(bytes.slice_ref(cursor.slice()?)))
 }

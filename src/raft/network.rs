@@ -190,8 +190,8 @@ impl Peer {
             let Some(first) = requests.next().await else { return stream::empty().boxed() };
             let bytes: usize = first.entries.iter().map(entry_bytes).sum();
             if bytes >= PROBE_FIRST_BYTES {
-                // The probe has no commit index, because the follower may have conflicting entries
-                // after `prev_log_id`.
+                // Omit the commit index from the empty request that checks whether the logs match,
+                // because the follower may have conflicting entries after `prev_log_id`.
                 let (vote, prev_log_id) = (first.vote, first.prev_log_id);
                 let question =
                     AppendRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
@@ -359,7 +359,8 @@ pub(super) struct SnapshotTransfers {
 }
 
 impl SnapshotTransfers {
-    /// Creates an empty set that counts completed transfers in `arrived`.
+    /// Creates an empty set of snapshot transfers. Each completed transfer increments the `arrived`
+    /// metric.
     pub(super) fn counted(arrived: IntCounter) -> Self {
         Self { arrived: Some(arrived), ..Self::default() }
     }

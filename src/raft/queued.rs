@@ -29,10 +29,10 @@ pub(crate) const COMMAND_OVERHEAD_BYTES: usize = 256;
 /// Retry delay suggested to clients when the node's memory limit for in-flight commands is reached.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// Explains why a shard is temporarily rejecting writes.
+/// The error text for writes that a shard temporarily rejects during a split or restore.
 const CLOSED: &str = "the shard is being split or restored";
 
-/// Explains [`Outcome::RetryTooLarge`].
+/// The error message that a client receives for [`Outcome::RetryTooLarge`].
 const RETRY_TOO_LARGE: &str = "an earlier attempt with this request id applied the transaction, but its result cannot be returned because the documents that the transaction reads have grown too large; do not resend the transaction with another id";
 
 /// Limits the total size of in-flight commands across all groups of a node.
@@ -130,15 +130,17 @@ impl QueuedCommands {
         matches!(self.origin, Origin::Node { .. })
     }
 
-    /// Returns true if the command is a step of a cross-shard transaction. Steps are forwarded
-    /// individually, so that no other command waits for a step's response.
+    /// Returns true if the command is a two-phase commit step of a cross-shard transaction. Each
+    /// step is forwarded to the leader in a separate message, so that it cannot delay the responses
+    /// to other commands.
     pub(crate) fn is_step(&self) -> bool {
         matches!(self.commands(), [Command { change: Change::TxnStep(_), .. }])
     }
 
-    /// Returns true if `outcome` means that the command had no effect and this node must propose it
-    /// again, because its log entry reached the write limit or a key was locked. A transaction step
-    /// that hits a lock is not proposed again, but is returned to its coordinator.
+    /// Returns true if this node must propose the command again. That is the case if the command
+    /// had no effect because its log entry reached the limit on bytes written, or because a key was
+    /// locked. The exception is a two-phase commit step that hits a lock, whose outcome is returned
+    /// to the transaction's coordinator.
     pub(crate) fn must_be_proposed_again(&self, outcome: Option<&Outcome>) -> bool {
         !self.is_forwarded()
             && match outcome {

@@ -133,8 +133,9 @@ pub type TransferRequest = openraft::raft::TransferLeaderRequest<TypeConfig>;
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
 
-/// Maximum delay added by timer coalescing, which also delays elections by this much. A longer
-/// delay would cause missed heartbeats, and a shorter one would coalesce few timers.
+/// Maximum time by which a timer is delayed so that it fires together with other timers. Elections
+/// may start late by the same amount. A larger value would cause missed heartbeats, and a smaller
+/// value would combine few timers.
 const COALESCE_MAX: Duration = Duration::from_millis(16);
 
 /// Rounds `deadline` up to an instant that other timers share: a multiple of [`COALESCE_MAX`] after
@@ -149,7 +150,7 @@ fn coalesced_deadline(
     let Some(step) = ahead.checked_ilog2().map(|log| 1_000_000_u128 << log) else {
         return deadline;
     };
-    let since = (deadline - origin).as_nanos(); // 0 before it
+    let since = (deadline - origin).as_nanos(); // 0 if `deadline` precedes `origin`
     deadline + Duration::from_nanos_u128(since.next_multiple_of(step) - since)
 }
 
@@ -254,8 +255,8 @@ where
     T: Future + Send + 'static,
     T::Output: Send + 'static,
 {
-    // Boxing lets all tasks share one instantiation of tokio's code, and avoids storing the future
-    // twice.
+    // Box the future, so that tokio's generic task code is not instantiated for each future type,
+    // and so that the task's memory does not hold the future twice.
     let task = task.boxed();
     #[cfg(test)]
     let task = super::process::inherit(task);

@@ -15,10 +15,11 @@ use crate::storage::{Direction, KeyRange, StorageEngine};
 use crate::types::Key;
 use crate::util::time::Timestamp;
 
-/// Maximum number of keys in one backfill command.
+/// Maximum number of existing keys that one command adds to the expiry index.
 const KEYS_MAX: usize = 1_000;
 
-/// Maximum number of documents scanned for one backfill command.
+/// Maximum number of documents that are scanned to build one command that adds existing keys to the
+/// expiry index.
 const DOCUMENTS_MAX: usize = 20_000;
 
 /// The change log may exceed its limits by 1/SLACK, so that it is trimmed in batches.
@@ -27,7 +28,7 @@ const SLACK: u32 = 8;
 /// The retention limits of a shard's change log.
 #[derive(Debug, Clone, Copy)]
 pub struct ChangeLogLimits {
-    /// Maximum age of a change. With zero, no change log is started.
+    /// How long changes are retained. If this is zero, the shard does not start a change log.
     pub time: Duration,
     /// Maximum total size of the retained changes.
     pub bytes: u64,
@@ -95,7 +96,8 @@ impl Shard {
     }
 }
 
-/// Returns the number of the oldest change to retain, if the change log is due for trimming.
+/// Returns the sequence number of the oldest change to retain, or `None` if the change log does not
+/// need trimming yet.
 fn cut(
     engine: &dyn StorageEngine,
     marks: &ChangeLogBounds,
@@ -114,7 +116,8 @@ fn cut(
     marks.cut(engine, before(time), bytes).map(Some)
 }
 
-/// Scans from the row `start` for keys with a TTL. Also returns the row at which to resume.
+/// Scans the engine from the row key `start`. Returns the keys that have a TTL, and the row key at
+/// which the next scan should resume.
 fn expiring_keys(engine: &dyn StorageEngine, start: &[u8]) -> Result<(Vec<Key>, Option<Vec<u8>>)> {
     let mut rows = engine.scan(KeyRange::new(start, Some(&DOCUMENTS_END)), Direction::Forward)?;
     let mut expiring = Vec::new();

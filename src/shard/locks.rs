@@ -13,15 +13,15 @@ use crate::state_machine::locks::{
 use crate::storage::{KeyRange, Reader};
 use crate::util::time::Timestamp;
 
-/// Maximum number of transactions examined per scan.
+/// Maximum number of transactions that one search for orphaned transactions examines.
 const LEFT_MAX: usize = 1_000;
 
 /// Lower and upper bound of the time for which a transaction may hold locks; see [`lock_timeout`].
 const LOCK_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 const LOCK_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
-/// No coordinator retries a transaction for longer than this, so a transaction that appears older
-/// indicates clock skew.
+/// Upper bound on how long a coordinator retries a transaction. If a transaction appears to have
+/// been retried for longer, the cause is clock skew.
 const TRIED_MAX: Duration = Duration::from_mins(1);
 
 impl ReadHandle {
@@ -68,7 +68,8 @@ impl ReadHandle {
         self.0.state().with_engine(|engine| decision_of(engine, id))
     }
 
-    /// The clock of the shard, as of the last applied entry.
+    /// Returns the shard's replicated time, which is used for TTL checks, as of the last applied
+    /// entry.
     pub(crate) fn clock(&self) -> Timestamp {
         self.0.state().with_engine(Reader::clock)
     }
@@ -99,8 +100,9 @@ impl Shard {
         })
     }
 
-    /// If this node leads the shard, returns the transactions that committed in this shard more
-    /// than `age` ago and whose commit record has not been released by a `Forget` step.
+    /// Returns the commit records that are older than `age` and are still retained for their
+    /// participants, because no `Forget` step has released them. The result is empty unless this
+    /// node leads the shard.
     ///
     /// # Errors
     ///
@@ -136,8 +138,8 @@ fn overdue(replica: &Replica, wall: Timestamp) -> Result<Vec<(TxnId, PreparedTxn
     Ok(overdue)
 }
 
-/// Returns how long a transaction may hold locks on `keys` keys before the leader tries to abort
-/// it.
+/// Returns how long a transaction may hold its locks before the leader tries to abort it. `keys` is
+/// the number of locked keys.
 ///
 /// The timeout grows with the number of keys and the duration of earlier attempts. With a fixed
 /// timeout, a large transaction or one on a slow network would be aborted on every attempt.

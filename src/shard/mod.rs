@@ -82,7 +82,8 @@ pub struct ShardStatus {
     pub group: raft::Status,
 }
 
-/// Pins a replica for the duration of a read, even if the replica is replaced meanwhile.
+/// A handle that keeps a replica alive during a read, even if the node replaces that replica in the
+/// meantime.
 #[derive(Clone)]
 pub struct ReadHandle(Arc<Replica>);
 
@@ -93,15 +94,17 @@ impl ReadHandle {
         *self.0.state().next_change().borrow()
     }
 
-    /// Waits until the change `number` exists, or the shard has no change log.
+    /// Waits until the change log has a change with the given sequence number. Also returns if the
+    /// shard has no change log.
     pub async fn changed(&self, number: u64) {
         // Cannot fail, because the replica owns the sender.
         let _ = self.0.state().next_change().wait_for(|next| *next == 0 || *next > number).await;
     }
 
-    /// Rejects a non-stale read of a shard that a split or restore has closed. Readers call this
-    /// again after the read, because a closed shard's clock runs ahead of its child shards' clocks,
-    /// so a key could appear expired here while it is still live in a child shard.
+    /// Rejects a read if a split or restore has closed the shard, unless the read allows stale
+    /// data. Callers repeat this check after reading, in case the shard was closed meanwhile. The
+    /// time that a closed shard uses for TTL checks runs ahead of that of its child shards, so a
+    /// key could appear expired here while it is still live in a child shard.
     ///
     /// # Errors
     ///
@@ -124,8 +127,9 @@ impl ReadHandle {
         self.0.check_majority()
     }
 
-    /// Reads about `bytes_max` bytes of changes starting at number `from`. Returns `None` if that
-    /// change was trimmed or is beyond the end of the change log.
+    /// Reads about `bytes_max` bytes from the change log. `from` is the sequence number of the
+    /// first change to read. Returns `None` if that change was trimmed or is beyond the end of the
+    /// log.
     ///
     /// # Errors
     ///
@@ -149,7 +153,7 @@ impl Shard {
         Self { id, route, reads: Arc::default() }
     }
 
-    /// The number of the shard.
+    /// Returns the shard's id.
     pub const fn id(&self) -> ShardId {
         self.id
     }
@@ -168,9 +172,9 @@ impl Shard {
         self.route.propose(command)
     }
 
-    /// Proposes a tick that advances the shard's clock if a key may have expired, so that keys
-    /// expire without any writes. Ticks also keep the persisted clock recent while keys have a TTL.
-    /// Only the leader ticks.
+    /// If a key may have expired, proposes a tick: a command that only advances the time that the
+    /// shard uses for TTL checks. Ticks let keys expire when there are no writes, and keep the
+    /// persisted time recent while any key has a TTL. Only the leader proposes ticks.
     ///
     /// # Errors
     ///
@@ -201,8 +205,8 @@ impl Shard {
     /// NO_LEADER for a stale read that would exceed the staleness limit.
     pub fn is_prepared(&self, handle: &ReadHandle, freshness: Freshness) -> Result<bool> {
         match freshness {
-            // A standalone replica applies only what its log has on disk, and no other replica can
-            // be ahead of it.
+            // A standalone replica can serve reads immediately, because it applies only entries
+            // that are in its on-disk log, and no other replica can be ahead of it.
             _ if handle.0.is_alone() && !handle.0.state().is_closed() => Ok(true),
             Freshness::Stale => handle.0.check_stale().map(|()| true),
             Freshness::Linearizable | Freshness::Lease => Ok(false),
@@ -254,8 +258,8 @@ impl Shard {
         self.read(handle, |engine| find(&handle.0, engine, key))
     }
 
-    /// Reads `keys` at one point in time, and calls `visit` with the position and document of each
-    /// key that exists.
+    /// Reads `keys` at one point in time. For each key that exists, calls `visit` with the key's
+    /// index in `keys` and its document.
     ///
     /// # Errors
     ///
@@ -409,7 +413,7 @@ pub struct ScannedDocument<'a> {
 }
 
 impl ScannedDocument<'_> {
-    /// The version of the write that stored it.
+    /// Returns the version of the write that stored the document.
     pub fn version(&self) -> Version {
         self.stored.version
     }
@@ -419,7 +423,7 @@ impl ScannedDocument<'_> {
         self.stored.content_bytes()
     }
 
-    /// The value, copied.
+    /// Returns a copy of the document's value.
     pub fn value(&self) -> Value {
         self.stored.value()
     }

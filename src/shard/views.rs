@@ -51,7 +51,8 @@ impl Shard {
         self.route.local_replica()?.state().views().get(id)
     }
 
-    /// Releases the view of the snapshot `id` once it has been idle for `after`.
+    /// Schedules the release of the view of the snapshot `id`. `after` is how long the view must be
+    /// idle before it is released.
     pub(crate) fn end_view(&self, id: Uuid, after: Duration) {
         if let Some(replica) = self.route.local_replica() {
             replica.state().views().end(id, after);
@@ -65,7 +66,8 @@ impl Shard {
         }
     }
 
-    /// Returns the memory of flushed memtables that this node's views of the shard pin, if any.
+    /// Returns the size of the flushed memtables that stay in memory because this shard's
+    /// point-in-time views still refer to them, or `None` if there are no such memtables.
     pub(crate) fn pinned_memory(&self) -> Option<PinnedMemory> {
         let replica = self.route.local_replica()?;
         replica.state().views().pinned(&*replica.state().engine())
@@ -110,8 +112,8 @@ fn malformed() -> Error {
 }
 
 impl ShardReader {
-    /// Returns, in order, the documents in `range` that committed transactions have written but
-    /// that the view holds only as write intents.
+    /// Returns, in key order, the documents in `range` that exist in the view only as write intents
+    /// of committed transactions.
     ///
     /// # Errors
     ///
@@ -124,8 +126,8 @@ impl ShardReader {
         let mut found = Vec::new();
         for (key, fate) in self.resolved_intents().into_iter().flatten() {
             let ResolvedIntent::Stored { value, version, expires_at } = fate else { continue };
-            // Values whose TTL has already elapsed are not filtered out, because the shard also
-            // stores them briefly when it applies the commit decision.
+            // Include values whose TTL has already elapsed. This matches the live shard, which
+            // stores such a value briefly when it applies the commit decision.
             if !range.contains(key.as_bytes()) {
                 continue;
             }

@@ -39,9 +39,9 @@ const ROW_BYTES_MAX: usize = 24 << 20;
 /// The range of changes that a shard's change log retains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChangeLogBounds {
-    /// The number of the next change.
+    /// The sequence number that the next change will get.
     pub next: u64,
-    /// The number of the oldest retained change.
+    /// The sequence number of the oldest retained change.
     pub first: u64,
     /// True if every key with a TTL is in the expiry index.
     pub is_whole: bool,
@@ -57,7 +57,8 @@ pub(super) struct ChangeLogWriter {
     events: Vec<u8>,
     /// Expiry index rows that this batch has written or has read from the engine.
     expiring: BTreeMap<RowKey, Version>,
-    /// The expiry time from which this batch has not yet read the engine's expiry index.
+    /// The expiry time at which the next scan of the engine's expiry index starts. This batch needs
+    /// no more index rows with earlier times.
     unread: Timestamp,
 }
 
@@ -101,7 +102,8 @@ impl ChangeLogBounds {
         cursor.is_empty().then_some(Self { next, first, is_whole, bytes, due })
     }
 
-    /// Returns true if the change `number` is within the retention limits of [`Self::cut`].
+    /// Returns true if the change with the given sequence number is within the age and size limits,
+    /// so that [`Self::cut`] would retain it.
     ///
     /// # Errors
     ///
@@ -121,8 +123,9 @@ impl ChangeLogBounds {
         }))
     }
 
-    /// Finds, by binary search, the oldest change to retain so that no change predates `oldest` and
-    /// at most `bytes_max` bytes remain. Returns its number.
+    /// Returns the sequence number of the oldest change to retain, found by binary search. Trimming
+    /// all earlier changes leaves at most `bytes_max` bytes, and no change from before the time
+    /// `oldest`.
     ///
     /// # Errors
     ///
@@ -168,7 +171,8 @@ impl CommandBatch<'_> {
         }
     }
 
-    /// Records a delete event for the write `version`.
+    /// Records a watch event for the deletion of `key`. `version` is the version assigned to the
+    /// delete.
     pub(super) fn note_deleted(&mut self, key: &Key, version: Version) {
         if self.head.history.is_some() {
             put_gone(&mut self.writing.events, key.as_bytes(), version, false);
@@ -265,8 +269,9 @@ impl CommandBatch<'_> {
         Ok(())
     }
 
-    /// Expires keys that are due at or before `upto`. Returns the time up to which expiry is
-    /// complete.
+    /// Expires the keys whose expiry time is at or before `upto`. Returns the time up to which all
+    /// expired keys were processed, which is earlier than `upto` if there are too many for one log
+    /// entry.
     pub(super) fn expire(&mut self, upto: Timestamp) -> Result<Timestamp> {
         if self.head.history.is_none_or(|marks| marks.due > upto) {
             return Ok(upto);
@@ -304,7 +309,8 @@ impl CommandBatch<'_> {
         Ok(self.clock)
     }
 
-    /// Loads the expiry index rows that are due at or before `upto`, up to the limit per entry.
+    /// Loads the expiry index rows of keys that expire at or before `upto`. Stops after about
+    /// `EXPIRED_MAX` rows, the limit for one log entry.
     fn read_expiries(&mut self, upto: Timestamp) -> Result<()> {
         let ChangeLogWriter { expiring, unread, .. } = &mut self.writing;
         if *unread > upto {
@@ -337,15 +343,15 @@ impl CommandBatch<'_> {
 /// Consecutive change log rows, in their stored encoding.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Changes {
-    /// The number of the first change.
+    /// The sequence number of the first change in `rows`.
     pub from: u64,
     /// The encoded rows; see `decode_events`.
     pub rows: Vec<Bytes>,
 }
 
-/// Reads about `bytes_max` bytes of changes starting at number `from`, and at least one change if
-/// any exists. Returns `None` if the change `from` was trimmed or is beyond the end of the change
-/// log.
+/// Reads about `bytes_max` bytes from the change log, and at least one change if any exists. `from`
+/// is the sequence number of the first change to read. Returns `None` if that change was trimmed or
+/// is beyond the end of the change log.
 ///
 /// # Errors
 ///

@@ -14,8 +14,8 @@ use crate::types::{Key, Version};
 const READ_BYTES_MAX: usize = 4 << 20;
 
 impl CommandBatch<'_> {
-    /// Deletes those of `keys` whose version is at most `upto`, which defaults to the last assigned
-    /// version.
+    /// Deletes each key in `keys` unless its version is greater than `upto`. If `upto` is `None`,
+    /// the shard's last assigned version is used.
     pub(super) fn delete_many(&mut self, keys: &[Key], upto: Option<Version>) -> Result<Outcome> {
         let upto = upto.unwrap_or(self.head.last_version);
         let (mut done, mut deleted, mut read) = (0, 0, 0);
@@ -35,8 +35,8 @@ impl CommandBatch<'_> {
         Ok(Outcome::DeleteMany { done, deleted, upto })
     }
 
-    /// Returns the version of a live key, and the bytes that the engine had to read for it. A row
-    /// that the same log entry has written needs no read.
+    /// Returns the version of a live key, and the number of bytes read from the engine to find that
+    /// version. Nothing is read if the current log entry has already written the key.
     fn version_and_bytes(&self, key: &Key) -> Result<Option<(Version, usize)>> {
         match self.pending.get(&record::document_key(key.as_bytes())) {
             Some(pending) => Ok(self.live(pending).map(|row| (row.version, 0))),

@@ -58,8 +58,8 @@ impl EntryEffect {
     }
 }
 
-/// Computes the effect of the entry with `stamp` and `commands` on `engine`, whose current header
-/// is `head`.
+/// Computes the write batch and outcomes of one log entry, given its timestamp (`stamp`) and its
+/// commands. `head` is the shard metadata that `engine` currently stores.
 pub(crate) fn apply_entry<'c>(
     engine: &dyn Reader,
     head: ShardHeader,
@@ -119,8 +119,8 @@ impl CommandBatch<'_> {
         self.batch.size_bytes() > ENTRY_WRITE_BYTES_MAX && !injected_bugs::is(Bug::UnboundedEntry)
     }
 
-    /// Returns true if a row that was added to the batch after its first `bytes_before` bytes
-    /// exceeds the engines' row size limit.
+    /// Returns true if a newly added row exceeds the engines' row size limit. `bytes_before` is the
+    /// size that the batch had before the new rows were added.
     fn has_oversized_row(&self, bytes_before: usize) -> bool {
         let is_oversized = |operation| match operation {
             Operation::Put { value, .. } => value.len() > VALUE_BYTES_MAX,

@@ -26,7 +26,7 @@ const PUT_RAW: u8 = 2;
 const DELETED: u8 = 3;
 const EXPIRED: u8 = 4;
 
-/// Bytes before the events.
+/// Size in bytes of the header that precedes the events in a change log row.
 pub(super) const HEADER_BYTES: usize = 16;
 
 /// A change to one key.
@@ -57,7 +57,7 @@ pub enum EventKind {
     Expired,
 }
 
-/// The fixed part of a change row.
+/// The fixed-size header of a change log row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) clock: Timestamp,

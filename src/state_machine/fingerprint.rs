@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::command::{Change, TtlSeconds, Txn, TxnStep};
 use crate::types::{Key, Value, Version};
 
-/// Bytes of a fingerprint.
+/// Size of a fingerprint in bytes.
 pub(super) const FINGERPRINT_BYTES: usize = 16;
 
 const PUT: u8 = 1;
@@ -53,8 +53,8 @@ impl Fingerprint {
                 let hashes = keys.iter().map(|key| xxh3_128(key.as_bytes()));
                 (DELETE_MANY, hashes.fold(0, u128::wrapping_add), None, *upto)
             }
-            // Use the fingerprint of the entire transaction, because an earlier attempt may have
-            // run on a single shard.
+            // A Commit step uses the fingerprint of the entire transaction, so that it also matches
+            // an earlier attempt that ran as a single-shard transaction.
             Change::TxnStep(step) => match &**step {
                 TxnStep::Commit(commit) => return Self(commit.fingerprint),
                 _ => (TXN_STEP, 0, None, None),

@@ -33,20 +33,20 @@ pub(super) const LOCK: [u8; 2] = [RESERVED_PREFIX, b'k'];
 pub(super) const HELD: [u8; 2] = [RESERVED_PREFIX, b'l'];
 pub(super) const HELD_END: [u8; 2] = [RESERVED_PREFIX, b'l' + 1];
 
-/// Number of random low bits in a transaction's age, which is its priority in wait-die deadlock
-/// prevention. The high bits are the time of the transaction's first attempt in milliseconds.
+/// Number of random low bits in a transaction's priority for wait-die deadlock prevention (its
+/// "age"). The high bits hold the time of the transaction's first attempt, in milliseconds.
 pub(crate) const AGE_RANDOM_BITS: u32 = 16;
 
 const ABORTED: u8 = 0;
 const COMMITTED: u8 = 1;
 
-/// The numbers of unresolved cross-shard transactions in this shard.
+/// Counts of the cross-shard transactions that are still unresolved in this shard.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct UnresolvedCounts {
-    /// Prepared transactions, which hold locks.
+    /// How many transactions are prepared and hold locks.
     pub(crate) held: u64,
-    /// Transactions that committed with this shard as primary, and whose participants may not have
-    /// applied the decision yet.
+    /// How many transactions committed with this shard as their primary, and may still have
+    /// participants that have not applied the decision.
     pub(crate) decided: u64,
 }
 
@@ -72,7 +72,8 @@ pub(crate) struct PreparedTxn {
     pub(crate) not_after: Timestamp,
     pub(crate) home: ShardId,
     pub(crate) keys: Vec<Key>,
-    /// The writes of both branches (`operations` and `otherwise`), with their assigned versions.
+    /// The writes to apply if the transaction's conditions hold (`operations`), and the writes to
+    /// apply if they do not (`otherwise`). Each write already has its version.
     pub(super) writes: [Vec<Write>; 2],
 }
 
@@ -92,7 +93,7 @@ pub(crate) struct Decision {
     pub(crate) since: Timestamp,
     pub(super) not_after: Timestamp,
     pub(crate) votes: PrepareNumbers,
-    /// The outcome, without the documents that its get operations read.
+    /// The transaction's outcome, without the documents that its get operations returned.
     pub(crate) outcome: TxnOutcome,
 }
 
@@ -202,7 +203,7 @@ impl PreparedTxn {
 }
 
 impl Decision {
-    /// The row of a transaction that was aborted.
+    /// The encoded decision record of an aborted transaction.
     pub(super) const ABORTED: [u8; 1] = [ABORTED];
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -246,7 +247,7 @@ impl Decision {
         Ok(Self::read(row)?.map(|decision| (id, decision)))
     }
 
-    /// True if all conditions held.
+    /// Returns true if all of the transaction's conditions were met.
     pub(crate) const fn succeeded(&self) -> bool {
         self.outcome.succeeded()
     }
@@ -369,8 +370,9 @@ pub(crate) fn prepared_before(
     Ok(found)
 }
 
-/// Returns up to `count` transactions that committed in this shard at or before `upto`, and whose
-/// commit record has not been released by a `Forget` step.
+/// Returns up to `count` commit records of transactions that committed in this shard at or before
+/// the time `upto`. Skips records that a `Forget` step has released, because all of their
+/// participants have applied the decision.
 ///
 /// # Errors
 ///

@@ -92,7 +92,8 @@ struct CommandBatch<'a> {
 }
 
 impl<'a> CommandBatch<'a> {
-    /// Creates an empty batch on top of `engine`, whose current header is `head`.
+    /// Creates an empty batch on top of `engine`. `head` is the shard metadata that the engine
+    /// currently stores.
     fn new(engine: &'a dyn Reader, head: ShardHeader) -> Self {
         Self {
             engine,
@@ -154,7 +155,8 @@ impl<'a> CommandBatch<'a> {
                 (Change::Txn(txn), Outcome::Txn(outcome)) => self
                     .repeat(txn, *outcome)?
                     .map_or(Outcome::RetryTooLarge, |outcome| Outcome::Txn(Box::new(outcome))),
-                // After a split, the retry may hold only this shard's part of the original batch.
+                // Report the key count of the retry instead of the recorded count, because after a
+                // split the retry may hold only this shard's part of the original batch put.
                 (Change::PutMany { entries, .. }, _) => Outcome::put_many(entries.len()),
                 (_, outcome) => outcome,
             });
@@ -176,8 +178,8 @@ impl<'a> CommandBatch<'a> {
         }
     }
 
-    /// Returns the engine batch and the new header. `before` is the header that was passed to
-    /// [`Self::new`].
+    /// Returns the engine batch and the updated shard metadata. `before` is the metadata that was
+    /// passed to [`Self::new`].
     fn finish(mut self, before: ShardHeader) -> (WriteBatch, ShardHeader) {
         let ShardHeader { last_version, mark, history, .. } = self.head;
         if last_version > before.last_version {
@@ -423,8 +425,8 @@ impl<'a> CommandBatch<'a> {
         pending.row.as_ref().filter(|row| self.is_live(row.expires_at))
     }
 
-    /// Returns true if a row with this expiry time is live at the batch's clock, which may be ahead
-    /// of the engine's clock.
+    /// Returns true if a row with this expiry time has not expired. The check uses the shard's time
+    /// as advanced by this batch, which may be later than the time stored in the engine.
     fn is_live(&self, expires_at: Option<Timestamp>) -> bool {
         expires_at.is_none_or(|expires_at| expires_at > self.clock)
     }

@@ -64,36 +64,37 @@ const OUTCOME_MISMATCH: u8 = 4;
 const OUTCOME_TXN: u8 = 5;
 const OUTCOME_DELETE_MANY: u8 = 6;
 
-/// Bytes of the hash of a key.
+/// Size of a key hash in bytes.
 const KEY_HASH_BYTES: usize = 8;
 
 /// Maximum size of the outcome recorded for a request id, except for transactions. The largest such
 /// outcome is a version mismatch.
 const REQUEST_BYTES_MAX: usize = 17 + FINGERPRINT_BYTES + KEY_HASH_BYTES;
 
-/// Bytes before a document's content.
+/// Size in bytes of the header (kind and version) that precedes a document's content.
 pub(crate) const HEADER_BYTES: usize = 9;
 
-/// A row's key; most fit without an allocation.
+/// The key of an engine row. Most keys are short enough to be stored without a heap allocation.
 pub(crate) type RowKey = SmallVec<[u8; 64]>;
 
 /// The key of a document's row.
 #[inline]
 pub(crate) fn document_key(key: &[u8]) -> RowKey {
-    // SmallVec's `extend_from_slice` is a general insertion, and slower.
+    // Avoid `SmallVec::extend_from_slice`, which is slower because it uses the code for inserting
+    // at an arbitrary position.
     let mut row = RowKey::from_elem(DOCUMENT, 1 + key.len());
     row[1..].copy_from_slice(key);
     row
 }
 
-/// The key of a request's row.
+/// Returns the key of the row that records the outcome for a request id.
 pub(crate) fn request_key(id: &RequestId) -> RowKey {
     let mut row = RowKey::from_slice(&REQUEST);
     row.extend_from_slice(id.as_bytes());
     row
 }
 
-/// The bytes before a document's content.
+/// Encodes the header (kind and version) that precedes a document's content.
 pub(crate) fn document_header(value: &Value, version: Version) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
     header[0] = match value {
@@ -125,12 +126,12 @@ impl<'a> StoredDocument<'a> {
         Some(Self { version, json, content: cursor.rest() })
     }
 
-    /// Bytes of the content.
+    /// Returns the size of the document's content in bytes.
     pub(crate) const fn content_bytes(&self) -> usize {
         self.content.len()
     }
 
-    /// The value, copied.
+    /// Returns a copy of the document's value.
     #[inline]
     pub(crate) fn value(&self) -> Value {
         let content = Bytes::copy_from_slice(self.content);
@@ -145,9 +146,9 @@ pub enum StoredRow<'a> {
     Document {
         /// The key.
         key: &'a str,
-        /// Its value.
+        /// The document's value.
         value: Value,
-        /// The version of the write that stored it.
+        /// The version of the write that stored the document.
         version: Version,
     },
     /// An internal metadata row.

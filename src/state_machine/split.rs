@@ -30,7 +30,7 @@ pub(crate) struct ShardHeader {
     pub(super) mark: Option<SplitState>,
     /// The change log's bounds; `None` if there is no change log.
     pub(crate) history: Option<ChangeLogBounds>,
-    /// The numbers of unresolved cross-shard transactions.
+    /// Counts of the shard's unresolved cross-shard transactions.
     pub(crate) unfinished: UnresolvedCounts,
 }
 
@@ -76,7 +76,8 @@ impl ShardHeader {
         Ok(Self { last_version, mark: Some(mark), history, unfinished })
     }
 
-    /// Returns the split attempt that closed the shard for writes, if the shard is closed.
+    /// If a split has closed the shard to writes, returns the sequence number of that split
+    /// attempt.
     pub(crate) fn closed_by(&self) -> Option<u64> {
         self.mark.filter(|mark| mark.stage == CLOSED).map(|mark| mark.attempt)
     }
@@ -156,7 +157,7 @@ pub(crate) enum RowDestination {
     Nowhere,
 }
 
-/// Returns the destination of a row, and the value to store there.
+/// Returns the child shards to which a split copies a row, and the value to store in them.
 ///
 /// # Errors
 ///
@@ -198,7 +199,7 @@ pub(crate) fn needed_by_key(key: &[u8]) -> RowDestination {
     }
 }
 
-/// True if a split copies rows under `key`.
+/// Returns true if a split copies the row with this key to a child shard.
 pub(crate) fn is_copied(key: &[u8]) -> bool {
     key.first() == Some(&DOCUMENT) || key.starts_with(&REQUEST)
 }

@@ -12,9 +12,9 @@ use crate::error::Result;
 use crate::types::{Key, Value, Version};
 use crate::util::time::Timestamp;
 
-/// The minimum size limit for the get results of a retried transaction. It exceeds the default page
-/// size, so that a retry does not fail just because a value has grown a little since the first
-/// attempt.
+/// The get operations of a retried transaction may return this many bytes, even if the
+/// transaction's own limit is lower. The value exceeds the default page size, so that a retry does
+/// not fail just because a document has grown a little since the first attempt.
 const RETRY_FOUND_BYTES: u64 = 16 << 20;
 
 /// A live document, including the effects of earlier commands in the batch.
@@ -54,16 +54,16 @@ impl CommandBatch<'_> {
         Ok(TxnOutcome::Done { succeeded, failed, results })
     }
 
-    /// Returns the outcome for a retry of `txn` whose first attempt had `outcome`. The gets are
-    /// read again by [`Self::read_again`].
+    /// Returns the result of an idempotent retry of `txn`. `outcome` is the recorded result of the
+    /// first attempt. [`Self::read_again`] executes the get operations again.
     pub(super) fn repeat(&self, txn: &Txn, outcome: TxnOutcome) -> Result<Option<TxnOutcome>> {
         let operations = if outcome.succeeded() { &txn.operations } else { &txn.otherwise };
         self.read_again(operations.iter().map(Some), txn.found_bytes_max, outcome)
     }
 
-    /// Fills in the results of the gets in `outcome` by reading the documents again, because the
-    /// outcome that is recorded for a request id omits them. `operations` yields `None` for
-    /// operations of other shards. Returns `None` if the documents now exceed both
+    /// Executes a retried transaction's get operations again and adds their results to `outcome`,
+    /// because the recorded outcome omits the documents. `operations` yields `None` for operations
+    /// of other shards. Returns `None` if the total size of the documents now exceeds both
     /// `found_bytes_max` and `RETRY_FOUND_BYTES`.
     pub(super) fn read_again<'t>(
         &self,
@@ -110,7 +110,8 @@ impl CommandBatch<'_> {
         })
     }
 
-    /// Validates `operation` and performs its reads. `room` is the remaining byte budget for gets.
+    /// Validates `operation` and performs its reads. `room` is the number of bytes that the
+    /// transaction's get operations may still return.
     pub(super) fn validate<'t>(
         &self,
         operation: &'t Operation,

@@ -32,13 +32,14 @@ use crate::injected_bugs::{self, Bug};
 use crate::types::{Key, Value, Version};
 use crate::util::time::Timestamp;
 
-/// How far ahead of the primary shard's clock a commit deadline may be, which bounds how long
-/// decisions must be retained. A commit with a later deadline is rejected. The response carries the
-/// shard's current time, so that the coordinator can correct its estimate of that clock.
+/// Maximum time between the primary shard's current time and a transaction's commit deadline. This
+/// bounds how long commit and abort decisions must be retained. A commit with a later deadline is
+/// rejected, and the response carries the shard's current time so that the coordinator can correct
+/// its estimate of that time.
 const AHEAD_MAX: Duration = Duration::from_mins(1);
 
 impl CommandBatch<'_> {
-    /// Applies `step`, which `command` contains.
+    /// Applies one two-phase commit step. `command` is the command that contains the step.
     pub(super) fn txn_step(&mut self, command: &Command, step: &TxnStep) -> Result<Outcome> {
         let answer = match step {
             TxnStep::Prepare(_) if self.is_locked(&command.change)? => return Ok(Outcome::Locked),
@@ -272,9 +273,9 @@ impl CommandBatch<'_> {
         Ok(TxnOutcome::Done { succeeded, failed, results })
     }
 
-    /// Responds to a retried commit whose first attempt had `outcome`. The gets in the primary
-    /// shard are read again. `committed` is true if the first attempt had the same transaction id,
-    /// and false if it only shared the request id.
+    /// Responds to a retried commit, given the `outcome` of the first attempt. The primary shard's
+    /// get operations are executed again. `committed` is true if the first attempt had the same
+    /// transaction id, and false if it only had the same request id.
     fn repeat_commit(
         &self,
         commit: &Commit,

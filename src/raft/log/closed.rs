@@ -159,7 +159,7 @@ impl ClosedGroup {
         self.index.last_log_id()
     }
 
-    /// Returns the exclusive end of the entries that are known to be committed. The replica has
+    /// Returns one past the index of the last entry that is known to be committed. The replica has
     /// applied the entries before `applied_end`, and `members` is the membership at that point.
     ///
     /// If the replica is the only voter, its entire log is committed. Any other replica knows only

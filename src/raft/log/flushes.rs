@@ -26,8 +26,8 @@ impl Flushes {
         flushes.push_back((last, Instant::now()));
     }
 
-    /// Returns when entry `index` became durable. If the entry is older than all remembered
-    /// appends, returns the time of a later append.
+    /// Returns the time at which entry `index` became durable. Only recent appends are recorded, so
+    /// for an older entry this returns the sync time of the oldest recorded append.
     pub(super) fn durable_at(&self, index: u64) -> Option<Instant> {
         self.0.lock().iter().find(|(last, _)| *last >= index).map(|(_, at)| *at)
     }

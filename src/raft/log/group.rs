@@ -26,7 +26,7 @@ use crate::raft::blocking::blocking;
 use crate::raft::types::{Entry, GroupId, LogId, Vote};
 use crate::wal::{self, Kind, Level, Owner, Position};
 
-/// A task that has waited this long for a group's lock assumes that the lock's holder is blocked on
+/// How long a task waits for a group's lock before it assumes that the lock's holder is blocked on
 /// disk I/O.
 const LOCK_WAIT_INLINE_MAX: Duration = Duration::from_micros(200);
 
@@ -115,8 +115,8 @@ impl Shared {
         Ok(position)
     }
 
-    /// Appends a state record with the entry range `indexes`. It supersedes the previous state
-    /// record.
+    /// Appends a WAL record with the group's hard state and its range of log indexes (`indexes`).
+    /// The record supersedes the group's previous state record.
     fn append_state(
         &self,
         group: &Group,
@@ -359,8 +359,9 @@ impl GroupLog {
         outcome.map(|()| last)
     }
 
-    /// Checks that the next entry may have the index `first`. Only an empty log that was never
-    /// purged may start at an arbitrary index, and that start index is then recorded.
+    /// Checks that an append may start at log index `first`. An empty log that was never purged may
+    /// start at any index, which this function then records. Any other log must continue at its
+    /// end.
     fn prepare_append_at(&self, state: &mut GroupState, first: u64) -> io::Result<()> {
         let end = state.index.end();
         if first == end {
@@ -446,7 +447,7 @@ fn check_consecutive(entries: &[Entry]) -> io::Result<()> {
 }
 
 impl Shared {
-    /// Updates the cache size counters after the tail of `group` has changed.
+    /// Updates the cache size counters after the entry cache of `group` has changed.
     pub(super) fn count_tail(&self, group: &Group, state: &GroupState) {
         let bytes = state.tail.bytes();
         let before = group.cached_bytes.swap(bytes, Ordering::Relaxed);

@@ -21,9 +21,9 @@ use crate::wal::Position;
 /// The location of one WAL record that holds log entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Span {
-    /// Index of the record's first entry, even if that entry was purged or truncated. An entry of
-    /// the record is live only if it is at or after the start of the log, and before the start of
-    /// the next span.
+    /// Log index of the record's first entry, even if that entry was purged or truncated. The
+    /// record's entries are obsolete if they precede the start of the log, or if their index is at
+    /// least the `first` of the next record.
     pub(super) first: u64,
     pub(super) position: Position,
     /// Size of the record's body in bytes.
@@ -44,12 +44,12 @@ pub(super) struct Index {
     end: u64,
     spans: VecDeque<Span>,
     leaders: VecDeque<LeaderSpan>,
-    /// Total size of all spans in bytes.
+    /// Total size in bytes of the WAL records in `spans`.
     bytes: u64,
 }
 
 impl Index {
-    /// Returns an index without entries. The next entry is `first`.
+    /// Creates the index of an empty log whose next entry will have the log index `first`.
     pub(super) fn beginning_at(first: u64) -> Self {
         Self { first, end: first, ..Self::default() }
     }
@@ -157,8 +157,8 @@ impl Index {
         self.log_id(self.end.checked_sub(1)?)
     }
 
-    /// Returns, for each leader with entries in `range`, the id of its last entry in that range.
-    /// The final id is therefore that of the range's last entry.
+    /// Returns the log id of each leader's last entry within `range`. The result therefore ends
+    /// with the id of the last entry in the range.
     pub(super) fn key_log_ids(&self, range: Range<u64>) -> Vec<LogId> {
         let ends = self.leaders.iter().skip(1).map(|run| run.first);
         let ends = ends.filter(|end| (range.start + 1..range.end).contains(end));

@@ -196,7 +196,7 @@ pub struct GroupLogStatus {
     pub first: u64,
     /// Index of the next entry.
     pub end: u64,
-    /// Bytes of the records with entries that were not purged.
+    /// Total size in bytes of the WAL records that hold the group's unpurged entries.
     pub bytes: u64,
     /// Number of segments created since the oldest record that the group still needs.
     pub segments_held: u32,
@@ -211,7 +211,8 @@ impl LogStore {
     /// log open; `InvalidData` for corruption, with the file and offset; `InvalidInput` if a newer
     /// release wrote the log.
     pub fn open(fs: Arc<dyn FileSystem>, dir: PathBuf, options: LogOptions) -> io::Result<Self> {
-        // Every node opens its log before any task reads or writes storage.
+        // Install the hook for blocking disk I/O here, because every node opens its log before any
+        // task reads or writes storage.
         super::blocking::install_storage_scheduler();
         let mut replays = BTreeMap::<GroupId, Replay>::new();
         let visit = |record: RecordRef<'_>| replay(&dir, &mut replays, record, |_, _| ());
@@ -286,8 +287,9 @@ impl LogStore {
         Ok(())
     }
 
-    /// Returns the group that pins the oldest segment, if the log is larger than `bytes_max` and a
-    /// purge could free a segment. That group should take a snapshot and purge.
+    /// Returns the Raft group that keeps the oldest WAL segment from being deleted. That group
+    /// should take a snapshot and purge its log. Returns `None` if the WAL is no larger than
+    /// `bytes_max`, or if a purge could not free a segment.
     pub fn laggard(&self, bytes_max: u64) -> Option<GroupId> {
         let wal = self.shared.wal.status();
         if wal.disk_bytes <= bytes_max {

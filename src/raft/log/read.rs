@@ -50,7 +50,7 @@ struct Plan {
     cached: Vec<Entry>,
 }
 
-/// Entries read so far, within a limit.
+/// The entries that one read has collected so far, and the size limit of that read.
 struct ReadBatch {
     entries: Vec<Entry>,
     bytes: usize,
@@ -142,8 +142,8 @@ impl GroupLog {
         Ok(taken.entries)
     }
 
-    /// Reads the record at `position`. Checks that its first entry has the index `first`, and that
-    /// it contains all entries in the index range `of`.
+    /// Reads the WAL record at `position`. Checks that its first entry has the log index `first`,
+    /// and that it contains every entry of the requested index range (the `of` parameter).
     fn read_record(
         &self,
         position: Position,
@@ -246,8 +246,8 @@ mod tests {
 
     const GROUP: GroupId = GroupId(1);
 
-    /// Returns three logs with entries of the given lengths, which cache none, some and all of the
-    /// entries.
+    /// Returns three logs with entries of the given lengths. The first log caches no entries, the
+    /// second caches some, and the third caches all.
     fn logs(lengths: &[usize]) -> impl Iterator<Item = (LogStore, GroupLog)> {
         [0, 1 << 20, 1 << 30].into_iter().map(move |cache_bytes| {
             let store = opened(&Arc::new(SimFileSystem::new(1)), cache_bytes);
@@ -303,7 +303,8 @@ mod tests {
             let error = steps.find_map(Result::err).expect("a hole");
             assert_eq!(error.kind(), io::ErrorKind::NotFound, "{error}");
             assert!(steps.next().is_none());
-            // Entries that were purged before the first batch are skipped without an error.
+            // If entries were purged before the iterator's first read, it skips them without an
+            // error.
             let rest: io::Result<Vec<_>> = log.steps(5..403).collect();
             assert_eq!(indexes(&rest.expect("read")), [401, 402]);
         }

@@ -35,8 +35,8 @@ pub(super) const STATE: Kind = Kind(17);
 pub(super) const TRUNCATE: Kind = Kind(18);
 pub(super) const FORGET: Kind = Kind(19);
 
-/// Maximum size of an entries record, which limits read amplification for a single entry. A larger
-/// entry gets its own record.
+/// Maximum size of a WAL record that holds log entries. This limits read amplification, because
+/// reading one entry reads its whole record. A larger entry gets its own record.
 const RECORD_BYTES_MAX: usize = 256 << 10;
 
 /// Maximum number of entries per record. This is also the state machine's read batch size.

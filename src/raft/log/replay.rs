@@ -25,8 +25,8 @@ pub(super) struct Replay {
 }
 
 impl Replay {
-    /// Replays the group's next record, whose body is `bytes` long. The error describes how the
-    /// record is inconsistent with earlier ones.
+    /// Replays the group's next WAL record. `bytes` is the size of the record's body. If the record
+    /// is inconsistent with earlier records, returns an error that describes the inconsistency.
     pub(super) fn take(
         &mut self,
         position: Position,

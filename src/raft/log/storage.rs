@@ -77,8 +77,8 @@ impl RaftLogReader<TypeConfig> for GroupLog {
     {
         let log = self.clone();
         let steps = self.steps(indexes(&range));
-        // Entries that `steps` has buffered stay valid as long as this check passes, because the
-        // log is truncated only after a leader change.
+        // Check that the leader has not changed. While that holds, the entries that the iterator
+        // has read ahead stay valid, because the log is truncated only after a leader change.
         let leads = move || match log.state().hard.vote {
             Some(vote) if vote.committed && vote.leader_id == leader => Ok(()),
             vote => Err(LeaderChanged::new(leader, vote)),

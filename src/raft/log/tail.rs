@@ -31,7 +31,7 @@ fn size(entry: &Entry) -> usize {
 }
 
 impl Tail {
-    /// Returns the bytes of all entries in memory.
+    /// Returns the total size of the cached entries in bytes.
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }

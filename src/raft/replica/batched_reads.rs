@@ -27,7 +27,7 @@ use crate::raft::types::{GroupId, LogId, NodeName, ReplicaId, Vote};
 /// Timeout for a batched ReadIndex request. After the timeout, each group sends a separate request.
 const BATCH_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// One group's in-progress read confirmation.
+/// The in-progress ReadIndex check of one Raft group.
 struct Confirmation<'a> {
     replica: &'a Replica,
     proof: Proof,
@@ -53,8 +53,9 @@ pub(crate) struct FollowerRead {
     pub(crate) vote: Vote,
 }
 
-/// Returns, for each of `replicas`, whether reads may proceed, which means that they will see every
-/// write acknowledged before this call. For a false result, fall back to [`Replica::confirm`].
+/// Runs a batched ReadIndex check, and returns one flag per replica. True means that reads on that
+/// replica will see every write acknowledged before this call. If a flag is false, the caller
+/// should fall back to [`Replica::confirm`].
 pub(crate) async fn confirm_all(replicas: &[Arc<Replica>]) -> Vec<bool> {
     let indexes = run(replicas.iter().map(|replica| Confirmation::of(replica)).collect()).await;
     let applied = replicas.iter().zip(indexes).map(async |(replica, index)| {
@@ -82,7 +83,8 @@ pub(crate) async fn confirm_followers(reads: &[Option<FollowerRead>]) -> Vec<Opt
     indexes
 }
 
-/// Sends one batch to each node, and returns the read index of each confirmation that succeeded.
+/// Sends the requests of all ReadIndex checks in one message per node. Returns each check's read
+/// index, or `None` for a check that did not succeed.
 async fn run(mut all: Vec<Option<Confirmation<'_>>>) -> Vec<Option<LogId>> {
     let Some(any) = all.iter().flatten().map(|one| one.replica).next() else {
         return vec![None; all.len()];
@@ -141,8 +143,8 @@ impl<'a> Confirmation<'a> {
         }
     }
 
-    /// Starts a confirmation on the leader. `reader` is the follower that is serving the read, with
-    /// its current vote.
+    /// Starts a ReadIndex check on the leader. For a follower read, `reader` holds the follower's
+    /// id and its current Raft vote.
     fn of_leader(replica: &'a Replica, reader: Option<(ReplicaId, Vote)>) -> Option<Self> {
         let claim = replica.claim()?;
         let reader = reader.filter(|(_, last)| *last <= claim.vote).map(|(reader, _)| reader);

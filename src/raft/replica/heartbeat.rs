@@ -63,7 +63,7 @@ impl Replica {
                 }
             };
             if let Some(heard) = unanswered.and_then(|ago| Instant::now().checked_sub(ago)) {
-                // For a leader, `heard` is the last acknowledgement by a quorum.
+                // A leader's last contact time is the time at which a quorum last acknowledged it.
                 self.last_contact.note(heard);
             }
             self.last_contact.update_leaderless(self.settings.patience());
@@ -80,8 +80,9 @@ impl Replica {
         }
     }
 
-    /// Returns the replicas that responded to this leader's heartbeats within `within`, including
-    /// the leader itself. Empty if this replica is not the leader.
+    /// Returns this leader and the replicas that have recently responded to its heartbeats.
+    /// `within` is the maximum age of a response. The set is empty if this replica is not the
+    /// leader.
     pub fn answering(&self, within: Duration) -> BTreeSet<ReplicaId> {
         if !self.is_leader() {
             return BTreeSet::new();

@@ -14,8 +14,8 @@ use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::types::{AppendReply, Snapshot, Vote, VoteRequest};
 
 impl Replica {
-    /// Handles a request from another replica, or from a node that needs the leader. Forwarded
-    /// commands are handled by the shard's route instead.
+    /// Handles a request from another replica, or a request that another node addresses to the
+    /// leader. Forwarded writes are handled in `node/route/` instead.
     pub async fn handle(&self, envelope: &Envelope, mut request: Request) -> Reply {
         if let Err(error) = self.check_alive() {
             // Reject early, because openraft would log an error for every message sent to its
@@ -154,9 +154,10 @@ impl Replica {
         };
         match raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await {
             Ok(reply) => {
-                // Wait until the snapshot's entries are applied. openraft skips a snapshot whose
-                // entries it knows to be committed, and then responds before they are durable on
-                // this node. The leader would wrongly count them as replicated.
+                // Delay the response until this replica has applied all entries that the snapshot
+                // covers. If openraft already knows that those entries are committed, it skips the
+                // installation and returns before they are durable on this node. An immediate
+                // response would make the leader wrongly count them as replicated.
                 if reply.vote == vote && !injected_bugs::is(Bug::EarlySnapshotResponse) {
                     let mut applied = raft.watch_apply_progress();
                     if applied.wait_until_ge(&last).await.is_err() {

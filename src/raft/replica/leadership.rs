@@ -55,7 +55,8 @@ impl LastLeaderContact {
         Self { at: Mutex::new(Instant::now()), ever, leaderless }
     }
 
-    /// Records a contact at time `at`.
+    /// Records the time of a contact with the leader or, if this replica is the leader, with a
+    /// quorum.
     pub(super) fn note(&self, at: Instant) {
         *self.at.lock() = at;
         self.ever.store(true, Ordering::Release);
@@ -85,9 +86,9 @@ impl Replica {
             })
     }
 
-    /// Returns this replica's leader id (term and replica) if it is the leader. While the result is
-    /// unchanged, no entry from a later leader can have arrived, because a replica records a
-    /// leader's vote before its entries.
+    /// Returns this replica's leader id (term and replica id) if it is the leader. If two calls
+    /// return the same id, no entry from a newer leader arrived between them, because a replica
+    /// stores a new leader's vote before it stores that leader's entries.
     pub(crate) fn leader_term(&self) -> Option<LeaderId> {
         let vote = self.log.vote().filter(|_| self.is_leader())?;
         (vote.leader_id.node_id == self.id).then_some(vote.leader_id)
@@ -211,7 +212,8 @@ impl Replica {
         if self.is_led() {
             return Leadership::Led;
         }
-        // From now on, `check_majority` checks for a quorum and may reject requests.
+        // Setting this flag makes `check_majority` test whether a quorum is reachable, and reject
+        // requests if it is not.
         self.last_contact.leaderless.store(true, Ordering::Release);
         let (voters, missing) = self.missing_voters();
         if !missing.is_empty() && 2 * missing.len() >= voters {
@@ -221,7 +223,8 @@ impl Replica {
         }
     }
 
-    /// Returns true if a voter is unreachable and losing one more would lose the quorum.
+    /// Returns true if at least one voter is unreachable, and the group would have no quorum if one
+    /// more voter failed.
     pub fn is_at_risk(&self) -> bool {
         let (voters, missing) = self.missing_voters();
         !missing.is_empty() && 2 * (missing.len() + 1) >= voters

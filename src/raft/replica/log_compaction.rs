@@ -25,8 +25,8 @@ impl Replica {
     /// Purges the entries that the latest snapshot covers, except for the last `keep` of them.
     pub async fn purge(&self, keep: u64) {
         if self.is_stopped_standalone() {
-            // Do not touch the log, because the replica may have been restarted with openraft,
-            // which then owns it.
+            // A stopped standalone replica must not purge the log, because a restarted replica that
+            // runs openraft may now own the log.
             return;
         }
         let Ok(raft) = self.raft() else {

@@ -84,8 +84,9 @@ impl Replica {
         self.with_server(|metrics| metrics.membership_config.voter_ids().collect())
     }
 
-    /// Returns the committed membership that this replica has applied, or `None` if it is a joint
-    /// configuration or the log has a later one.
+    /// Returns the committed membership that this replica has applied. Returns `None` during a
+    /// membership change: if that membership is a joint configuration, or if the log contains a
+    /// newer membership.
     pub fn committed_membership(&self) -> Option<StoredMembership> {
         let applied = self.state().membership();
         let effective = self.with_metrics(|metrics| *metrics.membership_config.log_id());
@@ -160,8 +161,9 @@ impl Replica {
                 lag => return Ok(Step::Copying(lag)),
             }
         }
-        // The planner may not have noticed yet that a node is down. If the remaining voters had no
-        // majority, the joint membership could never commit, and the shard would stay unavailable.
+        // Check that a majority of the remaining voters responds, because the target membership may
+        // have been chosen before a node failure was detected. Without that majority, the joint
+        // configuration could never commit, and the shard would stay unavailable.
         if goal.voters.is_subset(&voters) && !self.has_responding_majority(&goal.voters).await {
             let message = format!(
                 "{}: cannot remove voters, because too few of the remaining voters respond to form a quorum",
@@ -185,7 +187,8 @@ impl Replica {
         Ok(Step::Changed)
     }
 
-    /// Applies `change` only if the current membership is still the one in entry `at`.
+    /// Applies a membership change, provided that the membership has not changed since the caller
+    /// read it. `at` is the log id of the membership that the caller read.
     async fn change(
         &self,
         change: ChangeMembers<ReplicaId, NodeName>,

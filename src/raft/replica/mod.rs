@@ -139,7 +139,8 @@ pub struct Replica {
     clock: GroupClock,
     last_contact: LastLeaderContact,
     sleep: Quiescence,
-    /// The voter that most recently confirmed this leader. It is tried first next time.
+    /// The voter that most recently confirmed this replica's leadership for a read. The next
+    /// ReadIndex check contacts this voter first.
     quick_voter: AtomicU64,
     quarantined: AtomicBool,
     tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -217,8 +218,9 @@ impl Replica {
                 return Ok(replica);
             }
         }
-        // Skip the boot quarantine (no voting for an election timeout) for a new or previously
-        // standalone replica, because it has granted no leader lease.
+        // A restarted replica normally does not vote for one election timeout, to honor any leader
+        // lease that it granted earlier. A new or previously standalone replica has granted no
+        // lease, so it skips this wait.
         let pristine = log.is_pristine() || mode == StartMode::LeadsOthers;
         let silent = Arc::<AtomicBool>::default();
         let commit_wanted = Arc::<Notify>::default();
@@ -327,8 +329,9 @@ impl Replica {
         self.clock.now(self.settings.clock.steady(), applied, leads)
     }
 
-    /// Returns true if this replica is the leader and should advance the group's clock, because a
-    /// key has expired, or because a key has a TTL and the stored clock is stale.
+    /// Returns true if this replica is the leader and should advance the replicated time that is
+    /// used for TTL checks. That is the case if a key may have expired, or if a key has a TTL and
+    /// the stored time has not been updated recently.
     pub fn clock_is_due(&self) -> bool {
         let never_expires = || self.state.with_engine(|engine| engine.next_expiry().is_none());
         if self.is_quiesced_follower() || self.is_asleep() && never_expires() {
@@ -354,7 +357,7 @@ impl Replica {
         let tasks = std::mem::take(&mut *self.tasks.lock());
         for task in tasks {
             task.abort();
-            // The task was aborted, or had ended.
+            // Ignore the join result, because the task was either aborted or had already finished.
             let _ = task.await;
         }
     }

@@ -47,8 +47,8 @@ impl Replica {
         self.sleep.is_asleep.load(Ordering::Acquire)
     }
 
-    /// Returns true if the replica is a quiesced follower. Periodic work uses this to skip it
-    /// cheaply.
+    /// Returns true if the replica is a quiesced follower. Periodic background tasks use this cheap
+    /// check to skip such replicas.
     pub(crate) fn is_quiesced_follower(&self) -> bool {
         self.is_asleep() && self.sleep.idle.lock().is_none()
     }
@@ -57,9 +57,9 @@ impl Replica {
     /// quiesced replica if the coalesced heartbeats have stopped.
     pub(crate) fn check_idle(&self, now: Instant) -> Option<(LogId, Arc<StoredMembership>)> {
         let timeout = self.settings.election_timeout;
-        // Two cases need regular heartbeats and never quiesce: the meta group, whose heartbeats
-        // detect which nodes are up, and groups whose staleness limit for reads is shorter than the
-        // election timeout.
+        // Some groups need regular heartbeats and never quiesce. The meta group's heartbeats detect
+        // which nodes are up. Other groups need heartbeats if the staleness limit for reads is
+        // shorter than the election timeout.
         let needs_heartbeats = self.group == GroupId::META
             || self.settings.stale_max.is_some_and(|most| most < timeout);
         if self.is_alone() || needs_heartbeats {
@@ -125,9 +125,9 @@ impl Replica {
         }
     }
 
-    /// Returns true if the replica is quiesced and has had a recent coalesced heartbeat. Vote
-    /// requests must then be rejected here, because openraft does not see those heartbeats and
-    /// would grant the vote.
+    /// Returns true if the replica is quiesced and has had a recent coalesced heartbeat, which
+    /// shows that its leader is alive. The caller must then reject vote requests, because openraft
+    /// does not see coalesced heartbeats and would grant the vote.
     pub(super) fn is_quiesced_with_leader(&self) -> bool {
         self.is_asleep() && self.last_contact.silence() < self.settings.election_timeout
     }

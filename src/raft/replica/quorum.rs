@@ -50,7 +50,8 @@ use crate::raft::types::{
 /// after this time. Most responses arrive sooner.
 const HEDGE_DELAY: Duration = Duration::from_millis(3);
 
-/// A leader's vote, membership and read index, captured before it contacts the voters.
+/// The state that a leader captures before it asks the voters to confirm its leadership for a read:
+/// its Raft vote, the membership and the read index.
 pub(super) struct LeadershipClaim {
     /// The vote that made this replica the leader.
     pub(super) vote: Vote,
@@ -77,9 +78,9 @@ impl Replica {
         self.claim_from(self.state.applied()?)
     }
 
-    /// Captures the leadership state for a quorum to confirm. Its read index is at least `own`, an
-    /// entry that this replica proposed as leader. Returns `None` if this replica is no longer the
-    /// leader of that entry's term.
+    /// Captures the leadership state for a quorum to confirm. The `own` parameter identifies an
+    /// entry that this replica proposed as leader, and is a lower bound for the read index. Returns
+    /// `None` if this replica is no longer the leader of that entry's term.
     fn claim_from(&self, own: LogId) -> Option<LeadershipClaim> {
         let announced = self.announced.last().filter(|_| !injected_bugs::is(Bug::ForgottenCommit));
         let committed = announced.map_or(own, |announced| announced.max(own));
@@ -91,8 +92,8 @@ impl Replica {
         leads.then_some(LeadershipClaim { vote, membership, committed })
     }
 
-    /// Returns the read index once a quorum has confirmed `claim`, unless this replica has since
-    /// voted for a later leader.
+    /// Returns the read index in `claim`, or `None` if this replica has since voted for a newer
+    /// leader. Call this only after a quorum has confirmed this replica's leadership.
     pub(super) fn confirmed_read_index(&self, claim: &LeadershipClaim) -> Option<LogId> {
         self.confirms(claim.vote).then_some(claim.committed)
     }
@@ -116,7 +117,8 @@ impl Replica {
         self.confirm_claim(self.claim_from(read_index)?, None).await
     }
 
-    /// True if a quorum acknowledged requests that `leader` sent less than `lease` ago.
+    /// Returns true if the lease of `leader` is still valid, which means that a quorum has
+    /// acknowledged requests that were sent within the lease duration.
     pub(super) fn has_lease(&self, leader: LeaderId, lease: Duration) -> bool {
         let mut agree = self.acknowledgements.within(leader, lease);
         agree.insert(self.id);

@@ -20,12 +20,12 @@ pub(super) type ReadIndex = Option<LogId>;
 pub(super) struct Round(Vec<oneshot::Sender<Result<ReadIndex>>>);
 
 impl Round {
-    /// Returns the number of reads in the round.
+    /// Returns the number of reads that share this ReadIndex round trip.
     pub(super) fn reads(&self) -> u64 {
         self.0.len() as u64
     }
 
-    /// Sends the result to all reads of the round.
+    /// Sends the read index, or the error, to every read in this batch.
     pub(super) fn answer(self, answer: &Result<ReadIndex>) {
         for read in self.0 {
             // The read may have been cancelled.

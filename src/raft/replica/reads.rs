@@ -98,7 +98,8 @@ impl Replica {
         Err(Error::new(Reason::NoLeader, message))
     }
 
-    /// Waits until an entry after `seen` is applied, or until `at_most` has passed.
+    /// Waits until this replica has applied an entry newer than the log id `seen`. `at_most` is the
+    /// timeout.
     pub(crate) async fn applied_beyond(&self, seen: Option<LogId>, at_most: Duration) {
         let raft = match &self.consensus {
             Consensus::Raft(raft) => raft,
@@ -167,9 +168,9 @@ impl Replica {
                     let reply = tokio::select! {
                         biased;
                         reply = transport.call(&node, Lane::Control, message, timeout) => reply,
-                        // Retry on a leader change without waiting for the reply, because this
-                        // replica may be the new leader, and the old leader may in turn be waiting
-                        // for this replica.
+                        // If the leader changes, retry without waiting for the old leader's reply.
+                        // This replica may be the new leader, in which case the two replicas could
+                        // be waiting for each other.
                         () = self.is_not_led_by(replica) => continue,
                     };
                     match reply.map(|bytes| Reply::decode(&bytes)) {

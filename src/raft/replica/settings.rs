@@ -84,9 +84,9 @@ impl Settings {
         self.election_timeout + self.election_timeout / 20
     }
 
-    /// A leader without a quorum alternates between suppressing its AppendEntries requests and
-    /// sending them again. Returns the length of each phase, which is the shortest time that lets
-    /// the other replicas elect a new leader.
+    /// Returns how long a leader that has lost its quorum stops sending AppendEntries requests.
+    /// This is the shortest pause that lets the other replicas elect a new leader. The leader then
+    /// sends requests for the same length of time before it pauses again.
     pub(super) fn silence(&self) -> Duration {
         self.election_timeout * 2
     }
@@ -94,8 +94,10 @@ impl Settings {
     /// Builds the openraft configuration from these settings.
     pub(super) fn openraft(&self, pristine: bool) -> Result<Arc<Config>> {
         let config = Config {
-            // Disabled because openraft would mistake quiescence for a lost quorum.
-            // `Replica::send_heartbeats` silences the leader instead.
+            // Disable openraft's handling of quorum loss, because it would mistake a quiesced group
+            // for one without a quorum. Instead, `Replica::send_heartbeats` detects the loss and
+            // pauses the leader's AppendEntries requests, so that the followers can elect a new
+            // leader.
             quorum_loss_probe_interval: None,
             // Disable openraft's automatic purging, because it could conflict with a pending purge.
             // The node decides when to purge.
@@ -129,8 +131,8 @@ fn config(election_timeout: Duration, heartbeat_interval: Duration) -> Config {
         snapshot_policy: SnapshotPolicy::Never,
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),
-        // This buffer is for statistics that are not compiled in, and takes 150 KiB per group by
-        // default.
+        // Minimize this openraft buffer, which takes 150 KiB per group by default. It is only used
+        // for statistics that this build does not include.
         log_stage_capacity: Some(1),
         ..Config::default()
     }

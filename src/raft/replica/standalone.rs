@@ -54,7 +54,8 @@ use crate::telemetry::EntryTimings;
 use crate::util::fs::is_disk_full;
 use crate::wal::Position;
 
-/// How many times an apply is retried on a full disk (twice a second) before the group fails.
+/// Maximum number of retries when an entry cannot be applied because the disk is full. Retries
+/// happen twice a second, and the group fails after the last retry.
 const DISK_FULL_RETRIES_MAX: u32 = 1_200;
 
 /// The state of a replica in standalone mode, which takes the place of an openraft instance.
@@ -63,7 +64,8 @@ pub(crate) struct StandaloneState {
     /// The metrics that openraft would report for a sole leader, without the log positions.
     pub(super) metrics: Metrics,
     pub(super) server_metrics: ServerMetrics,
-    /// The state's engine. It never changes, because a standalone replica receives no snapshots.
+    /// The replica's storage engine. It is never replaced, because a standalone replica receives no
+    /// snapshots.
     engine: Arc<dyn StorageEngine>,
     committers: Arc<Committers>,
     /// Commands that are waiting for the locks of a cross-shard transaction.
@@ -161,8 +163,8 @@ impl StandaloneState {
             server_metrics,
             engine,
             committers,
-            // No timeout is needed, because every lock is released by a local entry, which wakes
-            // the waiting commands.
+            // Lock waits need no timeout here, because this replica itself applies every entry that
+            // releases a lock, and then retries the waiting commands.
             lock_queue: LockWaitQueue::new(Duration::MAX),
             applied: Notify::new(),
             failure: OnceLock::new(),
@@ -189,8 +191,8 @@ impl StandaloneState {
     pub(super) async fn stop_committing(self: &Arc<Self>, group: GroupId) {
         let (done, stopped) = oneshot::channel();
         self.committers.queue(group.0).push(Item::Stop(Arc::clone(self), done));
-        // An error means that the committer has exited, so no more entries can be appended in that
-        // case either.
+        // Ignore the error, which means that the group commit thread has exited and therefore
+        // cannot append any more entries.
         let _ = stopped.await;
     }
 
@@ -240,8 +242,8 @@ fn replay(replica: ReplicaId, log: &GroupLog, state: &ReplicaState) -> Result<bo
 }
 
 impl Replica {
-    /// Returns the engine of a standalone replica. It never changes, so readers need no reference
-    /// count.
+    /// Returns the storage engine if this replica is standalone. Such a replica never replaces its
+    /// engine, so readers can borrow the engine without cloning an `Arc`.
     pub(crate) fn standalone_engine(&self) -> Option<&dyn StorageEngine> {
         match &self.consensus {
             Consensus::Alone(alone) => Some(&*alone.engine),
@@ -255,9 +257,9 @@ impl Replica {
     }
 }
 
-/// A handle through which the shard's command queue and the committers write to a standalone
-/// replica. It is their only access to the standalone commit path, and cannot be created for a
-/// replica that runs openraft.
+/// A handle for writing to a standalone replica. The shard's command queue and the group commit
+/// threads can reach the standalone write path only through this handle, which cannot be created
+/// for a replica that runs openraft.
 pub(crate) struct StandaloneWriter {
     replica: Arc<Replica>,
     mode: Arc<StandaloneState>,
@@ -279,7 +281,7 @@ impl StandaloneWriter {
         self.mode.stopped.load(Ordering::Acquire)
     }
 
-    /// Queues the commands for a committer, preserving call order.
+    /// Queues the commands for a group commit. Commands are committed in call order.
     pub(crate) fn commit(self: &Arc<Self>, queued: QueuedCommands) {
         self.mode.committers.queue(self.group().0).push(Item::Commands(Arc::clone(self), queued));
     }
@@ -298,8 +300,8 @@ impl StandaloneWriter {
             return None;
         }
         let stamp = self.replica.now();
-        // Execute before logging, because an entry that cannot be applied would block the log
-        // forever.
+        // Compute the commands' effects before appending them to the log, because a logged entry
+        // that cannot be applied would block all later entries forever.
         let (staged, outcomes) = self.replica.state.stage_commands(
             stamp,
             &mut commands,

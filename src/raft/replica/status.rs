@@ -60,8 +60,9 @@ impl Replica {
             (*id, matched.as_ref().map(|log_id| last_index.saturating_sub(log_id.index)))
         });
         let leads = metrics.state == ServerState::Leader;
-        // Filter out two stale cases: openraft reports a restarted leader as the leader until it
-        // learns otherwise, and a follower keeps reporting a dead leader.
+        // Do not report a stale leader from openraft's metrics. A former leader still names itself
+        // after a restart, until it learns of a new leader, and a follower keeps naming a leader
+        // that has died.
         let leader = metrics.current_leader;
         let leader = leader.filter(|id| (leads || *id != self.id) && self.is_led());
         Status {

@@ -10,7 +10,7 @@ use crate::raft::responder::{EntryResult, Responder};
 use crate::raft::types::Outcomes;
 use crate::telemetry::EntryTimings;
 
-/// The reason why an entry has no outcome.
+/// The reason why proposing a log entry returned no command outcomes.
 pub(crate) enum AppendFailure {
     /// The entry is definitely not in the log.
     NotAppended,

@@ -161,9 +161,10 @@ impl ReplicaState {
         Ok(outcomes)
     }
 
-    /// Executes the commands of `groups` without writing to the engine. Here a group is not a Raft
-    /// group, but a list of commands that is accepted or rejected as a unit. A group that cannot be
-    /// applied has no effect: it is removed from `groups` and passed to `refuse`.
+    /// Computes the effects of commands without writing to the engine. Each element of `groups` is
+    /// a list of commands (not a Raft group) that is accepted or rejected as a unit. A list that
+    /// cannot be applied has no effect: it is removed from `groups` and passed to the `refuse`
+    /// callback.
     pub(crate) fn stage_commands<T>(
         &self,
         stamp: Timestamp,
@@ -176,7 +177,8 @@ impl ReplicaState {
         while !groups.is_empty() {
             let all = groups.iter().flat_map(&commands);
             let (position, error) = match apply_entry(&*generation.engine, before, stamp, all) {
-                // Reject before logging, because such a command may not even fit into the log.
+                // Reject an oversized command before it is appended, because it may not even fit
+                // into the Raft log.
                 Ok(effect) if effect.outcomes.first() == Some(&Outcome::TooLarge) => {
                     (0, write_too_large())
                 }
@@ -236,8 +238,8 @@ impl ReplicaState {
         self.changes.note(&staged.batch);
         self.views.note_write(&*generation.engine, staged.batch.size_bytes());
         self.checks.capture(&staged.checks, &*generation.engine, last.index);
-        // Update the `closed` and `locked` flags, which a read checks after it has waited for this
-        // entry to be applied.
+        // Publish whether the shard is closed and whether it has transaction locks. Reads check
+        // both flags after they have waited for this entry to be applied.
         self.closed.store(!staged.head.is_open(), Ordering::Release);
         self.locked.store(staged.head.unfinished.held > 0, Ordering::Release);
         let mut progress = generation.progress.lock();

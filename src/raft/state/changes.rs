@@ -15,7 +15,8 @@ use crate::error::{Error, Reason, Result};
 use crate::state_machine::split::is_copied;
 use crate::storage::{Operation, WriteBatch};
 
-/// Maximum size of the tracked keys. Beyond it, tracking fails and the copy must restart.
+/// Maximum memory for the keys that change while a split copies the shard. If the limit is
+/// exceeded, the split must restart the copy.
 const BYTES_MAX: usize = 64 << 20;
 
 /// Memory overhead per tracked key.

@@ -38,8 +38,8 @@ struct LaggingEngine<'a> {
 /// The replicas of a node, by group.
 pub(super) type LocalReplicas = BTreeMap<GroupId, ReplicaId>;
 
-/// Applies, in memory, the committed entries of `log` that `engines` are missing. Covers the
-/// replicas in `held`, or all groups if it is `None`.
+/// Brings `engines` up to date by applying the missing committed entries from `log` in memory.
+/// `held` lists the replicas to process. If it is `None`, all Raft groups are processed.
 pub fn catch_up(
     log: Option<&ClosedLog>,
     held: Option<&LocalReplicas>,
@@ -49,7 +49,7 @@ pub fn catch_up(
     let groups = log.map_or(&nothing, ClosedLog::groups);
     let is_other = |name: &&str| match held {
         // A group can have several engines after installing a snapshot, and only the log records
-        // which is current. Without the log, treat all of them as current.
+        // which engine is current. Without the log, treat all of the group's engines as current.
         Some(held) if log.is_none() => {
             is_engine_of(GroupId::META, name) || !held.keys().any(|id| is_engine_of(*id, name))
         }

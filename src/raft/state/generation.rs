@@ -18,8 +18,9 @@ pub(super) struct Generation {
     /// The engine's name.
     pub(super) name: String,
     pub(super) engine: Arc<dyn StorageEngine>,
-    /// The state machine advances `applied` after it has written a batch to the engine. A flush
-    /// advances `flushed`.
+    /// How much of the log the engine has applied and flushed. The state machine updates the
+    /// applied position after each batch that it writes, and each flush updates the flushed
+    /// position.
     pub(super) progress: Mutex<Progress>,
 }
 
@@ -28,7 +29,8 @@ pub(super) struct Progress {
     pub(super) applied: SnapshotMeta,
     pub(super) flushed: SnapshotMeta,
     pub(super) head: ShardHeader,
-    /// Size of the entries applied since the engine was opened: in total, and up to the last flush.
+    /// Total size of the entries applied since the engine was opened. The next field holds the
+    /// value that this total had at the last flush.
     pub(super) applied_bytes: u64,
     pub(super) flushed_bytes: u64,
 }

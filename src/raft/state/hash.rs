@@ -137,8 +137,9 @@ pub(super) fn check_ids<'a>(commands: impl IntoIterator<Item = &'a Command>) -> 
 }
 
 impl PendingChecks {
-    /// Takes a view for each pending check among `ids`. The caller has just written the entry
-    /// `index` to `engine`, and writes nothing else until this returns. Reads nothing from disk.
+    /// Takes a point-in-time view of `engine` for each pending consistency check in `ids`. The
+    /// caller must have just written the log entry `index`, and must write nothing else until this
+    /// returns. Reads nothing from disk.
     pub(super) fn capture(&self, ids: &[u64], engine: &dyn StorageEngine, index: u64) {
         if ids.is_empty() {
             return;

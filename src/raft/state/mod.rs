@@ -128,7 +128,7 @@ pub struct ReplicaState {
 
 impl ReplicaState {
     /// Opens the engine that `log` records as current, or creates an empty state. Removes any other
-    /// engines of the group that a crash left behind. Blocks.
+    /// engines of the group that a crash left behind. Performs blocking I/O.
     ///
     /// # Errors
     ///
@@ -170,9 +170,9 @@ impl ReplicaState {
         }))
     }
 
-    /// Adopts the existing generation 0 engine of `group` as the state of `replica`, with the
-    /// membership `members`. An empty engine is left unchanged, because its group starts with an
-    /// empty log. Blocks.
+    /// Makes existing data the initial state of `replica`, by writing the membership `members` to
+    /// the first (generation 0) engine of `group`. An empty engine is left unchanged, because its
+    /// group starts with an empty log. Performs blocking I/O.
     ///
     /// # Errors
     ///
@@ -184,7 +184,8 @@ impl ReplicaState {
         members: Membership,
     ) -> Result<()> {
         let engine = environment.open(&engine_name(group, 0))?;
-        // Continue after the last entry that a previous group applied to this engine.
+        // If this engine belonged to another Raft group before, choose a term and log index above
+        // those of the last entry that it applied.
         let before = rows::read(&*engine)?.last_log_id;
         if before.is_none() && Self::is_unwritten(&*engine)? {
             return Ok(());
@@ -210,7 +211,7 @@ impl ReplicaState {
         Ok(state_machine::last_version(engine)? == Version::ABSENT)
     }
 
-    /// Removes all engines of `group`, which must not be open. Blocks.
+    /// Removes all engines of `group`. The engines must not be open. Performs blocking I/O.
     ///
     /// # Errors
     ///
@@ -236,7 +237,8 @@ impl ReplicaState {
         Ok(aside)
     }
 
-    /// Removes all engines of groups that are not in `held`. Blocks.
+    /// Removes the engines of all Raft groups except the groups listed in `held`. Performs blocking
+    /// I/O.
     ///
     /// # Errors
     ///
@@ -289,8 +291,8 @@ impl ReplicaState {
         self.current.load().progress.lock().flushed.last_log_id
     }
 
-    /// Returns the applied entries that are not known to be flushed. The node uses this to decide
-    /// when a snapshot is worth the flush.
+    /// Returns the count and size of the applied entries that are not known to be flushed. The node
+    /// uses them to decide when to take a Raft snapshot, which requires a flush.
     pub fn unflushed(&self) -> UnflushedEntries {
         self.current.load().progress.lock().unflushed()
     }
@@ -367,7 +369,7 @@ impl ReplicaState {
             return;
         }
         // If an engine is still in use or cannot be removed, removal is retried after the next
-        // chunk, and finally when the state is next opened.
+        // entries are applied, and finally when the state is next opened.
         blocking(|| retired.retain(|name| self.environment.remove(name).is_err()));
     }
 
@@ -380,7 +382,8 @@ impl ReplicaState {
     ) -> Result<T> {
         let mut waited = Duration::ZERO;
         loop {
-            // Use `blocking` only if the write may stall, because it costs more than most writes.
+            // Call `blocking` only if the write may stall, because the overhead of `blocking`
+            // exceeds the cost of most writes.
             let done = if self.with_engine(StorageEngine::may_wait) {
                 blocking(&mut work)
             } else {
@@ -400,9 +403,9 @@ impl ReplicaState {
     }
 }
 
-/// Returns the next change log sequence number for watchers. It is 0 until the change log's expiry
-/// index has been backfilled with all existing keys, because until then keys may expire without an
-/// event.
+/// Returns the sequence number of the next change in the change log, for watchers. Returns 0 until
+/// all existing keys with a TTL have been added to the expiry index, because a key that is not yet
+/// indexed could expire without a watch event.
 fn next_change(head: ShardHeader) -> u64 {
     head.history.filter(|marks| marks.is_whole).map_or(0, |marks| marks.next)
 }

@@ -38,9 +38,9 @@ pub enum SnapshotData {
 }
 
 impl SnapshotData {
-    /// Writes a checkpoint of the snapshot to `directory`, which must be empty or absent, for
-    /// [`ReplicaState::stage`] on another node. The checkpoint may be newer than the snapshot's
-    /// metadata. Blocks.
+    /// Writes a checkpoint of the snapshot to `directory`, which must be empty or absent. The
+    /// receiving node opens the checkpoint with [`ReplicaState::stage`]. The checkpoint may include
+    /// newer entries than the snapshot's metadata says. Performs blocking I/O.
     ///
     /// # Errors
     ///
@@ -155,7 +155,7 @@ impl ReplicaState {
         Ok((meta, SnapshotData::Received(received)))
     }
 
-    /// Flushes the applied entries, so that they can be purged from the log. Blocks.
+    /// Flushes the applied entries, so that they can be purged from the log. Performs blocking I/O.
     ///
     /// # Errors
     ///

@@ -53,7 +53,7 @@ impl StoredReplica {
 
 impl StoredReplicas {
     /// Locks and opens a node's `engines` and `log` directories. `held` lists the node's replicas.
-    /// Blocks.
+    /// Performs blocking I/O.
     ///
     /// # Errors
     ///
@@ -116,8 +116,9 @@ impl StoredReplicas {
         Ok(Some(engine))
     }
 
-    /// Copies the replica of group `id`, with all log entries applied, into `environment` as the
-    /// group's generation 0 engine. The directory `scratch` must not exist.
+    /// Copies the replica of group `id`, with all log entries applied, into `environment`, where it
+    /// becomes the group's initial storage engine (generation 0). The directory `scratch` must not
+    /// exist.
     ///
     /// # Errors
     ///

@@ -27,8 +27,9 @@ use crate::storage::{Durability, Environment, StorageEngine, WriteBatch};
 use crate::types::Version;
 use crate::util::time::Timestamp;
 
-/// Clock readings that are trusted, in microseconds. The range excludes the first day of 1970,
-/// where machines without a hardware clock boot, and ends in 2223, well below 2^53.
+/// The range of wall clock times that are considered plausible, in microseconds since 1970. It
+/// excludes the first day of 1970, because a machine without a hardware clock boots with that date.
+/// It ends in the year 2223, so that key versions stay well below 2^53.
 const PLAUSIBLE_MICROS: Range<u64> = 100_000_000_000..8_000_000_000_000_000;
 
 /// Minimum gap between the newest restored key version and new key versions, used when the wall
@@ -71,7 +72,7 @@ pub(super) fn raise(engine: &dyn StorageEngine, floor: Version) -> Result<()> {
 
 impl ReplicaState {
     /// Durably raises the key version counters of all `groups` to the same minimum value, in each
-    /// group's initial (generation 0) engine. Blocks.
+    /// group's initial (generation 0) engine. Performs blocking I/O.
     ///
     /// Empty engines are included, because their shards may have had writes that were lost.
     pub(crate) fn raise_versions(

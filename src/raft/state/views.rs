@@ -68,7 +68,8 @@ struct ViewsState {
 /// replica's views still refer to them.
 pub(crate) struct PinnedMemory {
     pub(crate) bytes: u64,
-    /// The time at which the oldest view that pins a flushed memtable reaches its maximum lifetime.
+    /// Among the views that keep a flushed memtable in memory, the time at which the oldest view
+    /// reaches its maximum lifetime.
     pub(crate) oldest: Instant,
 }
 
@@ -141,7 +142,8 @@ impl Views {
         Some(Arc::clone(&kept.view))
     }
 
-    /// Makes the view of the snapshot `id` expire after `after`, unless it is read again.
+    /// Makes the view of the snapshot `id` expire unless it is read again in time. `after` is the
+    /// delay until it expires.
     pub(crate) fn end(&self, id: Uuid, after: Duration) {
         if let Some(kept) = self.state.lock().views.get_mut(&id) {
             kept.until = kept.until.min(Instant::now() + after);
@@ -193,7 +195,8 @@ impl Views {
 
 impl ViewsState {
     fn advance_epoch(&mut self, engine: &dyn StorageEngine) {
-        // Without a log of its own, an engine makes writes durable only by flushing them.
+        // The engine has no WAL of its own, so its durable sequence number advances only when it
+        // flushes.
         let flushed = engine.durable();
         if flushed != self.flushed {
             (self.flushed, self.memtable_bytes) = (flushed, None);

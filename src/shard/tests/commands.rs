@@ -298,7 +298,7 @@ fn key_lives_for_its_ttl_when_the_wall_clock_is_set() {
         bench.run(put_for("after", "1", 2));
         assert_eq!(life_of(&bench, "after"), 2_000, "{direction}");
         assert_eq!(life_of(&bench, "before"), 8_000, "{direction}");
-        // Request ids expire by the same clock.
+        // Request ids expire by the shard's replicated clock, as keys do.
         assert_eq!(bench.run(with_id("id", put("k", "1"))), stored(3));
         bench.clock.set(wrong_clocks(&bench)[direction]);
         assert_eq!(bench.run(with_id("id", put("k", "1"))), stored(3), "{direction}");

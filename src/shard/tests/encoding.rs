@@ -12,7 +12,7 @@ use crate::util::fs::sim::SimFileSystem;
 
 const TEXT: &str = r#"{"name": "John"}"#;
 
-/// The batch of the first write of a shard.
+/// Returns the engine batch that a shard's first write produces.
 fn batch(engine: &dyn StorageEngine) -> WriteBatch {
     let change = Change::Put {
         key: Key::new("user/1".to_owned()).expect("a key"),

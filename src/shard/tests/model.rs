@@ -17,14 +17,14 @@ const COMMANDS_MAX: usize = 12;
 /// Average number of commands in one generated test case.
 const COMMANDS_EACH: u32 = 60;
 
-/// A condition of a command.
+/// The version condition of a generated write.
 #[derive(Debug, Clone, Copy)]
 enum Condition {
     None,
     Absent,
-    /// The key's current version.
+    /// Expects the key's current version, so the condition holds.
     Holds,
-    /// The key's current version plus one.
+    /// Expects the key's current version plus one, so the condition fails.
     Fails,
 }
 
@@ -38,14 +38,14 @@ enum Action {
 
 #[derive(Debug, Clone)]
 struct Round {
-    /// Milliseconds that pass before the round.
+    /// Milliseconds that pass before this batch of commands runs.
     passes: u64,
-    /// The time to which the wall clock is set before the round.
+    /// The time to which the wall clock is set before this batch of commands runs.
     wall: Option<u64>,
     reopen: bool,
     grouped: bool,
-    /// Each action, its optional request id, and whether it retries the write that first used that
-    /// id.
+    /// The actions to run. Each has an optional request id, and a flag that turns the action into a
+    /// retry of the first write with that id.
     actions: Vec<(Action, Option<u8>, bool)>,
 }
 
@@ -264,8 +264,8 @@ fn play(rounds: &[Round]) {
             {
                 command.change = earlier.change.clone();
             }
-            // The model is applied before the shard here, so the versions in conditions come from
-            // the model.
+            // Each command runs on the model before it runs on the shard, so conditional writes
+            // take their expected versions from the model.
             let request = request.filter(|_| command.request_id.is_some());
             let wanted = model.apply(&command, request);
             let ticket = bench.propose(command.clone());

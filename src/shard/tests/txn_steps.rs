@@ -73,7 +73,8 @@ impl Bench {
     }
 }
 
-/// Returns a primary shard's commit step that puts `text` under `name`, with one participant.
+/// Builds the Commit step for the primary shard of a transaction with one participant. The step
+/// writes the value `text` to the key `name`.
 fn commit(id: TxnId, name: &str, text: &str) -> Commit {
     Commit {
         id,

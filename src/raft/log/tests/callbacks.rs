@@ -35,7 +35,8 @@ fn callback_implies_that_earlier_appends_are_durable() {
     }
     let mut waiting: Vec<_> =
         waiting.into_iter().map(|(group, flushed)| (group, Box::pin(flushed))).collect();
-    // Unconstrained, because this polls more futures than tokio's cooperative budget allows.
+    // Disable tokio's cooperative scheduling budget, because this task polls more futures than the
+    // budget allows.
     runtime().block_on(tokio::task::unconstrained(async {
         // Start with the newest append. Once it is durable, all older appends of its group must be
         // durable too.

@@ -10,8 +10,8 @@ const STEPS: u32 = 50;
 const WORKLOADS: u64 = 12;
 const SURVIVALS: u64 = 4;
 
-/// Runs a workload on a disk whose log is in the state `world`, until the workload finishes or the
-/// power fails at `step`.
+/// Runs a random workload until it finishes, or until a simulated power failure at the file system
+/// operation numbered `step`. `world` is the initial state of all Raft logs on `fs`.
 fn run(fs: &SimFileSystem, world: World, seed: u64, step: Option<u64>) -> Option<Run> {
     if let Some(step) = step {
         fs.crash_at(step);
@@ -25,8 +25,8 @@ fn run(fs: &SimFileSystem, world: World, seed: u64, step: Option<u64>) -> Option
     Some(run)
 }
 
-/// Restarts `fs` after a crash. Returns the new file system and the past state of `run` that the
-/// recovered log matches.
+/// Restarts `fs` after a crash, and checks that the recovered log matches a state that the workload
+/// passed through. Returns the new file system and that state.
 fn survive(fs: &SimFileSystem, run: &Run, survival: u64, context: &str) -> (SimFileSystem, World) {
     let after = fs.restart(survival);
     let context = || format!("{context}, survival {survival}\n{}", fs.log_text());
@@ -68,8 +68,8 @@ fn log_survives_a_second_crash_while_it_opens() {
             run(&fs, World::new(), workload, None).expect("opened");
             fs.steps()
         };
-        // Place the first crash only at every seventh step, because each first crash is combined
-        // with a few hundred second crashes.
+        // Test only every seventh crash point, because each is combined with a few hundred points
+        // for a second crash.
         for first in (0..=steps).step_by(7) {
             let fs = SimFileSystem::new(workload);
             let Some(before) = run(&fs, World::new(), workload, Some(first)) else { continue };

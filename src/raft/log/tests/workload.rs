@@ -137,13 +137,13 @@ fn equal<T: PartialEq + std::fmt::Debug>(
 /// The expected state of every group that has data.
 pub(super) type World = BTreeMap<GroupId, Model>;
 
-/// Checks that `store` holds exactly `world`.
+/// Checks that the logs in `store` exactly match the expected state, `world`.
 pub(super) fn check(store: &LogStore, world: &World) -> Result<(), String> {
     let listed = store.groups();
     for group in (0..GROUPS).map(GroupId) {
         let model = world.get(&group).cloned().unwrap_or_default();
         model.check(&mut store.group(group)).map_err(|what| format!("{group}: {what}"))?;
-        // A group that has written, but has no data left, may or may not be listed.
+        // The store may or may not list a group that once wrote records but has no data left.
         if model != Model::default() || !world.contains_key(&group) {
             equal("listed", &listed.contains(&group), &world.contains_key(&group))?;
         }
@@ -268,7 +268,8 @@ impl Run {
         let term = model.vote.map_or(1, |vote| vote.leader_id.term);
         let term = term.max(model.last().map_or(0, |last| last.leader_id.term));
         let (count, length) = match self.random.below(40) {
-            // Several records at once, one of them larger than a segment.
+            // Occasionally append enough entries to fill several WAL records, or entries that make
+            // a record larger than a segment.
             0 => (300, 40),
             1 => (3, 5000),
             _ => (1 + self.random.below(4), self.random.below(300)),
@@ -377,7 +378,7 @@ impl Run {
         Ok(())
     }
 
-    /// Polls all waiting calls.
+    /// Polls each pending log operation once.
     pub(super) fn ask(&mut self) -> io::Result<()> {
         let mut failed = None;
         let sure = &mut self.sure;
@@ -395,7 +396,7 @@ impl Run {
         failed.map_or(Ok(()), Err)
     }
 
-    /// Returns the number of waiting calls.
+    /// Returns the number of log operations that have not completed yet.
     pub(super) fn waiting(&self) -> usize {
         self.waiting.len()
     }

@@ -52,8 +52,9 @@ async fn follower(last: u64) -> Fixture {
     fixture
 }
 
-/// Starts a leader whose last write was acknowledged by both followers. The responses are still in
-/// flight, and more time than a lease has passed since the followers sent them.
+/// Starts a leader and delays both followers' acknowledgements of its last write. When this
+/// function returns, the acknowledgements are still undelivered and are older than the lease
+/// duration.
 async fn leader_with_delayed_responses() -> Fixture {
     let fixture = Fixture::start(StartMode::WithOthers).await;
     fixture.replica.found(members()).await.expect("the group is new");

@@ -44,7 +44,8 @@ fn run<T>(scenario: impl Future<Output = T>) -> T {
     seeded(1, || runtime.block_on(scenario))
 }
 
-/// Asserts that `violation` returns false, and that it returns true once `bug` is injected.
+/// Runs the `violation` scenario, which returns true if it observes incorrect behavior. Asserts
+/// that it returns false normally, and true when `bug` is injected.
 fn assert_only_with(bug: Bug, violation: impl AsyncFn() -> bool) {
     assert!(!run(violation()), "the replica shows {bug:?}");
     assert!(injected_bugs::with(bug, || run(violation())), "the scenario misses {bug:?}");
@@ -135,8 +136,9 @@ fn put() -> Change {
 /// Peers that grant every request until they are partitioned.
 #[derive(Default)]
 struct Peers {
-    /// Once this is true, the peers have a later leader: they reject leadership confirmations and
-    /// drop heartbeats. They accept entries, but the test decides when the response arrives.
+    /// When true, the mock peers behave as if they had elected a newer leader: they reject
+    /// leadership confirmations and drop heartbeats. They still accept entries, but the test
+    /// decides when each response arrives.
     partitioned: AtomicBool,
     delayed: Mutex<BTreeMap<NodeName, oneshot::Sender<()>>>,
 }

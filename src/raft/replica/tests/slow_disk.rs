@@ -199,7 +199,7 @@ fn reads_of_an_uncached_block_do_not_block_other_tasks() {
     let engine = environment.open("shard-0").expect("the engine opens");
     engine.write(&testing::put(b"key", b"value"), Durability::Sync).expect("it is flushed");
     let read = move || assert!(testing::value(&*engine, b"key").is_some());
-    // Open the table first, so that both tasks share one read of its block.
+    // Read once to open the SSTable, so that the two tasks below wait for the same block read.
     read();
     assert_other_tasks_run(&disk, read.clone(), read);
 }

@@ -8,7 +8,7 @@ use crate::types::ShardId;
 
 const TXN: TxnId = TxnId(1);
 
-/// Locks the key that [`put`] writes.
+/// Returns a two-phase commit Prepare step that locks the key that [`put`] writes.
 fn prepare() -> Change {
     let part = Txn {
         conditions: Vec::new(),
@@ -21,7 +21,7 @@ fn prepare() -> Change {
     Change::TxnStep(TxnStep::Prepare(prepare).into())
 }
 
-/// Releases the lock of [`prepare`].
+/// Returns a step that aborts the transaction from [`prepare`], which releases its lock.
 fn abort() -> Change {
     Change::TxnStep(TxnStep::Finish { id: TXN, decided: None }.into())
 }

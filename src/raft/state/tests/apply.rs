@@ -134,8 +134,9 @@ async fn log_read_error_stops_the_group() {
     assert_eq!((error.to_string().as_str(), answered), ("torn", 0));
 }
 
-/// The paused clock advances only when all tasks are sleeping. The engine checks the free space at
-/// least every few thousand writes.
+/// The test applies thousands of entries, because the engine may check the free space only every
+/// few thousand writes. Waiting takes no real time, because tokio's paused clock jumps ahead when
+/// all tasks are sleeping.
 #[tokio::test(start_paused = true)]
 async fn apply_waits_while_the_disk_is_full() {
     const RESERVE: u64 = 16 << 20;
@@ -192,8 +193,9 @@ async fn only_stamps_of_entries_move_the_clock_forwards() {
     }
 }
 
-/// The copied rows of a split arrive 1.5 s after the origin, the time from which their TTLs count.
-/// The source shard then reports that its clock is already 2.5 s past the origin.
+/// The TTLs of rows that a split copies are measured from a common start time. Here the rows arrive
+/// 1.5 s after that time. The source shard then reports that 2.5 s have passed on its own clock, so
+/// the row with a 2 s TTL must expire.
 #[tokio::test]
 async fn copied_keys_expire_by_the_clock_of_the_source() {
     let environment: Arc<dyn Environment> = Arc::new(MemoryEnvironment::new());

@@ -21,7 +21,7 @@ macro_rules! command_kinds {
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub(super) enum CommandKind { $($kind),* }
 
-        /// Every kind with its relative frequency.
+        /// Every kind of command, with the relative frequency at which it is generated.
         pub(super) const COMMAND_KINDS: &[(CommandKind, u32)] = &[$((CommandKind::$kind, $weight)),*];
     };
 }
@@ -77,7 +77,8 @@ pub(super) struct Generator {
     pub(super) random: StdRng,
     pub(super) now: Timestamp,
     workload: Workload,
-    /// Random bytes of the maximum value size. Large values are slices of it.
+    /// A random buffer as long as the largest allowed value. Large values are slices of this
+    /// buffer.
     noise: Bytes,
     /// Earlier commands with a request id, for retries.
     sent: Vec<Command>,
@@ -224,8 +225,9 @@ impl Generator {
     }
 
     fn txn(&mut self) -> Txn {
-        // Sometimes use a condition on every key. Conditions add few bytes to the command, but a
-        // cross-shard transaction locks their keys, which rewrites the values that have a TTL.
+        // Sometimes put a condition on every key, to get a small command that writes many bytes. A
+        // cross-shard transaction locks the key of each condition, and locking a key that has a TTL
+        // rewrites its value.
         let count = if self.random.random_ratio(1, 3) { usize::MAX } else { 2 };
         let keys = (0..self.workload.keys).map(key).take(count);
         let condition = |key| {
@@ -298,7 +300,7 @@ impl Generator {
         key(self.random.random_range(0..self.workload.keys))
     }
 
-    /// Returns at least one and at most `most` distinct keys.
+    /// Returns a non-empty list of distinct keys. `most` is the maximum length of the list.
     fn keys(&mut self, most: usize) -> Vec<Key> {
         let count = self.random.random_range(1..=most.min(self.workload.keys));
         (0..self.workload.keys)

@@ -18,13 +18,15 @@ use super::*;
 use crate::injected_bugs::{self, Bug};
 use crate::raft::encoding::entry_bytes;
 
-/// Few keys with short lifetimes, so that commands interact.
+/// A workload with few keys and short TTLs, so that commands often affect each other.
 const SMALL: Workload = Workload { keys: 8, large_values: 0.0, ttl_max: 4 };
 
-/// Values up to the size limit, so that range deletes stop early.
+/// A workload with values up to the maximum size, so that range deletes reach their limit on bytes
+/// read and stop early.
 const LARGE: Workload = Workload { keys: 16, large_values: 0.5, ttl_max: 600 };
 
-/// A workload whose values with a TTL add up to more bytes than one log entry may write.
+/// A workload in which the total size of the values with a TTL exceeds the number of bytes that one
+/// log entry may write.
 const HUGE: Workload = Workload { keys: 160, large_values: 0.5, ttl_max: 600 };
 
 type Verdict = std::result::Result<(), String>;
@@ -178,8 +180,8 @@ pub(super) fn apply_now(
     applied.map_err(|error| format!("the replica stops: {error}"))
 }
 
-/// Runs `check` with `usual` seeds, unless `KVSTORE_SIM_SEED` or `KVSTORE_SIM_SEEDS` overrides
-/// that.
+/// Runs `check` once per seed. `usual` is the default number of seeds, which `KVSTORE_SIM_SEED` or
+/// `KVSTORE_SIM_SEEDS` can override.
 fn for_seeds(usual: u64, check: impl Fn(u64) -> Verdict) {
     let number = |name| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
     let count = number("KVSTORE_SIM_SEEDS").unwrap_or(usual);

@@ -10,7 +10,7 @@ use crate::types::ShardId;
 
 const MIB: usize = 1 << 20;
 
-/// A replica whose log the test writes.
+/// A replica's state, to which the test applies log entries directly.
 struct Shard {
     state: Arc<ReplicaState>,
     _environment: Arc<dyn Environment>,
@@ -25,8 +25,8 @@ impl Shard {
         Self::on(Arc::new(MemoryEnvironment::new()))
     }
 
-    /// Applies one chunk with an entry for each list of commands. Returns the outcomes of the last
-    /// entry.
+    /// Builds one log entry from each list of commands, and applies all entries in one call.
+    /// Returns the outcomes of the last entry.
     fn apply(&self, lists: &[&[Command]]) -> Vec<Outcome> {
         let stamp = Timestamp::from_millis(NOON);
         let entries = lists.iter().zip(next(&self.state)..).map(|(commands, index)| {
@@ -82,9 +82,9 @@ fn range_delete_stops_at_the_same_key_in_every_grouping() {
     apart.apply(&[&overwrite]);
     assert_eq!(apart.apply(&[&delete]), deleted(7));
     assert_eq!(hash(&together.state), hash(&apart.state));
-    // With both commands in one entry, the range delete removes one more key before it stops.
-    // Standalone nodes have already acknowledged such results, so replaying their logs must
-    // reproduce them.
+    // When the overwrite and the range delete share a log entry, the range delete removes one more
+    // key before it reaches its limit on bytes read. This behavior must not change, because
+    // standalone nodes have acknowledged such results, and log replay must reproduce them.
     assert_eq!(one_entry.apply(&[&[overwrite, delete].concat()])[1..], deleted(8));
 }
 
@@ -126,7 +126,8 @@ fn entry_writes_are_bounded_and_a_decided_transaction_finishes() {
     assert_eq!((documents.len(), expiring.count()), (149, 140));
 }
 
-/// `kvstore.limits.value-size` allows a value that leaves no room for the header of its row.
+/// `kvstore.limits.value-size` can allow a value so large that the value plus its row header
+/// exceeds the engine's row size limit.
 #[test]
 #[ignore = "long"]
 fn value_above_the_engine_limit_is_rejected() {

@@ -103,7 +103,7 @@ fn lsm(
 /// A stub log whose durable index is set by the test.
 struct LogStub {
     generation: AtomicU64,
-    /// Everything up to this index is durable. `None`: the log has failed.
+    /// The highest durable log index, or `None` to simulate a failed log.
     durable: watch::Sender<Option<u64>>,
     /// The directory that stores the generation number of the current engine, if it is persisted.
     file: Option<(SimFileSystem, PathBuf)>,
@@ -120,7 +120,7 @@ impl LogStub {
         let directory = PathBuf::from(directory);
         fs.create_dir_all(&directory)?;
         fs.sync_dir(directory.parent().expect("it has one"))?;
-        // Make the files of a killed process durable.
+        // Sync the directory, because a killed process may have left unsynced changes in it.
         fs.sync_dir(&directory)?;
         let generation = match read_file(fs, &directory.join("generation"), 8) {
             Ok(bytes) => u64::from_le_bytes(bytes.try_into().expect("8 bytes")),
@@ -180,7 +180,7 @@ fn hash(state: &ReplicaState) -> u64 {
     state.with_engine(state_hash).expect("reads")
 }
 
-/// Builds a snapshot as openraft would. Returns the covered entries.
+/// Builds a snapshot as openraft would. Returns the snapshot's metadata.
 async fn build(state: &Arc<ReplicaState>) -> io::Result<SnapshotMeta> {
     let mut machine = StateMachine::new(Arc::clone(state));
     let mut builder = machine.try_create_snapshot_builder(true).await.expect("is forced");

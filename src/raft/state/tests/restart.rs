@@ -9,7 +9,8 @@ const ENTRIES: usize = 70;
 /// when the snapshot arrives, and the first entry that the snapshot does not cover.
 const RECEIVED: [(usize, usize); 2] = [(12, 25), (40, 52)];
 
-/// A disk with the snapshots received from other replicas, and their history.
+/// A simulated disk with snapshots from other replicas, and the generated log from which those
+/// snapshots were built.
 struct Base {
     fs: SimFileSystem,
     seed: u64,

@@ -22,7 +22,7 @@ impl Replica {
         Self { environment, log, state }
     }
 
-    /// Returns the names of its engines.
+    /// Returns the names of the replica's storage engines.
     fn engines(&self) -> Vec<String> {
         self.environment.list().expect("lists")
     }
@@ -260,8 +260,8 @@ async fn log_determines_the_generation_after_a_failed_install() {
         apply(&state, &history.entries[..10]).await.expect("applies");
         build(&state).await.expect("builds");
         let (meta, data) = state.stage(&directory).expect("stages");
-        // Replacing the generation file takes four file system calls, and the last one makes the
-        // rename durable.
+        // The stub log records the current engine in a file. Replacing that file takes four file
+        // system calls, and the last call makes the rename durable.
         disks.fs.crash_at(disks.fs.steps() + if made { 4 } else { 3 });
         let mut machine = StateMachine::new(Arc::clone(&state));
         machine.install_snapshot(&meta, data).await.expect_err("the log has failed");
