@@ -194,7 +194,7 @@ impl Agent {
     pub async fn end(&self, run: Uuid, nodes: impl IntoIterator<Item = NodeName>) {
         let end = async |node: NodeName| {
             if let Err(error) = self.ask(&node, BackupRequest::End { run }).await {
-                tracing::info!(%node, %error, "cannot end the backup on a node; its checkpoints will expire");
+                tracing::info!(%node, %error, "cannot notify a node that the backup has ended; the node's checkpoints will be removed when they expire");
             }
         };
         // Deduplicate, because callers list a node once for each of its shards.

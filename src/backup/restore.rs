@@ -269,7 +269,7 @@ fn queue_parts(
                 "the node runs an earlier release that cannot restore request ids"
             }
             TargetRelease::Current => {
-                "an interrupted restore had already opened some shards to clients"
+                "an earlier, interrupted restore had already made some shards available to clients"
             }
         };
         progress.warn(&format!(
@@ -305,7 +305,7 @@ async fn ensure_newer_versions(client: &Client, prepared: &VerifiedBackup) -> Re
         return Ok(());
     }
     if newest > 0.0 {
-        return Err("this cluster already had writes and its key versions are behind the backup's"
+        return Err("this cluster was written to before the restore, and its key versions are lower than those in the backup"
             .to_owned());
     }
     let raise = async {
@@ -315,9 +315,9 @@ async fn ensure_newer_versions(client: &Client, prepared: &VerifiedBackup) -> Re
         client.range(probe).await?;
         give_up(client, prepared).await
     };
-    raise
-        .await
-        .map_err(|trouble| format!("this cluster's key versions cannot be raised: {trouble}"))
+    raise.await.map_err(|trouble| {
+        format!("this cluster's key versions cannot be advanced to those in the backup: {trouble}")
+    })
 }
 
 /// Restores the keys under a prefix into a running cluster.
@@ -353,7 +353,7 @@ pub async fn restore_part(
         && to == prefix
     {
         progress.warn(&format!(
-            "do not use versions from the backup's cluster in conditions on this cluster, because {cause}"
+            "do not use key versions from the backed-up cluster for conditional writes to this cluster, because {cause}"
         ));
     }
     progress.begin(0);

@@ -149,8 +149,9 @@ fn listed(begun: &BeginBackupResponse, made_ms: u64) -> Result<BackupManifest> {
         .map_err(|_| invalid_response("without a valid cluster id"))?;
     let users = Some(&begun.access).filter(|access| !access.is_empty());
     let users = users.map(|access| Document::from_json(access.as_bytes())).transpose();
-    let users = users
-        .map_err(|error| invalid_response(&format!("with users that cannot be read: {error}")))?;
+    let users = users.map_err(|error| {
+        invalid_response(&format!("with a user list that cannot be parsed: {error}"))
+    })?;
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is a count")]
     let shard = |shard: &BackupShard| ManifestShard {
         shard: shard.shard,

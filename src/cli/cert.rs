@@ -283,9 +283,10 @@ impl Create {
             (Some(_), None) => {
                 Err(file_error(&key, "is missing; restore it to issue certificates"))
             }
-            (None, _) => {
-                Err(file_error(&certificate, "is missing; every node and user has a copy"))
-            }
+            (None, _) => Err(file_error(
+                &certificate,
+                "is missing; copy it from the directory of any node or user",
+            )),
         }
     }
 }

@@ -81,7 +81,11 @@ impl NodeCommand {
             Self::Add { id, address, look } => {
                 let request = AddNodeRequest { id: id.clone(), address };
                 let command = look.connection.client().add_node(request).await?.start_command;
-                let said = if command.is_empty() { format!("{id} stays") } else { command.clone() };
+                let said = if command.is_empty() {
+                    format!("{id} is already a member and remains in the cluster")
+                } else {
+                    command.clone()
+                };
                 look.form.done(output, &said, &json!({ "node": id, "startCommand": command }))
             }
             Self::Remove { id, force, look } => {

@@ -162,7 +162,7 @@ impl Node {
             let directory = format!("{}/", self.directory.display());
             let what = what.replace(&directory, "");
             let message = format!(
-                "{} is corrupt, and no other node has it: {what}; {RESTORE}",
+                "{} is corrupt, and no other node has a replica of it: {what}; {RESTORE}",
                 ShardId(id.0)
             );
             let error = Error::new(Reason::Corruption, message)

@@ -420,7 +420,10 @@ fn late() -> Error {
 /// Decodes the document in `row`, if its version is above `known`.
 fn decode<D: MetaDocument>(row: &[u8], known: u64) -> Result<Option<VersionedDocument<D>>> {
     let corrupt = |what: String| {
-        Error::new(Reason::Corruption, format!("document {} of the meta group: {what}", D::KEY))
+        Error::new(
+            Reason::Corruption,
+            format!("the cluster metadata document {} is corrupt: {what}", D::KEY),
+        )
     };
     let stored = record::StoredDocument::decode(row)
         .ok_or_else(|| corrupt("invalid record encoding".to_owned()))?;

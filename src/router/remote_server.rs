@@ -75,7 +75,7 @@ impl RequestHandler for RemoteReadServer {
                 return answer;
             }
             let what = "a read response from another node";
-            let limit = "what nodes send each other";
+            let limit = "size limit for messages between nodes";
             encode_response(&Err(Error::limit(
                 limit,
                 what,

@@ -36,7 +36,9 @@ pub(super) fn validate_response(
     let mut served: BTreeSet<ShardId> = shards.iter().copied().collect();
     for missing in &answer.missing {
         if !served.remove(&missing.shard) {
-            return Err("a shard that was not requested is reported as unserved");
+            return Err(
+                "the list of shards that the node could not read includes a shard that was not requested",
+            );
         }
     }
     if !answer.locks.iter().all(|lock| served.contains(&lock.shard)) {
@@ -53,7 +55,9 @@ pub(super) fn validate_response(
                     return Err("the same document was returned twice");
                 }
                 if !serves(&wanted.keys[*position]) {
-                    return Err("a document belongs to a shard that is reported as unserved");
+                    return Err(
+                        "a returned document belongs to a shard that the node reported it could not read",
+                    );
                 }
             }
         }
@@ -70,13 +74,17 @@ pub(super) fn validate_response(
         (ReadResult::Figures(figures), ReadRequest::Figures) => {
             let seen: BTreeSet<_> = figures.iter().map(|figures| figures.shard).collect();
             if seen != served || seen.len() != figures.len() {
-                return Err("the statistics cover the wrong set of shards");
+                return Err(
+                    "the node did not return exactly one set of statistics for each shard that it read",
+                );
             }
         }
         (ReadResult::Changes(told), ReadRequest::Changes { from, .. }) => {
             let seen: BTreeSet<_> = told.iter().map(|told| told.shard).collect();
             if seen != served || seen.len() != told.len() {
-                return Err("the change log entries cover the wrong set of shards");
+                return Err(
+                    "the node did not return exactly one change log result for each shard that it read",
+                );
             }
             let fits = |changes: &Changes| Some(changes.from) == *from;
             if !told.iter().filter_map(|told| told.changes.as_ref()).all(fits) {
@@ -89,13 +97,17 @@ pub(super) fn validate_response(
         ) => {
             let seen: BTreeSet<_> = told.iter().map(|told| told.shard).collect();
             if seen != served || seen.len() != told.len() {
-                return Err("the transaction decisions cover the wrong set of shards");
+                return Err(
+                    "the node did not return exactly one list of transaction decisions for each shard that it read",
+                );
             }
         }
         (ReadResult::Taken(taken), ReadRequest::Snapshot { step: Step::Take { .. }, .. }) => {
             let seen: BTreeSet<_> = taken.iter().map(|(shard, _)| *shard).collect();
             if seen != served || seen.len() != taken.len() {
-                return Err("the snapshot views cover the wrong set of shards");
+                return Err(
+                    "the node did not return exactly one snapshot for each shard that it read",
+                );
             }
         }
         (

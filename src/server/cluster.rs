@@ -79,7 +79,8 @@ const RESTORING: &str = "a backup is being restored into this cluster";
 /// Reasons why a node is not serving yet.
 const NOT_JOINED: &str = "this node has not reached all members of its cluster yet";
 const NO_METADATA: &str = "this node has not received the cluster metadata yet";
-const USERS_UNCONFIRMED: &str = "this node has not confirmed the cluster's users with a quorum";
+const USERS_UNCONFIRMED: &str =
+    "this node has not confirmed with a quorum that its user list is up to date";
 
 /// A member of a cluster.
 pub(super) struct Cluster {

@@ -125,7 +125,11 @@ async fn prefix_restore_warns_if_the_versions_are_behind() {
     kvstore(&source, &["backup", "create", place], b"").done();
     let restore = ["backup", "restore", place, "--prefix", "k", "--existing", "replace"];
     let restored = kvstore(&target, &restore, b"");
-    assert!(restored.code == 0 && restored.err.contains("behind the backup"), "{}", restored.err);
+    assert!(
+        restored.code == 0 && restored.err.contains("lower than those in the backup"),
+        "{}",
+        restored.err
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

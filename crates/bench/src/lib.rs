@@ -74,7 +74,7 @@ pub enum Error {
         source: std::io::Error,
     },
     /// More operations failed than `--errors-max` allows. The report was printed.
-    #[error("{errors} operations failed, --errors-max allows {max}")]
+    #[error("{errors} operations failed, but --errors-max allows only {max}")]
     TooManyErrors {
         /// The number of failed operations.
         errors: u64,

@@ -96,7 +96,7 @@ pub(super) fn newcomer(
     let most = Weight::MAX.0;
     let Some(weight) = u16::try_from(weight).ok().filter(|weight| (1..=most).contains(weight))
     else {
-        return refuse(format!("kvstore.node.weight is {weight}, 1 to {most} are allowed"));
+        return refuse(format!("kvstore.node.weight is {weight}; it must be 1 to {most}"));
     };
     if !zone.is_empty() && !is_name(&zone) {
         let shown: String = zone.chars().take(NAME_BYTES_MAX).collect();

@@ -522,7 +522,7 @@ fn another_cluster(node: &NodeName, its: Uuid, this: &NodeName, ours: Uuid) -> P
 
 fn shards_differ(node: &NodeName, its: u32, ours: u32) -> PeerRejection {
     let message = format!(
-        "node {node} asks for {its} shards, this cluster has {ours}; empty its data directory and set kvstore.hash-ring.shards: {ours}"
+        "node {node} is configured for {its} shards, but this cluster has {ours}; empty its data directory and set kvstore.hash-ring.shards: {ours}"
     );
     PeerRejection::new(Reason::ShardsDiffer, message)
 }
@@ -533,7 +533,7 @@ fn not_formed(node: &NodeName) -> PeerRejection {
 }
 
 fn joins(node: &NodeName) -> PeerRejection {
-    PeerRejection::new(Reason::NotReady, format!("node {node} is about to join a cluster itself"))
+    PeerRejection::new(Reason::NotReady, format!("node {node} has not joined a cluster itself yet"))
 }
 
 /// Parses the server's cluster from a welcome. Returns `Some(None)` if the cluster is not formed,

@@ -5,8 +5,7 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | [`transport`] | the traits through which higher layers send and receive; also implemented
-//! by the simulated network |
+//! | [`transport`] | send and receive traits for higher layers; the simulator implements them too |
 //! | `handshake` | mutual challenge-response authentication, without I/O |
 //! | `rejection` | the errors with which a node rejects a peer |
 //! | `tls_info` | the channel binding and certificate names of a TLS connection |

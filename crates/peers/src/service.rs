@@ -476,15 +476,15 @@ mod tests {
             ),
             (
                 JoinRequest { weight: 0, ..request() },
-                "kvstore.node.weight is 0, 1 to 1000 are allowed".to_owned(),
+                "kvstore.node.weight is 0; it must be 1 to 1000".to_owned(),
             ),
             (
                 JoinRequest { weight: 1_001, ..request() },
-                "kvstore.node.weight is 1001, 1 to 1000 are allowed".to_owned(),
+                "kvstore.node.weight is 1001; it must be 1 to 1000".to_owned(),
             ),
             (
                 JoinRequest { weight: 65_537, ..request() },
-                "kvstore.node.weight is 65537, 1 to 1000 are allowed".to_owned(),
+                "kvstore.node.weight is 65537; it must be 1 to 1000".to_owned(),
             ),
             (
                 JoinRequest { zone: "z".repeat(65), ..request() },

@@ -121,7 +121,7 @@ fn checked_condition(condition: v1::Condition, limits: &RequestLimits) -> Result
         Some(condition::Test::Value(text)) => Predicate::Value(validate::json(text, limits)?),
         Some(condition::Test::Raw(bytes)) => Predicate::Value(validate::raw(bytes, limits)?),
         None => {
-            let message = "the condition has no test; set one of version, exists, value, raw";
+            let message = "the condition does not specify what to check; set one of version, exists, value, raw";
             return Err(Error::new(Reason::InvalidRequest, message));
         }
     };

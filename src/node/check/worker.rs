@@ -179,7 +179,9 @@ impl Node {
     /// Returns the progress or the outcome of a job, and renews its lease.
     pub(super) fn poll_check(&self, id: u64) -> Result<Outcome, String> {
         let mut jobs = self.checks.worker.jobs.lock();
-        let job = jobs.get_mut(&id).ok_or("the node has restarted, or abandoned the check")?;
+        let job = jobs
+            .get_mut(&id)
+            .ok_or("the node has restarted or has abandoned the consistency check")?;
         job.lease_end = self.lease_end();
         Ok(job.outcome.clone().unwrap_or(Outcome::Progress(job.progress)))
     }

@@ -336,7 +336,10 @@ fn check_message_size(queued: &QueuedCommands) -> Result<()> {
 
 /// The error for a peer that forwarded commands to this node although it is not the leader.
 fn not_leading() -> Error {
-    Error::new(Reason::NoLeader, "this node does not lead the group")
+    Error::new(
+        Reason::NoLeader,
+        "the node that received the forwarded write is not the Raft group's leader",
+    )
 }
 
 fn stopping() -> Error {

@@ -380,7 +380,10 @@ fn replay(
         )));
     }
     let Ok(id) = u32::try_from(owner.0).map(GroupId) else {
-        let detail = format!("record owner {} is not a valid group id", owner.0);
+        let detail = format!(
+            "a log record belongs to Raft group {}, which is not a valid group id",
+            owner.0
+        );
         return Err(wal::Error::Corruption {
             file: position.file_in(dir),
             offset: position.offset(),

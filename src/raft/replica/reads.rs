@@ -223,7 +223,8 @@ impl Replica {
     }
 
     fn behind(&self) -> Error {
-        let message = format!("{}: the replica on this node is behind the others", self.group);
+        let message =
+            format!("{}: the replica on this node lags behind the other replicas", self.group);
         Error::new(Reason::NotServing, message)
     }
 }

@@ -119,7 +119,7 @@ pub(super) fn missing_entries(
     if first > next {
         let name = engine.name();
         let detail = format!(
-            "storage engine {name} needs entry {next} next, but the Raft log starts at entry {first}"
+            "storage engine {name} must resume from entry {next}, but the Raft log starts at entry {first}"
         );
         return Err(damaged(id, &detail));
     }

@@ -70,7 +70,7 @@ async fn an_answer_larger_than_a_message_names_the_limit() {
     assert_eq!(documents.len(), 31);
     let error = answer(34, usize::MAX).await.expect_err("it does not fit");
     assert_eq!(error.reason(), Reason::LimitExceeded);
-    assert!(error.message().contains("what nodes send each other"), "{error}");
+    assert!(error.message().contains("size limit for messages between nodes"), "{error}");
     let error = answer(3, 2 * MEBIBYTE).await.expect_err("the caller allows less");
     assert_eq!(error.reason(), Reason::LimitExceeded);
     assert!(error.message().contains("kvstore.limits.page-size"), "{error}");

@@ -458,7 +458,6 @@ const fn bits(id: TxnId, part: usize) -> u16 {
 }
 
 fn lock_timeout_error() -> Error {
-    let message =
-        "other transactions held keys until the deadline; the transaction was not applied";
+    let message = "other transactions kept the keys locked until the deadline; the transaction was not applied";
     Error::overloaded(message, PAUSE_MAX)
 }

@@ -285,7 +285,10 @@ impl Router {
         let told = self.gather(&request, shards, Freshness::Stale, deadline).await;
         let told = told.and_then(GatherResult::into_complete)?.into_iter().flatten().next();
         told.ok_or_else(|| {
-            Error::new(Reason::Internal, format!("{shard}: no node returned changes"))
+            Error::new(
+                Reason::Internal,
+                format!("{shard}: no node returned the shard's change log"),
+            )
         })
     }
 

@@ -27,7 +27,6 @@ pub const RANDOM: Stage = Stage {
 };
 
 /// Writes each key once in random order, in batches of 100.
-
 pub const BATCH: Stage = Stage { rows: &[rate("fillbatch")], run: batch };
 
 fn sequential(run: &mut Run<'_>) -> Outcome<()> {

@@ -182,7 +182,7 @@ async fn node_joins_through_a_seed_that_starts_later() {
     // The joining node accepts messages only after it has installed the member list with
     // `set_formed`.
     let why = first.refusal("n3").await;
-    assert!(why.ends_with(": node n3 is about to join a cluster itself"), "{why}");
+    assert!(why.ends_with(": node n3 has not joined a cluster itself yet"), "{why}");
     third.local.set_formed(formed);
     assert_eq!(first.call_until_replied("n3", Lane::Control, "hello").await, "re: hello");
 }
@@ -196,7 +196,7 @@ async fn node_joins_through_a_seed_that_is_still_forming() {
     // The node's seed list includes its own address, as happens when all nodes share one seed list.
     let joining = start_join(&third, &[ports[2], ports[0]]);
     first.refuses("has not formed its cluster yet").await;
-    third.refuses("is about to join a cluster itself").await;
+    third.refuses("has not joined a cluster itself yet").await;
     assert!(!joining.is_finished());
     first.local.set_formed(founders());
     first.refuses("node n1 is starting").await;
@@ -229,7 +229,7 @@ async fn incompatible_node_is_rejected_with_instructions() {
         (sixteen.reason, sixteen.message.as_str()),
         (
             Reason::ShardsDiffer,
-            "node n3 asks for 16 shards, this cluster has 4; empty its data directory and set kvstore.hash-ring.shards: 4"
+            "node n3 is configured for 16 shards, but this cluster has 4; empty its data directory and set kvstore.hash-ring.shards: 4"
         )
     );
     // The node used to be a member, but is no longer on the member list.

@@ -243,7 +243,7 @@ fn replay<E: From<Error>>(
         match stated {
             Some(stated) if stated == end => {}
             Some(stated) if stated < end => {
-                let detail = "found a record beyond this segment's end offset, as recorded in the next segment";
+                let detail = "this segment has a record beyond the end offset that the next segment stores for it";
                 return Err(Error::corruption(&segment.path, stated, detail).into());
             }
             Some(stated) => {

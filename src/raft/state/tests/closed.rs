@@ -92,7 +92,7 @@ async fn mismatch_between_log_and_engine_is_corruption() {
     let fs = killed(&history, 30, 20, 40).await;
     let error = caught_up(&fs, None).expect_err("the entries between are gone");
     assert_eq!(error.reason(), Reason::Corruption);
-    assert!(error.message().contains("needs entry 20 next"), "{error}");
+    assert!(error.message().contains("must resume from entry 20"), "{error}");
 
     let fs = killed(&history, 0, 20, 40).await;
     let (_store, log) = opened_log(&fs);

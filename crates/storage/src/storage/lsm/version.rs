@@ -166,7 +166,9 @@ impl Version {
             return Err(format!("flushed seqno {} does not fit in 56 bits", new.seqno.0));
         }
         if new.seqno < old.seqno || new.clock < old.clock || new.log < old.log {
-            return Err(format!("the flush point moves backwards from {old:?} to {new:?}"));
+            return Err(format!(
+                "the last flushed position in the manifest moves backwards from {old:?} to {new:?}"
+            ));
         }
         Ok(new)
     }

@@ -113,7 +113,9 @@ impl IndexBlock {
             let short = head_bytes < HEAD_BYTES;
             let padded = || self.head(index).to_be_bytes()[head_bytes..].iter().all(|&b| b == 0);
             if head_bytes > HEAD_BYTES || (short && (end > start || !padded())) {
-                return Err(format!("index separator {index} has a bad {head_bytes}-byte head"));
+                return Err(format!(
+                    "index separator {index} has an invalid {head_bytes}-byte key prefix"
+                ));
             }
             let place = self.checked_handle(index).filter(|place| {
                 let bytes = place.bytes as usize;

@@ -326,7 +326,7 @@ fn check_properties(source: &Source, properties: &Properties) -> Result<(), Tabl
     }
     let has_range_deletions = footer.index > footer.range_deletions;
     if has_range_deletions != (properties.range_deletions > 0) {
-        return Err("the range deletion count does not match its section".to_owned());
+        return Err("the table's range deletion count does not match the size of its range deletion section".to_owned());
     }
     Ok(())
 }
@@ -360,7 +360,7 @@ fn open_index(source: &Source, tail: &Tail, properties: &Properties) -> Result<I
         && index.handle(0).offset == from
         && index.end() == to;
     if !complete {
-        return Err(corruption("the index does not cover all blocks".to_owned()));
+        return Err(corruption("the table's index does not list all data blocks".to_owned()));
     }
     Ok(if cut { Index::Partitioned(index) } else { Index::Unpartitioned(index) })
 }

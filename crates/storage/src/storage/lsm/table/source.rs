@@ -114,7 +114,8 @@ impl Source {
         };
         let from = usize::try_from(skip).expect("the offset lies within the prefetched bytes");
         let sealed = tail.bytes.get(from..from + (end - start) as usize);
-        let sealed = sealed.ok_or_else(|| self.corruption(start, "a section is truncated"))?;
+        let sealed = sealed
+            .ok_or_else(|| self.corruption(start, "a section of the table file is truncated"))?;
         unseal_slice(sealed, self.footer.uid, start)
             .map_err(|reason| self.corruption(start, reason))
     }

@@ -240,7 +240,7 @@ impl<'a> Walk<'a> {
         if shape.lines > 0 {
             let (piece, line) = shape.locate_line(hash);
             if !self.filter[piece as usize].may_contain(line, hash, shape.probes) {
-                return Err(format!("entry {index} is not in the filter"));
+                return Err(format!("the key of entry {index} is missing from the table's filter"));
             }
         }
         self.seen.add_entry(&entry, first_of_key);
