@@ -5714,8 +5714,8 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
     return (await this.#calls.run(!0, options, (stub, call) => stub.delete(request, call), key)).deleted;
   }
   /**
-   * Deletes the keys in a range that exist when the call starts, and returns how many it deleted. Keys written during
-   * the call are kept.
+   * Deletes the keys in a range that exist when the call starts, and returns how many it deleted. A key written at
+   * the start of the call may be deleted too.
    *
    * It is not atomic: readers may see a partly deleted range. If the deadline expires partway, it throws
    * `outcome-unknown`, and a retry deletes the rest. Keys deleted by a failed attempt are not counted.
