@@ -15,7 +15,8 @@ use crate::error::Result;
 /// one allocation from the budget.
 pub(super) const CALL_BYTES: usize = 4 << 10;
 
-/// The size up to which a request or a response is covered by [`CALL_BYTES`].
+/// A request or response of up to this many bytes needs no memory reservation of its own, because
+/// the [`CALL_BYTES`] reserved for every call already include it.
 pub(super) const COVERED_BYTES: usize = 1 << 10;
 
 /// Memory that a decoded list element uses in addition to its text.

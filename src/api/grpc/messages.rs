@@ -27,8 +27,9 @@ const PREFIX_BYTES: usize = 5;
 /// Messages up to this size skip memory accounting and the limit on list elements.
 const UNCHECKED_BYTES: usize = 32;
 
-/// In a request stream, messages up to this size skip the checks, because they are decoded one at a
-/// time and the stream's handler accounts for the memory of each decoded message.
+/// In a request stream, messages up to this size skip memory accounting and the limit on list
+/// elements. This is safe because they are decoded one at a time, and the stream's handler accounts
+/// for the memory of each decoded message.
 pub(super) const UNCHECKED_STREAM_BYTES: usize = 16 << 10;
 
 /// A gRPC request body whose messages are checked.

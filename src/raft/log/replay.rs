@@ -113,9 +113,9 @@ impl Replay {
         }
         match index.first_missing() {
             None => Ok(index),
-            Some(first) => {
-                Err(format!("the log begins with entry {first}, but its record is missing"))
-            }
+            Some(first) => Err(format!(
+                "the Raft log begins with entry {first}, but its record is missing: no write-ahead log segment contains that entry"
+            )),
         }
     }
 }

@@ -78,7 +78,7 @@ pub struct SlowCall {
     pub op: Op,
     /// The first key. A truncated key ends with `…`.
     pub key: String,
-    /// The number of other keys.
+    /// The number of keys in the call in addition to the first key.
     pub more_keys: usize,
     /// The start time.
     pub began: Timestamp,
