@@ -1,5 +1,7 @@
 //! Per-node operator commands: `stats`, `slow`, `status`, `health`, `compact` and `flush`.
 
+use std::fmt::Display;
+
 use serde_json::{Map, Value, json};
 use tonic::Code;
 
@@ -119,6 +121,7 @@ fn show_stats(output: &mut Output, stats: StatsResponse, json: bool) -> Result<(
                 "shard": shard.shard,
                 "keys": to_count(shard.keys),
                 "bytes": to_count(shard.bytes),
+                "exact": shard.exact,
                 "version": to_count(shard.version),
                 "writes": to_count(shard.writes),
                 "reads": to_count(shard.reads),
@@ -129,6 +132,7 @@ fn show_stats(output: &mut Output, stats: StatsResponse, json: bool) -> Result<(
             "uptimeSeconds": stats.uptime_seconds,
             "keys": to_count(stats.keys),
             "bytes": to_count(stats.bytes),
+            "exact": stats.exact,
             "diskBytes": to_count(stats.disk_bytes),
             "memoryBytes": to_count(stats.memory_bytes),
             "operations": operations.into_iter().map(|(n, c)| (n, c.into())).collect::<Map<_, _>>(),
@@ -138,8 +142,8 @@ fn show_stats(output: &mut Output, stats: StatsResponse, json: bool) -> Result<(
     let mut rows = vec![
         pair("node", stats.node),
         pair("up for", age(stats.uptime_seconds)),
-        pair("keys", to_count(stats.keys).to_string()),
-        pair("data", size(to_count(stats.bytes))),
+        pair("keys", mark_estimate(to_count(stats.keys), stats.exact)),
+        pair("data", mark_estimate(size(to_count(stats.bytes)), stats.exact)),
         pair("on disk", size(to_count(stats.disk_bytes))),
         pair("in memory", size(to_count(stats.memory_bytes))),
     ];
@@ -150,14 +154,24 @@ fn show_stats(output: &mut Output, stats: StatsResponse, json: bool) -> Result<(
     shards.extend(stats.shards.iter().map(|shard| {
         vec![
             shard.shard.to_string(),
-            to_count(shard.keys).to_string(),
-            size(to_count(shard.bytes)),
+            mark_estimate(to_count(shard.keys), shard.exact),
+            mark_estimate(size(to_count(shard.bytes)), shard.exact),
             to_count(shard.version).to_string(),
             to_count(shard.writes).to_string(),
             to_count(shard.reads).to_string(),
         ]
     }));
-    output.table(&shards)
+    output.table(&shards)?;
+    if !stats.exact {
+        output.line("")?;
+        output.line("~ marks an estimate. Idle shards are being counted; run this again later.")?;
+    }
+    Ok(())
+}
+
+/// Formats a count or size, with a leading `~` if it is an estimate.
+pub(super) fn mark_estimate(value: impl Display, is_exact: bool) -> String {
+    format!("{}{value}", if is_exact { "" } else { "~" })
 }
 
 fn show_slow(output: &mut Output, slow: ListSlowResponse, json: bool) -> Result<()> {

@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use super::admin::{InspectArgs, pair, row};
+use super::admin::{InspectArgs, mark_estimate, pair, row};
 use super::args::seconds;
 use super::error::Result;
 use super::output::{Output, age, size, to_count};
@@ -15,6 +15,7 @@ use crate::proto::admin::{
     RemoveNodeRequest, RenewNodeRequest, ReplaceNodeRequest, Shard, ShardChange,
     UpdateClusterSettingsRequest,
 };
+use crate::proto::v1::StatsRequest;
 
 /// Maximum length of a node's detail text within the table.
 const DETAIL_CHARS_MAX: usize = 80;
@@ -196,28 +197,46 @@ impl ShardCommand {
     }
 }
 
+/// Returns the shards, each with a flag that is true if its key and byte counts are exact.
+async fn counted_shards(look: &InspectArgs) -> Result<Vec<(Shard, bool)>> {
+    let client = look.connection.client();
+    let (listed, stats) =
+        tokio::join!(client.list_shards(ListShardsRequest {}), client.stats(StatsRequest {}));
+    let shards = listed?.shards;
+    // Keep the listing's estimates unless both responses cover the same shards, because the split
+    // changes the meaning of shard numbers.
+    let counts = stats.ok().map(|stats| stats.shards).filter(|it| it.len() == shards.len());
+    let mut counts = counts.into_iter().flatten();
+    let counted = shards.into_iter().map(|shard| match counts.next() {
+        Some(count) => (Shard { keys: count.keys, bytes: count.bytes, ..shard }, count.exact),
+        None => (shard, false),
+    });
+    Ok(counted.collect())
+}
+
 async fn list_shards(look: &InspectArgs, output: &mut Output) -> Result<()> {
-    let found = look.connection.client().list_shards(ListShardsRequest {}).await?;
+    let shards = Box::pin(counted_shards(look)).await?;
     if look.form.is_json() {
-        let shards: Vec<Value> = found.shards.iter().map(shard_object).collect();
+        let shards: Vec<Value> =
+            shards.iter().map(|(it, exact)| shard_object(it, *exact)).collect();
         return output.json(&json!({ "shards": shards }));
     }
     let mut rows = vec![row(["SHARD", "LEADER", "REPLICAS", "KEYS", "DATA", "MOVES"])];
-    rows.extend(found.shards.into_iter().map(|shard| {
+    rows.extend(shards.into_iter().map(|(shard, exact)| {
         let leader = if shard.leader.is_empty() { "none" } else { &shard.leader };
         row([
             &shard.id.to_string(),
             leader,
             &shard.replicas.join(","),
-            &to_count(shard.keys).to_string(),
-            &size(to_count(shard.bytes)),
+            &mark_estimate(to_count(shard.keys), exact),
+            &mark_estimate(size(to_count(shard.bytes)), exact),
             &shard.change.as_ref().map_or_else(|| "-".to_owned(), format_change),
         ])
     }));
     output.table(&rows)
 }
 
-fn shard_object(shard: &Shard) -> Value {
+fn shard_object(shard: &Shard, exact: bool) -> Value {
     let change = shard.change.as_ref().map(|change| {
         json!({
             "from": change.from,
@@ -238,6 +257,7 @@ fn shard_object(shard: &Shard) -> Value {
         "change": change,
         "keys": to_count(shard.keys),
         "bytes": to_count(shard.bytes),
+        "exact": exact,
     })
 }
 

@@ -28,6 +28,7 @@ mod remote_server;
 mod request_ids;
 mod shard_map;
 mod snapshot;
+mod statistics;
 #[cfg(test)]
 mod tests;
 mod txn;
@@ -50,6 +51,7 @@ use self::request_ids::RequestIds;
 use self::shard_map::ShardMap;
 pub use self::snapshot::Snapshot;
 use self::snapshot::Snapshots;
+pub(crate) use self::statistics::ClusterCounts;
 use self::txn::Transactions;
 use self::watch::Hub;
 pub use self::watch::{Filter, Message, Start, Watcher};
@@ -58,6 +60,7 @@ use crate::cluster::{key_hash, slice_of};
 use crate::command::{Change, Command, Outcome, TtlSeconds};
 pub use crate::compat::router::*;
 use crate::error::{Error, Reason, Result};
+use crate::raft::state::count::ScanPacer;
 pub use crate::shard::Freshness;
 use crate::shard::Shard;
 use crate::state_machine::Fingerprint;
@@ -75,6 +78,7 @@ pub struct Router {
     txns: Arc<Transactions>,
     snapshots: Arc<Snapshots>,
     hub: Arc<Hub>,
+    scan_pacer: Arc<ScanPacer>,
     /// The client's memory budget account, for background work; see [`Self::charging`].
     account: Option<Arc<Account>>,
 }
@@ -133,6 +137,7 @@ impl Router {
             txns: Arc::default(),
             snapshots: Arc::default(),
             hub: Arc::default(),
+            scan_pacer: Arc::default(),
             account: None,
         }
     }

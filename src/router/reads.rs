@@ -1,9 +1,8 @@
-//! Point, batch and range reads, and shard statistics. Local replicas serve a read if the requested
-//! freshness allows it. Otherwise `gather.rs` forwards the read to other nodes.
+//! Point, batch and range reads. Local replicas serve a read if the requested freshness allows it.
+//! Otherwise `gather.rs` forwards the read to other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::try_join_all;
 use tokio::time::{Instant, timeout_at};
@@ -13,8 +12,7 @@ use super::gather::is_unreadable;
 use super::merge::{self, Item, Page};
 use super::query::{PageLimits, Query};
 use super::remote::{
-    KeyBatch, ReadRequest, ReadResponse, ReadResult, ShardChanges, ShardStatistics, Step,
-    UnservedShard,
+    KeyBatch, ReadRequest, ReadResponse, ReadResult, ShardChanges, Step, UnservedShard,
 };
 use super::shard_map::ShardMap;
 use super::txn::{decisions_of, encountered_locks};
@@ -25,9 +23,6 @@ use crate::types::{Key, ShardId};
 
 /// Reads of up to this many documents or changes run inline instead of on the blocking thread pool.
 pub(super) const SHORT_MAX: usize = 16;
-
-/// Timeout for collecting shard statistics from other nodes.
-const STATISTICS_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Router {
     /// Returns the document under `key`, or `None` if there is none.
@@ -219,29 +214,6 @@ impl Router {
         Ok(merge::join(pages, direction, limits))
     }
 
-    /// Returns each shard's statistics, in order, from a local or remote replica. Shards that no
-    /// node serves within two seconds are omitted. Shards are numbered by their position in
-    /// [`Self::shards`].
-    ///
-    /// # Errors
-    ///
-    /// NOT_SERVING before this node has joined its cluster.
-    pub async fn figures(&self) -> Result<Vec<ShardStatistics>> {
-        let deadline = Instant::now() + STATISTICS_TIMEOUT;
-        let slices = self.slices();
-        let shards = (slices, slices.shards().collect());
-        let gathered = self.gather(&Read::statistics(), shards, Freshness::Stale, deadline).await?;
-        for shard in &gathered.left {
-            tracing::warn!(%shard, "no node returned statistics for the shard");
-        }
-        let mut figures: Vec<_> = gathered.result.into_iter().flatten().collect();
-        figures.sort_by_key(|figures| figures.shard);
-        for figures in &mut figures {
-            figures.shard.0 -= slices.first;
-        }
-        Ok(figures)
-    }
-
     /// Reads `shards` from local replicas. The response lists the shards that this node does not
     /// serve.
     ///
@@ -268,8 +240,8 @@ impl Router {
                 None => missing.push(self.missing(*id)),
             }
         }
-        // Statistics need no read barrier.
-        if !matches!(**request, ReadRequest::Figures) {
+        // Statistics are served even without a quorum.
+        if !matches!(**request, ReadRequest::Figures | ReadRequest::Counts) {
             let confirmed = if freshness == Freshness::Linearizable && handles.len() > 1 {
                 let handles: Vec<_> = handles.iter().map(|(_, handle)| handle).collect();
                 let confirmed = timeout_at(deadline, Shard::prepare_all(&handles)).await;
@@ -305,6 +277,12 @@ impl Router {
             }
         }
         let read = async {
+            if matches!(**request, ReadRequest::Counts) {
+                return Ok((
+                    Box::pin(self.read_counts(request, &handles, deadline)).await?,
+                    Vec::new(),
+                ));
+            }
             let mut locks = encountered_locks(request, &handles, freshness)?;
             let result = self.read_handles(request, &handles).await?;
             // Check again, because more locks may have appeared during a long read.
@@ -331,6 +309,22 @@ impl Router {
             Ok(read) => read,
         };
         Ok(ReadResponse { result, missing, locks })
+    }
+
+    async fn read_counts(
+        &self,
+        request: &Arc<ReadRequest>,
+        handles: &[(ShardId, ReadHandle)],
+        deadline: Instant,
+    ) -> Result<ReadResult> {
+        let confirmed = self.refresh_counts(handles, deadline).await;
+        let mut result = self.read_handles(request, handles).await?;
+        if let ReadResult::Counts(counts) = &mut result {
+            for (count, is_confirmed) in counts.iter_mut().zip(confirmed) {
+                count.is_exact &= is_confirmed;
+            }
+        }
+        Ok(result)
     }
 
     async fn read_handles(
@@ -365,8 +359,13 @@ impl Router {
                 merge::page(&readers, query, *limits).map(ReadResult::Page)
             }
             ReadRequest::Figures => {
-                let figures = handles.iter().map(|(id, _)| statistics_of(self.shard_of_id(*id)?));
+                let figures =
+                    handles.iter().map(|(id, it)| Ok(self.statistics_of(*id, it)?.statistics));
                 figures.collect::<Result<_>>().map(ReadResult::Figures)
+            }
+            ReadRequest::Counts => {
+                let counts = handles.iter().map(|(id, handle)| self.statistics_of(*id, handle));
+                counts.collect::<Result<_>>().map(ReadResult::Counts)
             }
             ReadRequest::Changes { from, bytes_max } => {
                 let changes = handles.iter().map(|(id, handle)| {
@@ -427,7 +426,7 @@ impl ReadRequest {
         match self {
             Self::Documents(wanted) => wanted.keys.len() <= SHORT_MAX,
             Self::Page { limits, .. } => limits.items <= SHORT_MAX,
-            Self::Figures => false,
+            Self::Figures | Self::Counts => false,
             // A watcher that is catching up reads old changes, which may be on disk.
             Self::Changes { from: Some(from), .. } => {
                 next_changes.all(|next| next.saturating_sub(*from) <= SHORT_MAX as u64)
@@ -444,6 +443,7 @@ impl ReadRequest {
             Self::Documents(_) => ReadResult::Documents(Vec::new()),
             Self::Page { .. } => ReadResult::Page(Page { items: Vec::new(), more: false }),
             Self::Figures => ReadResult::Figures(Vec::new()),
+            Self::Counts => ReadResult::Counts(Vec::new()),
             Self::Changes { .. } => ReadResult::Changes(Vec::new()),
             Self::Decisions(_) => ReadResult::Decisions(Vec::new()),
             Self::Snapshot { .. } => ReadResult::Taken(Vec::new()),
@@ -455,20 +455,6 @@ impl ReadRequest {
 /// removed, no longer serves reads, or cannot read its data.
 fn should_try_elsewhere(shard: &Shard, handle: &ReadHandle, error: &Error) -> bool {
     error.reason() == Reason::NotServing || is_unreadable(error) || !shard.holds(handle)
-}
-
-fn statistics_of(shard: &Shard) -> Result<ShardStatistics> {
-    let status = shard.status()?;
-    Ok(ShardStatistics {
-        shard: status.id,
-        last_version: status.last_version,
-        writes: status.writes,
-        reads: status.reads,
-        keys: status.engine.keys,
-        bytes: status.engine.bytes,
-        leader: status.group.leader,
-        replicas: status.group.replicas.into_values().collect(),
-    })
 }
 
 fn check_bytes(bytes: usize, bytes_max: usize) -> Result<()> {

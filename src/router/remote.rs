@@ -6,7 +6,7 @@
 //! | bytes | contents |
 //! |---|---|
 //! | 0 | version, `1` |
-//! | 1 | kind: `1` documents, `2` page, `3` statistics, `4` changes, `5` decisions, `6` snapshot step |
+//! | 1 | kind: `1` documents, `2` page, `3` statistics, `4` changes, `5` decisions, `6` snapshot step, `7` counts |
 //! | 2 | freshness: `0` linearizable, `1` lease, `2` stale |
 //! | varint | timeout in milliseconds |
 //! | varint | number of shards |
@@ -22,12 +22,13 @@
 //! | bytes | contents |
 //! |---|---|
 //! | 0 | version, `1` |
-//! | 1 | kind: `0` error, `1` documents, `2` page, `3` statistics, `4` changes, `5` decisions, `6` snapshot views; plus 128 if the read encountered locks |
+//! | 1 | kind: `0` error, `1` documents, `2` page, `3` statistics, `4` changes, `5` decisions, `6` snapshot views, `7` counts; plus 128 if the read encountered locks |
 //! | error | reason, message (slices), retry delay in milliseconds (varint, 0: none), number of metadata entries (varint), each name and value (slices) |
 //! | other kinds | number of unserved shards (varint), each: shard id (varint), its leader (slice, empty: unknown); the encountered locks, if any (`locks.rs`); number of results (varint), each as below |
 //! | document | position of its key in the request (varint), version (varint), ttl in seconds (varint, 0: none), value |
 //! | page | more (1), number of items (varint), each: key (slice), version (varint), ttl (varint), value |
 //! | statistics | shard, last version, writes, reads, keys, bytes (varints), leader (slice, empty: none), number of replicas (varint), each a node (slice) |
+//! | counts | as statistics, then whether keys and bytes are exact (1) |
 //! | changes | shard, next sequence number (varint, 0: no change log), first sequence number returned (varint, 0: not retained), number of rows (varint), each a slice |
 //! | decisions | see `locks.rs` |
 //! | views | see `snapshots.rs` |
@@ -68,6 +69,7 @@ const STATISTICS: u8 = 3;
 const CHANGES: u8 = 4;
 const DECISIONS: u8 = 5;
 const SNAPSHOT: u8 = 6;
+const COUNTS: u8 = 7;
 
 /// Flag in the kind byte of a response that lists locks.
 const WITH_LOCKS: u8 = 0x80;
@@ -97,6 +99,8 @@ pub(super) enum ReadRequest {
     },
     /// Shard statistics.
     Figures,
+    /// Shard statistics, with exact counts where possible. Needs `Feature::ExactCounts`.
+    Counts,
     /// Change log entries.
     Changes {
         /// The first sequence number to return, at least 1. The read waits for that change. `None`
@@ -172,6 +176,8 @@ pub(super) enum ReadResult {
     Page(Page),
     /// Statistics per shard.
     Figures(Vec<ShardStatistics>),
+    /// Statistics per shard, each marked as exact or estimated.
+    Counts(Vec<CountedShard>),
     /// Change log entries per shard.
     Changes(Vec<ShardChanges>),
     /// Commit decisions per shard.
@@ -220,6 +226,13 @@ pub struct ShardStatistics {
     pub replicas: Vec<NodeName>,
 }
 
+/// A shard's statistics, and whether its key and byte counts are exact.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct CountedShard {
+    pub(crate) statistics: ShardStatistics,
+    pub(crate) is_exact: bool,
+}
+
 impl RemoteRead<&ReadRequest> {
     /// Encodes the request.
     pub(super) fn encode(&self) -> Bytes {
@@ -228,6 +241,7 @@ impl RemoteRead<&ReadRequest> {
             ReadRequest::Documents(_) => DOCUMENTS,
             ReadRequest::Page { .. } => PAGE,
             ReadRequest::Figures => STATISTICS,
+            ReadRequest::Counts => COUNTS,
             ReadRequest::Changes { .. } => CHANGES,
             ReadRequest::Decisions(_) => DECISIONS,
             ReadRequest::Snapshot { .. } => SNAPSHOT,
@@ -258,7 +272,7 @@ impl RemoteRead<&ReadRequest> {
                 put_count(&mut buffer, limits.items);
                 put_count(&mut buffer, limits.bytes);
             }
-            ReadRequest::Figures => put_shards(&mut buffer, &self.shards),
+            ReadRequest::Figures | ReadRequest::Counts => put_shards(&mut buffer, &self.shards),
             ReadRequest::Changes { from, bytes_max } => {
                 put_shards(&mut buffer, &self.shards);
                 put_varint(&mut buffer, from.unwrap_or(0));
@@ -306,6 +320,7 @@ impl RemoteRead<ReadRequest> {
                 (ReadRequest::Page { query, limits }, shards)
             }
             STATISTICS => (ReadRequest::Figures, read_shards(&mut cursor)?),
+            COUNTS => (ReadRequest::Counts, read_shards(&mut cursor)?),
             CHANGES => {
                 let shards = read_shards(&mut cursor)?;
                 let from = Some(cursor.varint()?).filter(|from| *from > 0);
@@ -340,6 +355,7 @@ pub(super) fn encode_response(answer: &Result<ReadResponse>) -> Bytes {
                 ReadResult::Documents(_) => DOCUMENTS,
                 ReadResult::Page(_) => PAGE,
                 ReadResult::Figures(_) => STATISTICS,
+                ReadResult::Counts(_) => COUNTS,
                 ReadResult::Changes(_) => CHANGES,
                 ReadResult::Decisions(_) => DECISIONS,
                 ReadResult::Taken(_) => SNAPSHOT,
@@ -405,16 +421,14 @@ fn put_result(buffer: &mut Vec<u8>, result: &ReadResult) {
         ReadResult::Figures(figures) => {
             put_count(buffer, figures.len());
             for figures in figures {
-                put_varint(buffer, figures.shard.0.into());
-                put_varint(buffer, figures.last_version.0);
-                for figure in [figures.writes, figures.reads, figures.keys, figures.bytes] {
-                    put_varint(buffer, figure);
-                }
-                put_node(buffer, figures.leader.as_ref());
-                put_count(buffer, figures.replicas.len());
-                for node in &figures.replicas {
-                    put_node(buffer, Some(node));
-                }
+                put_statistics(buffer, figures);
+            }
+        }
+        ReadResult::Counts(counts) => {
+            put_count(buffer, counts.len());
+            for CountedShard { statistics, is_exact } in counts {
+                put_statistics(buffer, statistics);
+                buffer.push((*is_exact).into());
             }
         }
         ReadResult::Changes(changes) => {
@@ -461,16 +475,11 @@ fn read_result(kind: u8, bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadR
             }
             ReadResult::Page(Page { items, more })
         }
-        STATISTICS => ReadResult::Figures(read_many(cursor, |cursor| {
-            Some(ShardStatistics {
-                shard: read_shard(cursor)?,
-                last_version: Version(cursor.varint()?),
-                writes: cursor.varint()?,
-                reads: cursor.varint()?,
-                keys: cursor.varint()?,
-                bytes: cursor.varint()?,
-                leader: node(read_text(cursor)?),
-                replicas: read_many(cursor, |cursor| node(read_text(cursor)?))?,
+        STATISTICS => ReadResult::Figures(read_many(cursor, read_statistics)?),
+        COUNTS => ReadResult::Counts(read_many(cursor, |cursor| {
+            Some(CountedShard {
+                statistics: read_statistics(cursor)?,
+                is_exact: read_bool(cursor)?,
             })
         })?),
         CHANGES => ReadResult::Changes(read_many(cursor, |cursor| {
@@ -486,6 +495,32 @@ fn read_result(kind: u8, bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadR
         DECISIONS => ReadResult::Decisions(read_decisions(cursor)?),
         SNAPSHOT => ReadResult::Taken(read_taken(cursor)?),
         _ => return None,
+    })
+}
+
+fn put_statistics(buffer: &mut Vec<u8>, statistics: &ShardStatistics) {
+    put_varint(buffer, statistics.shard.0.into());
+    put_varint(buffer, statistics.last_version.0);
+    for number in [statistics.writes, statistics.reads, statistics.keys, statistics.bytes] {
+        put_varint(buffer, number);
+    }
+    put_node(buffer, statistics.leader.as_ref());
+    put_count(buffer, statistics.replicas.len());
+    for node in &statistics.replicas {
+        put_node(buffer, Some(node));
+    }
+}
+
+fn read_statistics(cursor: &mut Cursor<'_>) -> Option<ShardStatistics> {
+    Some(ShardStatistics {
+        shard: read_shard(cursor)?,
+        last_version: Version(cursor.varint()?),
+        writes: cursor.varint()?,
+        reads: cursor.varint()?,
+        keys: cursor.varint()?,
+        bytes: cursor.varint()?,
+        leader: node(read_text(cursor)?),
+        replicas: read_many(cursor, |cursor| node(read_text(cursor)?))?,
     })
 }
 

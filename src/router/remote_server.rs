@@ -117,7 +117,7 @@ fn size_bytes(request: &ReadRequest, shards: usize) -> usize {
         }
         ReadRequest::Page { limits, .. }
         | ReadRequest::Snapshot { step: Step::Page { limits, .. }, .. } => limits.bytes,
-        ReadRequest::Figures => shards.saturating_mul(STATISTICS_BYTES),
+        ReadRequest::Figures | ReadRequest::Counts => shards.saturating_mul(STATISTICS_BYTES),
         ReadRequest::Decisions(ids) => ids.len().saturating_mul(DECISION_BYTES),
         // Reserve nothing, because a long poll for changes would hold its share of the budget while
         // it waits, and block other requests.

@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::merge::Page;
 use super::query::{PageLimits, Query};
 use super::remote::{
-    Decisions, KeyBatch, ReadRequest, ReadResult, ShardChanges, ShardStatistics, Step,
+    CountedShard, Decisions, KeyBatch, ReadRequest, ReadResult, ShardChanges, ShardStatistics, Step,
 };
 use crate::command::TxnId;
 use crate::error::{Error, Reason, Result};
@@ -78,6 +78,12 @@ impl Read<Page> {
 impl Read<Vec<ShardStatistics>> {
     pub(super) fn statistics() -> Self {
         read!(ReadRequest::Figures => Figures)
+    }
+}
+
+impl Read<Vec<CountedShard>> {
+    pub(super) fn counts() -> Self {
+        read!(ReadRequest::Counts => Counts)
     }
 }
 

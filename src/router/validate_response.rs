@@ -79,6 +79,14 @@ pub(super) fn validate_response(
                 );
             }
         }
+        (ReadResult::Counts(counts), ReadRequest::Counts) => {
+            let seen: BTreeSet<_> = counts.iter().map(|count| count.statistics.shard).collect();
+            if seen != served || seen.len() != counts.len() {
+                return Err(
+                    "the node did not return exactly one count for each shard that it read",
+                );
+            }
+        }
         (ReadResult::Changes(told), ReadRequest::Changes { from, .. }) => {
             let seen: BTreeSet<_> = told.iter().map(|told| told.shard).collect();
             if seen != served || seen.len() != told.len() {

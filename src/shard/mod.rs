@@ -31,6 +31,7 @@ pub use crate::compat::shard::*;
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::ShardRoute;
+use crate::raft::state::count::{DocumentCount, ScanPacer};
 use crate::raft::state::views::View;
 use crate::raft::{self, Replica};
 use crate::state_machine::locks::ResolvedIntent;
@@ -125,6 +126,20 @@ impl ReadHandle {
     /// NO_QUORUM.
     pub fn check_majority(&self) -> Result<()> {
         self.0.check_majority()
+    }
+
+    /// Returns the replica's cached document count, or an estimate. The count is not exact during a
+    /// split or restore, or while a transaction that may have committed holds locks.
+    pub(crate) fn document_count(&self) -> DocumentCount {
+        let state = self.0.state();
+        let is_settled = !state.is_closed() && !state.has_locks();
+        let count = state.document_count();
+        DocumentCount { is_exact: count.is_exact && is_settled, ..count }
+    }
+
+    /// Tries to make [`Self::document_count`] exact, by scanning the replica if necessary.
+    pub(crate) async fn count_documents(&self, pacer: &Arc<ScanPacer>) {
+        self.0.state().count_documents(pacer).await;
     }
 
     /// Reads about `bytes_max` bytes from the change log. `from` is the sequence number of the

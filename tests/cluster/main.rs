@@ -21,6 +21,7 @@ mod check;
 mod client;
 mod cluster;
 mod corruption;
+mod counts;
 #[cfg(target_os = "linux")]
 mod disk;
 mod everything;

@@ -35,7 +35,9 @@ use crate::proto::v1::{
     DeleteResponse, GetRequest, GetResponse, GetRingResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, StatsResponse, get_response, item, put_request,
 };
-use crate::router::{Atomicity, Batch, Filter, Freshness, Item, Put, Query, ShardStatistics};
+use crate::router::{
+    Atomicity, Batch, ClusterCounts, Filter, Freshness, Item, Put, Query, ShardStatistics,
+};
 use crate::shard::Document;
 use crate::storage::Direction;
 use crate::telemetry::slow::FinishedCall;
@@ -488,16 +490,22 @@ impl Api {
 
     /// Returns storage and operation statistics.
     pub(super) async fn stats(&self, caller: &Caller) -> Result<StatsResponse> {
-        let figures = self.router(allow(caller, Permission::Observe)?).figures().await?;
+        let router = self.router(allow(caller, Permission::Observe)?);
+        let peers_can_count = self.0.cluster.check_feature(Feature::ExactCounts).is_ok();
+        let counts = router.counts(peers_can_count).await?;
         let api = self.clone();
-        let collected = tokio::task::spawn_blocking(move || api.collect_stats(figures)).await;
+        let collected = tokio::task::spawn_blocking(move || api.collect_stats(counts)).await;
         collected.map_err(|error| Error::new(Reason::Internal, error.to_string()))
     }
 
     #[expect(clippy::cast_precision_loss, reason = "the API documents precision up to 2^53")]
-    fn collect_stats(&self, figures: Vec<ShardStatistics>) -> StatsResponse {
+    fn collect_stats(&self, counts: ClusterCounts) -> StatsResponse {
         let environment = self.0.node.environment.status();
-        let shards: Vec<_> = figures.into_iter().map(v1::ShardStats::from).collect();
+        let shards: Vec<_> = counts
+            .shards
+            .into_iter()
+            .map(|shard| v1::ShardStats { exact: shard.is_exact, ..shard.statistics.into() })
+            .collect();
         let operations = self.0.metrics.operations();
         StatsResponse {
             keys: shards.iter().map(|shard| shard.keys).sum(),
@@ -508,6 +516,7 @@ impl Api {
             shards,
             node: self.0.node.id.clone(),
             uptime_seconds: self.uptime().as_secs_f64(),
+            exact: counts.is_exact,
         }
     }
 }
@@ -602,6 +611,7 @@ impl From<ShardStatistics> for v1::ShardStats {
             version: figures.last_version.0 as f64,
             writes: figures.writes as f64,
             reads: figures.reads as f64,
+            exact: false,
         }
     }
 }

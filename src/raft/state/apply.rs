@@ -234,7 +234,8 @@ impl ReplicaState {
             return Err(Error::new(Reason::Internal, message));
         }
         rows::put_applied(&mut staged.batch, &last);
-        generation.engine.write(&staged.batch, Durability::None)?;
+        let write = || generation.engine.write(&staged.batch, Durability::None);
+        generation.counter.track(&staged.batch, write)?;
         self.changes.note(&staged.batch);
         self.views.note_write(&*generation.engine, staged.batch.size_bytes());
         self.checks.capture(&staged.checks, &*generation.engine, last.index);

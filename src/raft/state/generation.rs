@@ -6,6 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::super::types::{LogId, SnapshotMeta};
+use super::count::DocumentCounter;
 use super::rows;
 use crate::error::{Error, Reason, Result};
 use crate::state_machine::ShardHeader;
@@ -22,6 +23,7 @@ pub(super) struct Generation {
     /// applied position after each batch that it writes, and each flush updates the flushed
     /// position.
     pub(super) progress: Mutex<Progress>,
+    pub(super) counter: DocumentCounter,
 }
 
 /// How much of the log an engine has applied and flushed. Invariant: `flushed <= applied`.
@@ -61,7 +63,13 @@ impl Generation {
         let head = ShardHeader::read(&*engine).map_err(named)?;
         let flushed = applied.clone();
         let progress = Progress { applied, flushed, head, applied_bytes: 0, flushed_bytes: 0 };
-        Ok(Self { number, name, engine, progress: Mutex::new(progress) })
+        Ok(Self {
+            number,
+            name,
+            engine,
+            progress: Mutex::new(progress),
+            counter: DocumentCounter::default(),
+        })
     }
 }
 

@@ -36,6 +36,7 @@
 mod apply;
 pub(crate) mod changes;
 mod closed;
+pub(crate) mod count;
 mod generation;
 mod hash;
 mod rows;

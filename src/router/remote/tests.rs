@@ -44,6 +44,9 @@ fn result() -> impl Strategy<Value = ReadResult> {
         leader,
         replicas,
     });
+    let figures = figures.boxed();
+    let counts = (figures.clone(), any::<bool>())
+        .prop_map(|(statistics, is_exact)| CountedShard { statistics, is_exact });
     let rows = proptest::collection::vec(any::<Vec<u8>>().prop_map(Bytes::from), 0..3);
     let kept = (1u64.., rows).prop_map(|(from, rows)| Changes { from, rows });
     let changes = (any::<u32>(), any::<u64>(), proptest::option::of(kept));
@@ -57,6 +60,7 @@ fn result() -> impl Strategy<Value = ReadResult> {
         (proptest::collection::vec(item, 1..4), any::<bool>())
             .prop_map(|(items, more)| ReadResult::Page(Page { items, more })),
         proptest::collection::vec(figures, 0..4).prop_map(ReadResult::Figures),
+        proptest::collection::vec(counts, 0..4).prop_map(ReadResult::Counts),
         proptest::collection::vec(changes, 0..4).prop_map(ReadResult::Changes),
         proptest::collection::vec(decisions(), 0..3).prop_map(ReadResult::Decisions),
         proptest::collection::vec(taken(), 0..3).prop_map(ReadResult::Taken),
@@ -130,6 +134,7 @@ proptest! {
             (ReadRequest::Documents(KeyBatch { keys, positions, bytes_max }), shards[..1].to_vec()),
             (ReadRequest::Page { query: query.clone(), limits: PageLimits { items: limits.0, bytes: limits.1 } }, shards.clone()),
             (ReadRequest::Figures, shards.clone()),
+            (ReadRequest::Counts, shards.clone()),
             (ReadRequest::Changes { from: Some(millis + 1), bytes_max }, shards.clone()),
             (ReadRequest::Decisions(vec![TxnId(7), TxnId(1 << 100)]), shards.clone()),
         ];

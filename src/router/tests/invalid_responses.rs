@@ -35,7 +35,7 @@ const NOISES: [(&str, Noise); 6] = [
     ("a truncated response", |bytes| bytes[..bytes.len() - 1].to_vec()),
     ("a trailing byte", |bytes| [bytes, &[0]].concat()),
     ("a later version", |bytes| [&[9], &bytes[1..]].concat()),
-    ("an unknown kind", |bytes| [&bytes[..1], &[7], &bytes[2..]].concat()),
+    ("an unknown kind", |bytes| [&bytes[..1], &[99], &bytes[2..]].concat()),
     ("an unterminated varint", |bytes| [&bytes[..2], &[0xff; 12]].concat()),
 ];
 

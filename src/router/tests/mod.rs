@@ -13,6 +13,7 @@
 //!   that race with it (`split_races`)
 //! * responses that do not match the request (`invalid_responses`)
 //! * corrupt replicas (`corruption`)
+//! * exact and estimated key counts (`statistics`)
 //! * per-stage write latency (`stages`)
 //! * cross-shard transactions and snapshots under random faults (`txn_clusters`), their
 //!   serializability (`lists`), and scripted single faults (`txn_scenarios`)
@@ -36,6 +37,7 @@ mod snapshot_memory;
 mod split;
 mod split_races;
 mod stages;
+mod statistics;
 mod torn;
 mod txn;
 mod txn_clusters;

@@ -41,6 +41,8 @@ pub enum Feature {
     /// Concurrent snapshots and backups can share one write barrier (a brief pause of a shard's
     /// writes).
     SharedBarriers,
+    /// Requests for the exact key counts of shards on other nodes.
+    ExactCounts,
 }
 
 impl Feature {
@@ -55,6 +57,7 @@ impl Feature {
             Self::ConsistencyChecks
             | Self::DeterministicDeletes
             | Self::SplitClock
+            | Self::ExactCounts
             | Self::SharedBarriers => 3,
         }
     }
@@ -71,6 +74,7 @@ impl Feature {
             Self::DeterministicDeletes => "multi-key delete commands",
             Self::SplitClock => "splits with exact expiry times",
             Self::SharedBarriers => "shared write barriers",
+            Self::ExactCounts => "exact key counts",
         }
     }
 }
