@@ -27,6 +27,8 @@ pub(crate) enum Bug {
     LocalClock,
     /// A leader timestamps entries with its raw wall clock.
     RawClock,
+    /// A leader counts downtime by its own wall clock, without asking the other voters.
+    DowntimeWithoutQuorum,
     /// The leader serves reads without confirming its leadership with a quorum.
     UnconfirmedRead,
     /// A leader's read index omits entries that the leader has reported to followers as committed,

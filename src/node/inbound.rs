@@ -14,6 +14,7 @@ use crate::raft::files::remove_files;
 use crate::raft::log::GroupLog;
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::replica::Replica;
+use crate::raft::replica::is_clock_request;
 use crate::raft::state::StateLog;
 use crate::raft::types::{NodeName, ReplicaId};
 use crate::raft::{FollowerRead, confirm_followers};
@@ -142,6 +143,16 @@ impl Receiver for Inbound {
             && envelope.cluster == self.0.settings.cluster
         {
             return reply(Reply::Told(self.0.respond_to_check(request)));
+        }
+        if let Request::Ask(payload) = &request
+            && is_clock_request(payload)
+        {
+            return reply(match self.0.addressed(from, &envelope, &request) {
+                Ok(replica) => {
+                    replica.respond_with_clock(payload).map_or_else(malformed, Reply::Told)
+                }
+                Err(rejection) => Reply::Refused(rejection),
+            });
         }
         if let Request::Ask(question) = request {
             return match self.0.request_handler.get() {

@@ -12,6 +12,7 @@
 //! | inbound peer messages | `inbound` |
 //! | heartbeats for quiesced groups | `coalesced_heartbeats` |
 //! | log compaction, leader balancing | `maintenance` |
+//! | measuring downtime for TTLs | `saved_clocks` |
 //! | the replicated cluster state | `meta` |
 //! | propagating user changes, and bounding their staleness | `users` |
 //! | moving replicas, replacing nodes, splitting the first shard | `controller/` |
@@ -45,6 +46,7 @@ mod recovery;
 mod replica_table;
 mod replicas;
 mod route;
+mod saved_clocks;
 mod shared_barrier;
 #[cfg(test)]
 pub(crate) mod sim;
@@ -79,6 +81,8 @@ use self::replica_table::ReplicaTable;
 pub use self::replica_table::{FILE as TABLE, held};
 use self::replicas::Bootstrap;
 pub use self::route::ShardRoute;
+use self::saved_clocks::ClockFile;
+pub(crate) use self::saved_clocks::Downtime;
 pub(crate) use self::shared_barrier::{Admission, GATE, PAUSE_MAX, pause_writes};
 pub use self::takeover::{is_empty, take_over};
 pub use self::write_barrier::{WriteBarrier, hold};
@@ -176,6 +180,9 @@ pub struct Node {
     table: Mutex<ReplicaTable>,
     corrupt_replicas: Mutex<CorruptReplicas>,
     checks: Checks,
+    /// The shard clocks as they were last written to disk.
+    saved_clocks: Mutex<ClockFile>,
+    downtime: Downtime,
     /// The data directory.
     directory: PathBuf,
     /// True if the node was standalone in the last reconciliation round.
@@ -190,6 +197,11 @@ impl Node {
     ///
     /// Engine and log errors; CORRUPTION if an engine and the log are inconsistent.
     pub async fn start(options: NodeOptions) -> Result<Arc<Self>> {
+        Self::start_with(Downtime::Counted, options).await
+    }
+
+    /// As [`Self::start`], with a choice of whether downtime counts toward TTLs.
+    pub(crate) async fn start_with(downtime: Downtime, options: NodeOptions) -> Result<Arc<Self>> {
         let NodeOptions { routes, origin, log, environment, settings, limits, .. } = options;
         let fs: Arc<dyn FileSystem> = Arc::clone(&settings.fs);
         let directory = options.directory;
@@ -210,6 +222,8 @@ impl Node {
                 options.access,
                 patience,
             )),
+            saved_clocks: Mutex::new(ClockFile::read(&settings, &directory)),
+            downtime,
             settings,
             routes,
             request_handler: OnceLock::new(),
@@ -255,6 +269,7 @@ impl Node {
             run(Box::pin(Arc::clone(self).keep_users_confirmed())),
             run(Box::pin(Arc::clone(self).reconcile_replicas())),
             run(Box::pin(Arc::clone(self).compact_logs())),
+            run(Box::pin(Arc::clone(self).keep_clocks_saved())),
             run(Box::pin(Arc::clone(self).balance_leaders())),
             run(Box::pin(Arc::clone(self).maintain_connections())),
             run(Box::pin(Arc::clone(self).send_coalesced_heartbeats())),

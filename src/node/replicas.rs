@@ -127,6 +127,9 @@ impl Node {
         let log = self.log.group(id);
         let environment = Arc::clone(&self.environment);
         let state = blocking(|| ReplicaState::open(environment, id, Arc::new(log.clone())))?;
+        if id != GroupId::META {
+            blocking(|| self.restore_clock(&state));
+        }
         let (settings, mode) = (self.settings.clone(), self.start_mode(id, replica_id));
         let replica = Replica::start(id, replica_id, log, state, settings, mode).await?;
         if let Some(route) = self.route(id) {

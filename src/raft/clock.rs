@@ -8,7 +8,6 @@
 //!   monotonic clock, and the leader stamps entries with the result.
 //! * If the leader's wall clock is ahead, the leader speeds up (slews) the group's clock by
 //!   1/[`SLEW_DIVISOR`] until it catches up, which bounds the relative error of a key's lifetime.
-//!   Time during which no replica was running does not count, as with etcd's leases.
 //! * A leader's slew takes effect only through the timestamps of applied entries. The rest is
 //!   discarded at the end of its term, so a partitioned leader cannot move the group's clock.
 //! * The clock never goes backwards. A wall clock that is behind is ignored.
@@ -16,7 +15,21 @@
 //!
 //! The leader reads the clock for each entry. Followers read it periodically so that they keep
 //! track of the applied timestamp.
+//!
+//! # Uncertain estimates
+//!
+//! A replica's extrapolation is a lower bound, because a timestamp may be old when the replica
+//! applies it. The estimate is **uncertain** after a restart, and after a timestamp that is far from
+//! the extrapolation. The replica then keeps a **guess**: the saved time plus the downtime by its wall
+//! clock, or its previous extrapolation. A guess takes effect only if a quorum supports it
+//! (`replica/clock_sync.rs`).
+//!
+//! A new leader may choose an earlier time than a replica has guessed. If a later leader used that
+//! guess, the keys written in between would expire early. A leader's request therefore **fences** the
+//! guess, which is void once the group has a later timestamp than the leader had applied.
 
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -24,8 +37,8 @@ use parking_lot::Mutex;
 use crate::storage::StorageEngine;
 use crate::util::time::Timestamp;
 
-/// How often a shard's clock is persisted while it has keys with a TTL. A restart loses at most
-/// this much time.
+/// How often a shard's clock is persisted while it has keys with a TTL. If downtime is not counted, a
+/// crash sets the clock back by at most this much.
 const PERSIST_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Slew rate: if the wall clock is ahead, the group's clock runs faster by 1/`SLEW_DIVISOR`. That
@@ -36,21 +49,53 @@ const SLEW_DIVISOR: u32 = 1_000;
 /// That is the case if a key may have expired, or if a key has a TTL and the stored time is at
 /// least `PERSIST_INTERVAL` old.
 pub fn clock_is_due(engine: &dyn StorageEngine, now: Timestamp) -> bool {
-    let age = now.saturating_since(engine.clock());
-    engine.next_expiry().is_some_and(|at| at <= now || age >= PERSIST_INTERVAL)
+    is_due(engine.next_expiry(), engine.clock(), now)
+}
+
+/// As [`clock_is_due`], for a shard with the given next expiry time and `applied` timestamp.
+pub(super) fn is_due(next_expiry: Option<Timestamp>, applied: Timestamp, now: Timestamp) -> bool {
+    next_expiry.is_some_and(|at| at <= now || now.saturating_since(applied) >= PERSIST_INTERVAL)
 }
 
 /// A replica's estimate of its group's time: the last applied timestamp, extrapolated with the
 /// monotonic clock.
 #[derive(Debug, Default)]
-pub(super) struct GroupClock(Mutex<State>);
+pub(crate) struct GroupClock {
+    state: Mutex<State>,
+    /// How far an estimate may be off before it becomes uncertain. Unset for a group that does not
+    /// recover lost time, such as the meta group, which has no TTLs.
+    tolerance: OnceLock<Duration>,
+    /// A copy of `State::guess.is_some()`, so that reads need no lock.
+    is_uncertain: AtomicBool,
+    peers_can_sync: AtomicBool,
+}
 
 #[derive(Debug, Default)]
 struct State {
-    /// The timestamp of the last applied entry, and when this replica first observed that
-    /// timestamp.
-    group: Option<ObservedStamp>,
+    /// The latest committed timestamp that this replica knows.
+    stamp: Timestamp,
+    /// `stamp` plus its known age.
+    group: ObservedStamp,
+    /// `Some` while the estimate is uncertain.
+    guess: Option<ObservedStamp>,
+    /// The guess is void once the group has a later timestamp than this.
+    fence: Option<Timestamp>,
+    /// The last term in which this replica determined the group's time as leader.
+    led_term: Option<u64>,
     own: Option<LastProposedStamp>,
+}
+
+/// What a replica knows about its group's time.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct ClockReading {
+    /// The latest committed timestamp that the replica knows.
+    pub(crate) stamp: Timestamp,
+    /// A lower bound on the group's time, provided that the group has no later timestamp.
+    pub(crate) time: Timestamp,
+    /// The replica's best guess, or [`Timestamp::BEGINNING`] if it has none.
+    pub(crate) guess: Timestamp,
+    /// True if `time` is accurate, and not just a lower bound.
+    pub(crate) is_certain: bool,
 }
 
 /// The last timestamp that this replica issued as leader.
@@ -63,7 +108,7 @@ struct LastProposedStamp {
     pull: Duration,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 struct ObservedStamp {
     time: Timestamp,
     /// When `time` was observed, on the monotonic clock.
@@ -77,7 +122,102 @@ pub(super) struct LeaderClockState {
     pub(super) wall: Timestamp,
 }
 
+impl ObservedStamp {
+    /// Extrapolates the time to the monotonic clock reading `at`. An unknown time stays unknown.
+    fn extrapolate(self, at: Duration) -> Timestamp {
+        if self.time == Timestamp::BEGINNING {
+            return self.time;
+        }
+        self.time.saturating_add(at.saturating_sub(self.at))
+    }
+}
+
 impl GroupClock {
+    /// Starts from the reading that was `saved` before a restart, with an uncertain estimate.
+    pub(crate) fn recover(&self, at: Duration, saved: Option<ClockReading>, tolerance: Duration) {
+        let ClockReading { stamp, time, guess, .. } = saved.unwrap_or_default();
+        let (group, guess) = (ObservedStamp { time, at }, Some(ObservedStamp { time: guess, at }));
+        *self.state.lock() = State { stamp, group, guess, ..State::default() };
+        self.is_uncertain.store(true, Ordering::Release);
+        self.tolerance.get_or_init(|| tolerance);
+    }
+
+    /// True if the clock was started with [`Self::recover`].
+    pub(super) fn is_recoverable(&self) -> bool {
+        self.tolerance.get().is_some()
+    }
+
+    pub(super) fn is_uncertain(&self) -> bool {
+        self.is_uncertain.load(Ordering::Acquire)
+    }
+
+    /// True if the cluster version lets replicas exchange their readings.
+    pub(super) fn peers_can_sync(&self) -> bool {
+        self.peers_can_sync.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_peers_can_sync(&self, can_sync: bool) {
+        self.peers_can_sync.store(can_sync, Ordering::Release);
+    }
+
+    /// Subtracts the possible error from a replica's `guess`, so that no key expires early.
+    pub(super) fn without_error(&self, guess: Timestamp) -> Timestamp {
+        let error = self.tolerance.get().copied().unwrap_or_default();
+        let since_beginning = guess.saturating_since(Timestamp::BEGINNING);
+        Timestamp::BEGINNING.saturating_add(since_beginning.saturating_sub(error))
+    }
+
+    /// Returns what this replica knows. A new leader passes its applied timestamp as `fence`.
+    pub(crate) fn read(&self, at: Duration, fence: Option<Timestamp>) -> ClockReading {
+        let mut state = self.state.lock();
+        let latest = fence.unwrap_or(state.stamp);
+        let is_void = state.fence.is_some_and(|fence| fence < latest);
+        state.fence = state.fence.into_iter().chain(fence).min();
+        let guess = state.guess.unwrap_or(state.group).extrapolate(at);
+        ClockReading {
+            stamp: state.stamp,
+            time: state.group.extrapolate(at),
+            guess: if is_void { Timestamp::BEGINNING } else { guess },
+            is_certain: state.guess.is_none(),
+        }
+    }
+
+    /// Makes the estimate certain: the group's time is `time`, and its latest timestamp is `stamp`.
+    /// A leader passes its term.
+    pub(super) fn set(
+        &self,
+        at: Duration,
+        stamp: Timestamp,
+        time: Timestamp,
+        led_term: Option<u64>,
+    ) {
+        let mut state = self.state.lock();
+        *state = State { stamp, group: ObservedStamp { time, at }, led_term, ..State::default() };
+        self.is_uncertain.store(false, Ordering::Release);
+    }
+
+    /// Restarts the extrapolation from the newly `applied` timestamp. `term` is the term that this
+    /// replica leads.
+    fn observe(&self, state: &mut State, at: Duration, applied: Timestamp, term: Option<u64>) {
+        let previous = std::mem::replace(&mut state.group, ObservedStamp { time: applied, at });
+        state.stamp = applied;
+        if let Some(own) = state.own.filter(|own| Some(own.term) == term) {
+            // A leader knows how old its own timestamp is.
+            state.group.time = applied.max(own.seen.extrapolate(at));
+            return;
+        }
+        let (Some(tolerance), None, None) = (self.tolerance.get(), state.guess, term) else {
+            return;
+        };
+        let error = previous.extrapolate(at).as_millis().abs_diff(applied.as_millis());
+        if Duration::from_millis(error) > *tolerance {
+            state.guess = Some(previous);
+            self.is_uncertain.store(true, Ordering::Release);
+        } else {
+            state.fence = state.fence.filter(|fence| *fence >= applied);
+        }
+    }
+
     /// Returns the Raft group's current time. `applied` is the timestamp of the last applied entry,
     /// and `at` is the current monotonic clock reading. `leads` is `Some` if this replica is the
     /// leader.
@@ -87,14 +227,17 @@ impl GroupClock {
         applied: Timestamp,
         leads: Option<LeaderClockState>,
     ) -> Timestamp {
-        let mut state = self.0.lock();
-        let carried = if applied == Timestamp::BEGINNING {
+        let mut state = self.state.lock();
+        // Until a new leader has determined the group's time, it reads the clock like a follower.
+        let leads =
+            leads.filter(|leads| state.led_term == Some(leads.term) || !self.is_recoverable());
+        if applied > state.stamp {
+            self.observe(&mut state, at, applied, leads.map(|leads| leads.term));
+        }
+        let carried = if state.stamp == Timestamp::BEGINNING {
             leads.map_or(applied, |leads| leads.wall)
         } else {
-            let known = state.group.filter(|known| known.time == applied);
-            let group = known.unwrap_or(ObservedStamp { time: applied, at });
-            state.group = Some(group);
-            group.time.saturating_add(at.saturating_sub(group.at))
+            state.group.extrapolate(at)
         };
         let Some(LeaderClockState { term, wall }) = leads else {
             state.own = None;
@@ -197,6 +340,24 @@ mod tests {
         world.now(NOON, None);
         let now = world.ask(NOON + HOUR, Some(NOON), 10);
         assert!((NOON + HOUR + 9..=NOON + HOUR + 11).contains(&now));
+    }
+
+    #[test]
+    fn late_timestamp_leaves_a_guess_that_only_one_leader_can_use() {
+        let (mut world, time) = (World::default(), Timestamp::from_millis);
+        world.clock.recover(world.at, None, Duration::from_millis(500));
+        world.clock.set(world.at, time(NOON), time(NOON), None);
+        world.at = Duration::from_secs(1);
+        world.now(NOON + 900, None);
+        assert!(!world.clock.is_uncertain());
+
+        world.at = Duration::from_secs(11);
+        assert_eq!(world.now(NOON + 1_000, None), NOON + 1_000);
+        assert!(world.clock.is_uncertain());
+        let guess_for = |applied| world.clock.read(world.at, Some(time(applied))).guess;
+        assert_eq!(guess_for(NOON + 1_000), time(NOON + 10_900));
+        assert_eq!(guess_for(NOON + 1_000), time(NOON + 10_900), "the leader wrote nothing");
+        assert_eq!(guess_for(NOON + 1_001), Timestamp::BEGINNING);
     }
 
     #[test]

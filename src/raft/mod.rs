@@ -10,7 +10,7 @@
 //! node's replicas and routes commands to the leader.
 
 pub(crate) mod blocking;
-mod clock;
+pub(crate) mod clock;
 mod commits;
 mod committer;
 mod disk_space;

@@ -70,7 +70,16 @@ pub(crate) async fn advance_clocks(router: Router, stopping: CancellationToken) 
     while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
         // Ignore errors, because clients' writes already report a full queue or a failed disk. The
         // next tick retries.
-        let moved = router.shards().iter().filter_map(|shard| shard.tick().ok().flatten());
-        join_all(moved).await;
+        let proposed = router.shards().iter().filter_map(|shard| {
+            let tick = shard.tick().ok().flatten()?;
+            let lag = move || shard.route().local_replica().map(|replica| replica.expiry_lag());
+            Some(async move { tick.await.is_ok() && lag() > Some(TICK) })
+        });
+        // A tick waits for a quorum, which may never return if all nodes are stopping.
+        let lagging = stopping.run_until_cancelled(join_all(proposed)).await;
+        if lagging.is_some_and(|lagging| lagging.contains(&true)) {
+            // More keys are due than one entry can expire.
+            ticks.reset_immediately();
+        }
     }
 }

@@ -321,19 +321,24 @@ impl Cluster {
             snapshot_bytes: config.raft.snapshot_log_size,
             log_bytes: config.raft.log_max_size,
         };
-        let node = Node::start(NodeOptions {
-            routes: self.routes.clone(),
-            origin,
-            is_alone: formed.members.len() == 1,
-            log: Arc::clone(&self.log),
-            environment: Arc::clone(&self.environment),
-            settings,
-            limits,
-            directory: data.clone(),
-            inbox: snapshots(data, "in"),
-            access: self.access(),
-            stopping: self.stopping.clone(),
-        });
+        let downtime =
+            if config.count_downtime { node::Downtime::Counted } else { node::Downtime::Ignored };
+        let node = Node::start_with(
+            downtime,
+            NodeOptions {
+                routes: self.routes.clone(),
+                origin,
+                is_alone: formed.members.len() == 1,
+                log: Arc::clone(&self.log),
+                environment: Arc::clone(&self.environment),
+                settings,
+                limits,
+                directory: data.clone(),
+                inbox: snapshots(data, "in"),
+                access: self.access(),
+                stopping: self.stopping.clone(),
+            },
+        );
         let node = node.await.map_err(|error| match error.reason() {
             Reason::Corruption => Error::Foreign(format!("{error}; {}", node::RESTORE)),
             _ => Error::Storage(error.to_string()),
@@ -539,6 +544,7 @@ impl Cluster {
             let _ = task.await;
         }
         if let Some(node) = self.node.get() {
+            node.save_clocks(true);
             node.stop().await;
         }
     }

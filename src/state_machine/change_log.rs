@@ -81,6 +81,12 @@ impl ChangeLogBounds {
         Ok(Some(marks))
     }
 
+    /// Returns a lower bound on the time at which the next key expires, or `None` while the expiry
+    /// index is incomplete.
+    pub(crate) fn next_expiry(&self) -> Option<Timestamp> {
+        self.is_whole.then_some(self.due)
+    }
+
     const fn new() -> Self {
         Self { next: 1, first: 1, is_whole: false, bytes: 0, due: Timestamp::NEVER }
     }

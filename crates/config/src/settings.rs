@@ -149,6 +149,8 @@ pub struct Config {
     pub shutdown: Shutdown,
     /// `kvstore.slow`: the threshold for logging slow requests; `None` (set to 0) disables it.
     pub slow: Option<Duration>,
+    /// `kvstore.ttl.count-downtime`: true if TTLs count down while no replica of a shard runs.
+    pub count_downtime: bool,
     /// `kvstore.cors.*`.
     pub cors: Cors,
     /// `kvstore.traces.*`.
@@ -538,6 +540,7 @@ impl Config {
             http2: Http2::default(),
             shutdown: Shutdown::default(),
             slow: None,
+            count_downtime: false,
             cors: Cors::default(),
             traces: Traces::default(),
             backup: Backup::default(),

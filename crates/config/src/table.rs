@@ -424,6 +424,12 @@ pub static KEYS: &[Key] = &[
         Kind::Count(1, 1_000_000, |c, v| c.limits.watchers = narrow(v)),
     ),
     key(
+        "kvstore.ttl.count-downtime",
+        "true",
+        "let TTLs count down, by the wall clock, while no replica of a shard runs; false pauses them; use the same value on all nodes",
+        Kind::Switch(|c, v| c.count_downtime = v),
+    ),
+    key(
         "kvstore.watch.history-time",
         "10m",
         "how long each shard retains its change log so that watches can resume; slightly more may be kept; 0 disables watches",

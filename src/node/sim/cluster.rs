@@ -18,7 +18,7 @@ use super::network::{NodeIndex, SimNetwork, SimTransport};
 use crate::cluster::{ClusterState, JoiningNode, Release, Settings, Weight};
 use crate::error::Result;
 use crate::node::route::ShardRoute;
-use crate::node::{Inbound, LogLimits, Node, NodeOptions, Origin};
+use crate::node::{Downtime, Inbound, LogLimits, Node, NodeOptions, Origin};
 use crate::raft::files::remove_files;
 use crate::raft::log::{LogOptions, LogStore};
 use crate::raft::process::Process;
@@ -169,6 +169,7 @@ pub(crate) struct Cluster {
     start: Instant,
     /// The number of reads so far.
     pub(super) reads: AtomicU64,
+    downtime: Mutex<Downtime>,
     /// Called for each node that starts.
     started: OnceLock<OnStart>,
     /// The cleanup tasks that stop whatever is still running of each crashed node.
@@ -200,6 +201,7 @@ impl Cluster {
             random: Mutex::new(random),
             start,
             reads: AtomicU64::new(0),
+            downtime: Mutex::new(Downtime::Counted),
             started: OnceLock::new(),
             endings: Mutex::default(),
         })
@@ -382,6 +384,11 @@ impl Cluster {
         Arc::clone(&self.members.lock()[node].clock)
     }
 
+    /// Makes the nodes that start from now on ignore their downtime.
+    pub(crate) fn ignore_downtime(&self) {
+        *self.downtime.lock() = Downtime::Ignored;
+    }
+
     pub(crate) fn fs(&self, node: NodeIndex) -> SimFileSystem {
         self.members.lock()[node].fs.clone()
     }
@@ -458,19 +465,23 @@ impl Cluster {
             fs: shared,
         };
         let (crashed, process) = (CancellationToken::new(), Process::default());
-        let node = Node::start(NodeOptions {
-            routes: self.groups().map(ShardRoute::new).collect(),
-            origin: self.origin(index),
-            is_alone: self.present().len() == 1,
-            log: Arc::clone(&log),
-            environment: environment as Arc<dyn Environment>,
-            settings,
-            limits: self.shape.limits,
-            directory: "/node".into(),
-            inbox: "/node/inbox".into(),
-            access: Arc::default(),
-            stopping: crashed.clone(),
-        });
+        let downtime = *self.downtime.lock();
+        let node = Node::start_with(
+            downtime,
+            NodeOptions {
+                routes: self.groups().map(ShardRoute::new).collect(),
+                origin: self.origin(index),
+                is_alone: self.present().len() == 1,
+                log: Arc::clone(&log),
+                environment: environment as Arc<dyn Environment>,
+                settings,
+                limits: self.shape.limits,
+                directory: "/node".into(),
+                inbox: "/node/inbox".into(),
+                access: Arc::default(),
+                stopping: crashed.clone(),
+            },
+        );
         let node = process.run(node).await?;
         if let Some(started) = self.started.get() {
             process.enter(|| started(index, &node));

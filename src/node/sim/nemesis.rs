@@ -194,6 +194,10 @@ impl Nemesis {
 
     pub(crate) fn turn_clock(&mut self, node: NodeIndex) {
         let most = self.appetite.clock_ms;
+        if most > 0 {
+            // Counting downtime relies on a quorum of wall clocks that do not jump during it.
+            self.cluster.ignore_downtime();
+        }
         let offset = self.random.random_range(-most..=most);
         self.cluster.clock(node).turn(offset);
     }

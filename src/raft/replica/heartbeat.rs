@@ -40,6 +40,7 @@ impl Replica {
             // Read the group's replicated clock regularly, so that this replica has a current
             // estimate of the group's time if it becomes leader.
             self.now();
+            self.request_clock_sync();
             let unanswered = {
                 let metrics = raft.metrics();
                 let metrics = metrics.borrow_watched();

@@ -10,6 +10,7 @@
 //! | proposing commands | `writes` |
 //! | linearizable reads | `reads`, `read_rounds`, `quorum`, `batched_reads` |
 //! | leader tracking and leadership transfer | `leadership` |
+//! | agreeing on the group's time after a restart or an election | `clock_sync` |
 //! | heartbeats | `heartbeat` |
 //! | quiescing idle groups | `quiescence` |
 //! | requests from other replicas | `inbound` |
@@ -46,10 +47,11 @@
 //! # Tasks
 //!
 //! In addition to openraft's tasks, each replica has one task that confirms reads, one that sends
-//! heartbeats, and one that ends the no-voting period after a restart. [`Replica::stop`] stops all
-//! of them.
+//! heartbeats, one that synchronizes the clock, and one that ends the no-voting period after a
+//! restart. [`Replica::stop`] stops all of them.
 
 mod batched_reads;
+mod clock_sync;
 mod heartbeat;
 mod inbound;
 mod leadership;
@@ -81,6 +83,8 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 pub(crate) use self::batched_reads::{FollowerRead, confirm_all, confirm_followers};
+use self::clock_sync::ClockSync;
+pub(crate) use self::clock_sync::is_clock_request;
 use self::leadership::LastLeaderContact;
 pub(crate) use self::leadership::Leader;
 pub use self::leadership::Leadership;
@@ -94,7 +98,7 @@ pub(crate) use self::writes::AppendFailure;
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::blocking::blocking;
-use crate::raft::clock::{GroupClock, LeaderClockState, clock_is_due};
+use crate::raft::clock::{LeaderClockState, is_due};
 use crate::raft::guards::Acknowledgements;
 use crate::raft::log::GroupLog;
 use crate::raft::message::{Envelope, Rejection, Reply};
@@ -136,7 +140,7 @@ pub struct Replica {
     announced: Arc<AnnouncedCommit>,
     acknowledgements: Arc<Acknowledgements>,
     copies: Arc<SnapshotTransfers>,
-    clock: GroupClock,
+    clock_sync: ClockSync,
     last_contact: LastLeaderContact,
     sleep: Quiescence,
     /// The voter that most recently confirmed this replica's leadership for a read. The next
@@ -205,7 +209,7 @@ impl Replica {
                     announced: Arc::default(),
                     acknowledgements: Arc::default(),
                     copies: Arc::default(),
-                    clock: GroupClock::default(),
+                    clock_sync: ClockSync::default(),
                     last_contact: LastLeaderContact::new(),
                     sleep: Quiescence::default(),
                     quick_voter: AtomicU64::new(0),
@@ -215,6 +219,9 @@ impl Replica {
                 // Initialize the group's replicated clock from the timestamp of the last applied
                 // entry.
                 replica.now();
+                if replica.sync_clock().await.is_none() {
+                    tracing::warn!(%group, "cannot remove the keys that expired during the downtime yet; will retry");
+                }
                 return Ok(replica);
             }
         }
@@ -257,7 +264,7 @@ impl Replica {
             announced,
             acknowledgements,
             copies,
-            clock: GroupClock::default(),
+            clock_sync: ClockSync::default(),
             last_contact: LastLeaderContact::new(),
             sleep: Quiescence::default(),
             quick_voter: AtomicU64::new(0),
@@ -270,6 +277,7 @@ impl Replica {
         }
         let mut tasks = vec![
             spawn(Arc::clone(&replica).serve_reads()),
+            spawn(Arc::clone(&replica).serve_clock_sync()),
             spawn(Arc::clone(&replica).send_heartbeats(silent)),
         ];
         if !pristine {
@@ -322,23 +330,37 @@ impl Replica {
             return self.settings.clock.now();
         }
         let applied = self.state.with_engine(Reader::clock);
-        let leads = self.with_server(|metrics| {
+        let machine = &self.settings.clock;
+        let leads = self.led_term().map(|term| LeaderClockState { term, wall: machine.now() });
+        self.state.clock().now(machine.steady(), applied, leads)
+    }
+
+    /// Returns the current term if this replica is its leader.
+    fn led_term(&self) -> Option<u64> {
+        self.with_server(|metrics| {
             (metrics.state == ServerState::Leader).then_some(metrics.vote.leader_id.term)
-        });
-        let leads = leads.map(|term| LeaderClockState { term, wall: self.settings.clock.now() });
-        self.clock.now(self.settings.clock.steady(), applied, leads)
+        })
+    }
+
+    /// Returns a lower bound on the time at which the next key expires. The change log's expiry
+    /// index is preferred, because an engine may know only the range of its expiry times.
+    fn next_expiry(&self) -> Option<Timestamp> {
+        let of_engine = self.state.with_engine(|engine| engine.next_expiry())?;
+        let indexed = self.state.history().and_then(|log| log.next_expiry());
+        Some(indexed.unwrap_or(of_engine))
     }
 
     /// Returns true if this replica is the leader and should advance the replicated time that is
     /// used for TTL checks. That is the case if a key may have expired, or if a key has a TTL and
     /// the stored time has not been updated recently.
     pub fn clock_is_due(&self) -> bool {
-        let never_expires = || self.state.with_engine(|engine| engine.next_expiry().is_none());
-        if self.is_quiesced_follower() || self.is_asleep() && never_expires() {
-            return false;
-        }
-        let now = self.now();
-        self.is_leader() && self.state.with_engine(|engine| clock_is_due(engine, now))
+        self.is_leader()
+            && is_due(self.next_expiry(), self.state.with_engine(Reader::clock), self.now())
+    }
+
+    /// Returns how long ago the next key should have expired.
+    pub(crate) fn expiry_lag(&self) -> Duration {
+        self.next_expiry().map_or(Duration::ZERO, |expiry| self.now().saturating_since(expiry))
     }
 
     /// Stops the replica and openraft's tasks, and rejects waiting commands and reads. A standalone

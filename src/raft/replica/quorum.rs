@@ -80,8 +80,14 @@ impl Replica {
 
     /// Captures the leadership state for a quorum to confirm. The `own` parameter identifies an
     /// entry that this replica proposed as leader, and is a lower bound for the read index. Returns
-    /// `None` if this replica is no longer the leader of that entry's term.
+    /// `None` if this replica is no longer the leader of that entry's term, or has not
+    /// synchronized its clock yet.
     fn claim_from(&self, own: LogId) -> Option<LeadershipClaim> {
+        if !self.clock_is_ready(own.leader_id.term) {
+            return None;
+        }
+        // The entries that expired overdue keys may have been applied since `own` was read.
+        let own = self.state.applied().map_or(own, |applied| applied.max(own));
         let announced = self.announced.last().filter(|_| !injected_bugs::is(Bug::ForgottenCommit));
         let committed = announced.map_or(own, |announced| announced.max(own));
         let (vote, membership) = self.with_server(|metrics| {
@@ -205,7 +211,7 @@ impl Replica {
 
 /// Returns true if `agree` is a quorum. In a joint configuration, that needs a majority of both
 /// voter sets.
-fn is_majority(members: &Membership, agree: &BTreeSet<ReplicaId>) -> bool {
+pub(super) fn is_majority(members: &Membership, agree: &BTreeSet<ReplicaId>) -> bool {
     let has_majority =
         |voters: &BTreeSet<ReplicaId>| 2 * voters.intersection(agree).count() > voters.len();
     members.get_joint_config().iter().all(has_majority)

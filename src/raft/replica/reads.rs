@@ -68,7 +68,10 @@ impl Replica {
         let lease = self.settings.election_timeout * 2 / 3;
         let linearizer = raft.get_read_linearizer(LinearizerOption::new(Some(lease), true)).await;
         match linearizer.map(|linearizer| *linearizer.read_log_id().log_id()) {
-            Ok(index) if self.has_lease(index.leader_id, lease) => {
+            Ok(index)
+                if self.has_lease(index.leader_id, lease)
+                    && self.clock_is_ready(index.leader_id.term) =>
+            {
                 self.wait_applied(Some(index)).await
             }
             // The lease has expired or this replica no longer leads, so a quorum has to confirm.
@@ -144,6 +147,7 @@ impl Replica {
                 Some(Leader::Here) if injected_bugs::is(Bug::UnconfirmedRead) => {
                     return Ok(self.state.applied());
                 }
+                Some(Leader::Here) if !self.wait_for_clock().await => self.no_quorum(),
                 Some(Leader::Here) => {
                     if let Some(committed) = self.confirm_by_votes(None).await {
                         return Ok(Some(committed));
@@ -206,7 +210,18 @@ impl Replica {
         }
     }
 
+    /// Waits until this replica can serve a read whose read index is `index`.
     pub(super) async fn wait_applied(&self, index: ReadIndex) -> Result<()> {
+        self.wait_for_entry(index).await?;
+        // With an uncertain clock, a follower would report too long a TTL. The keys and values are
+        // correct either way, so the read continues even if the synchronization fails.
+        if self.state.clock().is_uncertain() && self.next_expiry().is_some() {
+            self.wait_for_clock().await;
+        }
+        Ok(())
+    }
+
+    async fn wait_for_entry(&self, index: ReadIndex) -> Result<()> {
         if index <= self.state.applied() {
             return Ok(());
         }

@@ -26,6 +26,17 @@ impl Replica {
         commands: &[QueuedCommands],
     ) -> impl Future<Output = Result<(Outcomes, EntryTimings), AppendFailure>> + Send + use<> {
         self.wake_leader().await;
+        let is_ready = self.wait_for_clock().await
+            && self.led_term().is_some_and(|term| self.clock_is_ready(term));
+        let proposed = if is_ready { Some(self.propose(commands).await) } else { None };
+        async move { proposed.ok_or(AppendFailure::NotAppended)?.await }
+    }
+
+    /// As [`Self::submit`], for a leader that is awake and has determined the group's time.
+    pub(super) async fn propose(
+        &self,
+        commands: &[QueuedCommands],
+    ) -> impl Future<Output = Result<(Outcomes, EntryTimings), AppendFailure>> + Send + use<> {
         let taken = Instant::now();
         let stamp = self.now();
         let proposal = Proposal::encode(stamp, commands.iter().flat_map(QueuedCommands::commands));

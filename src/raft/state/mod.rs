@@ -74,6 +74,7 @@ pub use self::stored_replicas::{StoredReplica, StoredReplicas};
 pub(crate) use self::version_floor::version_floor;
 use self::views::Views;
 use super::blocking::blocking;
+use super::clock::GroupClock;
 use super::types::{GroupId, LeaderId, LogId, Membership, ReplicaId, StoredMembership};
 pub use crate::compat::raft_state::*;
 use crate::error::{Error, Reason, Result};
@@ -120,6 +121,8 @@ pub struct ReplicaState {
     locked: AtomicBool,
     changes: ChangeTracker,
     views: Views,
+    /// Kept here so that it survives a switch between standalone and replicated mode.
+    clock: GroupClock,
     checks: PendingChecks,
     /// Publishes the next change log sequence number to watchers, or 0 if there is no change log.
     next_change: watch::Sender<u64>,
@@ -165,6 +168,7 @@ impl ReplicaState {
             locked: AtomicBool::new(locked),
             changes: ChangeTracker::default(),
             views: Views::default(),
+            clock: GroupClock::default(),
             checks: PendingChecks::default(),
             next_change: watch::Sender::new(next_change),
             retired: Mutex::default(),
@@ -275,6 +279,11 @@ impl ReplicaState {
     /// Returns the point-in-time views that are retained for snapshot reads.
     pub(crate) const fn views(&self) -> &Views {
         &self.views
+    }
+
+    /// Returns this replica's estimate of the group's time.
+    pub(crate) const fn clock(&self) -> &GroupClock {
+        &self.clock
     }
 
     /// Returns the last applied entry.

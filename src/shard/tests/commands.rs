@@ -319,7 +319,7 @@ fn restart_with_a_wrong_wall_clock_changes_no_ttl() {
 }
 
 #[test]
-fn downtime_does_not_count_towards_a_ttl() {
+fn downtime_is_not_counted_without_a_saved_clock() {
     let mut bench = Bench::new();
     bench.run(put_for("k", "1", 10));
     bench.clock.advance(Duration::from_secs(4));

@@ -38,6 +38,8 @@ pub enum Feature {
     /// Shard splits that carry the source shard's clock (the time used for TTL checks) over to the
     /// new shards.
     SplitClock,
+    /// Requests for a replica's clock reading, with which a shard counts its downtime.
+    ClockSync,
     /// Concurrent snapshots and backups can share one write barrier (a brief pause of a shard's
     /// writes).
     SharedBarriers,
@@ -57,6 +59,7 @@ impl Feature {
             Self::ConsistencyChecks
             | Self::DeterministicDeletes
             | Self::SplitClock
+            | Self::ClockSync
             | Self::ExactCounts
             | Self::SharedBarriers => 3,
         }
@@ -72,6 +75,7 @@ impl Feature {
             Self::Snapshots => "reads with SNAPSHOT",
             Self::ConsistencyChecks => "consistency checks",
             Self::DeterministicDeletes => "multi-key delete commands",
+            Self::ClockSync => "TTLs that count downtime",
             Self::SplitClock => "splits with exact expiry times",
             Self::SharedBarriers => "shared write barriers",
             Self::ExactCounts => "exact key counts",

@@ -1,0 +1,171 @@
+//! Scenarios in which replicas restart while keys have a TTL.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::access;
+use super::cluster::{Cluster, Shape};
+use super::run::simulate;
+use super::scenarios::{GROUP, PATIENCE, SEEDS, shape, wait};
+use crate::command::Change;
+use crate::injected_bugs::{self, Bug};
+use crate::state_machine::record::document_key;
+use crate::storage::StorageEngine;
+
+const HOUR_MS: i64 = 3_600_000;
+const TTL_SECONDS: u32 = 100;
+
+/// A cluster that has stored the key `long` with a TTL of [`TTL_SECONDS`].
+struct Scenario {
+    cluster: Arc<Cluster>,
+    stored: Instant,
+}
+
+impl Scenario {
+    /// Starts the cluster, stores the key, and lets 20 idle seconds pass.
+    async fn start(shape: Shape, seed: u64) -> Self {
+        let cluster = Cluster::new(shape, seed);
+        cluster.start_all().await.expect("empty disks that work");
+        wait("a leader", || cluster.leader(GROUP).is_some()).await;
+        let scenario = Self { cluster, stored: Instant::now() };
+        scenario.write(access::put_for("long", 1, TTL_SECONDS)).await;
+        sleep(Duration::from_secs(20)).await;
+        scenario
+    }
+
+    async fn write(&self, change: Change) {
+        self.cluster.propose(0, GROUP, change, None, PATIENCE).await.expect("a leader");
+    }
+
+    /// Crashes `nodes` for ten seconds. Meanwhile the wall clocks in `jumps` are set.
+    async fn restart(&self, nodes: &[usize], jumps: &[(usize, i64)]) {
+        for &node in nodes {
+            self.cluster.crash(node, false);
+        }
+        sleep(Duration::from_secs(10)).await;
+        for &(node, offset_ms) in jumps {
+            self.cluster.clock(node).turn(offset_ms);
+        }
+        for &node in nodes {
+            self.cluster.start(node).await.expect("a disk that works");
+        }
+    }
+
+    /// Returns the remaining TTL of `key` at the first read that succeeds on `node`.
+    async fn ttl(&self, node: usize, key: &str) -> Option<Duration> {
+        let (row, deadline) = (document_key(key.as_bytes()), Instant::now() + PATIENCE);
+        loop {
+            let expiry =
+                |engine: &dyn StorageEngine| Ok(engine.get(&row)?.and_then(|row| row.expires_at));
+            match self.cluster.get(node, GROUP, PATIENCE, expiry).await {
+                Ok(expiry) => {
+                    let now = self.cluster.running(node).expect("up").replica(GROUP).now();
+                    return Some(expiry?.saturating_since(now));
+                }
+                Err(error) => assert!(Instant::now() < deadline, "{error}"),
+            }
+            sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    /// Returns by how many seconds the key `long` would outlive its TTL, according to `node`.
+    async fn extension(&self, node: usize) -> f64 {
+        let left = self.ttl(node, "long").await.unwrap_or_default();
+        (self.stored.elapsed() + left).as_secs_f64() - f64::from(TTL_SECONDS)
+    }
+
+    async fn assert_on_time(&self) {
+        for node in self.cluster.holders(GROUP) {
+            let extension = self.extension(node).await;
+            assert!((-0.1..1.0).contains(&extension), "node {node}: extended by {extension} s");
+        }
+    }
+}
+
+fn on_each_seed(shape: &Shape, test: impl AsyncFn(&Scenario)) {
+    for seed in 0..SEEDS {
+        println!("seed {seed}, {} nodes", shape.founders);
+        simulate(seed, async || {
+            let scenario = Scenario::start(shape.clone(), seed).await;
+            test(&scenario).await;
+            scenario.cluster.end().await;
+        });
+    }
+}
+
+#[test]
+fn downtime_counts_before_the_first_read() {
+    for founders in [1, 3, 5] {
+        on_each_seed(&Shape { founders, ..shape() }, async |scenario| {
+            scenario.write(access::put_for("short", 1, 3)).await;
+            let reader = scenario.cluster.holders(GROUP)[0];
+            scenario.restart(&scenario.cluster.present(), &[]).await;
+            assert_eq!(scenario.ttl(reader, "short").await, None);
+            scenario.assert_on_time().await;
+        });
+    }
+}
+
+#[test]
+fn rolling_restart_keeps_the_time_without_wall_clocks() {
+    on_each_seed(&shape(), async |scenario| {
+        for node in 0..3 {
+            scenario.restart(&[node], &[(node, HOUR_MS)]).await;
+            scenario.assert_on_time().await;
+        }
+    });
+}
+
+#[test]
+fn surviving_replica_overrules_the_wall_clocks_of_the_majority() {
+    on_each_seed(&shape(), async |scenario| {
+        scenario.restart(&[0, 1], &[(0, HOUR_MS), (1, HOUR_MS)]).await;
+        scenario.assert_on_time().await;
+    });
+}
+
+#[test]
+fn wall_clock_jump_before_the_crash_is_not_downtime() {
+    for founders in [1, 3] {
+        on_each_seed(&Shape { founders, ..shape() }, async |scenario| {
+            let nodes = scenario.cluster.present();
+            for &node in &nodes {
+                scenario.cluster.clock(node).turn(HOUR_MS);
+            }
+            sleep(Duration::from_secs(1)).await;
+            scenario.restart(&nodes, &[]).await;
+            scenario.assert_on_time().await;
+        });
+    }
+}
+
+#[test]
+fn one_fast_and_one_slow_wall_clock_are_outvoted() {
+    on_each_seed(&shape(), async |scenario| {
+        scenario.restart(&[0, 1, 2], &[(0, HOUR_MS), (1, -HOUR_MS)]).await;
+        scenario.assert_on_time().await;
+    });
+}
+
+#[test]
+#[should_panic(expected = "extended by")]
+fn leader_that_trusts_only_its_own_wall_clock_is_detected() {
+    injected_bugs::with(Bug::DowntimeWithoutQuorum, one_fast_and_one_slow_wall_clock_are_outvoted);
+}
+
+#[test]
+fn downtime_is_not_counted_if_disabled_or_below_cluster_version_3() {
+    for version_max in [None, Some(2)] {
+        on_each_seed(&Shape { version_max, ..shape() }, async |scenario| {
+            if version_max.is_none() {
+                scenario.cluster.ignore_downtime();
+            }
+            scenario.write(Change::Tick).await;
+            scenario.restart(&[0, 1, 2], &[]).await;
+            let extension = scenario.extension(0).await;
+            assert!((9.9..15.0).contains(&extension), "extended by {extension} s");
+        });
+    }
+}

@@ -1,0 +1,275 @@
+//! Synchronizes a replica's estimate of the group's time with its peers, so that restarts and
+//! elections do not extend TTLs. `raft/clock.rs` describes the estimates.
+//!
+//! A new leader serves no reads or writes until it has done the following:
+//!
+//! 1. It applies an entry of its own term, and with it the timestamps of all earlier leaders.
+//! 2. If its estimate is uncertain, it requests a [`ClockReading`] from each voter. A voter that is
+//!    certain supplies the time. Otherwise the leader takes the latest time that the guesses of a
+//!    quorum have reached, so a minority of wrong wall clocks cannot expire a key early.
+//! 3. It expires the keys that are due at that time.
+//!
+//! An uncertain follower takes the time from its leader. Below cluster version 3, replicas cannot
+//! exchange readings, so only a group's sole voter counts downtime.
+//!
+//! # Messages
+//!
+//! The request is a `Request::Ask` that is addressed to a replica: the byte [`KIND`], then the
+//! applied timestamp of a new leader, or 0 from a follower. The response has the fields of
+//! [`ClockReading`] in order. All numbers are varints.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use super::quorum::is_majority;
+use super::{Leader, Replica, StandaloneWriter};
+use crate::command::{Change, Command};
+use crate::injected_bugs::{self, Bug};
+use crate::peers::transport::Lane;
+use crate::raft::clock::ClockReading;
+use crate::raft::message::{Reply, Request};
+use crate::raft::queued::{Origin, QueuedCommands};
+use crate::raft::types::{LeaderId, Membership, NodeName, ReplicaId};
+use crate::storage::Reader;
+use crate::ticket::ticket;
+use crate::util::coding::{Cursor, put_varint};
+use crate::util::time::Timestamp;
+
+/// First byte of a request, which distinguishes it from the other protocols over `Request::Ask`.
+const KIND: u8 = 16;
+
+/// Once a quorum has responded, a leader waits this long for each further reading.
+const STRAGGLER_WAIT: Duration = Duration::from_millis(50);
+
+/// Downtime is logged if it is at least this long.
+const LOGGED_MIN: Duration = Duration::from_secs(1);
+
+/// The progress of a replica's clock synchronization.
+#[derive(Default)]
+pub(super) struct ClockSync {
+    /// The last term in which this replica, as leader, completed all three steps.
+    ready_term: AtomicU64,
+    requested: Notify,
+    attempted: Notify,
+}
+
+/// True if the payload of a `Request::Ask` is a request for a clock reading.
+pub(crate) fn is_clock_request(payload: &[u8]) -> bool {
+    payload.first() == Some(&KIND)
+}
+
+impl Replica {
+    /// True if this replica may serve reads and writes as the leader of `term`.
+    pub(super) fn clock_is_ready(&self, term: u64) -> bool {
+        self.clock_sync.ready_term.load(Ordering::Acquire) == term
+            || !self.state.clock().is_recoverable()
+    }
+
+    fn clock_is_synced(&self) -> bool {
+        match self.led_term() {
+            Some(term) => self.clock_is_ready(term),
+            None => !self.state.clock().is_uncertain(),
+        }
+    }
+
+    /// Starts a synchronization in the background if one is needed.
+    pub(super) fn request_clock_sync(&self) {
+        if !self.clock_is_synced() {
+            self.clock_sync.requested.notify_one();
+        }
+    }
+
+    /// Waits for one attempt to synchronize the clock, if one is needed. Returns false if the clock
+    /// is still not synchronized.
+    pub(super) async fn wait_for_clock(&self) -> bool {
+        if self.is_alone() || self.clock_is_synced() {
+            return true;
+        }
+        let attempted = self.clock_sync.attempted.notified();
+        self.clock_sync.requested.notify_one();
+        // Boxed, because every read and write contains this future.
+        let _ = Box::pin(timeout(self.settings.election_timeout, attempted)).await;
+        self.clock_is_synced()
+    }
+
+    /// Makes one attempt for each request, until the replica stops. The next heartbeat interval
+    /// repeats a failed attempt.
+    pub(super) async fn serve_clock_sync(self: Arc<Self>) {
+        loop {
+            self.clock_sync.requested.notified().await;
+            self.sync_clock().await;
+            self.clock_sync.attempted.notify_waiters();
+        }
+    }
+
+    /// Makes one attempt to synchronize the clock. Returns `None` if the attempt fails.
+    pub(super) async fn sync_clock(self: &Arc<Self>) -> Option<()> {
+        if self.clock_is_synced() {
+            return Some(());
+        }
+        match self.leader()? {
+            Leader::Here => self.sync_as_leader(self.leader_term()?).await,
+            Leader::There(leader, node) => self.sync_as_follower(leader, &node).await,
+        }
+    }
+
+    async fn sync_as_follower(&self, leader: ReplicaId, node: &NodeName) -> Option<()> {
+        let (clock, own) = (self.state.clock(), self.read_clock(None));
+        let reading = if clock.peers_can_sync() {
+            let reading = self.request_reading(leader, node, Timestamp::BEGINNING).await;
+            reading.filter(|reading| reading.is_certain && reading.stamp >= own.stamp)?
+        } else {
+            own
+        };
+        clock.set(self.settings.clock.steady(), reading.stamp, reading.time, None);
+        Some(())
+    }
+
+    async fn sync_as_leader(self: &Arc<Self>, leader: LeaderId) -> Option<()> {
+        let still_leads = || (self.leader_term() == Some(leader)).then_some(());
+        while !self.is_alone() {
+            let applied = self.state.applied();
+            if applied.is_some_and(|applied| applied.leader_id == leader) {
+                break;
+            }
+            self.applied_beyond(applied, self.settings.heartbeat_interval).await;
+            still_leads()?;
+        }
+        let stamp = self.state.with_engine(Reader::clock);
+        let (own, mut at) = (self.read_clock(Some(stamp)), self.settings.clock.steady());
+        let mut time = own.time;
+        if !own.is_certain && stamp != Timestamp::BEGINNING {
+            time = self.agree_on_time(own).await?.max(self.now());
+            at = self.settings.clock.steady();
+        }
+        still_leads()?;
+        self.state.clock().set(at, stamp, time, Some(leader.term));
+        while self.next_expiry().is_some_and(|expiry| expiry <= time)
+            && self.state.with_engine(Reader::clock) < time
+        {
+            timeout(self.settings.patience(), self.propose_tick()).await.ok()??;
+            still_leads()?;
+        }
+        self.clock_sync.ready_term.store(leader.term, Ordering::Release);
+        Some(())
+    }
+
+    /// Returns the group's time, given this leader's uncertain reading. Returns `None` if no quorum
+    /// responds.
+    async fn agree_on_time(&self, own: ClockReading) -> Option<Timestamp> {
+        let members = self.with_server(|metrics| Arc::clone(&metrics.membership_config));
+        let (members, clock) = (members.membership(), self.state.clock());
+        let others = self.other_voters(members);
+        if others.is_empty() || injected_bugs::is(Bug::DowntimeWithoutQuorum) {
+            return Some(self.count_downtime(own.time, own.guess));
+        }
+        if !clock.peers_can_sync() {
+            if own.guess.saturating_since(own.time) >= LOGGED_MIN && self.next_expiry().is_some() {
+                tracing::warn!(group = %self.group, "downtime does not count toward TTLs below cluster version 3; run `kvstore cluster upgrade`");
+            }
+            return Some(own.time);
+        }
+        let mut responses = FuturesUnordered::new();
+        for (voter, node) in others {
+            responses
+                .push(async move { (voter, self.request_reading(voter, &node, own.stamp).await) });
+        }
+        let (mut known, mut guesses) = (own.time, BTreeMap::from([(self.id, own.guess)]));
+        let mut wait = self.settings.election_timeout;
+        while let Ok(Some((voter, reading))) = timeout(wait, responses.next()).await {
+            let Some(reading) = reading else { continue };
+            if reading.stamp == own.stamp {
+                if reading.is_certain {
+                    return Some(reading.time);
+                }
+                known = known.max(reading.time);
+            }
+            guesses.insert(voter, reading.guess);
+            if reached_by_quorum(members, &guesses).is_some() {
+                wait = STRAGGLER_WAIT;
+            }
+        }
+        Some(self.count_downtime(known, clock.without_error(reached_by_quorum(members, &guesses)?)))
+    }
+
+    /// Returns the later of the time that is `known` to have passed and the `agreed` time, and logs
+    /// the difference.
+    fn count_downtime(&self, known: Timestamp, agreed: Timestamp) -> Timestamp {
+        let downtime = agreed.saturating_since(known);
+        if downtime >= LOGGED_MIN && self.next_expiry().is_some() {
+            tracing::info!(group = %self.group, seconds = downtime.as_secs(), "counted downtime toward TTLs");
+        }
+        known.max(agreed)
+    }
+
+    /// Commits an entry that only advances the group's clock, ahead of all queued commands.
+    async fn propose_tick(self: &Arc<Self>) -> Option<()> {
+        let (caller, outcome) = ticket();
+        let command = Command { change: Change::Tick, request_id: None };
+        let origin = Origin::Caller { command, caller, maybe_applied: false };
+        // Reserve nothing, because the waiting commands may have used up the budget.
+        let tick = QueuedCommands::new(origin, self.settings.budget.take(0).ok()?);
+        if let Some(writer) = StandaloneWriter::of(self) {
+            writer.commit(tick);
+            return outcome.await.ok().map(drop);
+        }
+        self.wake();
+        self.propose(&[tick]).await.await.ok().map(drop)
+    }
+
+    fn read_clock(&self, fence: Option<Timestamp>) -> ClockReading {
+        // Observe the latest applied timestamp first.
+        self.now();
+        self.state.clock().read(self.settings.clock.steady(), fence)
+    }
+
+    async fn request_reading(
+        &self,
+        replica: ReplicaId,
+        node: &NodeName,
+        fence: Timestamp,
+    ) -> Option<ClockReading> {
+        let mut payload = vec![KIND];
+        put_varint(&mut payload, fence.as_millis());
+        let message = Request::Ask(payload.into()).encode(&self.envelope(replica));
+        let limit = self.settings.election_timeout;
+        let reply = self.settings.transport.call(node, Lane::Control, message, limit).await.ok()?;
+        let Reply::Told(response) = Reply::decode(&reply)? else { return None };
+        let mut cursor = Cursor::new(&response);
+        let mut next = || cursor.varint().map(Timestamp::from_millis);
+        let (stamp, time, guess) = (next()?, next()?, next()?);
+        Some(ClockReading { stamp, time, guess, is_certain: cursor.varint()? == 1 })
+    }
+
+    /// Responds to a request for a clock reading. Returns `None` if the request is malformed.
+    pub(crate) fn respond_with_clock(&self, payload: &[u8]) -> Option<Bytes> {
+        let fence = Timestamp::from_millis(Cursor::new(payload.get(1..)?).varint()?);
+        let reading = self.read_clock((fence != Timestamp::BEGINNING).then_some(fence));
+        let mut response = Vec::new();
+        for time in [reading.stamp, reading.time, reading.guess] {
+            put_varint(&mut response, time.as_millis());
+        }
+        put_varint(&mut response, reading.is_certain.into());
+        Some(response.into())
+    }
+}
+
+/// Returns the latest time that the `guesses` of a quorum have all reached.
+fn reached_by_quorum(
+    members: &Membership,
+    guesses: &BTreeMap<ReplicaId, Timestamp>,
+) -> Option<Timestamp> {
+    let has_quorum = |time: &Timestamp| {
+        let reached = guesses.iter().filter(|(_, guess)| *guess >= time);
+        is_majority(members, &reached.map(|(voter, _)| *voter).collect())
+    };
+    guesses.values().copied().filter(has_quorum).max()
+}
