@@ -19,7 +19,7 @@ async fn ttl_of(node: &Program, key: &str) -> u32 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_that_expired_during_a_stop_are_gone_at_the_first_read() {
-    for signal in ["TERM", "KILL"] {
+    for signal in ["-TERM", "-KILL"] {
         let directory = tempfile::tempdir().expect("a directory");
         let node = Program::start(directory.path(), &[]);
         let (mut client, started) = (node.client().await, Instant::now());
@@ -55,7 +55,7 @@ async fn ttl_pauses_but_does_not_grow_if_downtime_is_ignored() {
     let started = Instant::now();
     node.client().await.put(put_for("k", 1_000)).await.expect("stored");
     eventually("the ttl counts down", || async { ttl_of(&node, "k").await <= 998 }).await;
-    node.signal("TERM");
+    node.signal("-TERM");
     node.wait();
     sleep(Duration::from_secs(3)).await;
 
