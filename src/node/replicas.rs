@@ -178,6 +178,7 @@ impl Node {
                 route.set_replicas(voters.cloned().unwrap_or_default());
             }
             route.barrier().set_mixed(!state.allows(Feature::SharedBarriers));
+            route.set_token_checksums(state.allows(Feature::TokenChecksums));
             let (held, wanted) = (self.table.lock().replica(id), state.replica_on(shard, own));
             match (held, wanted) {
                 (Some(held), wanted) if wanted != Some(held) => unwanted.push((id, held)),

@@ -32,7 +32,7 @@ use super::reads::{SHORT_MAX, blocking};
 use super::remote::{Decisions, ReadRequest, ReadResponse, ReadResult, RemoteRead, Step};
 use super::shard_map::ShardMap;
 use super::typed_read::Read;
-use super::watch::{Filter, token_before};
+use super::watch::{Filter, Position, token_before};
 use crate::cluster::NodeName;
 use crate::command::{Operation, OperationResult, Txn, TxnId, TxnOutcome};
 use crate::error::{Error, Kind, Reason, Result};
@@ -84,8 +84,8 @@ pub struct Snapshot {
     /// The snapshot id.
     pub id: Uuid,
     slices: ShardMap,
-    /// Each shard's next change log sequence number, or 0 if it has no complete change log.
-    next_changes: Vec<u64>,
+    /// The end of each shard's change log. Empty if some shard has no complete change log.
+    positions: Vec<Position>,
 }
 
 /// Releases a snapshot's views if taking the snapshot fails or is cancelled before the caller
@@ -148,9 +148,16 @@ impl Router {
             self.snapshots.has_failed.store(is_unavailable, Ordering::Relaxed);
             let error = match taken {
                 Ok(taken) if taken.len() == slices.count as usize => {
-                    let next_changes = taken.into_values().map(|taken| taken.next_change).collect();
-                    unclaimed.id.take();
-                    return Ok(Snapshot { id, slices, next_changes });
+                    let has_logs = taken.values().all(|view| view.next_change > 0);
+                    let ends = taken.into_iter().map(|(shard, view)| (shard, view.next_change));
+                    let ends = if has_logs { ends.collect() } else { Vec::new() };
+                    match self.end_positions(slices, ends, deadline).await {
+                        Ok(positions) => {
+                            unclaimed.id.take();
+                            return Ok(Snapshot { id, slices, positions });
+                        }
+                        Err(error) => error,
+                    }
                 }
                 Ok(_) => Error::new(
                     Reason::NotServing,
@@ -551,10 +558,10 @@ impl Snapshot {
     ///
     /// NOT_SERVING before this node has joined its cluster.
     pub fn watch_token(&self, router: &Router, filter: &Filter) -> Result<Option<String>> {
-        if self.next_changes.contains(&0) {
+        if self.positions.is_empty() {
             return Ok(None);
         }
-        token_before(router, filter, self.slices, self.next_changes.clone()).map(Some)
+        token_before(router, filter, self.slices, self.positions.clone()).map(Some)
     }
 }
 

@@ -97,7 +97,8 @@ impl Shard {
 }
 
 /// Returns the sequence number of the oldest change to retain, or `None` if the change log does not
-/// need trimming yet.
+/// need trimming yet. The newest change outside the limits is retained too, because a resume token
+/// is verified against the change that precedes its position (`router/watch/position.rs`).
 fn cut(
     engine: &dyn StorageEngine,
     marks: &ChangeLogBounds,
@@ -110,10 +111,11 @@ fn cut(
     };
     let (time, bytes) = (limits.time, limits.bytes);
     let loose = (before(time + time / SLACK), bytes + bytes / u64::from(SLACK));
-    if marks.first == marks.next || marks.keeps(engine, marks.first, loose.0, loose.1)? {
+    let second = marks.first + 1;
+    if second >= marks.next || marks.keeps(engine, second, loose.0, loose.1)? {
         return Ok(None);
     }
-    marks.cut(engine, before(time), bytes).map(Some)
+    marks.cut(engine, before(time), bytes).map(|within| Some(within - 1))
 }
 
 /// Scans the engine from the row key `start`. Returns the keys that have a TTL, and the row key at

@@ -63,7 +63,7 @@ pub enum Reason {
     InvalidLimit,
     /// A page token that was not issued for this query.
     InvalidPageToken,
-    /// A watch token that is malformed, or belongs to another cluster or to other keys.
+    /// A watch token that is malformed, or belongs to a watch of other keys.
     InvalidToken,
     /// The changes after a watch token are no longer retained.
     TokenExpired,
@@ -220,7 +220,7 @@ impl Reason {
             Self::InvalidLimit => "A page limit is zero.",
             Self::InvalidPageToken => "A page token was not issued for this query.",
             Self::InvalidToken => {
-                "A watch token is malformed, or belongs to another cluster or to other keys."
+                "A watch token is malformed, or belongs to a watch of other keys."
             }
             Self::TokenExpired => "The changes after a watch token are no longer retained.",
             Self::SnapshotGone => "The snapshot of a page token has expired or was lost.",

@@ -75,6 +75,7 @@ pub struct ShardRoute {
     /// True once the shard was split.
     was_split: AtomicBool,
     barrier: SharedBarrier,
+    token_checksums: AtomicBool,
 }
 
 /// The parts of a route that exist once the node has joined its cluster.
@@ -108,6 +109,7 @@ impl ShardRoute {
             damage: ArcSwapOption::empty(),
             was_split: AtomicBool::new(false),
             barrier: SharedBarrier::default(),
+            token_checksums: AtomicBool::new(false),
         })
     }
 
@@ -172,6 +174,15 @@ impl ShardRoute {
     /// The write barrier that the shard's snapshots and backups share.
     pub(crate) const fn barrier(&self) -> &SharedBarrier {
         &self.barrier
+    }
+
+    /// True if every node of the cluster can read watch tokens with checksums.
+    pub(crate) fn allows_token_checksums(&self) -> bool {
+        self.token_checksums.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_token_checksums(&self, is_allowed: bool) {
+        self.token_checksums.store(is_allowed, Ordering::Relaxed);
     }
 
     /// The node's committers: the threads that commit the writes of standalone groups.

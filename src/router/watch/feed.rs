@@ -11,6 +11,7 @@
 //! reconnect to another node.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -22,6 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::READ_WITHIN;
 use super::index::Index;
+use super::position::{Lookups, Position, checksum};
 use crate::budget::Account;
 use crate::error::{Error, Reason, Result};
 use crate::router::gather::GatherResult;
@@ -60,6 +62,7 @@ pub(in crate::router) struct Hub {
     turns: Semaphore,
     /// The size limit in bytes for the buffers of recent changes of all shards together.
     cache_bytes: AtomicUsize,
+    pub(super) lookups: Lookups,
 }
 
 /// The newest changes of a shard.
@@ -74,6 +77,8 @@ pub(super) struct Feed {
 struct RecentChanges {
     /// The sequence number of the first buffered change.
     first: u64,
+    /// The checksum of the change before `first`, if known.
+    preceding: Option<NonZeroU32>,
     changes: VecDeque<Arc<Change>>,
     bytes: usize,
     bytes_max: usize,
@@ -85,6 +90,7 @@ pub(super) struct Change {
     /// again.
     pub(super) events: Vec<Event>,
     pub(super) bytes: usize,
+    pub(super) checksum: NonZeroU32,
 }
 
 impl Default for Hub {
@@ -94,6 +100,7 @@ impl Default for Hub {
             index: RwLock::default(),
             turns: Semaphore::new(READERS_MAX),
             cache_bytes: AtomicUsize::new(RECENT_BYTES),
+            lookups: Lookups::default(),
         }
     }
 }
@@ -104,14 +111,19 @@ impl Hub {
         self.cache_bytes.store(scale(RECENT_BYTES), Ordering::Relaxed);
     }
 
-    /// Returns the feed that tails the change log of `shard`, starting the feed if needed. `next`
-    /// is the shard's next sequence number, which a quorum has just confirmed.
+    /// Returns the feed of `shard`, if the shard has watchers on this node.
+    pub(super) fn running_feed(&self, shard: ShardId) -> Option<Arc<Feed>> {
+        self.feeds.lock().get(&shard).and_then(Weak::upgrade)
+    }
+
+    /// Returns the feed that tails the change log of `shard`, starting the feed if needed. `end` is
+    /// the end of the change log, which a quorum has just confirmed.
     pub(super) fn feed(
         &self,
         router: &Router,
         slices: ShardMap,
         shard: ShardId,
-        next: u64,
+        end: Position,
     ) -> Arc<Feed> {
         let mut feeds = self.feeds.lock();
         if let Some(feed) = feeds.get(&shard).and_then(Weak::upgrade) {
@@ -120,7 +132,7 @@ impl Hub {
         }
         let bytes_max = (self.cache_bytes.load(Ordering::Relaxed) / slices.count.max(1) as usize)
             .max(FEED_BYTES_MIN);
-        let feed = Arc::new(Feed::new(next, bytes_max));
+        let feed = Arc::new(Feed::new(end, bytes_max));
         feeds.retain(|_, feed| feed.strong_count() > 0);
         feeds.insert(shard, Arc::downgrade(&feed));
         tokio::spawn(follow(router.charging(None), slices, shard, Arc::downgrade(&feed)));
@@ -166,8 +178,10 @@ async fn follow(router: Router, slices: ShardMap, shard: ShardId, feed: Weak<Fee
 }
 
 impl Feed {
-    fn new(next: u64, bytes_max: usize) -> Self {
-        let recent = RecentChanges { first: next, changes: VecDeque::new(), bytes: 0, bytes_max };
+    fn new(end: Position, bytes_max: usize) -> Self {
+        let Position { next, checksum: preceding } = end;
+        let recent =
+            RecentChanges { first: next, preceding, changes: VecDeque::new(), bytes: 0, bytes_max };
         Self { recent: RwLock::new(recent), told: AtomicU64::new(next), failure: Mutex::default() }
     }
 
@@ -184,6 +198,16 @@ impl Feed {
     /// The sequence number of the next change.
     pub(super) fn next(&self) -> u64 {
         self.recent.read().next()
+    }
+
+    /// Returns the position before change `next`, if the buffer has the preceding checksum.
+    pub(super) fn position(&self, next: u64) -> Option<Position> {
+        let recent = self.recent.read();
+        let checksum = match usize::try_from(next.checked_sub(recent.first)?).ok()? {
+            0 => recent.preceding?,
+            offset => recent.changes.get(offset - 1)?.checksum,
+        };
+        Some(Position { next, checksum: Some(checksum) })
     }
 
     /// Returns the changes starting at `from`. Returns `None` if that change is older than the
@@ -214,6 +238,7 @@ impl Feed {
         {
             recent.bytes -= oldest.bytes;
             recent.first += 1;
+            recent.preceding = Some(oldest.checksum);
         }
         added
     }
@@ -222,7 +247,7 @@ impl Feed {
     fn restart(&self, next: u64) {
         let mut recent = self.recent.write();
         recent.changes.clear();
-        (recent.first, recent.bytes) = (next, 0);
+        (recent.first, recent.preceding, recent.bytes) = (next, None, 0);
     }
 }
 
@@ -239,7 +264,7 @@ pub(super) fn decode(changes: &Changes) -> Vec<Change> {
             tracing::error!("corrupt change log record; watchers must read their keys again");
             Vec::new()
         });
-        Change { events, bytes: row.len() }
+        Change { events, bytes: row.len(), checksum: checksum(row) }
     };
     changes.rows.iter().map(decode).collect()
 }
@@ -323,14 +348,17 @@ mod tests {
 
     #[test]
     fn feed_keeps_the_newest_changes_within_its_bytes() {
-        let feed = Feed::new(5, 300);
+        let feed = Feed::new(Position { next: 5, checksum: None }, 300);
         let count = |from| feed.read(from, 250).map(|changes| changes.len());
         assert_eq!((count(4), count(5), count(9)), (None, Some(0), Some(0)));
         feed.add(&changes(5, 2));
         assert_eq!((count(5), count(6), count(7)), (Some(2), Some(1), Some(0)));
         feed.add(&changes(7, 2));
         assert_eq!((feed.next(), count(5), count(6)), (9, None, Some(3)));
+        let known = [5, 6, 9, 10].map(|next| feed.position(next).is_some());
+        assert_eq!(known, [false, true, true, false]);
         feed.restart(20);
+        assert_eq!(feed.position(20), None);
         assert_eq!((feed.next(), count(9), count(20)), (20, None, Some(0)));
     }
 }

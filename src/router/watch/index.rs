@@ -208,7 +208,11 @@ mod tests {
     fn change(keys: &[&str]) -> Arc<Change> {
         let event =
             |text: &&str| Event { key: key(text), version: Version(1), kind: EventKind::Deleted };
-        Arc::new(Change { events: keys.iter().map(event).collect(), bytes: 1 })
+        Arc::new(Change {
+            events: keys.iter().map(event).collect(),
+            bytes: 1,
+            checksum: std::num::NonZeroU32::MIN,
+        })
     }
 
     /// Removes and returns each watcher's pending notification, which is the sequence number from

@@ -6,6 +6,7 @@
 //! | recent changes, fetched once for all watchers on a node | `feed` |
 //! | the watched keys | `filter` |
 //! | which watchers a change wakes | `index` |
+//! | positions in a change log, and rollback detection | `position` |
 //! | resume tokens | `token` |
 //!
 //! # Rules
@@ -19,11 +20,13 @@
 //! * The initial state is scanned page by page while writes continue, so changes that the scan
 //!   already reflects may be delivered again. The state is complete at the next token.
 //! * If the needed changes are no longer retained, the watcher sends a reset, which makes the
-//!   client discard its state, and then rescans. This also happens after a split or a restore.
+//!   client discard its state, and then rescans. This also happens after a split, a restore or a
+//!   rollback of the data.
 
 mod feed;
 mod filter;
 mod index;
+mod position;
 mod token;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -31,14 +34,15 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::select;
+use futures::future::{select, try_join_all};
 use tokio::time::{Instant, Sleep, sleep};
 
 pub(super) use self::feed::Hub;
 use self::feed::{Change, Feed, decode};
 pub use self::filter::Filter;
 use self::index::Registration;
-use self::token::Token;
+pub(super) use self::position::Position;
+use self::token::{Format, Token};
 use super::merge::{Item, Page};
 use super::query::{PageLimits, Query};
 use super::remote::ShardChanges;
@@ -109,6 +113,9 @@ pub struct Watcher {
     timer: Pin<Box<Sleep>>,
     /// The client's memory budget account, which must have enough free memory for each message.
     account: Option<Arc<Account>>,
+    /// True while the cursors may have passed changes that no returned message contains. It stays
+    /// true if [`Self::next`] is cancelled during a read.
+    is_reading: bool,
 }
 
 /// A watcher's position in one shard's change log.
@@ -122,6 +129,11 @@ struct Cursor {
     /// No resume token is issued until the cursor reaches this sequence number, because the initial
     /// scan ran concurrently with earlier changes and may reflect only some of them.
     token_safe_from: u64,
+    /// The end of the change log when the watch started.
+    initial_end: u64,
+    /// The position for resume tokens. It can be before `next`, but no change between the two
+    /// matches the filter.
+    resume_at: Position,
     feed: Arc<Feed>,
 }
 
@@ -139,10 +151,7 @@ impl Router {
         deadline: Instant,
     ) -> Result<Watcher> {
         let token = match start {
-            Start::Token(text) => {
-                let cluster = self.shards()[0].route().cluster()?;
-                Some(Token::decode(text, cluster, filter.fingerprint())?)
-            }
+            Start::Token(text) => Some(Token::decode(text, filter.fingerprint())?),
             Start::Now | Start::State => None,
         };
         let mut watcher = Watcher {
@@ -156,12 +165,11 @@ impl Router {
             token_due: Instant::now(),
             timer: Box::pin(sleep(TOKEN_EVERY)),
             account: self.account.clone(),
+            is_reading: false,
         };
         watcher.seek_to_end(self, deadline).await?;
         if let Some(token) = token {
-            watcher.seek_to_token(&token);
-            // Delay the first resume token, because the client already has one.
-            watcher.token_due += TOKEN_EVERY;
+            watcher.seek_to_token(self, token, deadline).await?;
         } else if start == Start::State {
             watcher.begin_state();
         }
@@ -200,23 +208,36 @@ impl Watcher {
                 let deadline = until.unwrap_or_else(|| Instant::now() + READ_WITHIN);
                 drop(account.reserve(MESSAGE_BYTES, deadline).await?);
             }
+            self.is_reading = true;
             let Some(events) = self.read_changes(router).await? else {
                 return Box::pin(self.reset(router)).await;
             };
+            self.is_reading = false;
             let now = Instant::now();
-            let is_due = now >= self.token_due || until.is_some_and(|until| now >= until);
-            if !events.is_empty() || (is_due && self.can_issue_token()) {
+            let is_over = until.is_some_and(|until| now >= until);
+            let is_due = is_over || now >= self.token_due;
+            if !events.is_empty()
+                || (is_due && self.can_issue_token() && (is_over || self.has_caught_up()))
+            {
                 let token = if self.can_issue_token() { Some(self.token(router)?) } else { None };
                 return Ok(Message { events, token, ..Message::default() });
             }
             let due = until.map_or(self.token_due, |until| until.min(self.token_due));
-            // If a resume token is due but cannot be issued yet, poll until the changes made during
-            // the initial scan have been read.
+            // If a resume token is due but cannot be issued yet, poll until the changes made before
+            // the watch started or during the initial scan have been read.
             let due = if is_due { now + BEGIN_POLL } else { due };
             // Wake up to send a token even if nothing changes.
             self.timer.as_mut().reset(due);
             select(pin!(self.listed.news.wait()), self.timer.as_mut()).await;
         }
+    }
+
+    /// Returns a token for the current position without waiting, if it is safe to resume there.
+    pub(crate) fn current_token(&mut self, router: &Router) -> Option<String> {
+        if self.is_reading || !self.can_issue_token() {
+            return None;
+        }
+        self.token(router).ok()
     }
 
     /// Moves each cursor to the end of its shard's change log. Waits for shards whose change log
@@ -230,13 +251,24 @@ impl Watcher {
                 let keys = self.filter.keys.iter().map(|key| slices.shard_of(key.as_bytes()));
                 keys.collect::<BTreeSet<_>>().into_iter().collect()
             };
-            match router.next_changes(slices, &shards, deadline).await {
-                Ok(next) if !next.contains(&0) => {
-                    let stand = |(shard, next): (ShardId, u64)| {
-                        let feed = router.hub.feed(router, slices, shard, next);
-                        Cursor { shard, next, is_unread: true, token_safe_from: next, feed }
+            let ends = async {
+                let next = router.next_changes(slices, &shards, deadline).await?;
+                let ends = shards.iter().copied().zip(next).collect();
+                router.end_positions(slices, ends, deadline).await
+            };
+            let ends = ends.await;
+            match ends {
+                Ok(ends) if !ends.contains(&Position::INVALID) => {
+                    let cursor = |(shard, end): (ShardId, Position)| Cursor {
+                        shard,
+                        next: end.next,
+                        is_unread: true,
+                        token_safe_from: end.next,
+                        initial_end: end.next,
+                        resume_at: end,
+                        feed: router.hub.feed(router, slices, shard, end),
                     };
-                    self.cursors = shards.into_iter().zip(next).map(stand).collect();
+                    self.cursors = shards.into_iter().zip(ends).map(cursor).collect();
                     self.slices = slices;
                     return Ok(());
                 }
@@ -252,15 +284,28 @@ impl Watcher {
 
     /// Moves the cursors back to the positions in the resume token. If a position is invalid, the
     /// next message makes the client discard its state, and a new scan follows.
-    fn seek_to_token(&mut self, token: &Token) {
-        let fits = token.slices == self.slices && token.next.len() == self.cursors.len();
-        for (position, stand) in self.cursors.iter_mut().enumerate() {
-            // Fall back to sequence number 0, which forces a reset. A position past the end of the
-            // change log is invalid, because it must come from a different log.
-            let next = token.next.get(position).copied().filter(|next| fits && *next <= stand.next);
-            stand.next = next.unwrap_or(0);
-            stand.token_safe_from = 0;
+    async fn seek_to_token(
+        &mut self,
+        router: &Router,
+        token: Token,
+        deadline: Instant,
+    ) -> Result<()> {
+        // A different cluster id is not an error, because a restored cluster has a new id.
+        let fits = token.cluster == router.shards()[0].route().cluster()?
+            && token.slices == self.slices
+            && token.positions.len() == self.cursors.len();
+        let mut verified: Option<Vec<Position>> = None;
+        if fits {
+            let checks = self.cursors.iter().zip(token.positions).map(|(cursor, claimed)| {
+                router.verify_position(token.slices, (cursor.shard, cursor.next), claimed, deadline)
+            });
+            verified = try_join_all(checks).await?.into_iter().collect();
         }
+        let positions = verified.unwrap_or_else(|| vec![Position::INVALID; self.cursors.len()]);
+        for (cursor, position) in self.cursors.iter_mut().zip(positions) {
+            (cursor.next, cursor.resume_at, cursor.token_safe_from) = (position.next, position, 0);
+        }
+        Ok(())
     }
 
     fn begin_state(&mut self) {
@@ -355,6 +400,8 @@ impl Watcher {
                         return Ok(None);
                     }
                     stand.next += 1;
+                    stand.resume_at =
+                        Position { next: stand.next, checksum: Some(change.checksum) };
                     let wanted =
                         change.events.iter().filter(|event| self.filter.contains(&event.key));
                     let before = events.len();
@@ -376,25 +423,43 @@ impl Watcher {
             && self.cursors.iter().all(|stand| stand.next >= stand.token_safe_from)
     }
 
+    /// True if all changes from before the start of the watch were delivered. A resumed watch delays
+    /// its first empty message until then, because clients take that message to mean "up to date".
+    fn has_caught_up(&self) -> bool {
+        self.cursors.iter().all(|cursor| cursor.next >= cursor.initial_end)
+    }
+
     fn token(&mut self, router: &Router) -> Result<String> {
         self.token_due = Instant::now() + TOKEN_EVERY;
-        let next = self.cursors.iter().map(|stand| stand.next).collect();
-        token_before(router, &self.filter, self.slices, next)
+        let positions = self.cursors.iter_mut().map(Cursor::resume_position).collect();
+        token_before(router, &self.filter, self.slices, positions)
     }
 }
 
-/// Returns the token that resumes at the sequence numbers `next`, one per watched shard.
+/// Returns the token that resumes at `positions`, one per watched shard.
 pub(super) fn token_before(
     router: &Router,
     filter: &Filter,
     slices: ShardMap,
-    next: Vec<u64>,
+    positions: Vec<Position>,
 ) -> Result<String> {
-    let (cluster, fingerprint) = (router.shards()[0].route().cluster()?, filter.fingerprint());
-    Ok(Token { cluster, fingerprint, slices, next }.encode())
+    let route = router.shards()[0].route();
+    let format = if route.allows_token_checksums() { Format::WithChecksums } else { Format::Plain };
+    let (cluster, fingerprint) = (route.cluster()?, filter.fingerprint());
+    Ok(Token { format, cluster, fingerprint, slices, positions }.encode())
 }
 
 impl Cursor {
+    /// Advances `resume_at` past the skipped changes if the feed has the checksum, and returns it.
+    fn resume_position(&mut self) -> Position {
+        if self.resume_at.next != self.next
+            && let Some(position) = self.feed.position(self.next)
+        {
+            self.resume_at = position;
+        }
+        self.resume_at
+    }
+
     /// Returns the next changes, at least one if any exist, or `None` if they are not retained.
     async fn read(
         &self,

@@ -3,61 +3,77 @@
 //!
 //! | bytes | contents |
 //! |---|---|
-//! | 0 | version, `1` |
+//! | 0 | format, `1` or `2` |
 //! | 1..17 | cluster id |
 //! | 17..25 | fingerprint of the filter |
 //! | varints | the shard map: first shard and shard count |
 //! | varints | number of watched shards, then each one's next sequence number |
+//! | 4 per shard | format 2 only: the checksum of each position (`position.rs`), or 0 if unknown |
 //! | last 4 | CRC-32C of the preceding bytes |
 //!
-//! Clients see the token as base64url text.
+//! Clients see the token as base64url text. Release 0.2.0 reads only format 1, so nodes issue that
+//! format until the cluster version allows format 2.
+
+use std::num::NonZeroU32;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use uuid::Uuid;
 
+use super::position::Position;
 use crate::error::{Error, Reason, Result};
 use crate::router::shard_map::ShardMap;
 use crate::util::coding::{Cursor, put_varint};
 
-const VERSION: u8 = 1;
+/// The first byte of a token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Format {
+    Plain = 1,
+    WithChecksums = 2,
+}
 
 /// Maximum token length. Longer input is rejected without decoding.
-const TEXT_MAX: usize = 64 << 10;
+const TEXT_MAX: usize = 128 << 10;
 
 /// A decoded resume token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Token {
+    pub(super) format: Format,
     pub(super) cluster: Uuid,
     pub(super) fingerprint: u64,
     pub(super) slices: ShardMap,
-    /// The next sequence number of each watched shard, in shard order.
-    pub(super) next: Vec<u64>,
+    /// The position in each watched shard, in shard order.
+    pub(super) positions: Vec<Position>,
 }
 
 impl Token {
     pub(super) fn encode(&self) -> String {
-        let mut bytes = Vec::with_capacity(40 + 4 * self.next.len());
-        bytes.push(VERSION);
+        let mut bytes = Vec::with_capacity(40 + 8 * self.positions.len());
+        bytes.push(self.format as u8);
         bytes.extend_from_slice(self.cluster.as_bytes());
         bytes.extend_from_slice(&self.fingerprint.to_le_bytes());
         put_varint(&mut bytes, self.slices.first.into());
         put_varint(&mut bytes, self.slices.count.into());
-        put_varint(&mut bytes, self.next.len() as u64);
-        for next in &self.next {
-            put_varint(&mut bytes, *next);
+        put_varint(&mut bytes, self.positions.len() as u64);
+        for position in &self.positions {
+            put_varint(&mut bytes, position.next);
+        }
+        if self.format == Format::WithChecksums {
+            for position in &self.positions {
+                bytes.extend(position.checksum.map_or(0, NonZeroU32::get).to_le_bytes());
+            }
         }
         let check = crc32c::crc32c(&bytes);
         bytes.extend_from_slice(&check.to_le_bytes());
         URL_SAFE_NO_PAD.encode(bytes)
     }
 
-    /// Decodes a token, and checks that it belongs to `cluster` and the filter `fingerprint`.
+    /// Decodes a token, and checks that it belongs to the filter `fingerprint`.
     ///
     /// # Errors
     ///
     /// INVALID_TOKEN, with the cause in the message.
-    pub(super) fn decode(text: &str, cluster: Uuid, fingerprint: u64) -> Result<Self> {
+    pub(super) fn decode(text: &str, fingerprint: u64) -> Result<Self> {
         let invalid = |why: &str| {
             let message = format!("the token {why}; pass a token from an earlier watch unchanged");
             Error::new(Reason::InvalidToken, message)
@@ -71,59 +87,93 @@ impl Token {
         else {
             return Err(invalid("is malformed"));
         };
-        if body.first() != Some(&VERSION) {
-            return Err(invalid("has a version that this node does not support"));
-        }
-        let token = Self::read(&body[1..]).ok_or_else(|| invalid("is malformed"))?;
-        if token.cluster != cluster {
-            return Err(invalid("belongs to another cluster"));
-        }
+        let format = match body.first() {
+            Some(1) => Format::Plain,
+            Some(2) => Format::WithChecksums,
+            _ => return Err(invalid("has a version that this node does not support")),
+        };
+        let token = Self::read(format, &body[1..]).ok_or_else(|| invalid("is malformed"))?;
         if token.fingerprint != fingerprint {
             return Err(invalid("belongs to a watch of other keys"));
         }
         Ok(token)
     }
 
-    fn read(bytes: &[u8]) -> Option<Self> {
+    fn read(format: Format, bytes: &[u8]) -> Option<Self> {
         let mut cursor = Cursor::new(bytes);
         let cluster = Uuid::from_slice(cursor.bytes(16)?).ok()?;
         let fingerprint = cursor.u64()?;
         let mut number = || u32::try_from(cursor.varint()?).ok();
         let slices = ShardMap { first: number()?, count: number()? };
-        let mut next = Vec::new();
+        let mut positions = Vec::new();
         for _ in 0..cursor.varint()? {
-            next.push(cursor.varint()?);
+            positions.push(Position { next: cursor.varint()?, checksum: None });
         }
-        cursor.is_empty().then_some(Self { cluster, fingerprint, slices, next })
+        if format == Format::WithChecksums {
+            for position in &mut positions {
+                position.checksum = NonZeroU32::new(cursor.u32()?);
+            }
+        }
+        cursor.is_empty().then_some(Self { format, cluster, fingerprint, slices, positions })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
     use super::*;
+
+    fn token(format: Format, positions: &[(u64, u32)]) -> Token {
+        let position =
+            |&(next, checksum): &(u64, u32)| Position { next, checksum: NonZeroU32::new(checksum) };
+        let positions = positions.iter().map(position).collect();
+        let slices = ShardMap { first: 0, count: 2 };
+        Token { format, cluster: Uuid::from_u128(7), fingerprint: 8, slices, positions }
+    }
+
+    fn sealed(body: &[u8]) -> String {
+        URL_SAFE_NO_PAD.encode([body, &crc32c::crc32c(body).to_le_bytes()].concat())
+    }
+
+    #[test]
+    fn both_formats_keep_their_bytes() {
+        let fields =
+            [&7u128.to_be_bytes()[..], &8u64.to_le_bytes(), &[0, 2, 2, 1, 0xac, 2]].concat();
+        let plain = sealed(&[&[1], &fields[..]].concat());
+        assert_eq!(token(Format::Plain, &[(1, 0), (300, 9)]).encode(), plain);
+        assert_eq!(Token::decode(&plain, 8).ok(), Some(token(Format::Plain, &[(1, 0), (300, 0)])));
+        let checked = sealed(&[&[2], &fields[..], &[0, 0, 0, 0, 9, 0, 0, 0]].concat());
+        assert_eq!(token(Format::WithChecksums, &[(1, 0), (300, 9)]).encode(), checked);
+    }
 
     #[test]
     fn invalid_tokens_are_rejected_with_the_cause() {
-        let cluster = Uuid::from_u128(7);
-        let slices = ShardMap { first: 0, count: 3 };
-        let token = Token { cluster, fingerprint: 8, slices, next: vec![1, 300, 1 << 40] };
-        let text = token.encode();
-        assert_eq!(Token::decode(&text, cluster, 8).expect("its own"), token);
-        let why = |text: &str, cluster, fingerprint| {
-            let error = Token::decode(text, cluster, fingerprint).expect_err("is refused");
+        let text = token(Format::WithChecksums, &[(1, 0), (1 << 40, 5)]).encode();
+        let why = |text: &str, fingerprint| {
+            let error = Token::decode(text, fingerprint).expect_err("is rejected");
             assert_eq!(error.reason(), Reason::InvalidToken);
             error.message().to_owned()
         };
-        assert!(why(&text, Uuid::nil(), 8).contains("another cluster"));
-        assert!(why(&text, cluster, 9).contains("other keys"));
-        let mut newer = URL_SAFE_NO_PAD.decode(&text).expect("own encoding");
-        newer.truncate(newer.len() - 4);
-        newer[0] = VERSION + 1;
-        let check = crc32c::crc32c(&newer).to_le_bytes();
-        newer.extend_from_slice(&check);
-        assert!(why(&URL_SAFE_NO_PAD.encode(newer), cluster, 8).contains("version"));
+        assert!(why(&text, 9).contains("other keys"));
+        assert!(why(&sealed(&[3]), 8).contains("version"));
         for wrong in ["x", "????", &text[1..], &text[..text.len() - 1]] {
-            assert!(why(wrong, cluster, 8).contains("malformed"), "{wrong}");
+            assert!(why(wrong, 8).contains("malformed"), "{wrong}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn tokens_round_trip_and_truncated_ones_are_rejected(
+            positions in vec(any::<(u64, u32)>(), 0..20),
+            cut in any::<prop::sample::Index>(),
+        ) {
+            let token = token(Format::WithChecksums, &positions);
+            let bytes = URL_SAFE_NO_PAD.decode(token.encode()).expect("base64url");
+            prop_assert_eq!(Token::decode(&token.encode(), 8).ok(), Some(token));
+            let truncated = sealed(&bytes[..cut.index(bytes.len() - 4)]);
+            prop_assert!(Token::decode(&truncated, 8).is_err());
         }
     }
 }

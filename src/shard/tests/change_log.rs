@@ -106,6 +106,7 @@ fn change_log_is_trimmed_by_age_and_by_size() {
     let keep = |limits| wait(bench.shard().keep_history(limits)).expect("is done");
     keep(LIMITS);
     keep(LIMITS);
+    bench.put("a", "0");
     bench.put("a", "1");
     bench.clock.advance(Duration::from_mins(11));
     bench.put("a", "2");
@@ -113,16 +114,18 @@ fn change_log_is_trimmed_by_age_and_by_size() {
     assert!(changes(&bench, 1).is_some(), "the change is within the slack");
     bench.clock.advance(Duration::from_mins(1));
     keep(LIMITS);
-    assert_eq!((changes(&bench, 1), changes(&bench, 2).map(|rows| rows.len())), (None, Some(1)));
+    assert_eq!((changes(&bench, 1), changes(&bench, 2).map(|rows| rows.len())), (None, Some(2)));
     for _ in 0..20 {
         bench.put("a", &"3".repeat(100));
     }
     keep(ChangeLogLimits { bytes: 1_000, ..LIMITS });
     let next = bench.read_handle().next_change();
-    assert_eq!(changes(&bench, next - 8), None);
+    assert_eq!(changes(&bench, next - 9), None);
     let kept = changes(&bench, next - 5).expect("the newest are kept");
     assert_eq!(kept.len(), 5);
     bench.clock.advance(Duration::from_hours(1));
     keep(LIMITS);
     assert_eq!(changes(&bench, next), Some(vec![]), "a quiet watcher stays at the end");
+    assert!(changes(&bench, next - 1).is_some(), "the last change verifies tokens");
+    assert_eq!(changes(&bench, next - 2), None);
 }

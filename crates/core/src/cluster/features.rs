@@ -43,6 +43,8 @@ pub enum Feature {
     /// Concurrent snapshots and backups can share one write barrier (a brief pause of a shard's
     /// writes).
     SharedBarriers,
+    /// Watch tokens of format 2, whose checksums detect a rollback of the data.
+    TokenChecksums,
     /// Requests for the exact key counts of shards on other nodes.
     ExactCounts,
 }
@@ -59,6 +61,7 @@ impl Feature {
             Self::ConsistencyChecks
             | Self::DeterministicDeletes
             | Self::SplitClock
+            | Self::TokenChecksums
             | Self::ClockSync
             | Self::ExactCounts
             | Self::SharedBarriers => 3,
@@ -78,6 +81,7 @@ impl Feature {
             Self::ClockSync => "TTLs that count downtime",
             Self::SplitClock => "splits with exact expiry times",
             Self::SharedBarriers => "shared write barriers",
+            Self::TokenChecksums => "watch tokens with checksums",
             Self::ExactCounts => "exact key counts",
         }
     }
