@@ -18,9 +18,11 @@ use super::middleware::admission::{Admission, AdmissionLayer, InFlight};
 use super::middleware::auth::{AuthLayer, AuthService};
 use super::middleware::cross_origin::{OriginPolicy, OriginService};
 use super::middleware::epoch::EPOCH_HEADER;
+use super::middleware::event_source::EventSourceRetry;
 use super::middleware::trace::{TRACE_PARENT, TRACE_STATE};
 use super::rest::Rest;
 use super::rest::console;
+use super::rest::sse::LAST_EVENT_ID;
 use crate::config;
 use crate::proto::OPENAPI;
 
@@ -31,7 +33,7 @@ const PREFLIGHT_KEPT: Duration = Duration::from_hours(1);
 /// to clone.
 #[derive(Clone)]
 pub struct Web {
-    service: Cors<AuthService<Admission<Routes>>>,
+    service: Cors<EventSourceRetry<AuthService<Admission<Routes>>>>,
     guard: Arc<OriginPolicy>,
 }
 
@@ -49,7 +51,7 @@ impl Web {
         // CORS is outermost so that pages can read error responses. Authentication precedes
         // admission so that rejected clients do not use up permits.
         let service = admission.layer(Routes::from(router).prepare());
-        let service = cors_layer(&cors.origins).layer(gate.layer(service));
+        let service = cors_layer(&cors.origins).layer(EventSourceRetry(gate.layer(service)));
         Self { service, guard: Arc::new(OriginPolicy::new(cors, host)) }
     }
 
@@ -57,7 +59,7 @@ impl Web {
     pub fn connection(
         &self,
         on_loopback: bool,
-    ) -> OriginService<Cors<AuthService<Admission<Routes>>>> {
+    ) -> OriginService<Cors<EventSourceRetry<AuthService<Admission<Routes>>>>> {
         OriginService { inner: self.service.clone(), guard: Arc::clone(&self.guard), on_loopback }
     }
 }
@@ -110,6 +112,7 @@ fn cors_layer(origins: &[String]) -> CorsLayer {
             name("connect-protocol-version"),
             TRACE_PARENT,
             TRACE_STATE,
+            LAST_EVENT_ID,
             EPOCH_HEADER,
         ])
         .expose_headers([

@@ -2,7 +2,7 @@
 
 use super::args::{Connection, OutputArgs, OutputFormat};
 use super::error::Result;
-use super::output::{Item, Output};
+use super::output::{Item, Output, print_message};
 use crate::proto::v1::{EventKind, WatchRequest, WatchResponse};
 
 const HELP: &str = r#"Examples:
@@ -13,7 +13,7 @@ const HELP: &str = r#"Examples:
 Each line is a JSON object: the kind (put, deleted, expired), the key and its value. Lines with
 a "token" are resume points. {"kind":"reset"} means: discard all keys, the full state follows.
 With `--output text` each line is the kind, a tab, the key, a tab and its value.
-If the node stops, the watch resumes on another node. Press Ctrl-C to exit."#;
+If the node fails, the watch resumes on another node. Press Ctrl-C to exit."#;
 
 /// `kvstore watch`.
 #[derive(clap::Args)]
@@ -49,6 +49,9 @@ pub(super) struct Watch {
 impl Watch {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         let text = self.form.form == Some(OutputFormat::Text);
+        if let Some(hint) = self.keys.iter().find_map(|key| prefix_hint(key)) {
+            print_message(&hint);
+        }
         let request = WatchRequest {
             keys: self.keys,
             prefixes: self.prefix,
@@ -57,6 +60,7 @@ impl Watch {
             token: self.token,
             state: self.state,
             keys_only: self.keys_only,
+            ..WatchRequest::default()
         };
         let client = self.connection.client();
         let mut watch = client.watch(request);
@@ -67,6 +71,15 @@ impl Watch {
             output.finish()?;
         }
     }
+}
+
+/// Returns a hint if `key` looks like a prefix or a glob, because `kvstore ls` takes a prefix in the
+/// same position.
+fn prefix_hint(key: &str) -> Option<String> {
+    let prefix = key.trim_end_matches('*');
+    key.ends_with(['/', ':', '*']).then(|| {
+        format!("watching only the key {key:?}; to watch all keys that start with {prefix:?}, use --prefix {prefix:?}")
+    })
 }
 
 /// Formats a response as lines. In JSON output, the last line carries the resume token.
@@ -104,6 +117,14 @@ fn lines(message: WatchResponse, text: bool) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::proto::v1::{self, Event, item};
+
+    #[test]
+    fn key_that_looks_like_a_prefix_gets_a_hint() {
+        for (key, prefix) in [("jobs/", "jobs/"), ("jobs/*", "jobs/"), ("user:", "user:")] {
+            assert!(prefix_hint(key).expect("a hint").ends_with(&format!("--prefix {prefix:?}")));
+        }
+        assert_eq!(prefix_hint("jobs/1"), None);
+    }
 
     #[test]
     fn lines_are_json_and_the_last_has_the_token() {

@@ -1,15 +1,15 @@
 //! The `Watch` and `Poll` operations: authorizes the watched keys, and converts a watcher's
 //! messages into responses.
 //!
-//! A watch has no deadline unless the client sets one, and ends when the node stops. Permissions
-//! are rechecked before each message, and periodically while the watch is idle.
+//! A watch has no deadline unless the client sets one, and ends with a final token when the node
+//! stops. Permissions are rechecked before each message, and periodically while the watch is idle.
 
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{Stream, stream};
+use futures::{Stream, StreamExt as _, stream};
 use tokio::time::{Instant, timeout};
 
 use crate::access::{Caller, Grant, Permission, allow};
@@ -38,6 +38,9 @@ const BEGIN_WITHIN: Duration = Duration::from_secs(5);
 /// How long Poll waits by default.
 const POLL_WAIT: Duration = Duration::from_secs(30);
 
+/// Idle time after which a heartbeat is sent. The clients reconnect after 10 seconds of silence.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(4);
+
 /// Interval between permission checks of an idle watcher.
 const PERMISSION_RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -62,6 +65,8 @@ struct State {
     ready: VecDeque<WatchResponse>,
     /// Counts the responses in `ready` against the client's memory budget.
     queued: Option<Charge>,
+    /// True if the stream ends after the responses in `ready`, because the node is stopping.
+    is_ending: bool,
     _place: WatchPermit,
 }
 
@@ -83,20 +88,23 @@ impl Api {
         let names = request.keys.iter().chain(&request.prefixes).chain([&request.start_key]);
         let first = names.clone().next().map(String::as_str);
         let started = RunningCall::now(Op::Watch, Subject::first_of(first, names.count() - 1));
+        let heartbeats = request.heartbeats;
         let state = self.begin_watch(request, call).await;
         self.record(&started, None, state.as_ref().err());
-        Ok(stream::unfold(Some(Box::new(state?)), |state| async {
+        let messages = stream::unfold(Some(Box::new(state?)), |state| async {
             let mut state = state?;
             match state.next().await {
                 Ok(message) => Some((Ok(message), Some(state))),
                 Err(error) => Some((Err(error), None)),
             }
-        }))
+        });
+        Ok(if heartbeats { with_heartbeats(messages).boxed() } else { messages.boxed() })
     }
 
     async fn begin_watch(&self, request: WatchRequest, call: Call) -> Result<State> {
         self.check_serving()?;
-        let WatchRequest { keys, prefixes, start_key, end_key, token, state, keys_only } = request;
+        let WatchRequest { keys, prefixes, start_key, end_key, token, state, keys_only, .. } =
+            request;
         let start = match (token.as_str(), state) {
             ("", false) => Start::Now,
             ("", true) => Start::State,
@@ -118,6 +126,7 @@ impl Api {
             watcher,
             ready: VecDeque::new(),
             queued: call.memory.account().map(|account| account.force(0)),
+            is_ending: false,
             _place: place,
         })
     }
@@ -140,10 +149,15 @@ impl Api {
             loop {
                 let message = self.next(&mut watcher, Some(until), &mut caller, &filter).await?;
                 if message.reset {
-                    let message = "the changes after the token are no longer retained; get a new token, then read the keys again";
+                    let message = "the changes after the token are no longer retained, or the data was restored; get a new token, then read the keys again";
                     return Err(Error::new(Reason::TokenExpired, message));
                 }
-                if let Some(token) = message.token {
+                // The watcher also returns periodic tokens, which must not end the wait.
+                let is_done = start == Start::Now
+                    || !message.events.is_empty()
+                    || Instant::now() >= until
+                    || self.0.stopping.is_cancelled();
+                if let Some(token) = message.token.filter(|_| is_done) {
                     let events = message.events.into_iter().map(|it| changed(it, keys_only));
                     return Ok(PollResponse { events: events.collect(), token });
                 }
@@ -176,6 +190,9 @@ impl Api {
         memory: &CallMemory,
     ) -> Result<(WatchPermit, Watcher)> {
         let router = self.router(allowed(caller, filter)?);
+        if self.0.stopping.is_cancelled() {
+            return Err(stopping());
+        }
         self.0.cluster.check_feature(Feature::Watch)?;
         let client = memory.account().map_or(&ClientId::IN_PROCESS, |account| account.client());
         let ranges = filter.ranges().map(|range| 3 * range.start.len() + RANGE_BYTES);
@@ -191,6 +208,8 @@ impl Api {
     }
 
     /// Waits for a watcher's next message. Fails if `caller` loses its permission in the meantime.
+    /// If the node is stopping, returns the current token, because the change log may no longer
+    /// reach back to the previous token of a quiet watch.
     async fn next(
         &self,
         watcher: &mut Watcher,
@@ -199,22 +218,27 @@ impl Api {
         filter: &Filter,
     ) -> Result<Message> {
         let router = self.router(allowed(caller, filter)?);
-        let next = self.0.stopping.run_until_cancelled(watcher.next(router, until));
-        let mut next = pin!(next);
-        let received = loop {
-            if caller.name().is_none() {
-                // Without authentication no permission can be revoked, so an idle watcher need not
-                // wake up.
-                break next.await;
-            }
-            let received = timeout(PERMISSION_RECHECK_INTERVAL, next.as_mut()).await;
-            self.renew(caller)?;
-            allowed(caller, filter).map(drop)?;
-            if let Ok(received) = received {
-                break received;
+        let received = {
+            let next = self.0.stopping.run_until_cancelled(watcher.next(router, until));
+            let mut next = pin!(next);
+            loop {
+                if caller.name().is_none() {
+                    // Without authentication no permission can be revoked, so an idle watcher need not
+                    // wake up.
+                    break next.await;
+                }
+                let received = timeout(PERMISSION_RECHECK_INTERVAL, next.as_mut()).await;
+                self.renew(caller)?;
+                allowed(caller, filter).map(drop)?;
+                if let Ok(received) = received {
+                    break received;
+                }
             }
         };
-        let message = received.ok_or_else(stopping)??;
+        let Some(message) = received.transpose()? else {
+            let token = watcher.current_token(router).ok_or_else(stopping)?;
+            return Ok(Message { token: Some(token), ..Message::default() });
+        };
         let held = &self.0.metrics.held;
         held.watch_events.inc_by(message.events.len() as u64);
         held.watch_resets.inc_by(message.reset.into());
@@ -233,15 +257,31 @@ impl State {
                 }
                 return Ok(response);
             }
+            if self.is_ending {
+                return Err(stopping());
+            }
             if self.until.is_some_and(|until| Instant::now() >= until) {
                 let message = "the deadline of the watch has passed; resume from the last token";
                 return Err(Error::new(Reason::DeadlineExceeded, message));
             }
             let Self { api, watcher, until, caller, filter, .. } = self;
             let message = api.next(watcher, *until, caller, filter).await?;
+            self.is_ending = self.api.0.stopping.is_cancelled();
             self.ready = responses(message, self.keys_only);
         }
     }
+}
+
+/// Inserts an empty response at the start of `messages`, and whenever the stream is idle.
+fn with_heartbeats(
+    messages: impl Stream<Item = Result<WatchResponse>> + Send + 'static,
+) -> impl Stream<Item = Result<WatchResponse>> + Send {
+    let rest = stream::unfold(Box::pin(messages), |mut messages| async move {
+        // A timeout does not cancel the watcher's read, because `messages` owns that future.
+        let next = timeout(HEARTBEAT_INTERVAL, messages.next()).await;
+        Some((next.unwrap_or_else(|_| Some(Ok(WatchResponse::default())))?, messages))
+    });
+    stream::iter([Ok(WatchResponse::default())]).chain(rest)
 }
 
 /// Checks that the caller may read every range in the filter.

@@ -2,6 +2,7 @@
 //!
 //! * `trace`: trace ids and spans.
 //! * `cross_origin`: CSRF and DNS rebinding protection on the HTTP port.
+//! * `event_source`: makes browsers retry a watch after a transient error.
 //! * `auth`: authentication and per-path authorization.
 //! * `audit`: the audit log of admin calls and denied requests.
 //! * `admin_call`: completes and audits admin changes whose client has disconnected.
@@ -18,6 +19,7 @@ pub(super) mod client;
 pub(super) mod cross_origin;
 pub(super) mod draining;
 pub(super) mod epoch;
+pub(super) mod event_source;
 mod response;
 pub(super) mod slow_body;
 pub(super) mod trace;

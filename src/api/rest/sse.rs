@@ -1,13 +1,16 @@
 //! Stream formats for watches over REST: one JSON line per message, or server-sent events (SSE). An
 //! event's id is its resume token, because browsers send the last id back when they reconnect.
 
+use std::time::Duration;
+
 use axum::body::Body;
+use futures::{Stream, StreamExt as _, stream};
 use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
-const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+pub(in crate::api) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 /// Disables response buffering in nginx.
 const BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
@@ -16,6 +19,10 @@ const EVENTS: &str = "text/event-stream";
 
 /// An encoded `WatchResponse` with only `reset` set.
 const RESET: &[u8] = b"{\"events\":[],\"token\":\"\",\"reset\":true}\n";
+
+/// Delay before a failed stream is aborted. hyper discards unsent data when a body fails, which
+/// would lose the final token.
+const ABORT_DELAY: Duration = Duration::from_millis(100);
 
 /// The format in which a client receives a watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,13 +37,41 @@ impl StreamFormat {
     /// Determines the format from the request headers, and rewrites `Accept` so that the generated
     /// router produces JSON lines.
     pub(in crate::api) fn take(headers: &mut HeaderMap) -> Self {
-        let accept = headers.insert(ACCEPT, HeaderValue::from_static("application/x-ndjson"));
-        let accept = accept.as_ref().and_then(|accept| accept.to_str().ok()).unwrap_or_default();
+        let format = Self::of(headers);
+        headers.insert(ACCEPT, HeaderValue::from_static("application/x-ndjson"));
+        format
+    }
+
+    /// Returns the format that the request headers select.
+    pub(in crate::api) fn of(headers: &HeaderMap) -> Self {
+        let accept =
+            headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
         if accept.to_ascii_lowercase().contains(EVENTS) { Self::Events } else { Self::Lines }
     }
 
+    /// Builds the response body from the JSON lines of a watch, which end after their first error.
+    /// That error aborts an NDJSON response. An event stream ends normally instead, so that the
+    /// browser reconnects.
+    pub(in crate::api) fn body(
+        self,
+        query: &str,
+        lines: impl Stream<Item = std::io::Result<Vec<u8>>> + Send + 'static,
+    ) -> Body {
+        let frames = lines.then(move |line| async move {
+            match line {
+                Ok(line) => Ok(self.wrap(line)),
+                Err(error) if self == Self::Events => Ok(retry(0, &error.to_string()).into_bytes()),
+                Err(error) => {
+                    tokio::time::sleep(ABORT_DELAY).await;
+                    Err(error)
+                }
+            }
+        });
+        Body::from_stream(stream::iter(self.opening(query).map(Ok)).chain(frames))
+    }
+
     /// Frames a JSON line as one message in this format.
-    pub(in crate::api) fn wrap(self, line: Vec<u8>) -> Vec<u8> {
+    fn wrap(self, line: Vec<u8>) -> Vec<u8> {
         if self == Self::Lines {
             return line;
         }
@@ -49,7 +84,7 @@ impl StreamFormat {
     /// Returns a reset message to send first, if this is an SSE watch that begins with a snapshot.
     /// A browser that disconnects before the first event id requests the snapshot again, and the
     /// reset makes the client discard the partial snapshot that it has already received.
-    pub(in crate::api) fn opening(self, query: &str) -> Option<Vec<u8>> {
+    fn opening(self, query: &str) -> Option<Vec<u8>> {
         let wants_state = query.split('&').any(|pair| pair == "state=true");
         (self == Self::Events && wants_state).then(|| self.wrap(RESET.to_vec()))
     }
@@ -63,6 +98,14 @@ impl StreamFormat {
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
         headers.insert(BUFFERING, HeaderValue::from_static("no"));
     }
+}
+
+/// Returns the end of an event stream: a comment with the `cause`, and a reconnection delay of at
+/// least `seconds`. The delay has jitter, so that browsers do not all reconnect together. No blank
+/// line follows, because dispatching an event without an id may clear the client's last event id.
+pub(in crate::api) fn retry(seconds: u32, cause: &str) -> String {
+    let millis = u64::from(seconds.max(1)) * 1_000 + rand::random_range(0..1_000u64);
+    format!(": {}\nretry: {millis}\n", cause.replace(['\r', '\n'], " "))
 }
 
 #[derive(Deserialize)]

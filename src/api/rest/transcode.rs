@@ -81,13 +81,10 @@ impl TranscodingService {
                     // never looks complete.
                     let frames =
                         frames.map_err(|status| std::io::Error::other(status.message().to_owned()));
-                    let frames = frames.map_ok(move |frame| match form {
-                        Some(form) => form.wrap(frame),
-                        None => frame,
+                    let mut response = Response::new(match form {
+                        Some(form) => form.body(&query, frames),
+                        None => Body::from_stream(frames),
                     });
-                    let opening = form.and_then(|form| form.opening(&query));
-                    let frames = futures::stream::iter(opening.map(Ok)).chain(frames);
-                    let mut response = Response::new(Body::from_stream(frames));
                     response.headers_mut().insert(header::CONTENT_TYPE, content_type);
                     if let Some(form) = form {
                         form.mark(&mut response);

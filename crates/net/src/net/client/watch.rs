@@ -3,17 +3,21 @@
 //! A stream ends when its node stops or its connection reaches the maximum age. The client then
 //! resumes from the last token at any endpoint. Changes after that token may be delivered again.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use tonic::Streaming;
+use tonic::{Code, Streaming};
 
 use super::call::{Backoff, CallPolicy};
 use super::{Client, Failure, kv};
 use crate::proto::v1::{WatchRequest, WatchResponse};
 
-/// Time without messages after which a stream is considered broken. Nodes send a resume token every
-/// 30 seconds, even if no key changes.
+/// Time without messages after which a stream is considered broken. Nodes send a heartbeat every 4
+/// seconds.
+const SILENCE_MIN: Duration = Duration::from_secs(10);
+
+/// The same limit for release 0.2.0, which has no heartbeats and sends a token every 30 seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(90);
 
 /// An open watch.
@@ -21,18 +25,36 @@ pub struct Watch<'a> {
     client: &'a Client,
     request: WatchRequest,
     stream: Option<Streaming<WatchResponse>>,
+    /// True if the current stream has sent a heartbeat.
+    has_heartbeats: bool,
     /// True once a stream has been opened. After that, transient failures to reopen it are retried.
     has_begun: bool,
     /// True if part of the watch's initial snapshot has been received, but not yet the resume token
     /// that marks the snapshot's end.
     is_partial: bool,
     waits: Backoff,
+    /// The current silence limit. It doubles after each timeout until a token arrives, so that a
+    /// large message can still pass a slow link.
+    silence: Duration,
+    /// The client's failover count when the stream was opened.
+    turn: usize,
 }
 
 impl<'a> Watch<'a> {
     pub(super) fn new(client: &'a Client, request: WatchRequest) -> Self {
         let (has_begun, is_partial, waits) = (false, false, Backoff::default());
-        Self { client, request, stream: None, has_begun, is_partial, waits }
+        let request = WatchRequest { heartbeats: true, ..request };
+        Self {
+            client,
+            request,
+            stream: None,
+            has_heartbeats: false,
+            has_begun,
+            is_partial,
+            waits,
+            silence: SILENCE_MIN,
+            turn: 0,
+        }
     }
 
     /// Returns the next message, waiting indefinitely for a change.
@@ -43,13 +65,23 @@ impl<'a> Watch<'a> {
                 Ok(None) => {}
                 Err(failure) => {
                     self.stream = None;
-                    let can_help = self.has_begun && failure.is_transient();
+                    // A watch has no deadline, so a timeout means that the node is unresponsive.
+                    let is_timeout = failure.code == Code::DeadlineExceeded;
+                    let can_help = self.has_begun && (is_timeout || failure.is_transient());
                     let wait = self.waits.next(&failure).filter(|_| can_help);
                     let Some(wait) = wait else { return Err(failure) };
-                    self.client.fail_over().await;
+                    self.fail_over().await;
                     sleep(wait).await;
                 }
             }
+        }
+    }
+
+    /// Fails over, unless another call has done so already. Otherwise several watches that lose the
+    /// same node could cycle back to it.
+    async fn fail_over(&mut self) {
+        if self.client.turn.load(Ordering::Relaxed) == self.turn {
+            self.client.fail_over().await;
         }
     }
 
@@ -58,23 +90,37 @@ impl<'a> Watch<'a> {
         let Some(stream) = &mut self.stream else {
             let watch = async |channel, request| kv(channel).watch(request).await;
             let policy = CallPolicy::stream(self.client.timeout);
-            self.stream = Some(self.client.call(policy, &self.request, watch).await?);
-            self.has_begun = true;
+            let opened = self.client.call(policy, &self.request, watch).await;
+            self.turn = self.client.turn.load(Ordering::Relaxed);
+            self.stream = Some(opened?);
+            (self.has_begun, self.has_heartbeats) = (true, false);
             // The node resends an interrupted initial snapshot from the start, so return a reset to
             // make the caller discard the partial snapshot.
             let reset = WatchResponse { reset: true, ..WatchResponse::default() };
             return Ok(std::mem::take(&mut self.is_partial).then_some(reset));
         };
-        let message = match timeout(SILENCE_MAX, stream.message()).await {
+        let message = match timeout(self.silence, stream.message()).await {
             Ok(Ok(message)) => message,
             Ok(Err(status)) => return Err(Failure::of_status(&status, self.client.endpoint())),
-            Err(_) => None,
+            Err(_) => {
+                self.silence = SILENCE_MAX.min(self.silence * 2);
+                None
+            }
         };
         let Some(message) = message else {
             self.stream = None;
-            self.client.fail_over().await;
+            self.fail_over().await;
             return Ok(None);
         };
+        if message == WatchResponse::default() {
+            self.has_heartbeats = true;
+            return Ok(None);
+        }
+        if !self.has_heartbeats {
+            self.silence = SILENCE_MAX;
+        } else if !message.token.is_empty() {
+            self.silence = SILENCE_MIN;
+        }
         self.waits = Backoff::default();
         if message.reset {
             // A reset message makes the caller discard all keys that it has received. Clear the old
