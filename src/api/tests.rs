@@ -5,6 +5,7 @@ mod closing;
 mod delete_range;
 mod everything;
 mod rights;
+mod watch;
 mod write_barriers;
 
 use std::sync::Arc;

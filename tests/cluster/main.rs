@@ -47,6 +47,7 @@ mod transfers;
 mod upgrade;
 mod watch;
 mod watch_mirror;
+mod watch_recovery;
 
 use std::time::Duration;
 

@@ -267,3 +267,44 @@ async fn events_of_an_open_node_are_counted() {
     let metrics = reqwest::get(node.url("/actuator/prometheus")).await.expect("it answers");
     assert!(metrics.text().await.expect("text").contains("\nkvstore_watch_events_total 1\n"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn token_of_another_cluster_resets_the_watch() {
+    let (old, restored) = (TestNode::start().await, TestNode::start().await);
+    let token = next(&mut watch(&old, below("a/", "")).await).await.token;
+    restored.client().await.put(put("a/1", "1")).await.expect("stored");
+    let mut messages = watch(&restored, below("a/", &token)).await;
+    assert!(next(&mut messages).await.reset);
+    assert_eq!(events(&mut messages, 1).await.0, ["a/1=1"]);
+    let poll = PollRequest { prefixes: vec!["a/".to_owned()], token, ..PollRequest::default() };
+    let error = restored.client().await.poll(poll).await.expect_err("it cannot resume");
+    assert_eq!(reason(&error), "TOKEN_EXPIRED");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stopping_node_sends_a_final_token() {
+    let mut node = TestNode::start().await;
+    let mut quiet = watch(&node, below("a/", "")).await;
+    let first = next(&mut quiet).await.token;
+    let mut over_rest = Vec::new();
+    for format in ["text/event-stream", "application/x-ndjson"] {
+        let request = reqwest::Client::new().get(node.url("/api/v1/watch?prefixes=a/"));
+        let mut response = request.header("accept", format).send().await.expect("a response");
+        response.chunk().await.expect("the first token");
+        over_rest.push(response);
+    }
+    // Once the witness has the second change, the quiet watches can skip at least the first.
+    let mut witness = watch(&node, below("b/", "")).await;
+    for key in ["b/1", "b/2"] {
+        node.client().await.put(put(key, "1")).await.expect("stored");
+        events(&mut witness, 1).await;
+    }
+    node.stop().await;
+    let last = next(&mut quiet).await.token;
+    assert!(!last.is_empty() && last != first);
+    assert_eq!(reason(&quiet.message().await.expect_err("it ends")), "NOT_SERVING");
+    for mut response in over_rest {
+        let chunk = response.chunk().await.expect("no error yet").expect("the final token");
+        assert!(String::from_utf8_lossy(&chunk).contains("\"token\":\"A"), "{chunk:?}");
+    }
+}
