@@ -350,6 +350,11 @@ pub trait Environment: Send + Sync + 'static {
     /// verified first, and is not modified.
     fn install(&self, name: &str, checkpoint: &Path) -> Result<()>;
 
+    /// Starts background work that rewrites the files of which at least `garbage_percent` is
+    /// deleted, overwritten or expired data. Does nothing if the engines manage space differently.
+    #[doc(hidden)]
+    fn reclaim_space(&self, _garbage_percent: u8) {}
+
     /// Returns statistics for all engines and their shared resources.
     fn status(&self) -> EnvironmentStatus;
 

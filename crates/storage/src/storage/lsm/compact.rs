@@ -5,20 +5,30 @@
 //! ([`Tree`](super::tree::Tree)), so a compaction does not retain old key versions for them. A
 //! compaction preserves only the latest state, and checks expiry against the time of the last
 //! flushed write.
+//!
+//! A merge starts only if the disk has space for a second copy of its inputs.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use super::compaction::garbage::NewerTables;
 use super::compaction::job::Job;
 use super::compaction::picker::{
-    CompactionPlan, CompactionReason, JobNumber, ManualCompaction, ManualStep, PickerContext,
-    RunningCompactions, Scope, choose, choose_manual,
+    CompactionPlan, CompactionReason, Input, JobNumber, ManualCompaction, ManualStep,
+    PickerContext, RunningCompactions, Scope, choose, choose_manual, choose_manual_within,
+    choose_within,
 };
 use super::compaction::range_deletions;
 use super::compaction::rules::Readers;
 use super::engine::Engine;
+use super::files::FileNumber;
 use super::version::Version;
-use crate::storage::{KeyRange, Result};
+use crate::storage::{Error, KeyRange, Result};
+
+/// How long and how often a manual compaction waits for other merges to release disk space.
+const SPACE_WAIT: Duration = Duration::from_millis(100);
+const SPACE_WAITS_MAX: u32 = 600;
 
 /// A compaction plan and the tree version from which it was picked. The compaction stays registered
 /// as running until this value is dropped.
@@ -35,10 +45,13 @@ struct PickedCompaction<'a> {
 struct RunningGuard<'a> {
     engine: &'a Engine,
     number: JobNumber,
+    /// The disk space that is set aside for the compaction.
+    bytes: u64,
 }
 
 impl Drop for RunningGuard<'_> {
     fn drop(&mut self) {
+        self.engine.shared.disk_space.end_merge(self.bytes);
         self.engine.running.lock().end(self.number);
         self.engine.notify_progress();
     }
@@ -72,8 +85,7 @@ impl Engine {
         if self.shared.options.threads > 0 && self.background_error.lock().is_none() {
             self.shared.queue.compaction_due(self.id());
         }
-        let outcome = self.run_compaction(&picked);
-        drop(picked);
+        let outcome = self.run_and_release(picked);
         if outcome.is_ok() {
             self.shared.queue.compaction_due(self.id());
         }
@@ -87,17 +99,30 @@ impl Engine {
             return Ok(());
         }
         let manual = self.manual(range);
+        let mut space_waits = 0;
         while !self.is_aborted() {
             self.check_alive()?;
             match self.pick_manual(&manual)? {
                 ManualAction::Do(picked) => {
-                    let outcome = self.run_compaction(&picked);
-                    drop(picked);
+                    let outcome = self.run_and_release(picked);
                     // Compactions that conflicted with this one can run now.
                     self.shared.queue.compaction_due(self.id());
                     outcome?;
                 }
                 ManualAction::Wait => self.wait_for_compaction(),
+                ManualAction::NoSpace if space_waits == 0 => {
+                    space_waits += 1;
+                    self.reclaim(1)?;
+                }
+                ManualAction::NoSpace
+                    if space_waits < SPACE_WAITS_MAX && self.shared.disk_space.is_merging() =>
+                {
+                    space_waits += 1;
+                    std::thread::sleep(SPACE_WAIT);
+                }
+                ManualAction::NoSpace => {
+                    return Err(Error::DiskFull { path: self.shared.directory.clone() });
+                }
                 ManualAction::Done => break,
             }
         }
@@ -116,21 +141,68 @@ impl Engine {
         }
     }
 
+    /// Rewrites table `number` in place, without the entries that have expired or that newer tables
+    /// shadow. Does nothing if another compaction is using or has replaced the table, or if the
+    /// disk has no space for the `live_bytes` that are expected to remain.
+    pub(super) fn rewrite_table(&self, number: FileNumber, live_bytes: u64) -> Result<()> {
+        let picked = self.pick_by(Scope::Space, |version, _, running| {
+            let (level, table) = version.tables().find(|(_, table)| table.number() == number)?;
+            let inputs = vec![Input { level, tables: vec![Arc::clone(table)] }];
+            let plan = CompactionPlan::Merge { inputs, to: level };
+            let can_run = running.allows(&plan) && live_bytes <= self.merge_budget();
+            can_run.then_some((CompactionReason::Garbage, plan))
+        });
+        let Some(picked) = picked? else { return Ok(()) };
+        let outcome = self.run_and_release(picked);
+        self.shared.queue.compaction_due(self.id());
+        outcome
+    }
+
+    fn merge_budget(&self) -> u64 {
+        self.shared.disk_space.merge_budget(&*self.shared.fs, &self.shared.directory)
+    }
+
+    /// Returns the disk space that a merge may use, if `plan` needs more than that.
+    fn exceeded_budget(&self, plan: &CompactionPlan) -> Option<u64> {
+        let needed = plan.temporary_bytes();
+        (needed > 0).then(|| self.merge_budget()).filter(|budget| *budget < needed)
+    }
+
     fn pick(&self, scope: Scope) -> Result<Option<PickedCompaction<'_>>> {
-        self.pick_by(scope, |version, hints, running| {
-            let choice = choose(version, &self.shared.options.picker, hints);
+        let options = &self.shared.options.picker;
+        let mut level_zero_lacks_space = false;
+        let picked = self.pick_by(scope, |version, hints, running| {
+            let choice = choose(version, options, hints);
             if choice.is_none() && scope == Scope::Space && running.is_empty() {
                 self.wants_space.store(false, Ordering::Release);
             }
-            choice
-        })
+            let (reason, plan) = choice?;
+            let Some(budget) = self.exceeded_budget(&plan) else { return Some((reason, plan)) };
+            let smaller = choose_within(version, options, hints, budget);
+            level_zero_lacks_space = reason == CompactionReason::LevelZero && smaller.is_none();
+            smaller
+        });
+        self.set_level_zero_lacks_space(level_zero_lacks_space);
+        picked
     }
 
     fn pick_manual(&self, manual: &ManualCompaction) -> Result<ManualAction<'_>> {
         let mut step = ManualAction::Done;
         let picked = self.pick_by(Scope::Space, |version, hints, running| {
-            match choose_manual(version, &self.shared.options.picker, hints, manual) {
-                ManualStep::Do(choice) => return Some((CompactionReason::Manual, choice)),
+            let options = &self.shared.options.picker;
+            match choose_manual(version, options, hints, manual) {
+                ManualStep::Do(choice) => {
+                    let fitting = match self.exceeded_budget(&choice) {
+                        Some(budget) => {
+                            choose_manual_within(version, options, hints, manual, budget)
+                        }
+                        None => ManualStep::Do(choice),
+                    };
+                    if let ManualStep::Do(choice) = fitting {
+                        return Some((CompactionReason::Manual, choice));
+                    }
+                    step = ManualAction::NoSpace;
+                }
                 // Another thread still references the inputs of a finished merge. Wait, because
                 // they take up disk space until they are released.
                 ManualStep::Done if running.has_obsolete() => step = ManualAction::Wait,
@@ -160,8 +232,12 @@ impl Engine {
         let deletions = range_deletions(&version)?;
         let hints =
             PickerContext { running: &running, readers: &readers, deletions: &deletions, scope };
+        let picking = self.shared.picking.lock();
         let Some((reason, choice)) = choose(&version, &hints, &running) else { return Ok(None) };
-        let turn = RunningGuard { engine: self, number: running.begin(choice.clone()) };
+        let bytes = choice.temporary_bytes();
+        self.shared.disk_space.begin_merge(bytes);
+        drop(picking);
+        let turn = RunningGuard { engine: self, number: running.begin(choice.clone()), bytes };
         drop(running);
         Ok(Some(PickedCompaction { version, reason, choice, _turn: turn }))
     }
@@ -174,13 +250,15 @@ impl Engine {
         }
     }
 
-    fn run_compaction(&self, picked: &PickedCompaction<'_>) -> Result<()> {
-        let done = self.try_run_compaction(picked);
+    /// Runs a compaction, and deletes the input tables that no reader uses.
+    fn run_and_release(&self, picked: PickedCompaction<'_>) -> Result<()> {
+        let done = self.run_compaction(&picked).map_err(|error| self.poison_if_fatal(error));
+        drop(picked);
         let _ = self.directory.remove_garbage();
-        done.map_err(|error| self.poison_if_fatal(error))
+        done
     }
 
-    fn try_run_compaction(&self, picked: &PickedCompaction<'_>) -> Result<()> {
+    fn run_compaction(&self, picked: &PickedCompaction<'_>) -> Result<()> {
         let PickedCompaction { version, choice, reason, .. } = picked;
         let edit = match choice {
             CompactionPlan::Merge { inputs, to } => {
@@ -196,7 +274,14 @@ impl Engine {
                     table_bytes_max: options.table_bytes_max,
                     abort: self.aborted(),
                 };
-                job.run()?
+                if *reason == CompactionReason::Garbage {
+                    // Never split the table, because level 0 tables need disjoint seqno ranges.
+                    let unlimited = u64::from(u32::MAX);
+                    let job = Job { table_bytes: unlimited, table_bytes_max: unlimited, ..job };
+                    job.run_below(&NewerTables::of(version, *to, &inputs[0].tables[0]))?
+                } else {
+                    job.run()?
+                }
             }
             CompactionPlan::Move { .. } | CompactionPlan::Delete(_) => Some(choice.edit()),
         };
@@ -222,6 +307,8 @@ impl Engine {
 enum ManualAction<'a> {
     Do(PickedCompaction<'a>),
     Wait,
+    /// The disk has too little free space for any step.
+    NoSpace,
     Done,
 }
 

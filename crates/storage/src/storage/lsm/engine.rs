@@ -6,8 +6,10 @@
 //!
 //! | lock | held | slowest work under the lock |
 //! |---|---|---|
+//! | `reclaiming` | by one garbage collection pass at a time | rewriting tables |
 //! | `flushing` | by one flush at a time | writing a table and the manifest |
 //! | `running` | while a compaction is picked | reading range deletions |
+//! | `Shared::picking` | while any engine picks a compaction | querying the free disk space |
 //! | `writer` | by one writer at a time | in-memory work, and reserving a log position |
 //! | `manifest` | while an edit is made durable | a sync |
 //! | `switch` | while the tree is replaced | reporting its load to the pacer |
@@ -26,6 +28,7 @@ use super::compaction::picker::{RunningCompactions, debt_bytes};
 use super::files::TableDirectory;
 use super::manifest::Manifest;
 use super::memtable::{Memtable, ReadPoint};
+use super::reclaim::CompletedPass;
 use super::shared::{Failure, Shared, is_safe_to_retry};
 use super::status::EngineCounters;
 use super::tree::Tree;
@@ -49,9 +52,12 @@ pub(super) struct Engine {
     aborted: AtomicBool,
     pub(super) wants_space: AtomicBool,
     pub(super) wants_flush: AtomicBool,
+    /// True if level 0 needs a compaction for which the disk has no space.
+    level_zero_lacks_space: AtomicBool,
     pub(super) counters: EngineCounters,
     pub(super) pacer: Pacer,
     // Locks, in the order given in the module documentation.
+    pub(super) reclaiming: Mutex<Option<CompletedPass>>,
     pub(super) flushing: Mutex<()>,
     /// The running compactions.
     pub(super) running: Mutex<RunningCompactions>,
@@ -116,8 +122,10 @@ impl Engine {
             aborted: AtomicBool::new(false),
             wants_space: AtomicBool::new(false),
             wants_flush: AtomicBool::new(false),
+            level_zero_lacks_space: AtomicBool::new(false),
             counters: EngineCounters::default(),
             pacer,
+            reclaiming: Mutex::new(None),
             flushing: Mutex::new(()),
             running: Mutex::default(),
             writer: Mutex::new(Writer { last: flushed.seqno, position: None }),
@@ -193,13 +201,24 @@ impl Engine {
         !self.tree().sealed.is_empty()
     }
 
+    /// Suspends or resumes write stalls for the compaction backlog. While level 0 cannot be
+    /// compacted for lack of disk space, a stall would block the deletes that free the space.
+    pub(super) fn set_level_zero_lacks_space(&self, lacks_space: bool) {
+        if self.level_zero_lacks_space.swap(lacks_space, Ordering::AcqRel) != lacks_space {
+            let switch = self.switch.lock();
+            self.report_load();
+            drop(switch);
+            self.notify_progress();
+        }
+    }
+
     /// Reports the flush and compaction backlog to the write rate limiter.
     fn report_load(&self) {
         let tree = self.tree();
         let mut load = Load { sealed: tree.sealed.len(), ..Load::default() };
         // Do not throttle on the compaction backlog if automatic compaction is off, because the
         // stalled writer may be the only thread that would run a manual compaction.
-        if self.shared.options.compaction {
+        if self.shared.options.compaction && !self.level_zero_lacks_space.load(Ordering::Acquire) {
             load.l0_tables = tree.version.level(0).tables().len();
             load.debt_bytes = debt_bytes(&tree.version, &self.shared.options.picker);
         }

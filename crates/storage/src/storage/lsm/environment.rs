@@ -298,6 +298,11 @@ impl Environment for LsmEnvironment {
         old.map_or(Ok(()), |old| self.node.retire(old))
     }
 
+    fn reclaim_space(&self, garbage_percent: u8) {
+        self.node.shared.queue.space_due();
+        self.node.shared.queue.reclaim_due(garbage_percent.max(1));
+    }
+
     fn status(&self) -> EnvironmentStatus {
         status::of_environment(&self.node.shared)
     }

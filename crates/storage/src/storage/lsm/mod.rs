@@ -11,7 +11,7 @@
 //! | table files and their handles, levels, versions, the manifest | `files`, `open_files`, `level`, `version`, `manifest` |
 //! | compaction policy, merging and write stalls | `compaction` |
 //! | point reads and scans | `tree`, `read`, `merge`, `scan`, `deleted_ranges` |
-//! | operations of one engine | `engine`, `write`, `flush`, `compact`, `checkpoint`, `recovery`, `status` |
+//! | operations of one engine | `engine`, `write`, `flush`, `compact`, `reclaim`, `checkpoint`, `recovery`, `status` |
 //! | all engines of a node | `environment`, `catalogue`, `quarantine`, `shared`, `disk_space`, `settings`, `worker` |
 //! | checksum verification of an open engine | `scrub` |
 //! | offline inspection, for operators | `inspect` |
@@ -44,6 +44,7 @@ pub(crate) mod open_files;
 pub(crate) mod options;
 mod quarantine;
 mod read;
+mod reclaim;
 mod recovery;
 mod scan;
 mod scrub;

@@ -39,6 +39,8 @@ pub(super) struct Shared {
     pub(super) log: OnceLock<Wal>,
     // Internally synchronised.
     pub(super) disk_space: DiskSpaceGuard,
+    /// Held while a compaction is picked, so that two engines do not plan with the same free space.
+    pub(super) picking: Mutex<()>,
     pub(super) queue: Queue,
     /// Set after a log or catalogue failure, which makes all engines reject writes.
     pub(super) failure: Failure,
@@ -58,6 +60,7 @@ impl Shared {
             cache: BlockCache::new(options.cache_bytes),
             log: OnceLock::new(),
             disk_space: DiskSpaceGuard::new(options.disk_reserve_bytes),
+            picking: Mutex::new(()),
             queue: Queue::default(),
             failure: Failure::default(),
             seeds: AtomicU64::new(0),

@@ -6,6 +6,7 @@
 //! | `lsm-flush` | flushes, whose backlog is the first to stall writers |
 //! | `lsm-level-0` | level 0 compactions, whose backlog is the next to stall writers |
 //! | `lsm-work-N` | the most urgent job of any kind |
+//! | `lsm-reclaim` | garbage collection (`reclaim.rs`), one engine at a time |
 //! | `lsm-space` | periodically schedules space-reclaiming compactions, and retries of failed jobs |
 //!
 //! As in SILK (Balmau et al., ATC '19), the dedicated threads keep flushes and level 0 compactions
@@ -26,6 +27,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::catalogue::EngineId;
 use super::engine::Engine;
+use super::reclaim::PERIODIC_GARBAGE_PERCENT;
 use super::shared::Shared;
 
 /// A job for an engine.
@@ -34,6 +36,8 @@ enum Job {
     Flush,
     CompactLevelZero,
     Compact,
+    /// Rewrites the tables that have at least this percentage of garbage.
+    Reclaim(u8),
 }
 
 /// The kinds of job that a background thread runs.
@@ -41,6 +45,7 @@ enum Job {
 enum WorkerRole {
     Flushes,
     LevelZero,
+    Reclaim,
     All,
 }
 
@@ -59,6 +64,8 @@ struct State {
     /// The engines that are queued for the dedicated level 0 compaction thread.
     level_zero: VecDeque<EngineId>,
     compactions: VecDeque<EngineId>,
+    /// The engines that are queued for garbage collection, each with its garbage percentage.
+    reclaims: VecDeque<(EngineId, u8)>,
     /// The engine of each running job.
     running: Vec<EngineId>,
     stopping: bool,
@@ -70,6 +77,9 @@ impl State {
         let (job, id) = match duty {
             WorkerRole::Flushes => flush()?,
             WorkerRole::LevelZero => (Job::CompactLevelZero, self.level_zero.pop_front()?),
+            WorkerRole::Reclaim => {
+                self.reclaims.pop_front().map(|(id, percent)| (Job::Reclaim(percent), id))?
+            }
             WorkerRole::All => {
                 flush().or_else(|| Some((Job::Compact, self.compactions.pop_front()?)))?
             }
@@ -95,6 +105,7 @@ impl Queue {
         state.flushes.retain(|other| *other != id);
         state.level_zero.retain(|other| *other != id);
         state.compactions.retain(|other| *other != id);
+        state.reclaims.retain(|(other, _)| *other != id);
         drop(state);
         if let Some(engine) = engine {
             engine.abort();
@@ -149,11 +160,26 @@ impl Queue {
             }
             self.compaction_due(engine.id());
         }
+        self.reclaim_due(PERIODIC_GARBAGE_PERCENT);
+    }
+
+    /// Queues garbage collection of all tables that have at least `garbage_percent` of garbage.
+    pub(super) fn reclaim_due(&self, garbage_percent: u8) {
+        let mut state = self.state.lock();
+        let State { engines, reclaims, .. } = &mut *state;
+        for id in engines.keys() {
+            match reclaims.iter_mut().find(|(other, _)| other == id) {
+                Some((_, percent)) => *percent = garbage_percent.min(*percent),
+                None => reclaims.push_back((*id, garbage_percent)),
+            }
+        }
+        self.changed.notify_all();
     }
 
     /// Runs one job on the calling thread. Returns false if no job was pending.
     pub(super) fn drive(&self) -> bool {
-        let job = self.state.lock().take(WorkerRole::All);
+        let roles = [WorkerRole::All, WorkerRole::Reclaim];
+        let job = roles.into_iter().find_map(|role| self.state.lock().take(role));
         let Some((job, engine)) = job else { return false };
         self.run(job, engine);
         true
@@ -181,6 +207,7 @@ impl Queue {
             Job::Flush => engine.flush_in_background(),
             Job::CompactLevelZero => engine.compact_in_background(true),
             Job::Compact => engine.compact_in_background(false),
+            Job::Reclaim(garbage_percent) => engine.reclaim_in_background(garbage_percent),
         }));
         if done.is_err() {
             engine.poison("a background thread panicked");
@@ -241,6 +268,7 @@ pub(super) fn spawn(shared: &Arc<Shared>) -> std::io::Result<Vec<JoinHandle<()>>
     }
     if shared.options.compaction {
         start("lsm-level-0".to_owned(), Box::new(|queue| queue.work(WorkerRole::LevelZero)))?;
+        start("lsm-reclaim".to_owned(), Box::new(|queue| queue.work(WorkerRole::Reclaim)))?;
         let interval = shared.options.compaction_interval;
         start("lsm-space".to_owned(), Box::new(move |queue| queue.run_periodic_jobs(interval)))?;
     }

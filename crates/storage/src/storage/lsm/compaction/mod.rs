@@ -6,11 +6,13 @@
 //! | [`picker`] | chooses the tables to compact; no I/O |
 //! | [`rules`] | decides which versions of a key may be dropped; no I/O |
 //! | [`job`] | merges tables into new ones |
+//! | [`garbage`] | finds the entries of a table that newer tables shadow |
 //! | [`pacer`] | throttles writes before compaction falls too far behind |
 //!
 //! The engine drives these parts: it calls the picker, runs the plan, commits the edit to the
 //! manifest and installs the new version.
 
+pub(crate) mod garbage;
 pub(crate) mod job;
 pub(crate) mod pacer;
 pub(crate) mod picker;

@@ -167,6 +167,41 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         self.step_back()
     }
 
+    /// Returns the data blocks that contain the ascending file `offsets`, each with the number of
+    /// offsets that it contains. Reads only the index, and leaves the cursor unpositioned.
+    pub(crate) fn blocks_at(
+        &mut self,
+        offsets: impl Iterator<Item = u64>,
+    ) -> Result<Vec<(BlockHandle, u64)>> {
+        self.block = None;
+        let (mut offsets, mut blocks) = (offsets.peekable(), Vec::new());
+        let mut next = Self::locate(&self.table, &mut self.piece, &[], Ordinal::FIRST)?;
+        while let Some(block) = next {
+            let end = u64::from(block.offset) + u64::from(block.bytes);
+            let count = std::iter::from_fn(|| offsets.next_if(|offset| *offset < end)).count();
+            if count > 0 {
+                blocks.push((block, count as u64));
+            }
+            next = self.block_handle(block.number.checked_add(1))?;
+        }
+        Ok(blocks)
+    }
+
+    /// Calls `visit` with each in-bounds entry of `block`, and leaves the cursor unpositioned.
+    pub(crate) fn visit_block(
+        &mut self,
+        block: BlockHandle,
+        mut visit: impl FnMut(&InternalEntry<'_>) -> Result<()>,
+    ) -> Result<()> {
+        self.enter(block)?;
+        let visited = self.within.clone().try_for_each(|index| {
+            self.move_to(index);
+            self.entry().map_or(Ok(()), |entry| visit(&entry))
+        });
+        self.block = None;
+        visited
+    }
+
     fn seek_within(&mut self, key: &[u8], target: Ordinal) -> Result<bool> {
         self.block = None;
         let place = Self::locate(&self.table, &mut self.piece, key, target)?;

@@ -14,6 +14,7 @@ mod handles;
 mod interleavings;
 mod kill;
 mod lifecycle;
+mod reclaim;
 mod soak;
 
 use std::collections::BTreeMap;
@@ -154,7 +155,8 @@ impl Workload {
                 Ok(())
             }
             2 => self.copy(which),
-            3..8 => {
+            3 => self.environment.engine(NAMES[which]).reclaim(1),
+            4..9 => {
                 self.environment.drive();
                 Ok(())
             }

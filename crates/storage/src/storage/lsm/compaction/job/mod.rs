@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use self::inputs::{Inputs, LowerLevels};
 use self::outputs::Outputs;
+use super::garbage::NewerTables;
 use super::picker::Input;
 use super::rules::{KeyRules, Readers};
 use crate::storage::lsm::files::TableDirectory;
@@ -51,13 +52,19 @@ impl Job<'_> {
     /// Writes and syncs the output tables. Returns the edit that replaces the inputs with them, or
     /// `None` if the merge was aborted. After an abort or an error, the output tables are deleted.
     pub(crate) fn run(&self) -> Result<Option<VersionEdit>> {
+        self.run_below(&NewerTables::default())
+    }
+
+    /// Like [`Self::run`], but also drops the keys that the `newer` tables shadow. Every reader
+    /// must see all of those tables.
+    pub(crate) fn run_below(&self, newer: &NewerTables<'_>) -> Result<Option<VersionEdit>> {
         let flushed = self.version.flushed().clock;
         assert!(
             self.readers.present().clock <= flushed,
             "compaction must not use a clock later than the last flushed write's"
         );
         let mut outputs = Outputs::new(self);
-        match self.merge(&mut outputs) {
+        match self.merge(&mut outputs, newer) {
             Ok(true) => Ok(Some(self.edit(outputs))),
             Ok(false) => {
                 outputs.remove();
@@ -83,7 +90,7 @@ impl Job<'_> {
     }
 
     /// Returns false if the merge was aborted.
-    fn merge(&self, outputs: &mut Outputs<'_>) -> Result<bool> {
+    fn merge(&self, outputs: &mut Outputs<'_>, newer: &NewerTables<'_>) -> Result<bool> {
         let deletions = self.range_deletions()?;
         outputs.set_range_deletions(self.kept_deletions(&deletions));
         let mut inputs = Inputs::open(self.inputs)?;
@@ -102,10 +109,13 @@ impl Job<'_> {
                 Some(fragment) if *fragment.start <= *key => &fragment.seqnos[..],
                 _ => &[],
             };
-            let mut rules = KeyRules::new(self.readers, covering, !deeper.may_hold(&key));
+            // In level 0, an older table of the same level may contain the key.
+            let is_last = self.to > 0 && !deeper.may_hold(&key);
+            let mut rules = KeyRules::new(self.readers, covering, is_last);
             let hash = KeyHash::of(&key);
+            let is_shadowed = newer.shadow(&key, hash)?;
             while let Some(entry) = inputs.entry().filter(|entry| entry.key == key) {
-                if let Some(kept) = rules.next(&entry) {
+                if !is_shadowed && let Some(kept) = rules.next(&entry) {
                     outputs.add(&kept, hash)?;
                 }
                 inputs.next()?;
@@ -135,7 +145,7 @@ impl Job<'_> {
         let kept = |fragment: &Fragment| {
             let Fragment { start, end, seqnos } = fragment.clone();
             let span = KeyRange::new(&start, Some(&end)).into();
-            let is_last = deeper.iter().all(|level| level.range(span).is_empty());
+            let is_last = self.to > 0 && deeper.iter().all(|level| level.range(span).is_empty());
             let seqnos = self.readers.keep_deletions(&seqnos, is_last);
             (!seqnos.is_empty()).then(|| Fragment { start, end, seqnos: seqnos.into() })
         };

@@ -21,7 +21,8 @@ const GROWN_TABLES_MAX: u64 = 25;
 
 impl Picker<'_> {
     /// Plans the compaction of level 0 into the base level. Moves the tables that need no
-    /// rewriting, if there are any, and otherwise merges all of level 0.
+    /// rewriting, if there are any, and otherwise merges all of level 0. If disk space is short,
+    /// merges only the oldest tables.
     pub(super) fn level_zero(self) -> Option<CompactionPlan> {
         let tables = self.version.level(0).tables();
         if tables.is_empty() || self.any_compacting(tables) {
@@ -32,8 +33,11 @@ impl Picker<'_> {
         if !movable.is_empty() {
             return Some(CompactionPlan::Move { input: Input { level: 0, tables: movable }, to });
         }
-        let into = self.version.level(to).overlapping(Span::hull(tables)?);
-        self.allowed(merge(0, tables, to, into))
+        let mut plans = (0..tables.len()).filter_map(|skipped| {
+            let oldest = &tables[skipped..];
+            Some(merge(0, oldest, to, self.version.level(to).overlapping(Span::hull(oldest)?)))
+        });
+        self.allowed(plans.find(|plan| plan.temporary_bytes() <= self.bytes_max)?)
     }
 
     /// Returns the level 0 tables that can move to level `to` without rewriting. Such a table

@@ -41,7 +41,7 @@
 //!   `to` that overlaps J's hull and was in V is an input, because `merge.rs` includes all such
 //!   tables, and by rule 2 no such table is added later.
 //! * **All older entries of J's keys are in its inputs or below `to`.** This holds in V: tables
-//!   within a level do not overlap, and from level 0, J takes either all tables or only tables that
+//!   within a level do not overlap, and from level 0, J takes the oldest tables or only tables that
 //!   overlap nothing older there. The levels between level 0 and the base level are empty and stay
 //!   empty, because only another level 0 compaction could fill them. While J runs, tables below
 //!   `to` can only move further down or be deleted.
@@ -63,6 +63,8 @@
 //!   clocks.
 //! * **Only one level 0 compaction runs at a time,** because level 0 has gaps and overlapping
 //!   tables.
+//! * **A level 0 table that is rewritten in place** is the exception to the second point. It keeps
+//!   its seqnos, and loses only entries that have expired or that newer tables shadow.
 //!
 //! A level 0 compaction may have to wait for a compaction of overlapping base level tables, which
 //! covers about one table's worth of that level. It never waits for a compaction between deeper
@@ -81,7 +83,7 @@ use std::time::Duration;
 pub(crate) use self::running::{JobNumber, RunningCompactions};
 use self::shape::Shape;
 pub(crate) use self::shape::debt_bytes;
-pub(crate) use self::space::{ManualCompaction, ManualStep, choose_manual};
+pub(crate) use self::space::{ManualCompaction, ManualStep, choose_manual, choose_manual_within};
 use super::rules::Readers;
 use crate::storage::lsm::files::TableFile;
 use crate::storage::lsm::level::Span;
@@ -137,6 +139,8 @@ pub(crate) enum CompactionReason {
     Tombstones,
     /// A table has expired entries.
     Expired,
+    /// Newer tables shadow much of a table, which is rewritten in place.
+    Garbage,
     /// A manual compaction was requested.
     Manual,
 }
@@ -183,6 +187,14 @@ impl CompactionPlan {
     /// Returns all input tables.
     pub(crate) fn tables(&self) -> impl Iterator<Item = &Arc<TableFile>> {
         self.inputs().iter().flat_map(|input| &input.tables)
+    }
+
+    /// Returns the disk space that the plan may need until its inputs are deleted.
+    pub(crate) fn temporary_bytes(&self) -> u64 {
+        match self {
+            Self::Merge { .. } => self.tables().map(|table| table.size_bytes()).sum(),
+            Self::Move { .. } | Self::Delete(_) => 0,
+        }
     }
 
     /// Returns the output level, or `None` if the plan only deletes tables.
@@ -250,6 +262,8 @@ struct Picker<'a> {
     version: &'a Version,
     options: &'a PickerOptions,
     hints: &'a PickerContext<'a>,
+    /// The disk space that is available to a merge.
+    bytes_max: u64,
 }
 
 /// Returns the most urgent compaction, or `None` if no compaction is needed or all candidates
@@ -259,7 +273,17 @@ pub(crate) fn choose(
     options: &PickerOptions,
     hints: &PickerContext<'_>,
 ) -> Option<(CompactionReason, CompactionPlan)> {
-    let picker = Picker { version, options, hints };
+    choose_within(version, options, hints, u64::MAX)
+}
+
+/// Like [`choose`], but considers only compactions that need at most `bytes_max` of disk space.
+pub(crate) fn choose_within(
+    version: &Version,
+    options: &PickerOptions,
+    hints: &PickerContext<'_>,
+    bytes_max: u64,
+) -> Option<(CompactionReason, CompactionPlan)> {
+    let picker = Picker { version, options, hints, bytes_max };
     let because = |reason| move |choice| (reason, choice);
     let wanted = |scope| (hints.scope >= scope).then_some(picker);
     (picker.dead().map(because(CompactionReason::Dead)))
@@ -279,9 +303,10 @@ impl Picker<'_> {
         tables.into_iter().any(|table| self.hints.running.has_input(table))
     }
 
-    /// Returns the plan, unless it conflicts with a running compaction.
+    /// Returns the plan, unless it conflicts with a running compaction or needs too much space.
     fn allowed(self, choice: CompactionPlan) -> Option<CompactionPlan> {
-        self.hints.running.allows(&choice).then_some(choice)
+        let fits = choice.temporary_bytes() <= self.bytes_max;
+        (fits && self.hints.running.allows(&choice)).then_some(choice)
     }
 
     /// Plans a compaction of the level that exceeds its target by the largest factor, ignoring

@@ -169,7 +169,19 @@ pub(crate) fn choose_manual(
     hints: &PickerContext<'_>,
     manual: &ManualCompaction,
 ) -> ManualStep {
-    let picker = Picker { version, options, hints };
+    choose_manual_within(version, options, hints, manual, u64::MAX)
+}
+
+/// Like [`choose_manual`], but returns `Wait` if every step needs more than `bytes_max` of disk
+/// space.
+pub(crate) fn choose_manual_within(
+    version: &Version,
+    options: &PickerOptions,
+    hints: &PickerContext<'_>,
+    manual: &ManualCompaction,
+    bytes_max: u64,
+) -> ManualStep {
+    let picker = Picker { version, options, hints, bytes_max };
     let wait_or = |choice: Option<CompactionPlan>| choice.map_or(ManualStep::Wait, ManualStep::Do);
     let span = Span::from(KeyRange::new(&manual.start, manual.end.as_deref()));
     let concerned = |table: &Arc<TableFile>| {
