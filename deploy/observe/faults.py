@@ -229,7 +229,7 @@ def slow_and_full_disks(stage: Stage) -> None:
     shows("Fsync latency (p99)", lambda seconds: seconds > 0.1, {"instance": slow.instance})
     assert well.has("slow_disk") is False
     slow.delay_syncs(0)
-    full.fill("ballast", shutil.disk_usage(full.disk).free - 60 * MIB)
+    full.fill("ballast", shutil.disk_usage(full.disk).free - 25 * MIB)
     full.raises("disk_full")
     shows("Alarms", bool, {"name": "disk_full", "instance": full.instance})
     shows("Disk", lambda free: free < 100 * MIB, {"instance": full.instance})

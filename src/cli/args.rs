@@ -70,7 +70,7 @@ impl ConfigArgs {
             environment: config::environment(),
             memory: config::memory(),
         };
-        Ok(config::load(&sources)?)
+        Ok(config::load(&sources)?.fitted_to_volume())
     }
 }
 

@@ -48,9 +48,15 @@ pub(super) fn open(
 /// and new replicas receive snapshots.
 const LOG_BYTES_IN_MEMORY: u32 = 1 << 20;
 
+/// The log at its maximum size has at least this many segments, because space is freed in whole
+/// segments.
+const SEGMENTS_MIN: u64 = 16;
+
 fn options(config: &Config) -> LogOptions {
     let usual = LogOptions::new(rand::random());
+    let segment_bytes = ((config.raft.log_max_size / SEGMENTS_MIN) >> 20).max(1) << 20;
     let options = LogOptions {
+        segment_bytes: u32::try_from(segment_bytes).unwrap_or(u32::MAX).min(usual.segment_bytes),
         buffer_bytes_max: config.memory.share(usual.buffer_bytes_max),
         cache_bytes: config.memory.share(usual.cache_bytes),
         ..usual

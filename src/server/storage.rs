@@ -19,7 +19,7 @@ use crate::router::maintenance::{
 };
 use crate::shard::ChangeLogLimits;
 use crate::storage::Environment;
-use crate::storage::lsm::{LsmEnvironment, LsmOptions};
+use crate::storage::lsm::{LsmEnvironment, LsmOptions, PickerOptions};
 use crate::storage::memory::MemoryEnvironment;
 use crate::storage::sled::{SledEnvironment, SledOptions};
 use crate::util::fs::{FileSystem, MemoryFileSystem, RealFileSystem};
@@ -128,7 +128,13 @@ pub(super) fn open_environment(config: &Config) -> Result<Arc<dyn Environment>, 
 
 fn lsm_options(config: &Config) -> LsmOptions {
     let storage = &config.storage;
+    // Smaller tables also get a smaller base level, because merging level 0 needs disk space for a
+    // copy of that level.
+    let usual = PickerOptions::default();
+    let table_bytes = usual.table_bytes.min(storage.sstable_max_size as u64);
+    let base_bytes = usual.base_bytes.min((4 * table_bytes).max(storage.memtable_max_size as u64));
     LsmOptions {
+        picker: PickerOptions { base_bytes, table_bytes, ..usual },
         memtable_bytes: storage.memtable_max_size,
         memtables_bytes_max: 4 * storage.memtable_max_size,
         cache_bytes: storage.block_cache_max_size,

@@ -38,6 +38,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod value;
+mod volume;
 mod yaml;
 
 use kvstore_core::cluster;

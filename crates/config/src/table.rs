@@ -139,13 +139,13 @@ pub static KEYS: &[Key] = &[
     key(
         "kvstore.storage.memtable.max-size",
         "100MB",
-        "size at which a shard's memtable is flushed to an SSTable; all memtables together use up to four times this size; the default shrinks with kvstore.memory",
+        "size at which a shard's memtable is flushed to an SSTable; all memtables together use up to four times this size; the default shrinks with kvstore.memory and on a small volume",
         Kind::Size(64 * KB, 2 * GB, |c, v| c.storage.memtable_max_size = narrow(v)),
     ),
     key(
         "kvstore.storage.sstable.max-size",
         "100MB",
-        "maximum size of an SSTable file",
+        "maximum size of an SSTable file; the default shrinks on a small volume",
         Kind::Size(64 * KB, 2 * GB, |c, v| c.storage.sstable_max_size = narrow(v)),
     ),
     key(
@@ -162,8 +162,8 @@ pub static KEYS: &[Key] = &[
     ),
     key(
         "kvstore.storage.disk-free-min",
-        "100MB",
-        "free disk space below which writes are rejected",
+        "512MB",
+        "free disk space below which writes other than deletes are rejected; the default shrinks on a small volume",
         Kind::Size(0, TB, |c, v| c.storage.disk_free_min = v),
     ),
     key(
@@ -175,7 +175,7 @@ pub static KEYS: &[Key] = &[
     key(
         "kvstore.compaction.interval",
         "300000ms",
-        "maximum time between checks for compaction work",
+        "maximum time between checks for compaction work and for deleted data to reclaim",
         Kind::Duration(SECOND, 7 * DAY, |c, v| c.compaction.interval = v),
     ),
     key(
@@ -217,19 +217,19 @@ pub static KEYS: &[Key] = &[
     key(
         "kvstore.raft.log-keep",
         "10000",
-        "number of Raft log entries that a shard keeps after log compaction, so that a briefly unavailable follower can catch up without a snapshot",
+        "number of Raft log entries that a shard keeps after log compaction, so that a briefly unavailable follower can catch up without a snapshot; kvstore.raft.log-max-size takes precedence",
         Kind::Count(0, 10_000_000, |c, v| c.raft.log_keep = v),
     ),
     key(
         "kvstore.raft.snapshot-log-size",
         "64MB",
-        "amount of Raft log that a shard writes before it takes a snapshot and compacts its log",
+        "amount of Raft log that a shard writes before it takes a snapshot and compacts its log; the default shrinks on a small volume",
         Kind::Size(KB, 64 * GB, |c, v| c.raft.snapshot_log_size = v),
     ),
     key(
         "kvstore.raft.log-max-size",
         "1GB",
-        "size of the shared write-ahead log above which the shard with the oldest entries takes a snapshot to free space",
+        "size of the shared write-ahead log above which its oldest entries are purged; entries that are a few minutes old are purged above an eighth of this size; the default shrinks on a small volume",
         Kind::Size(MB, TB, |c, v| c.raft.log_max_size = v),
     ),
     key(
@@ -438,7 +438,7 @@ pub static KEYS: &[Key] = &[
     key(
         "kvstore.watch.history-size",
         "64MiB",
-        "size limit of each shard's change log; may be exceeded slightly",
+        "size limit of each shard's change log; may be exceeded slightly; an eighth of it applies while disk space is low; the default shrinks on a small volume",
         Kind::Size(KB, TB, |c, v| c.watch.history_size = v),
     ),
     key(
