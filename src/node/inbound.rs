@@ -153,6 +153,13 @@ impl Receiver for Inbound {
                 Err(rejection) => Reply::Refused(rejection),
             });
         }
+        if let Request::Ask(notice) = &request
+            && notice[..] == *super::disk_pressure::DISK_FULL_NOTICE
+            && envelope.cluster == self.0.settings.cluster
+        {
+            self.0.settings.room.note_full_peer(from);
+            return reply(Reply::Told(Bytes::new()));
+        }
         if let Request::Ask(question) = request {
             return match self.0.request_handler.get() {
                 Some(answers) if envelope.cluster == self.0.settings.cluster => {

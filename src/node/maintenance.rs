@@ -1,5 +1,4 @@
-//! Periodic background tasks: Raft log compaction, leader balancing, and keeping peer connections
-//! open.
+//! Periodic background tasks: leader balancing, and keeping peer connections open.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,42 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay lets a preferred leader that has just restarted catch up first.
 const MOVE_AFTER: Duration = Duration::from_secs(5);
 
-/// Maximum number of snapshots per log compaction pass, so that not all groups flush at once.
-const SNAPSHOTS_AT_A_TIME: usize = 2;
-
 impl Node {
-    /// Takes snapshots and compacts the logs up to them.
-    ///
-    /// A group takes a snapshot once it has written enough since its last snapshot. If the shared
-    /// log is too large, the group with the oldest entries also takes a snapshot, and retains none
-    /// of the entries that the snapshot covers.
-    pub(super) async fn compact_logs(self: Arc<Self>) {
-        let mut ticks = interval(POLL_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            ticks.tick().await;
-            self.log.trim();
-            let replicas = self.replicas.load_full();
-            let grown = replicas
-                .values()
-                .filter(|replica| replica.state().unflushed().bytes >= self.limits.snapshot_bytes);
-            let mut due: Vec<_> = grown.take(SNAPSHOTS_AT_A_TIME).collect();
-            let laggard = self.log.laggard(self.limits.log_bytes);
-            if let Some(replica) = laggard.and_then(|laggard| replicas.get(&laggard))
-                && due.iter().all(|other| other.group() != replica.group())
-            {
-                due.push(replica);
-            }
-            for (id, replica) in &*replicas {
-                let keep = if laggard == Some(*id) { 0 } else { self.settings.log_keep };
-                replica.purge(keep).await;
-            }
-            for replica in due {
-                replica.snapshot().await;
-            }
-        }
-    }
-
     /// Keeps a connection open to every other member. Raft followers do not connect to each other,
     /// so they could not otherwise detect which nodes are down.
     pub(super) async fn maintain_connections(self: Arc<Self>) {

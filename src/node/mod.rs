@@ -38,7 +38,9 @@ pub(crate) mod check;
 mod coalesced_heartbeats;
 mod controller;
 mod corruption;
+mod disk_pressure;
 mod inbound;
+mod log_retention;
 mod maintenance;
 mod meta;
 mod pause_budget;
@@ -104,8 +106,8 @@ use crate::util::fs::FileSystem;
 pub struct LogLimits {
     /// A group takes a snapshot once it has written this many bytes since its last snapshot.
     pub snapshot_bytes: u64,
-    /// When the shared log exceeds this size, the group with the oldest entries takes a snapshot,
-    /// even if it wrote little.
+    /// When the shared log exceeds this size, the groups with the oldest entries take a snapshot
+    /// and purge those entries, even if they wrote little.
     pub log_bytes: u64,
 }
 
@@ -269,6 +271,7 @@ impl Node {
             run(Box::pin(Arc::clone(self).keep_users_confirmed())),
             run(Box::pin(Arc::clone(self).reconcile_replicas())),
             run(Box::pin(Arc::clone(self).compact_logs())),
+            run(Box::pin(Arc::clone(self).relieve_disk_pressure())),
             run(Box::pin(Arc::clone(self).keep_clocks_saved())),
             run(Box::pin(Arc::clone(self).balance_leaders())),
             run(Box::pin(Arc::clone(self).maintain_connections())),

@@ -1,6 +1,7 @@
 //! Checks for free disk space before a command is proposed, because a command can no longer be
 //! rejected once it is committed.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::types::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::telemetry::Episode;
 use crate::util::fs::FileSystem;
@@ -16,14 +18,47 @@ use crate::util::fs::FileSystem;
 const RECOVERY_LOG_DELAY: Duration = Duration::from_secs(10);
 
 /// How long the free space reported by the file system is cached.
-const CACHE_TTL: Duration = Duration::from_millis(500);
+const CACHE_TTL: Duration = Duration::from_millis(100);
+
+/// A written byte is stored in the Raft log, in a table and in the change log.
+const DISK_BYTES_PER_BYTE: u64 = 3;
+
+/// Writes cannot use this much space within a second.
+const AMPLE_BYTES: u64 = 2 << 30;
+
+/// How long a peer's disk counts as full after the peer's last notice.
+const NOTICE_TTL: Duration = Duration::from_secs(2);
+
+/// How scarce free disk space is, in increasing order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum DiskPressure {
+    /// Free space is ample.
+    None,
+    /// A burst of writes could reach the reserve within seconds.
+    Near,
+    /// Like `Near`, but less than twice the reserve is free, so the node frees what it can.
+    Low,
+    /// Less than the reserve is free, so only deletes are accepted.
+    Full,
+}
+
+impl DiskPressure {
+    /// Returns how long the tasks that free disk space may sleep.
+    pub(crate) fn poll_interval(self) -> Duration {
+        if self == Self::None { Duration::from_secs(1) } else { CACHE_TTL }
+    }
+}
 
 /// Tracks the free space on the disk that holds a node's data.
 pub struct DiskSpace {
     fs: Arc<dyn FileSystem>,
     directory: PathBuf,
     free_min: u64,
+    /// When the free space was last queried, and how much of it the writes since then have left.
     last_sample: Mutex<Option<(Instant, u64)>>,
+    /// When each peer last reported a full disk.
+    full_peers: Mutex<BTreeMap<NodeName, Instant>>,
+    last_pressure: Mutex<DiskPressure>,
     full: Episode,
 }
 
@@ -36,27 +71,70 @@ impl DiskSpace {
             directory,
             free_min,
             last_sample: Mutex::new(None),
+            full_peers: Mutex::default(),
+            last_pressure: Mutex::new(DiskPressure::None),
             full: Episode::new(RECOVERY_LOG_DELAY),
         }
     }
 
-    /// Checks whether commands that add data may be proposed.
+    /// Queries the free space and classifies it.
+    pub(crate) fn pressure(&self) -> DiskPressure {
+        let free = self.fs.space(&self.directory).map_or(u64::MAX, |space| space.available);
+        let pressure = match free.checked_sub(self.free_min) {
+            None => DiskPressure::Full,
+            Some(spare) if spare < self.free_min.min(AMPLE_BYTES) => DiskPressure::Low,
+            Some(spare) if spare < AMPLE_BYTES => DiskPressure::Near,
+            Some(_) => DiskPressure::None,
+        };
+        *self.last_pressure.lock() = pressure;
+        pressure
+    }
+
+    /// Returns the latest result of [`Self::pressure`], without a system call.
+    pub(super) fn last_pressure(&self) -> DiskPressure {
+        *self.last_pressure.lock()
+    }
+
+    /// Records that `node` has reported a full disk.
+    pub(crate) fn note_full_peer(&self, node: &NodeName) {
+        self.full_peers.lock().insert(node.clone(), Instant::now());
+    }
+
+    /// Returns DISK_FULL if one of a shard's `voters` has recently reported a full disk.
+    pub(crate) fn check_peers(&self, voters: impl FnOnce() -> BTreeSet<NodeName>) -> Result<()> {
+        let mut full = self.full_peers.lock();
+        full.retain(|_, at| at.elapsed() < NOTICE_TTL);
+        if full.is_empty() {
+            return Ok(());
+        }
+        let Some(node) = voters().into_iter().find(|node| full.contains_key(node)) else {
+            return Ok(());
+        };
+        let message = format!(
+            "node {node} has a replica of this shard and less free disk space than kvstore.storage.disk-free-min; delete keys, free space on that node, or stop it"
+        );
+        Err(Error::new(Reason::DiskFull, message))
+    }
+
+    /// Checks whether commands that add `bytes` of data may be proposed, and deducts them from the
+    /// cached free space.
     ///
     /// # Errors
     ///
-    /// DISK_FULL if free space is below the minimum. If the free space cannot be determined, the
+    /// DISK_FULL if free space would fall below the minimum. If the free space is unknown, the
     /// check passes and the write itself reports any error.
-    pub(super) fn check(&self) -> Result<()> {
-        let mut looked = self.last_sample.lock();
-        let free = match *looked {
-            Some((at, free)) if at.elapsed() < CACHE_TTL => free,
+    pub(super) fn check(&self, bytes: u64) -> Result<()> {
+        let mut sample = self.last_sample.lock();
+        let (at, free) = match *sample {
+            Some((at, free)) if at.elapsed() < CACHE_TTL => (at, free),
             _ => {
                 let Ok(space) = self.fs.space(&self.directory) else { return Ok(()) };
-                *looked = Some((Instant::now(), space.available));
-                space.available
+                *sample.insert((Instant::now(), space.available))
             }
         };
+        let free = free.saturating_sub(bytes * DISK_BYTES_PER_BYTE);
         if free >= self.free_min {
+            *sample = Some((at, free));
             if let Some(ended) = self.full.unmet() {
                 let seconds = ended.lasted.as_secs();
                 tracing::info!(refused = ended.times, seconds, "accepting writes again");
@@ -64,7 +142,7 @@ impl DiskSpace {
             return Ok(());
         }
         let message = format!(
-            "the shard leader's disk has {free} bytes free, below the minimum of {} (kvstore.storage.disk-free-min); deletes are still accepted",
+            "the shard leader's disk would have {free} bytes free, below the minimum of {} (kvstore.storage.disk-free-min); deletes are still accepted",
             self.free_min
         );
         if self.full.met() {

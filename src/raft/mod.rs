@@ -31,6 +31,7 @@ pub mod types;
 
 pub use self::clock::clock_is_due;
 pub use self::committer::{CommitterRuntime, Committers};
+pub(crate) use self::disk_space::DiskPressure;
 pub use self::disk_space::DiskSpace;
 pub use self::queued::Budget;
 pub(crate) use self::replica::{FollowerRead, confirm_all, confirm_followers};

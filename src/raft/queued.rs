@@ -260,7 +260,15 @@ pub(crate) fn reject_if_disk_full(
     room: &DiskSpace,
     commands: Vec<QueuedCommands>,
 ) -> Vec<QueuedCommands> {
-    let Err(full) = room.check() else { return commands };
+    let bytes: usize = commands.iter().map(QueuedCommands::size_bytes).sum();
+    match room.check(bytes as u64) {
+        Ok(()) => commands,
+        Err(full) => keep_deletes(commands, &full),
+    }
+}
+
+/// Returns the deletes among `commands`, and rejects the other commands with the error `full`.
+pub(crate) fn keep_deletes(commands: Vec<QueuedCommands>, full: &Error) -> Vec<QueuedCommands> {
     let (deletes, rest): (Vec<_>, Vec<_>) =
         commands.into_iter().partition(QueuedCommands::is_delete);
     for queued in rest {

@@ -25,6 +25,9 @@ const DOCUMENTS_MAX: usize = 20_000;
 /// The change log may exceed its limits by 1/SLACK, so that it is trimmed in batches.
 const SLACK: u32 = 8;
 
+/// While disk space is low, the size limit is divided by this number.
+const LOW_SPACE_DIVISOR: u64 = 8;
+
 /// The retention limits of a shard's change log.
 #[derive(Debug, Clone, Copy)]
 pub struct ChangeLogLimits {
@@ -51,6 +54,8 @@ impl Shard {
             }
             Some(marks) if !marks.is_whole => self.backfill_expiry_index(&replica).await,
             Some(marks) => {
+                let divisor = if replica.lacks_disk_space() { LOW_SPACE_DIVISOR } else { 1 };
+                let limits = ChangeLogLimits { bytes: limits.bytes / divisor, ..limits };
                 let oldest = replica.now();
                 let cut = replica.state().with_engine(|engine| cut(engine, &marks, oldest, limits));
                 match cut? {

@@ -14,9 +14,9 @@ use crate::command::{Outcome, Proposal};
 use crate::error::{Error, Reason};
 use crate::peers::transport::Failure;
 use crate::raft::message::{ASKS_FOR_STAGES, Rejection, Reply, Request, rejection_for};
-use crate::raft::queued::{QueuedCommands, count_stages, reject_if_disk_full};
+use crate::raft::queued::{QueuedCommands, count_stages, keep_deletes, reject_if_disk_full};
 use crate::raft::replica::{AppendFailure, RETRY_PAUSE, Replica};
-use crate::raft::types::{NodeName, Outcomes, spawn};
+use crate::raft::types::{GroupId, NodeName, Outcomes, spawn};
 use crate::telemetry::EntryTimings;
 use crate::telemetry::traces::TraceContext;
 
@@ -79,7 +79,12 @@ impl ShardRoute {
             let commands = active.queue.take(matches!(leader, Target::Here(_)));
             match leader {
                 Target::Here(replica) => {
-                    let commands = reject_if_disk_full(&active.settings.room, commands);
+                    let disk = &active.settings.room;
+                    let commands = match disk.check_peers(|| replica.voter_nodes()) {
+                        // The meta group stays writable, so that the full node can be replaced.
+                        Err(full) if self.id != GroupId::META => keep_deletes(commands, &full),
+                        _ => reject_if_disk_full(disk, commands),
+                    };
                     let commands = active.lock_waiters.pass(replica.state(), commands);
                     if commands.is_empty() {
                         continue;

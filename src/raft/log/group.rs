@@ -166,21 +166,27 @@ impl Shared {
     /// Rewrites the state record of each group without entries, so that idle groups do not prevent
     /// the deletion of old WAL segments. If a rewrite fails, the next purge retries it.
     fn renew_idle(self: &Arc<Self>) {
+        let old = |at: Position| at.segment() < self.wal.end().segment();
+        self.renew(|state| state.index.is_empty() && state.state_at.is_some_and(old));
+    }
+
+    /// Rewrites the state record of each group for which `is_due` returns true, and releases the
+    /// records that the group no longer needs. Returns false if a rewrite failed.
+    pub(super) fn renew(self: &Arc<Self>, is_due: impl Fn(&GroupState) -> bool) -> bool {
         let groups: Vec<_> = self.groups.read().values().cloned().collect();
-        for group in groups {
+        groups.iter().all(|group| {
             let mut state = group.lock();
-            let idle = state.index.is_empty() && !state.forgotten;
-            let old = |at: Position| at.segment() < self.wal.end().segment();
-            if !idle || !state.state_at.is_some_and(old) {
-                continue;
+            if state.forgotten || !is_due(&state) {
+                return true;
             }
             let (hard, indexes) = (state.hard.clone(), state.index.range());
-            let Ok(renewed) = self.append_state(&group, &mut state, hard, indexes) else { return };
+            let Ok(renewed) = self.append_state(group, &mut state, hard, indexes) else {
+                return false;
+            };
+            let needed = state.needed().unwrap_or(renewed);
             drop(state);
-            if self.release_after(&group, renewed, renewed).is_err() {
-                return;
-            }
-        }
+            self.release_after(group, needed, renewed).is_ok()
+        })
     }
 }
 

@@ -89,6 +89,13 @@ impl Index {
         Some(self.spans.front()?.position)
     }
 
+    /// Returns the index of the last entry that is stored in a WAL segment before `segment`.
+    pub(super) fn last_before(&self, segment: u32) -> Option<u64> {
+        let older = self.spans.partition_point(|span| span.position.segment() < segment);
+        let end = self.spans.get(older).map_or(self.end, |span| span.first);
+        (end > self.first).then(|| end - 1)
+    }
+
     /// Returns the index of the first log entry whose WAL record is unknown, if there is one.
     pub(super) fn first_missing(&self) -> Option<u64> {
         let seen = self.spans.front().map_or(self.end, |span| span.first);

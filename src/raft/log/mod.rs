@@ -41,7 +41,7 @@
 //!
 //! An idle group pins its oldest segment, and therefore all later ones. If the group has no
 //! entries, its state record is rewritten into a newer segment (`renew_idle`). If it has entries,
-//! [`LogStore::laggard`] returns the group, and the node makes it take a snapshot and purge.
+//! the node makes it take a snapshot and purge (`retention`).
 //!
 //! # Why async tasks may call this module
 //!
@@ -78,6 +78,7 @@
 //! | cache of recent entries | `tail` |
 //! | when recent entries became durable | `flushes` |
 //! | write path | `group` |
+//! | which entries to purge for a size limit | `retention` |
 //! | read path | `read` |
 //! | offline access to a stopped node's log | `closed` |
 //! | openraft's storage traits | `storage` |
@@ -92,6 +93,7 @@ mod index;
 mod read;
 mod record;
 mod replay;
+mod retention;
 mod storage;
 mod tail;
 #[cfg(test)]

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::{Replica, ReplicaId, Status, TypeConfig};
+use crate::raft::DiskPressure;
 use crate::raft::blocking::blocking;
 
 impl Replica {
@@ -24,6 +25,27 @@ impl Replica {
 
     /// Purges the entries that the latest snapshot covers, except for the last `keep` of them.
     pub async fn purge(&self, keep: u64) {
+        self.purge_at_least(0, keep).await;
+    }
+
+    /// True if disk space is low on this node, or another voter's disk is full.
+    pub(crate) fn lacks_disk_space(&self) -> bool {
+        let disk = &self.settings.room;
+        disk.last_pressure() >= DiskPressure::Low
+            || disk.check_peers(|| self.voter_nodes()).is_err()
+    }
+
+    /// Returns the last entry that every reachable follower has, or `u64::MAX` if this replica has
+    /// no such followers.
+    pub(crate) fn replicated_index(&self) -> u64 {
+        let (status, answers) = (self.status(), self.answering(self.settings.election_timeout));
+        let lags = status.lag.iter().filter(|(replica, _)| answers.contains(replica));
+        let matched = lags.map(|(_, lag)| lag.map_or(0, |lag| status.last_index - lag));
+        matched.min().unwrap_or(u64::MAX)
+    }
+
+    /// Like [`Self::purge`], but does not keep covered entries up to and including `index`.
+    pub(crate) async fn purge_at_least(&self, index: u64, keep: u64) {
         if self.is_stopped_standalone() {
             // A stopped standalone replica must not purge the log, because a restarted replica that
             // runs openraft may now own the log.
@@ -41,7 +63,8 @@ impl Replica {
         let upto = self.with_metrics(|metrics| {
             let snapshot = metrics.snapshot.map_or(0, |log_id| log_id.index);
             let purged = metrics.purged.map_or(0, |log_id| log_id.index);
-            snapshot.checked_sub(keep).filter(|upto| *upto > purged)
+            let upto = snapshot.saturating_sub(keep).max(index.min(snapshot));
+            (upto > purged).then_some(upto)
         });
         if let Some(upto) = upto
             && let Err(fatal) = raft.trigger().purge_log(upto).await

@@ -43,6 +43,8 @@ pub enum Feature {
     /// Concurrent snapshots and backups can share one write barrier (a brief pause of a shard's
     /// writes).
     SharedBarriers,
+    /// A node with a full disk notifies the leaders of its shards, which then reject puts.
+    DiskFullNotices,
     /// Watch tokens of format 2, whose checksums detect a rollback of the data.
     TokenChecksums,
     /// Requests for the exact key counts of shards on other nodes.
@@ -61,6 +63,7 @@ impl Feature {
             Self::ConsistencyChecks
             | Self::DeterministicDeletes
             | Self::SplitClock
+            | Self::DiskFullNotices
             | Self::TokenChecksums
             | Self::ClockSync
             | Self::ExactCounts
@@ -80,6 +83,7 @@ impl Feature {
             Self::DeterministicDeletes => "multi-key delete commands",
             Self::ClockSync => "TTLs that count downtime",
             Self::SplitClock => "splits with exact expiry times",
+            Self::DiskFullNotices => "full disk notices",
             Self::SharedBarriers => "shared write barriers",
             Self::TokenChecksums => "watch tokens with checksums",
             Self::ExactCounts => "exact key counts",

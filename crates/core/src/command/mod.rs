@@ -43,11 +43,18 @@ impl Command {
     /// nearly full.
     pub fn is_delete(&self) -> bool {
         match &self.change {
-            Change::Delete { .. } | Change::DeleteMany { .. } | Change::History(_) => true,
+            // A tick removes the keys that have expired.
+            Change::Delete { .. }
+            | Change::DeleteMany { .. }
+            | Change::History(_)
+            | Change::Tick => true,
             Change::Txn(txn) => txn.is_delete(),
-            // The two-phase commit steps after the decision count as deletes, because they release
-            // locks and transaction records.
-            Change::TxnStep(step) => !matches!(**step, TxnStep::Prepare(_) | TxnStep::Commit(_)),
+            Change::TxnStep(step) => match &**step {
+                TxnStep::Prepare(prepare) => prepare.part.is_delete(),
+                TxnStep::Commit(commit) => commit.part.is_delete(),
+                // The steps after the decision release locks and transaction records.
+                TxnStep::Finish { .. } | TxnStep::Settle { .. } | TxnStep::Forget { .. } => true,
+            },
             _ => false,
         }
     }

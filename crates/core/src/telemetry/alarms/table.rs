@@ -148,7 +148,7 @@ pub static TABLE: [AlarmDefinition; 18] = [
                 format!("{free} MiB of disk space is free, but writes need more than {reserve} MiB")
             })
         },
-        remedy: "free up disk space, or delete keys and run kvstore compact",
+        remedy: "free up disk space, or delete keys",
     },
     AlarmDefinition {
         name: "disk_filling",

@@ -1,0 +1,66 @@
+//! Reacts to a shortage of disk space: starts garbage collection, and notifies the other nodes.
+//!
+//! A follower cannot reject an entry, and cannot apply a delete before the puts that precede it. If
+//! leaders kept sending puts to a full follower, deletes could therefore never free its disk. So a
+//! full node notifies its peers, which reject puts for the shards in which that node votes. This
+//! resembles etcd's `NOSPACE` alarm, but the notice expires unless it is repeated.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep};
+
+use super::Node;
+use crate::cluster::Feature;
+use crate::peers::transport::Lane;
+use crate::raft::DiskPressure;
+use crate::raft::message::{Envelope, Request};
+use crate::raft::types::{GroupId, spawn};
+
+/// The entire content of the `Request::Ask` with which a node reports that its disk is full.
+pub(super) const DISK_FULL_NOTICE: &[u8] = &[16];
+
+/// How often garbage collection and the notice are repeated while the pressure does not rise.
+const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The percentage of garbage at which a table is rewritten while disk space is low, and while the
+/// disk is full. Rewriting for little gain is justified only if puts are being rejected.
+const LOW_GARBAGE_PERCENT: u8 = 15;
+const FULL_GARBAGE_PERCENT: u8 = 1;
+
+impl Node {
+    /// Monitors the free disk space, as the module documentation describes.
+    pub(super) async fn relieve_disk_pressure(self: Arc<Self>) {
+        let (mut handled, mut handled_at) = (DiskPressure::None, Instant::now());
+        loop {
+            let pressure = self.settings.room.pressure();
+            if pressure > handled || handled_at.elapsed() >= REPEAT_INTERVAL {
+                (handled, handled_at) = (pressure, Instant::now());
+                match pressure {
+                    DiskPressure::None | DiskPressure::Near => {}
+                    DiskPressure::Low => self.environment.reclaim_space(LOW_GARBAGE_PERCENT),
+                    DiskPressure::Full => {
+                        self.send_disk_full_notices();
+                        self.environment.reclaim_space(FULL_GARBAGE_PERCENT);
+                    }
+                }
+            }
+            sleep(pressure.poll_interval()).await;
+        }
+    }
+
+    fn send_disk_full_notices(&self) {
+        let state = self.meta.state().filter(|state| state.allows(Feature::DiskFullNotices));
+        let Some(state) = state else { return };
+        let settings = &self.settings;
+        let envelope = Envelope::of_caller(settings.cluster, GroupId::META);
+        for node in state.members.keys().filter(|node| **node != settings.node) {
+            let notice = Request::Ask(Bytes::from_static(DISK_FULL_NOTICE)).encode(&envelope);
+            let call =
+                settings.transport.call(node, Lane::Control, notice, settings.election_timeout);
+            // Ignore failures, because the notice is repeated.
+            spawn(async move { drop(call.await) });
+        }
+    }
+}
