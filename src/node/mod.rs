@@ -3,6 +3,7 @@
 //! | Topic | Module |
 //! |---|---|
 //! | startup, shutdown, access to replicas | this file |
+//! | failing requests without a quorum during a shutdown | `shutdown` |
 //! | routing commands and reads to a replica | `route/` |
 //! | creating and erasing replicas | `replicas`, `replica_table` |
 //! | replicas with corrupt files | `corruption` |
@@ -50,6 +51,7 @@ mod replicas;
 mod route;
 mod saved_clocks;
 mod shared_barrier;
+mod shutdown;
 #[cfg(test)]
 pub(crate) mod sim;
 mod standalone;

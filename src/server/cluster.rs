@@ -535,14 +535,13 @@ impl Cluster {
         }
     }
 
-    /// Stops the Raft groups. Called after requests have drained.
+    /// Returns the node's background tasks, which end when `stopping` is cancelled.
+    pub(super) fn take_tasks(&self) -> Vec<JoinHandle<()>> {
+        std::mem::take(&mut *self.tasks.lock())
+    }
+
+    /// Stops the Raft groups. Called after requests have drained and background tasks have ended.
     pub(super) async fn stop(&self) {
-        let tasks = std::mem::take(&mut *self.tasks.lock());
-        for task in tasks {
-            // The task ends when `stopping` is cancelled. The panic hook has already reported any
-            // panic.
-            let _ = task.await;
-        }
         if let Some(node) = self.node.get() {
             node.save_clocks(true);
             node.stop().await;

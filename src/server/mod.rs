@@ -4,13 +4,7 @@
 //! Startup opens the storage, then the ports, and then reports readiness. A failure at any step
 //! aborts startup with a single error and leaves nothing running.
 //!
-//! Shutdown proceeds in this order:
-//!
-//! 1. The health check reports that the node is not ready.
-//! 2. The node stops accepting connections and calls. Open connections get GOAWAY, and sessions
-//!    end.
-//! 3. Running calls may finish, for at most `kvstore.shutdown.timeout`.
-//! 4. Queued writes are written, and engines are flushed.
+//! `shutdown` describes the steps of a shutdown and their deadlines.
 
 mod bootstrap;
 mod checks;
@@ -30,6 +24,7 @@ mod readiness;
 mod recover;
 mod relay;
 mod restore;
+mod shutdown;
 mod staging;
 mod storage;
 mod tls;
@@ -44,7 +39,7 @@ use std::sync::Arc;
 
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tower::Layer;
@@ -295,51 +290,6 @@ impl Server {
             }
         }));
         Ok(())
-    }
-
-    /// Shuts the node down gracefully, in the order described in the module documentation.
-    ///
-    /// # Errors
-    ///
-    /// When the engines cannot be flushed. Acknowledged writes are still safe.
-    pub async fn stop(self) -> Result<(), Error> {
-        self.health.set_accepting(false);
-        if let Some(joining) = self.joining {
-            joining.abort();
-            // Ignore the result, because the task was aborted or has already ended.
-            let _ = joining.await;
-        }
-        let cluster = Arc::clone(&self.storage.cluster);
-        cluster.hand_over().await;
-        self.stopping.cancel();
-        let drained = timeout(self.config.shutdown.timeout, async {
-            for port in self.ports {
-                // The panic hook has already reported any panic.
-                let _ = port.await;
-            }
-        });
-        if drained.await.is_err() {
-            tracing::warn!(
-                "requests were still running after kvstore.shutdown.timeout and were aborted"
-            );
-        }
-        self.api.close();
-        let workers = self.workers;
-        // This only fails if joining a thread panics.
-        let _ = tokio::task::spawn_blocking(move || workers.stop()).await;
-        for task in self.tasks {
-            let _ = task.await;
-        }
-        cluster.stop().await;
-        drop(cluster);
-        if let Some(exporter) = self.exporter {
-            exporter.finish().await;
-        }
-        let storage = self.storage;
-        drop(self.api);
-        tokio::task::spawn_blocking(move || storage.close())
-            .await
-            .unwrap_or_else(|error| Err(Error::Storage(error.to_string())))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Runs a node as a process: sets up logging, the runtime and signal handling.
 
 mod signals;
+mod watchdog;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -13,6 +14,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::level_filters::LevelFilter;
 
+use self::watchdog::Watchdog;
+use super::shutdown::time_limit;
 use super::workers::Threads;
 use super::{Error, Server};
 use crate::config::{LoadedConfig, LogFormat, LogLevel, Logging, SyncMode};
@@ -41,6 +44,8 @@ const GIVE_UP_WITHIN: Duration = Duration::from_secs(3);
 ///
 /// See [`enum@Error`].
 pub fn run(loaded: &LoadedConfig) -> Result<(), Error> {
+    // Declared first, so that it stays armed while the runtime and the logger are dropped.
+    let watchdog = Watchdog::start().map_err(Error::Thread)?;
     let log = logs::init(&log_options(&loaded.config.logging)).map_err(Error::Log)?;
     // With N configured shards, the initial unsplit shard has id N, because its future child shards
     // use the ids 0 to N - 1.
@@ -55,7 +60,8 @@ pub fn run(loaded: &LoadedConfig) -> Result<(), Error> {
         .map_err(Error::Thread)?;
     let stop = {
         let _context = runtime.enter();
-        signals::handle(log.file().cloned()).map_err(Error::Thread)?
+        signals::handle(log.file().cloned(), watchdog.clone(), time_limit(&loaded.config))
+            .map_err(Error::Thread)?
     };
     for note in &loaded.notes {
         tracing::info!("{note}");
@@ -83,7 +89,7 @@ pub fn run(loaded: &LoadedConfig) -> Result<(), Error> {
             "anyone who can reach {address} can read and change everything on this node; set kvstore.security.dir to require authentication"
         );
     }
-    runtime.block_on(serve(loaded, metrics, stop))
+    runtime.block_on(serve(loaded, metrics, stop, &watchdog))
 }
 
 /// Raises the limit of open files to the system's maximum, and returns the limit.
@@ -109,6 +115,7 @@ async fn serve(
     loaded: &LoadedConfig,
     metrics: Arc<Metrics>,
     mut stop: watch::Receiver<bool>,
+    watchdog: &Watchdog,
 ) -> Result<(), Error> {
     let mut server = Server::start(loaded, metrics).await?;
     // Notify systemd before joining, because an initial member may wait a long time for the others,
@@ -135,9 +142,10 @@ async fn serve(
     tokio::select! {
         biased;
         () = wait_for_shutdown(&mut stop) => {}
-        error = &mut broken => return give_up(server, error).await,
+        error = &mut broken => return give_up(server, error, watchdog).await,
         joined = server.joined() => {
             if let Err(error) = joined {
+                watchdog.arm(time_limit(&loaded.config), error.exit_code());
                 // Ignore a shutdown error, because nothing has been stored yet.
                 let _ = server.stop().await;
                 return Err(error);
@@ -145,7 +153,7 @@ async fn serve(
             announce(&server, "ready");
             tokio::select! {
                 () = wait_for_shutdown(&mut stop) => {}
-                error = &mut broken => return give_up(server, error).await,
+                error = &mut broken => return give_up(server, error, watchdog).await,
             }
         }
     }
@@ -170,16 +178,11 @@ fn notify_systemd(states: &[NotifyState<'_>]) {
 
 /// Stops a node after a fatal error. Other nodes take over its shards. Writes that this node cannot
 /// flush are safe on the other replicas.
-async fn give_up(server: Server, error: Error) -> Result<(), Error> {
+async fn give_up(server: Server, error: Error, watchdog: &Watchdog) -> Result<(), Error> {
     if matches!(error, Error::Broken(_)) {
         tracing::error!("{error}");
     }
-    let code = error.exit_code();
-    // Force an exit after a deadline, because threads may hang on a failed disk.
-    std::thread::spawn(move || {
-        std::thread::sleep(2 * GIVE_UP_WITHIN);
-        std::process::exit(code.into());
-    });
+    watchdog.arm(time_limit(&server.config).min(2 * GIVE_UP_WITHIN), error.exit_code());
     let _ = timeout(GIVE_UP_WITHIN, server.stop()).await;
     Err(error)
 }

@@ -20,6 +20,9 @@ use crate::error::{Error, Reason, Result};
 use crate::raft::message::{Rejection, Reply};
 use crate::raft::types::{LeaderId, NodeName, ReplicaId};
 
+/// Interval between probes of the successor while a leader steps down.
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+
 /// The leadership state of a group, as seen by one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Leadership {
@@ -159,7 +162,8 @@ impl Replica {
         })
     }
 
-    /// If this replica is the leader, transfers leadership to the most up-to-date voter.
+    /// If this replica is the leader, transfers leadership to the most up-to-date reachable voter.
+    /// Gives up if that voter stops responding, as it does when all nodes stop together.
     pub async fn step_down(&self) {
         let status = self.status();
         // A transfer needs a quorum and a running openraft task.
@@ -168,17 +172,34 @@ impl Replica {
         }
         let voters = self.voters();
         let others = status.lag.iter().filter(|(id, _)| voters.contains(id));
-        let nearest = others.filter_map(|(id, lag)| lag.map(|lag| (lag, *id))).min();
-        if let Some((_, nearest)) = nearest
-            && let Some(node) = status.replicas.get(&nearest)
-            && let Err(error) = self.hand_over_to(node).await
-        {
-            tracing::warn!(group = %self.group, %error, "leadership transfer failed");
+        let others = others.filter_map(|(id, lag)| Some(((*lag)?, *id, status.replicas.get(id)?)));
+        let reachable = others.filter(|(_, _, node)| self.settings.transport.reaches(node));
+        let Some((_, _, successor)) = reachable.min() else { return };
+        let transferred = async {
+            if let Err(error) = self.hand_over_to(successor).await {
+                tracing::warn!(group = %self.group, %error, "leadership transfer failed");
+            }
+            if !self.is_leader() {
+                // Wait until the last entries are applied, because clients are waiting for them and
+                // a stopped node would not learn that they were committed.
+                let _ = self.wait_applied(self.log.last_log_id()).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = transferred => {}
+            () = self.stops_responding(successor) => {
+                tracing::info!(group = %self.group, "leadership transfer abandoned, because {successor} does not respond");
+            }
         }
-        if !self.is_leader() {
-            // Wait until the last entries are applied, because clients are waiting for them and a
-            // stopped node would not learn that they were committed.
-            let _ = self.wait_applied(self.log.last_log_id()).await;
+    }
+
+    async fn stops_responding(&self, node: &NodeName) {
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            if !self.settings.responds(node).await {
+                return;
+            }
         }
     }
 

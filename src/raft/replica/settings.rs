@@ -4,13 +4,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use openraft::{Config, SnapshotPolicy};
 use uuid::Uuid;
 
 use super::APPEND_ENTRIES_MAX;
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::peers::transport::Transport;
+use crate::peers::transport::{Lane, Transport};
 use crate::raft::committer::Committers;
 use crate::raft::disk_space::DiskSpace;
 use crate::raft::queued::Budget;
@@ -73,6 +74,12 @@ impl Settings {
     /// Returns how long a command or read waits for a leader.
     pub fn patience(&self) -> Duration {
         self.election_timeout * LEADER_WAIT_TIMEOUTS
+    }
+
+    /// Returns true if `node` replies to an empty message within an election timeout. Unlike
+    /// [`Transport::reaches`], this detects a frozen or stopping node that has open connections.
+    pub(crate) async fn responds(&self, node: &NodeName) -> bool {
+        self.transport.call(node, Lane::Control, Bytes::new(), self.election_timeout).await.is_ok()
     }
 
     /// Returns how long a restarted replica withholds its vote: the leader's lease, plus a margin

@@ -11,6 +11,7 @@ use rustix::process::Signal as Known;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
+use super::watchdog::Watchdog;
 use crate::telemetry::logs::LogFile;
 
 /// Signals that request a shutdown.
@@ -41,8 +42,12 @@ const IDLE_NUMBERS: [std::ops::RangeInclusive<i32>; 0] = [];
 const SAME_REQUEST: Duration = Duration::from_millis(500);
 
 /// Installs the signal handlers. Must be called on a runtime. The receiver becomes true when the
-/// node should shut down.
-pub(super) fn handle(log: Option<LogFile>) -> io::Result<watch::Receiver<bool>> {
+/// node should shut down, and `watchdog` then ends the process after `limit`.
+pub(super) fn handle(
+    log: Option<LogFile>,
+    watchdog: Watchdog,
+    limit: Duration,
+) -> io::Result<watch::Receiver<bool>> {
     let listen = |known: Known| signal(SignalKind::from_raw(known.as_raw()));
     let mut hangup = listen(Known::HUP)?;
     let [(terminate, _), (interrupt, _), (quit, _)] = STOPS;
@@ -63,6 +68,7 @@ pub(super) fn handle(log: Option<LogFile>) -> io::Result<watch::Receiver<bool>> 
     let (stop, stopping) = watch::channel(false);
     tokio::spawn(async move {
         let name = next(&mut stops).await;
+        watchdog.arm(limit, 1);
         tracing::info!(signal = name, "stopping");
         stop.send_replace(true);
         let first = Instant::now();
