@@ -433,7 +433,7 @@ pub struct Http2 {
 /// `kvstore.shutdown.*`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Shutdown {
-    /// `timeout`: how long in-flight requests may continue after the shutdown signal.
+    /// `timeout`: the time limit of a whole shutdown.
     pub timeout: Duration,
 }
 

@@ -486,7 +486,7 @@ pub static KEYS: &[Key] = &[
     key(
         "kvstore.shutdown.timeout",
         "20s",
-        "how long in-flight requests may continue after a shutdown signal",
+        "time from a shutdown signal until the process exits, but at least 1s; in-flight requests may use three quarters of it",
         Kind::Duration(0, HOUR, |c, v| c.shutdown.timeout = v),
     ),
     key(
