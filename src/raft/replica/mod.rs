@@ -11,6 +11,7 @@
 //! | linearizable reads | `reads`, `read_rounds`, `quorum`, `batched_reads` |
 //! | leader tracking and leadership transfer | `leadership` |
 //! | agreeing on the group's time after a restart or an election | `clock_sync` |
+//! | withholding votes after a restart | `quarantine` |
 //! | heartbeats | `heartbeat` |
 //! | quiescing idle groups | `quiescence` |
 //! | requests from other replicas | `inbound` |
@@ -57,6 +58,7 @@ mod inbound;
 mod leadership;
 mod log_compaction;
 mod membership;
+mod quarantine;
 mod quiescence;
 mod quorum;
 mod read_rounds;
@@ -71,7 +73,7 @@ mod writes;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
@@ -80,7 +82,7 @@ use openraft::{Raft, RaftMetrics, ServerState};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::Instant;
 
 pub(crate) use self::batched_reads::{FollowerRead, confirm_all, confirm_followers};
 use self::clock_sync::ClockSync;
@@ -249,6 +251,7 @@ impl Replica {
             fs: Arc::clone(&settings.fs),
         };
         let machine = StateMachine::new(Arc::clone(&state));
+        let started = Instant::now();
         let raft = Raft::new(id, settings.openraft(pristine)?, network, log.clone(), machine)
             .await
             .map_err(|fatal| Error::new(Reason::Corruption, format!("{group}: {fatal}")))?;
@@ -281,7 +284,7 @@ impl Replica {
             spawn(Arc::clone(&replica).send_heartbeats(silent)),
         ];
         if !pristine {
-            tasks.push(spawn(Arc::clone(&replica).end_quarantine()));
+            tasks.push(spawn(Arc::clone(&replica).end_quarantine(started)));
         }
         *replica.tasks.lock() = tasks;
         Ok(replica)
@@ -452,14 +455,6 @@ impl Replica {
         match &self.consensus {
             Consensus::Raft(raft) => read(&raft.server_metrics().borrow_watched()),
             Consensus::Alone(alone) => read(&alone.server_metrics),
-        }
-    }
-
-    async fn end_quarantine(self: Arc<Self>) {
-        sleep(self.settings.quarantine()).await;
-        self.quarantined.store(false, Ordering::Release);
-        if let Ok(raft) = self.raft() {
-            raft.runtime_config().elect(true);
         }
     }
 
