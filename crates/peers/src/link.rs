@@ -11,7 +11,8 @@
 //! * At most [`IN_FLIGHT_BYTES_MAX`] bytes are in flight. Further calls are queued, up to
 //!   [`WAITING_BYTES_MAX`] bytes.
 //! * The stream is opened on demand, and reopened after it breaks. While the node is
-//!   unreachable, calls fail immediately and reconnects use exponential backoff.
+//!   unreachable, calls fail immediately and reconnects use exponential backoff. An incoming stream
+//!   cuts the backoff short, because it may come from the node that was unreachable.
 //! * A stream is closed if a call times out and no reply has arrived for [`STALL`].
 //! * A stream that reaches the server's age limit is drained without losing messages: it stops
 //!   writing, waits for the outstanding replies, and is then replaced.
@@ -525,7 +526,12 @@ async fn run(shared: Arc<Shared>) {
         }
         misses += 1;
         shared.end(Phase::Down(why.clone()), &why);
+        let may_be_back = async {
+            shared.local.peer_connected.notified().await;
+            sleep(BACKOFF_INITIAL).await;
+        };
         tokio::select! {
+            () = may_be_back => {}
             () = sleep(wait.mul_f64(rand::random_range(0.5..=1.0))) => {}
             () = shared.local.wait_for_address_change(&shared.node, &places) => misses = 0,
         }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::handshake::{PeerIdentity, Secret};
 use super::rejection::{PeerRejection, Reason};
@@ -56,6 +56,8 @@ pub struct LocalPeer {
     pub(super) secret: Secret,
     /// If set, the reason why this node does not admit joining nodes.
     pub(super) closed: Option<String>,
+    /// Notified when a peer opens a stream to this node.
+    pub(super) peer_connected: Notify,
     standing: watch::Sender<MembershipState>,
     places: watch::Sender<KnownAddresses>,
     /// The address at which each node was last reached.
@@ -85,6 +87,7 @@ impl LocalPeer {
             who,
             secret,
             closed,
+            peer_connected: Notify::new(),
             standing: watch::Sender::new(standing),
             places: watch::Sender::new(KnownAddresses {
                 listed: Arc::new(addresses.clone()),

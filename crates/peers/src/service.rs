@@ -160,6 +160,7 @@ impl PeerService {
         M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin,
     {
         let (session, receiver) = self.authorize_stream(token)?;
+        self.0.local.peer_connected.notify_waiters();
         let node = session.node.clone();
         let tracer = self.0.tracer.get().cloned().unwrap_or_default();
         Ok(Exchange::new(node, (receiver, tracer), messages, self.0.session_ended(session)))
