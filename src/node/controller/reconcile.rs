@@ -153,7 +153,7 @@ async fn reconcile_once(
 
     let Some(membership) = replica.committed_membership() else { return replica.end_joint().await };
     let members = membership.membership();
-    let voters = state.meta_voters(&members.voter_ids().collect());
+    let voters = state.meta_voters_given(&members.voter_ids().collect(), &reached);
     let mut nodes = state.meta_replicas();
     for node in watch.parting(state, &reached, election_timeout * PARTING_TIMEOUTS) {
         nodes.extend(state.members.get(&node).map(|member| (member.meta, node)));

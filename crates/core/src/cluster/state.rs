@@ -49,6 +49,7 @@ use crate::types::ShardId;
 
 mod backups;
 mod checks;
+mod meta_voters;
 mod renewed;
 mod transitions;
 mod unsplit;
@@ -557,31 +558,6 @@ impl ClusterState {
         }
         shard.prune_retired();
         *shard != before
-    }
-
-    /// Returns the replicas that should be voters in the meta group. The `now` argument is the set
-    /// of current voters.
-    pub fn meta_voters(&self, now: &BTreeSet<ReplicaNumber>) -> BTreeSet<ReplicaNumber> {
-        let stays = |life| matches!(life, NodeLifecycle::Member | NodeLifecycle::Draining);
-        let mut candidates: Vec<(&NodeName, &NodeRecord)> =
-            self.members.iter().filter(|(_, node)| stays(node.life)).collect();
-        let count = voters_of(candidates.len());
-        // Keep the current voters. Among the other nodes, prefer those that are not draining.
-        candidates.sort_by_key(|(name, node)| {
-            (!now.contains(&node.meta), node.life != NodeLifecycle::Member, (*name).clone())
-        });
-        let mut chosen: Vec<&NodeRecord> = Vec::new();
-        for only_new_zones in [true, false] {
-            for (_, node) in &candidates {
-                let is_chosen = chosen.iter().any(|other| other.meta == node.meta);
-                let in_zone = node.zone.is_some() && chosen.iter().any(|it| it.zone == node.zone);
-                let votes = now.contains(&node.meta);
-                if chosen.len() < count && !is_chosen && (votes || !only_new_zones || !in_zone) {
-                    chosen.push(node);
-                }
-            }
-        }
-        chosen.into_iter().map(|node| node.meta).collect()
     }
 
     /// Returns the meta group's replicas, one on every member. A leaving node keeps its replica
