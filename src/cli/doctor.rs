@@ -1,9 +1,11 @@
 //! `doctor`: diagnoses a cluster. Collects the nodes' alarms and adds problems that only a client
 //! can detect: nodes that are unreachable from this machine, host names that resolve to the wrong
-//! node, clock skew, and problems with a local data directory (`local`, `modes`).
+//! node, clock skew, and problems with a local data directory (`local`, `modes`). Also reports
+//! quorums that depend on a single zone (`zones`).
 
 mod local;
 mod modes;
+mod zones;
 
 use std::collections::BTreeSet;
 
@@ -18,7 +20,8 @@ use super::findings::Finding;
 use super::output::{Output, count};
 use crate::net::Endpoint;
 use crate::proto::admin::{
-    ListNodesRequest, Node, ObserveRequest, ObserveResponse, SilentNode, StatusRequest,
+    ListNodesRequest, ListShardsRequest, Node, ObserveRequest, ObserveResponse, SilentNode,
+    StatusRequest,
 };
 use crate::util::time::{Clock as _, SystemClock};
 
@@ -91,6 +94,8 @@ async fn check_cluster(connection: &Connection) -> Result<(Vec<Finding>, usize)>
     let silent: BTreeSet<String> = observed.silent.iter().map(|node| node.id.clone()).collect();
     let answered = observed.nodes.len();
     let mut findings = of_nodes(observed);
+    let shards = client.list_shards(ListShardsRequest {}).await?.shards;
+    findings.extend(zones::check(&nodes, &shards));
     let visits = nodes.iter().filter(|node| !silent.contains(&node.id));
     let mut clocks = vec![Offset { node: "this machine".to_owned(), ahead: 0.0, error: 0.0 }];
     for visited in join_all(visits.map(|node| probe_node(connection, node))).await {
