@@ -42,12 +42,14 @@ mod renewal;
 mod replicas;
 mod revocation;
 mod scenario;
+mod shutdown;
 mod standalone;
 mod transfers;
 mod upgrade;
 mod watch;
 mod watch_mirror;
 mod watch_recovery;
+mod zones;
 
 use std::time::Duration;
 
