@@ -37,7 +37,7 @@ x-node: &node
   pids_limit: 1024
   # Covers kvstore.http2.connections-max (10,000) plus the storage engine's files.
   ulimits: { nofile: 16384 }
-  # Covers kvstore.shutdown.timeout (20s), plus time to transfer leadership and flush.
+  # Must exceed kvstore.shutdown.timeout (20s).
   stop_grace_period: 40s
   depends_on:
     kv-store-secret: { condition: service_completed_successfully }

@@ -24,7 +24,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # Covers kvstore.shutdown.timeout (20s), the preStop sleep, leadership transfer and the final flush.
+      # Covers kvstore.shutdown.timeout (20s) and the preStop sleep.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
