@@ -103,7 +103,12 @@ impl ShardRoute {
                     let reply = self.forward(&active, &commands, &node);
                     let (route, active) = (Arc::clone(&self), Arc::clone(&active));
                     spawn(async move {
-                        route.finish_forwarded(&active, commands, &node, reply.await);
+                        let (mut commands, mut reply) = (commands, reply.await);
+                        if let Some(full) = rejected_with_deletes(&commands, &reply) {
+                            commands = keep_deletes(commands, &full);
+                            reply = route.forward(&active, &commands, &node).await;
+                        }
+                        route.finish_forwarded(&active, commands, &node, reply);
                         drop(slot);
                     });
                 }
@@ -220,6 +225,22 @@ impl ShardRoute {
             active.back_off();
         }
         active.queue.put_back(commands, &Error::new(Reason::NoLeader, why));
+    }
+}
+
+/// Returns the DISK_FULL error if the leader rejected a mix of deletes and other commands. A leader
+/// accepts or rejects forwarded commands as a unit, so the deletes must be resent separately.
+fn rejected_with_deletes(
+    commands: &[QueuedCommands],
+    reply: &Result<Bytes, Failure>,
+) -> Option<Error> {
+    let deletes = commands.iter().filter(|queued| queued.is_delete()).count();
+    if deletes == 0 || deletes == commands.len() {
+        return None;
+    }
+    match Reply::decode(reply.as_ref().ok()?)? {
+        Reply::Refused(Rejection::DiskFull(why)) => Some(Error::new(Reason::DiskFull, why)),
+        _ => None,
     }
 }
 

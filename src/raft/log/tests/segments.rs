@@ -28,6 +28,29 @@ fn busy(store: &LogStore, from: u64) -> u64 {
 }
 
 #[test]
+fn old_vote_of_a_group_with_only_recent_entries_is_rewritten() {
+    let fs = SimFileSystem::new(1);
+    let store = open(&fs).expect("opened");
+    let vote = Vote::new(3, 1);
+    store.group(IDLE).set_vote_unsynced(vote).expect("written");
+    for first in (0..400).step_by(20) {
+        filled(&store, BUSY, first..first + 20);
+    }
+    let cutoff = store.cutoff(0);
+    filled(&store, IDLE, 0..3);
+    assert_eq!((store.cutoff(u64::MAX), store.last_before(IDLE, cutoff)), (0, None));
+    let last = store.last_before(BUSY, cutoff).expect("it has old entries");
+    now(store.group(BUSY).purge(id(1, last))).expect("purged");
+    assert!(store.release_before(cutoff));
+    while store.drive() {}
+    store.maintain().expect("maintained");
+    assert!(segments(&fs) < 5, "{} segments", segments(&fs));
+    store.close().expect("closed");
+    let idle = open(&fs).expect("reopened").group(IDLE);
+    assert_eq!((idle.vote(), idle.end()), (Some(vote), 3));
+}
+
+#[test]
 fn idle_group_with_entries_pins_segments_and_is_the_laggard() {
     let fs = SimFileSystem::new(1);
     let store = open(&fs).expect("opened");
