@@ -16,7 +16,7 @@ use crate::scenario::TURN;
 
 /// Timeouts that outlast the test, so that a node that waits for one of them fails the test.
 const LONG_TIMEOUTS: [(&str, &str); 2] =
-    [("KVSTORE_SHUTDOWN_TIMEOUT", "10m"), ("KVSTORE_LIMITS_DEADLINEDEFAULT", "2m")];
+    [("KVSTORE_SHUTDOWN_TIMEOUT", "10m"), ("KVSTORE_LIMITS_DEADLINEDEFAULT", "1m")];
 
 /// Writes keys that expire after a second, and counts the acknowledged writes.
 async fn write_expiring_keys(node: SocketAddr, acknowledged: watch::Sender<usize>) {
