@@ -12,6 +12,7 @@ mod check;
 mod clients;
 mod cluster;
 mod corruption;
+mod disk_space;
 mod downtime;
 mod invariants;
 mod moves;

@@ -27,7 +27,7 @@ use crate::util::time::Timestamp;
 pub(super) struct EngineCounters {
     flushes: AtomicU64,
     flushed_bytes: AtomicU64,
-    compactions: [AtomicU64; 6],
+    compactions: [AtomicU64; 7],
     compacted_bytes: AtomicU64,
     /// Number of failed background flushes and compactions.
     failures: AtomicU64,
@@ -45,12 +45,13 @@ const TABLES: [&str; LEVELS] =
 const BYTES: [&str; LEVELS] =
     ["l0_bytes", "l1_bytes", "l2_bytes", "l3_bytes", "l4_bytes", "l5_bytes", "l6_bytes"];
 
-const REASONS: [(CompactionReason, &str); 6] = [
+const REASONS: [(CompactionReason, &str); 7] = [
     (CompactionReason::LevelZero, "compactions_level_zero"),
     (CompactionReason::Size, "compactions_size"),
     (CompactionReason::Dead, "compactions_dead"),
     (CompactionReason::Tombstones, "compactions_tombstones"),
     (CompactionReason::Expired, "compactions_expired"),
+    (CompactionReason::Garbage, "compactions_garbage"),
     (CompactionReason::Manual, "compactions_manual"),
 ];
 

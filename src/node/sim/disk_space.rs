@@ -1,0 +1,60 @@
+//! Scenarios for the size of an idle Raft log, and for a follower with a full disk.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::access;
+use super::cluster::{Cluster, Shape};
+use super::run::simulate;
+use super::scenarios::{GROUP, PATIENCE, led_by_first, put, shape, wait};
+use crate::command::{Change, Outcome};
+use crate::error::Reason;
+use crate::node::LogLimits;
+
+/// The log stays below every threshold that applies under load, so only its age shrinks it.
+#[test]
+fn idle_log_shrinks_after_a_grace_period() {
+    const LOG_BYTES: u64 = 512 << 10;
+    let limits = LogLimits { snapshot_bytes: LOG_BYTES, log_bytes: LOG_BYTES };
+    for founders in [1, 3] {
+        simulate(1, async || {
+            let cluster = Cluster::new(Shape { founders, log_keep: 10_000, limits, ..shape() }, 1);
+            cluster.start_all().await.expect("empty disks that work");
+            wait("the group has a leader", || cluster.leader(GROUP).is_some()).await;
+            for number in 0..100 {
+                let change = access::put("k", number, 2_000, None);
+                cluster.propose(0, GROUP, change, None, PATIENCE).await.expect("stored");
+            }
+            let bytes = |node| cluster.running(node).expect("up").log.status().wal.disk_bytes;
+            sleep(Duration::from_mins(2)).await;
+            assert!((0..founders).all(|node| bytes(node) > 200_000), "recent entries are kept");
+            sleep(Duration::from_mins(2)).await;
+            wait("the log shrinks", || (0..founders).all(|node| bytes(node) <= LOG_BYTES / 8))
+                .await;
+            cluster.end().await;
+        });
+    }
+}
+
+#[test]
+fn full_follower_stops_puts_but_not_deletes_or_expiry() {
+    simulate(1, async || {
+        let cluster = led_by_first(1).await;
+        cluster.running(0).expect("up").node.settings().room.note_full_peer(cluster.name(2));
+        // A follower forwards these commands in one message.
+        let propose = |change| cluster.propose(1, GROUP, change, None, PATIENCE);
+        let (stored, deleted, ticked) = tokio::join!(
+            propose(access::put("other", 2, 0, None)),
+            propose(Change::Delete { key: access::key("k"), if_version: None }),
+            propose(Change::Tick),
+        );
+        assert_eq!(stored.expect_err("rejected").reason(), Reason::DiskFull);
+        assert_eq!(deleted.expect("applied"), Outcome::Delete { deleted: true });
+        ticked.expect("applied");
+        // The notice expires, for example because the full node was stopped.
+        sleep(Duration::from_secs(2)).await;
+        put(&cluster, 1, 3).await;
+        cluster.end().await;
+    });
+}
