@@ -37,9 +37,9 @@ use super::Endpoint;
 use super::tls::CallerSecurity;
 use crate::proto::admin::admin_service_client::AdminServiceClient;
 use crate::proto::admin::{
-    AddNodeRequest, AddNodeResponse, AddTokenRequest, AddTokenResponse, BeginBackupRequest,
-    BeginBackupResponse, BeginRestoreRequest, BeginRestoreResponse, CompactRequest,
-    CompactResponse, CreateBackupRequest, CreateBackupResponse, DeleteRoleRequest,
+    AddNodeRequest, AddNodeResponse, AddTokenRequest, AddTokenResponse, BackupSchedule,
+    BeginBackupRequest, BeginBackupResponse, BeginRestoreRequest, BeginRestoreResponse,
+    CompactRequest, CompactResponse, CreateBackupRequest, CreateBackupResponse, DeleteRoleRequest,
     DeleteRoleResponse, DeleteTokenRequest, DeleteTokenResponse, DeleteUserRequest,
     DeleteUserResponse, DrainNodeRequest, DrainNodeResponse, EndBackupRequest, EndBackupResponse,
     EndRestoreRequest, EndRestoreResponse, FinishUpgradeRequest, FinishUpgradeResponse,
@@ -49,10 +49,11 @@ use crate::proto::admin::{
     ListSlowRequest, ListSlowResponse, LoadRequestIdsRequest, LoadRequestIdsResponse,
     LoadRowsRequest, LoadRowsResponse, MoveLeaderRequest, MoveLeaderResponse, ObserveRequest,
     ObserveResponse, ReadBackupRequest, RemoveNodeRequest, RemoveNodeResponse, RenewNodeRequest,
-    RenewNodeResponse, ReplaceNodeRequest, ReplaceNodeResponse, SetRoleRequest, SetRoleResponse,
-    SetUserRequest, SetUserResponse, StartCheckRequest, StartCheckResponse, StatusRequest,
-    StatusResponse, UpdateClusterSettingsRequest, UpdateClusterSettingsResponse, WhoAmIRequest,
-    WhoAmIResponse,
+    RenewNodeResponse, ReplaceNodeRequest, ReplaceNodeResponse, RestoreMetadataRequest,
+    RestoreMetadataResponse, SetRoleRequest, SetRoleResponse, SetUserRequest, SetUserResponse,
+    StartCheckRequest, StartCheckResponse, StatusRequest, StatusResponse,
+    UpdateClusterSettingsRequest, UpdateClusterSettingsResponse, VerifyBackupFileRequest,
+    VerifyBackupFileResponse, WhoAmIRequest, WhoAmIResponse,
 };
 use crate::proto::v1::kv_service_client::KvServiceClient;
 use crate::proto::v1::{
@@ -202,6 +203,20 @@ impl Client {
         BackupFile::new(self, request)
     }
 
+    /// Sets the backup schedule. Has a long deadline, because the nodes first check their target.
+    #[doc(hidden)]
+    pub async fn schedule_backups(
+        &self,
+        schedule: BackupSchedule,
+    ) -> Result<UpdateClusterSettingsResponse, Failure> {
+        let request =
+            UpdateClusterSettingsRequest { backups: Some(schedule), ..Default::default() };
+        self.call(CallPolicy::slow_write(self.timeout), &request, |channel, request| async move {
+            admin(channel).update_cluster_settings(request).await
+        })
+        .await
+    }
+
     unary! {
         /// Reads one page of a range.
         range: kv(RangeRequest) -> RangeResponse, read;
@@ -263,6 +278,8 @@ impl Client {
         flush: admin(FlushRequest) -> FlushResponse, unbounded;
         /// Creates a checkpoint of every shard on the cluster's nodes. Has no deadline.
         begin_backup: admin(BeginBackupRequest) -> BeginBackupResponse, unbounded;
+        /// Makes a node verify a file of a backup, and replace its replica if the file is corrupt.
+        verify_backup_file: admin(VerifyBackupFileRequest) -> VerifyBackupFileResponse, slow_write;
         /// Releases the checkpoints of a backup.
         end_backup: admin(EndBackupRequest) -> EndBackupResponse, once;
         /// Puts an empty cluster into restore mode, which closes it to clients.
@@ -273,6 +290,8 @@ impl Client {
         load_request_ids: admin(LoadRequestIdsRequest) -> LoadRequestIdsResponse, slow_write;
         /// Reopens the cluster after a restore. Idempotent.
         end_restore: admin(EndRestoreRequest) -> EndRestoreResponse, slow_write;
+        /// Restores the users and the backup schedule. Idempotent.
+        restore_metadata: admin(RestoreMetadataRequest) -> RestoreMetadataResponse, slow_write;
         /// Creates a local backup on the node. Has no deadline.
         create_backup: admin(CreateBackupRequest) -> CreateBackupResponse, unbounded;
     }
