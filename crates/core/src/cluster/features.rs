@@ -43,6 +43,8 @@ pub enum Feature {
     /// Concurrent snapshots and backups can share one write barrier (a brief pause of a shard's
     /// writes).
     SharedBarriers,
+    /// Peer requests that verify a backup file or check the target of scheduled backups.
+    BackupChecks,
     /// A node with a full disk notifies the leaders of its shards, which then reject puts.
     DiskFullNotices,
     /// Watch tokens of format 2, whose checksums detect a rollback of the data.
@@ -67,6 +69,7 @@ impl Feature {
             | Self::TokenChecksums
             | Self::ClockSync
             | Self::ExactCounts
+            | Self::BackupChecks
             | Self::SharedBarriers => 3,
         }
     }
@@ -85,6 +88,7 @@ impl Feature {
             Self::SplitClock => "splits with exact expiry times",
             Self::DiskFullNotices => "full disk notices",
             Self::SharedBarriers => "shared write barriers",
+            Self::BackupChecks => "backup checks",
             Self::TokenChecksums => "watch tokens with checksums",
             Self::ExactCounts => "exact key counts",
         }
