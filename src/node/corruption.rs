@@ -4,7 +4,7 @@
 //! | Corruption found | The replica | Repair |
 //! |---|---|---|
 //! | while opening a replica (manifest, table, state) | does not run | the cluster replaces it |
-//! | at run time, in a table block | votes, and serves what it can read | the cluster replaces it once the other live replicas form a quorum |
+//! | at run time, in a table block that a read or a backup touches | votes, and serves what it can read | the cluster replaces it once the other live replicas form a quorum |
 //! | in the shared log | no replica runs, because each may have lost its Raft vote ([`lose_log`]) | the cluster replaces all of them |
 //! | in the meta group's replica | does not run ([`check_meta`]) | the node requests a new replica from its peers before it starts |
 //! | by a consistency check: corrupt, or diverged from the majority ([`Node::condemn`]) | runs until it is replaced | for a shard, as for a table block; for the meta group, the node restarts and requests a new replica |
@@ -198,6 +198,23 @@ impl Node {
             damages.insert(id, CorruptReplica::new(replica, reason, true));
         }
         Ok(())
+    }
+
+    /// Records corruption in a running replica that its engine has not detected, so that the
+    /// replica is replaced. Does nothing if the replica has left this node.
+    pub(crate) fn record_corruption(&self, id: GroupId, replica: ReplicaId, what: String) {
+        let mut damages = self.corrupt_replicas.lock();
+        if self.replica_with_id(id, replica).is_ok() {
+            damages.entry(id).or_insert_with(|| {
+                tracing::error!("{}: the local replica is corrupt: {what}", ShardId(id.0));
+                CorruptReplica::new(replica, what, true)
+            });
+        }
+    }
+
+    /// Returns true if this node has recorded `replica` as corrupt.
+    pub(crate) fn is_corrupt(&self, id: GroupId, replica: ReplicaId) -> bool {
+        self.corrupt_replicas.lock().get(&id).is_some_and(|damage| damage.replica == replica)
     }
 
     /// Durably marks this node's replica of the meta group as lost, if a consistency check has
