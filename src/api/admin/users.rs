@@ -28,7 +28,7 @@ impl Api {
     /// The caller is authorized again for each version of the document that the change is applied
     /// to. The commit is a compare-and-set on that version, so a change cannot commit after the
     /// caller's permission has been revoked.
-    async fn change_users(
+    pub(super) async fn change_users(
         &self,
         caller: &Caller,
         target: &str,
