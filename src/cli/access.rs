@@ -151,7 +151,7 @@ async fn set_user(
 }
 
 /// Warns about nodes that have not confirmed a permission change.
-fn warn_pending_nodes(pending: &[String]) {
+pub(super) fn warn_pending_nodes(pending: &[String]) {
     if !pending.is_empty() {
         print_message(&format!(
             "the change is committed, but these nodes have not confirmed it: {}; a node that is running but cut off may use the old permissions for up to kvstore.raft.stale-max",
