@@ -55,9 +55,11 @@ use crate::proto::admin::{
     ListSlowResponse, LoadRequestIdsRequest, LoadRequestIdsResponse, LoadRowsRequest,
     LoadRowsResponse, MoveLeaderRequest, MoveLeaderResponse, ObserveRequest, ObserveResponse,
     ReadBackupRequest, RemoveNodeRequest, RemoveNodeResponse, RenewNodeRequest, RenewNodeResponse,
-    ReplaceNodeRequest, ReplaceNodeResponse, SetRoleRequest, SetRoleResponse, SetUserRequest,
-    SetUserResponse, StartCheckRequest, StartCheckResponse, StatusRequest, StatusResponse,
-    UpdateClusterSettingsRequest, UpdateClusterSettingsResponse, WhoAmIRequest, WhoAmIResponse,
+    ReplaceNodeRequest, ReplaceNodeResponse, RestoreMetadataRequest, RestoreMetadataResponse,
+    SetRoleRequest, SetRoleResponse, SetUserRequest, SetUserResponse, StartCheckRequest,
+    StartCheckResponse, StatusRequest, StatusResponse, UpdateClusterSettingsRequest,
+    UpdateClusterSettingsResponse, VerifyBackupFileRequest, VerifyBackupFileResponse,
+    WhoAmIRequest, WhoAmIResponse,
 };
 use crate::telemetry::Health;
 use crate::telemetry::Status::Up;
@@ -329,6 +331,7 @@ impl AdminService for AdminApi {
             self.begin_cluster_change(&caller, CLUSTER, &changes::of_fields(None, &request))
                 .await?;
             let change = validate::settings_change(request)?;
+            self.check_schedule(&caller, change.backups).await?;
             let before = self.cluster().settings().ok();
             let settings = self.cluster().change_settings(change).await?;
             describe_change(changes::of_fields(before.as_ref(), &settings));
@@ -466,6 +469,14 @@ impl AdminService for AdminApi {
         Ok(Response::new(Box::pin(self.while_authorized(caller, Admin, parts))))
     }
 
+    async fn verify_backup_file(
+        &self,
+        request: Request<VerifyBackupFileRequest>,
+    ) -> Result<Response<VerifyBackupFileResponse>, Status> {
+        self.check(&request, Admin)?;
+        answer(backups::verify_file(&self.operations.agent, request.into_inner()).await)
+    }
+
     async fn end_backup(
         &self,
         request: Request<EndBackupRequest>,
@@ -517,6 +528,14 @@ impl AdminService for AdminApi {
             Ok(EndRestoreResponse {})
         };
         answer(done.await)
+    }
+
+    async fn restore_metadata(
+        &self,
+        request: Request<RestoreMetadataRequest>,
+    ) -> Result<Response<RestoreMetadataResponse>, Status> {
+        let (request, caller) = split_caller(request);
+        answer(self.apply_metadata(request, &caller).await)
     }
 
     async fn list_slow(
