@@ -49,7 +49,7 @@ const OPEN: &str = "ncPROWA";
 const KNOWN: &str = "PROWA";
 
 /// The callers allowed to use each gRPC method. Key operations use a key in the prefix.
-const METHODS: [(&str, &str); 59] = [
+const METHODS: [(&str, &str); 61] = [
     ("/kvstore.v1.KvService/Get", "RA"),
     ("/kvstore.v1.KvService/BatchGet", "RA"),
     ("/kvstore.v1.KvService/Range", "RA"),
@@ -90,6 +90,8 @@ const METHODS: [(&str, &str); 59] = [
     ("/kvstore.admin.v1.AdminService/LoadRows", "A"),
     ("/kvstore.admin.v1.AdminService/LoadRequestIds", "A"),
     ("/kvstore.admin.v1.AdminService/EndRestore", "A"),
+    ("/kvstore.admin.v1.AdminService/RestoreMetadata", "A"),
+    ("/kvstore.admin.v1.AdminService/VerifyBackupFile", "A"),
     ("/kvstore.admin.v1.AdminService/ListSlow", "A"),
     ("/kvstore.admin.v1.AdminService/Echo", KNOWN),
     ("/kvstore.admin.v1.AdminService/EchoStream", KNOWN),
