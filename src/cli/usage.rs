@@ -102,6 +102,10 @@ fn doctor(line: &Invocation<'_>) -> Result<()> {
 
 fn restore(line: &Invocation<'_>) -> Result<()> {
     if line.is_node_copy() {
+        line.reject(
+            &["with", "only"],
+            "a single-node copy is always restored with its keys and users, and has no schedule",
+        )?;
         let why = "a single-node copy is unencrypted, and is restored into the data directory of \
                    a stopped node (--data-dir)";
         return line.reject(&["endpoint", "security", "timeout", "key-file", "all"], why);
