@@ -61,7 +61,7 @@ pub(crate) enum Admission {
     Reject,
     /// Pauses writes regardless of the rate limit, but still counts the pause against that limit.
     /// Used for backups that have already paused shard 0, because a backup that is rejected
-    /// repeatedly falls back to an inconsistent copy.
+    /// repeatedly fails.
     Force,
 }
 
