@@ -20,6 +20,7 @@
 //! * Deleting a user revokes its certificates for good; see `deleted`.
 
 mod deleted;
+mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
 

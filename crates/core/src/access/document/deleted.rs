@@ -44,6 +44,13 @@ impl Tombstones {
         }
     }
 
+    /// Adds all tombstones of `other`.
+    pub(super) fn merge(&mut self, other: Self) {
+        for (name, time) in other.0 {
+            self.add(&name, time);
+        }
+    }
+
     fn raise(&mut self, name: &str, time: u64) {
         let known = self.0.entry(name.to_owned()).or_default();
         *known = time.max(*known);
