@@ -104,7 +104,7 @@ impl Layers {
             }
         }
         for profile in choice.profiles.iter().filter(|profile| *profile != "default") {
-            if !known.iter().any(|known| known.contains(profile)) {
+            if !known.iter().any(|expression| profiles::mentions(expression, profile)) {
                 let directory = said.sources.working_dir.display();
                 self.warnings
                     .push(format!("profile {profile} has no configuration file in {directory}"));

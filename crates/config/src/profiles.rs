@@ -6,6 +6,9 @@ use std::collections::HashMap;
 /// Maximum nesting depth of an expression.
 const DEPTH_MAX: usize = 32;
 
+/// The characters that separate the profile names in an expression.
+const OPERATORS: [char; 5] = ['!', '&', '|', '(', ')'];
+
 /// Evaluates `expression` against the `active` profiles. Supports names, `!`, `&`, `|` and
 /// parentheses. As in Spring, mixing `&` and `|` requires parentheses.
 pub(super) fn holds(expression: &str, active: &[String]) -> Result<bool, String> {
@@ -17,6 +20,11 @@ pub(super) fn holds(expression: &str, active: &[String]) -> Result<bool, String>
                 .to_owned(),
         ),
     }
+}
+
+/// True if `profile` is one of the names in `expression`.
+pub(super) fn mentions(expression: &str, profile: &str) -> bool {
+    expression.split(OPERATORS).any(|name| name.trim() == profile)
 }
 
 struct Reader<'a> {
@@ -56,7 +64,7 @@ impl Reader<'_> {
             let value = self.chain(depth + 1)?;
             return self.take(')').then_some(value);
         }
-        let end = self.rest.find(['!', '&', '|', '(', ')']).unwrap_or(self.rest.len());
+        let end = self.rest.find(OPERATORS).unwrap_or(self.rest.len());
         let (name, rest) = self.rest.split_at(end);
         self.rest = rest;
         let name = name.trim();

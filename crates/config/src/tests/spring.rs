@@ -287,3 +287,16 @@ fn literal_paths_and_quoted_secrets_of_earlier_releases_still_work() {
     assert!(loaded.warnings.iter().any(|warning| warning.ends_with("contents to /home/ada/kv")));
     assert!(loaded.warnings.iter().any(|warning| warning.contains("quotes around it")));
 }
+
+#[test]
+fn missing_profile_is_reported_even_if_its_name_is_part_of_another() {
+    let world = World::with("spring.config.activate.on-profile: production & !(eu | us)\n")
+        .file("application-staging.yml", "server.port: 1\n")
+        .profile("prod,production,eu,stag,staging");
+    let warnings = world.load().warnings;
+    let missing: Vec<_> = warnings
+        .iter()
+        .filter_map(|text| Some(text.split_once(" has no configuration file")?.0))
+        .collect();
+    assert_eq!(missing, ["profile prod", "profile stag"]);
+}
