@@ -56,6 +56,7 @@ pub use self::middleware::auth::AuthLayer;
 pub(crate) use self::middleware::client::ClientConnection;
 pub use self::middleware::draining::ConnectionDraining;
 pub use self::middleware::trace::TraceLayer;
+pub(crate) use self::rest::schema::{parse_txn, timestamp_hint};
 pub(crate) use self::status::codes;
 use crate::access::{Access, Caller, Grant, Protected};
 use crate::budget::Budget;

@@ -9,7 +9,6 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 use std::fmt;
 
-use base64::Engine as _;
 use http::Method;
 use serde::Deserialize;
 use serde::de::{Deserializer as _, IgnoredAny, MapAccess, Visitor};
@@ -17,8 +16,8 @@ use serde::de::{Deserializer as _, IgnoredAny, MapAccess, Visitor};
 use crate::api::DOCUMENT_PATH;
 use crate::api::rest::fields::{self, Members, Text};
 use crate::api::rest::paths;
+use crate::api::rest::schema::Message;
 use crate::error::{Error, Reason, Result};
-use crate::proto::v1::Consistency;
 use crate::types::RequestLimits;
 
 const BATCH_PATH: &str = "/api/v1/kv/batch";
@@ -59,13 +58,14 @@ pub(in crate::api) fn before(
     // because quotes inside a value are escaped (\"key\").
     let names_key = query.contains("key=")
         || (takes_body && std::str::from_utf8(content).is_ok_and(|text| text.contains("\"key\"")));
-    if names_key { same_key(path, query, content) } else { Ok(()) }
+    if names_key { same_key(method, path, query, content) } else { Ok(()) }
 }
 
 /// Builds a precise error from the generated router's error response (`refusal`). Returns `None` if
 /// a key/value operation produced the response, because such errors already have a reason.
 pub(in crate::api) fn after(
     refusal: &[u8],
+    method: &Method,
     path: &str,
     query: &str,
     content: &[u8],
@@ -84,23 +84,25 @@ pub(in crate::api) fn after(
     if refusal.code != i32::from(tonic::Code::InvalidArgument) {
         return Some(Error::new(Reason::Internal, refusal.message));
     }
-    let error = in_query(query)
-        .or_else(|| in_body(path, content))
-        .unwrap_or_else(|| fallback_error(path, content, &refusal.message));
+    let error = Message::of_route(method, path)
+        .and_then(|request| {
+            request.check_query(query).err().or_else(|| in_body(&request, path, content))
+        })
+        .unwrap_or_else(|| fallback_error(&refusal.message));
     Some(with_position(error, &refusal.message))
 }
 
-/// Builds an error from the generated router's `message` when no more precise cause was found. If
-/// the body has unknown fields, the client may have sent a plain JSON document to an endpoint that
-/// expects a request message.
-fn fallback_error(path: &str, content: &[u8], message: &str) -> Error {
-    if !message.contains("unknown field") {
-        return Error::new(Reason::InvalidRequest, message);
+/// Builds an error from the generated router's `message` when every field is valid by itself.
+fn fallback_error(message: &str) -> Error {
+    if message.contains("unknown field") {
+        return Error::new(Reason::UnknownField, message);
     }
-    let is_document = !content.is_empty() && !paths::takes_post(path) && paths::is_of_keys(path);
-    let pointer = format!("; send plain documents to {DOCUMENT_PATH}");
-    let pointer = if is_document { pointer.as_str() } else { "" };
-    Error::new(Reason::UnknownField, format!("{message}{pointer}"))
+    // The generated parser reports the second member of a `oneof` as a duplicate.
+    let second = message.split_once("duplicate field `").and_then(|(_, rest)| rest.split_once('`'));
+    let Some((name, _)) = second else { return Error::new(Reason::InvalidRequest, message) };
+    let message =
+        format!("{name} conflicts with another field of the same object; set only one of them");
+    Error::new(Reason::InvalidRequest, message).with("field", name)
 }
 
 /// Adds the line and column of a JSON parse failure to `error`, if the generated router's `message`
@@ -116,32 +118,12 @@ fn with_position(error: Error, message: &str) -> Error {
     }
 }
 
-/// Returns an error for the first invalid query parameter.
-fn in_query(query: &str) -> Option<Error> {
-    let mut seen = HashSet::new();
-    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let (Some(name), Some(value)) = (paths::decode(name), paths::decode(value)) else {
-            let message = format!("the parameter {pair:?} is not percent-encoded UTF-8");
-            return Some(Error::new(Reason::InvalidRequest, message));
-        };
-        if !seen.insert(name.clone()) {
-            let message = format!("the parameter {name} is given more than once");
-            return Some(Error::new(Reason::InvalidRequest, message).with("field", name));
-        }
-        if let Some(error) = wrong_text(&name, &value) {
-            return Some(error);
-        }
-    }
-    None
-}
-
 /// Returns an error for the first invalid field in the body.
-fn in_body(path: &str, content: &[u8]) -> Option<Error> {
+fn in_body(request: &Message, path: &str, content: &[u8]) -> Option<Error> {
     if content.is_empty() {
         return None;
     }
-    let Members(members) = match serde_json::from_slice(content) {
+    let members: Members<'_> = match serde_json::from_slice(content) {
         Ok(members) => members,
         Err(error) => {
             let kind = if error.is_data() { "not a JSON object" } else { "not JSON" };
@@ -153,83 +135,21 @@ fn in_body(path: &str, content: &[u8]) -> Option<Error> {
             return Some(Error::new(Reason::InvalidJson, message));
         }
     };
-    let mut seen = HashSet::new();
-    for (name, value) in &members {
-        if !seen.insert(name.as_ref()) {
-            let message = format!("the member {name:?} is given more than once");
-            return Some(Error::new(Reason::InvalidRequest, message).with("field", name));
-        }
-        let text = value.get();
-        let is_string = text.starts_with('"');
-        if path == BATCH_PATH || name == "value" {
-            if !is_string {
-                let message = format!(
-                    "{name:?} is not a string; a value must be JSON text in a string; send plain documents to {DOCUMENT_PATH}"
-                );
-                return Some(Error::new(Reason::InvalidJson, message).with("field", name));
-            }
-            continue;
-        }
-        let unquoted = serde_json::from_str::<String>(text).unwrap_or_else(|_| text.to_owned());
-        if let Some(error) =
-            wrong_text(name, &unquoted).or_else(|| wrong_string(name, is_string, &unquoted))
-        {
-            return Some(error);
-        }
+    if is_map(path) {
+        let (name, _) = members.0.iter().find(|(_, value)| !value.get().starts_with('"'))?;
+        let message = format!(
+            "{name:?} is not a string; a value must be JSON text in a string; send plain documents to {DOCUMENT_PATH}"
+        );
+        return Some(Error::new(Reason::InvalidJson, message).with("field", name));
     }
-    if seen.contains("value") && seen.contains("raw") {
-        let message = "value and raw are both given; set only one of these fields";
-        return Some(Error::new(Reason::InvalidValue, message));
+    let error = request.check_members("", &members).err()?;
+    if error.reason() != Reason::UnknownField || !request.has("value") {
+        return Some(error);
     }
-    None
-}
-
-/// Returns an error if `text` is not a valid number, boolean or enum value for the field `name`.
-fn wrong_text(name: &str, text: &str) -> Option<Error> {
-    let (reason, allowed) = match name {
-        "ttl" if text.parse::<u32>().is_err() => {
-            (Reason::InvalidTtl, "a whole number of seconds from 1 to 4294967295")
-        }
-        "limit" if text.parse::<u64>().is_err() => (Reason::InvalidLimit, "a whole number from 1"),
-        "ifVersion" | "if_version" if text.parse::<u64>().is_err() => {
-            (Reason::InvalidVersion, "a version, or 0 for \"only if absent\"")
-        }
-        "consistency"
-            if Consistency::from_str_name(text).is_none() && text.parse::<i32>().is_err() =>
-        {
-            (
-                Reason::InvalidConsistency,
-                "CONSISTENCY_LINEARIZABLE, CONSISTENCY_SNAPSHOT or CONSISTENCY_STALE",
-            )
-        }
-        "reverse" | "keysOnly" | "keys_only" | "all" if text.parse::<bool>().is_err() => {
-            (Reason::InvalidRequest, "true or false")
-        }
-        _ => return None,
-    };
-    let shown: String = text.chars().take(64).collect();
-    Some(
-        Error::new(reason, format!("{name} is {shown:?}; it must be {allowed}"))
-            .with("field", name),
-    )
-}
-
-/// Returns an error if a string field has an invalid value.
-fn wrong_string(name: &str, is_string: bool, text: &str) -> Option<Error> {
-    let (reason, expected) = match name {
-        "requestId" | "request_id" if !is_string => (Reason::InvalidRequestId, "a string"),
-        "key" if !is_string => (Reason::InvalidKey, "a string"),
-        "raw" if !is_string || !is_base64(text) => (Reason::InvalidValue, "base64 in a string"),
-        _ => return None,
-    };
-    Some(Error::new(reason, format!("{name} is not {expected}")).with("field", name))
-}
-
-fn is_base64(text: &str) -> bool {
-    use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE, URL_SAFE_NO_PAD};
-    [STANDARD, STANDARD_NO_PAD, URL_SAFE, URL_SAFE_NO_PAD]
-        .iter()
-        .any(|alphabet| alphabet.decode(text).is_ok())
+    // The client may have sent a plain JSON document instead of a request message.
+    let message = format!("{}; send plain documents to {DOCUMENT_PATH}", error.message());
+    let hinted = Error::new(Reason::UnknownField, message);
+    Some(error.metadata().iter().fold(hinted, |hinted, (name, value)| hinted.with(name, value)))
 }
 
 /// Checks a batch's entry count and detects duplicate keys, before the entries are built.
@@ -282,9 +202,13 @@ fn batch(content: &[u8], limits: &RequestLimits) -> Result<()> {
 }
 
 /// Rejects a key in the query or body that differs from the key in the path.
-fn same_key(path: &str, query: &str, content: &[u8]) -> Result<()> {
+fn same_key(method: &Method, path: &str, query: &str, content: &[u8]) -> Result<()> {
     let Some(named) = fields::find("key", query, content) else { return Ok(()) };
     if path.rsplit('/').next().and_then(paths::decode).as_deref() == Some(named.as_str()) {
+        return Ok(());
+    }
+    // If the path has no key, the generated router rejects `key` as an unknown field.
+    if !Message::of_route(method, path).is_some_and(|request| request.has("key")) {
         return Ok(());
     }
     let message =
@@ -296,10 +220,20 @@ fn same_key(path: &str, query: &str, content: &[u8]) -> Result<()> {
 mod tests {
     use super::*;
 
+    /// Returns the method with which a client would send `content` to `path`.
+    fn method(path: &str, content: &str) -> Method {
+        match content {
+            "" => Method::GET,
+            _ if paths::takes_post(path) => Method::POST,
+            _ => Method::PUT,
+        }
+    }
+
     fn why(path: &str, query: &str, content: &str) -> Error {
         let refusal =
             br#"{"code":3,"message":"invalid type: map, expected a string at line 1 column 10"}"#;
-        after(refusal, path, query, content.as_bytes()).expect("it has no reason yet")
+        after(refusal, &method(path, content), path, query, content.as_bytes())
+            .expect("it has no reason yet")
     }
 
     #[test]
@@ -321,7 +255,8 @@ mod tests {
             ("consistency=SOMETIMES", "", Reason::InvalidConsistency),
             ("prefix=%zz", "", Reason::InvalidRequest),
         ] {
-            assert_eq!(why(put, query, body).reason(), reason, "{query} {body}");
+            let path = if body.is_empty() { "/api/v1/kv/range" } else { put };
+            assert_eq!(why(path, query, body).reason(), reason, "{query} {body}");
         }
         let error = why(put, "", r#"{"value": {"a": 1}}"#);
         assert!(error.message().contains(DOCUMENT_PATH));
@@ -331,7 +266,9 @@ mod tests {
     #[test]
     fn plain_document_error_points_to_the_document_path() {
         let refusal = br#"{"code":3,"message":"unknown field `name` at line 1 column 7"}"#;
-        let why = |path, body: &str| after(refusal, path, "", body.as_bytes()).expect("no reason");
+        let why = |path, body: &str| {
+            after(refusal, &method(path, body), path, "", body.as_bytes()).expect("no reason")
+        };
         let error = why("/api/v1/kv/k", r#"{"name": "Ada"}"#);
         assert_eq!(error.reason(), Reason::UnknownField);
         assert!(error.message().ends_with(DOCUMENT_PATH), "{error:?}");
@@ -344,7 +281,7 @@ mod tests {
     #[test]
     fn operation_errors_are_left_unchanged() {
         let refusal = br#"{"code":5,"message":"m","details":[{"reason":"KEY_NOT_FOUND"}]}"#;
-        assert!(after(refusal, "/api/v1/kv/k", "", b"").is_none());
+        assert!(after(refusal, &Method::GET, "/api/v1/kv/k", "", b"").is_none());
     }
 
     #[test]

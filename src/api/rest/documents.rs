@@ -14,6 +14,7 @@ use crate::api::kv::validate;
 use crate::api::rest::conditions::entity_tag;
 use crate::api::rest::fields;
 use crate::api::rest::paths;
+use crate::api::rest::schema;
 use crate::api::rest::{Body, json_response};
 use crate::error::{Error, Reason, Result};
 use crate::proto::v1::{
@@ -139,8 +140,11 @@ impl Parameters {
         let Some(text) = self.text(name) else { return Ok(None) };
         let digits = fields::normalize_integer(&text);
         digits.as_ref().unwrap_or(&text).parse().map(Some).map_err(|_| {
-            let message =
-                format!("{name} is {text:?}; it must be a whole number that is not negative");
+            let allowed = match name {
+                "ttl" => schema::allowed_ttl(&text),
+                _ => format!("a whole number from 0 to {}", u64::MAX),
+            };
+            let message = format!("{name} is {text:?}; it must be {allowed}");
             Error::new(reason, message).with("field", name)
         })
     }

@@ -17,7 +17,20 @@ use crate::api::rest::paths;
 use crate::error::{Error, Reason, Result};
 
 /// The names of the integer request fields, in lowerCamelCase and snake_case.
-const NUMBERS: [&str; 4] = ["ttl", "limit", "ifVersion", "if_version"];
+const NUMBERS: [&str; 12] = [
+    "ttl",
+    "limit",
+    "ifVersion",
+    "if_version",
+    "version",
+    "by",
+    "wait",
+    "rate",
+    "inFlight",
+    "in_flight",
+    "ttlSeconds",
+    "ttl_seconds",
+];
 
 /// Characters to percent-encode in a query. The decimal point of numbers is left as is.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.');
@@ -197,15 +210,21 @@ impl JsonWriter {
         } else {
             let is_quoted = text.starts_with('"');
             let digits = if is_quoted {
-                is_number.then(|| normalize_integer(&unquoted(value))).flatten()
+                is_number.then(|| normalize_signed(&unquoted(value))).flatten()
             } else {
-                normalize_integer(text)
+                normalize_signed(text)
             };
             self.is_changed |=
                 digits.as_deref().is_some_and(|digits| digits != text.trim_matches('"'));
             self.written.extend_from_slice(digits.as_deref().unwrap_or(text).as_bytes());
         }
     }
+}
+
+/// Like [`normalize_integer`], but also accepts a negative integer.
+fn normalize_signed(text: &str) -> Option<String> {
+    let Some(magnitude) = text.strip_prefix('-') else { return normalize_integer(text) };
+    normalize_integer(magnitude).filter(|digits| digits != "0").map(|digits| format!("-{digits}"))
 }
 
 /// Normalizes a non-negative integer to plain digits: `60` for `60.0`, `6e1` and `600e-1`. Returns
@@ -268,7 +287,7 @@ fn parameters(query: &str) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)>
 }
 
 /// Returns the contents of a string, or the raw JSON of any other value.
-fn unquoted(value: &RawValue) -> String {
+pub(super) fn unquoted(value: &RawValue) -> String {
     serde_json::from_str::<String>(value.get()).unwrap_or_else(|_| value.get().to_owned())
 }
 

@@ -8,6 +8,7 @@
 //! * `conditions`: HTTP preconditions, converted to key versions.
 //! * `transcode`: the adapter to the router generated from the proto annotations.
 //! * `diagnose`: precise errors for requests that the generated router mishandles.
+//! * `schema`: finds the invalid field of a rejected request.
 //! * `documents`: plain JSON documents.
 //! * `sse`: watch streams as JSON lines or server-sent events.
 //! * `console`: the static files of the web console.
@@ -20,6 +21,7 @@ pub(super) mod diagnose;
 pub(super) mod documents;
 pub(super) mod fields;
 pub(super) mod paths;
+pub(super) mod schema;
 pub(super) mod sse;
 pub(super) mod transcode;
 

@@ -95,7 +95,7 @@ impl TranscodingService {
             if unary.status().is_success() {
                 return Ok(Some(answered(path, unary)));
             }
-            let Some(error) = diagnose::after(unary.body(), path, &query, &content) else {
+            let Some(error) = diagnose::after(unary.body(), method, path, &query, &content) else {
                 return Ok(Some(answered(path, unary)));
             };
             // The generated parser rejected the request before any work was done. It may have
