@@ -7,6 +7,7 @@ use clap::ValueEnum;
 use clap::builder::ArgPredicate;
 
 use super::error::Result;
+use crate::api::timestamp_hint;
 use crate::config::{self, LoadedConfig, Sources};
 use crate::net::tls::CallerSecurity;
 use crate::net::{Client, Endpoint};
@@ -204,7 +205,10 @@ fn duration(text: &str) -> Result<Duration, String> {
 pub(super) fn ttl(text: &str) -> Result<u32, String> {
     let units = [("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400)];
     let seconds = with_unit(text, &units, 1).and_then(|seconds| u32::try_from(seconds).ok());
-    let refused = || "expected whole seconds, at least 1, or 90s, 15m, 12h, 7d".to_owned();
+    let refused = || {
+        let (max, hint) = (u32::MAX, timestamp_hint(text));
+        format!("expected whole seconds from 1 to {max}, or 90s, 15m, 12h, 7d{hint}")
+    };
     seconds.filter(|seconds| *seconds > 0).ok_or_else(refused)
 }
 

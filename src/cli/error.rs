@@ -81,6 +81,7 @@ impl From<bench::Error> for Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Call(failure) if failure.is_plaintext_server() => write!(f, "{failure}"),
             Self::Call(failure) if failure.is_refused_tls() => {
                 write!(
                     f,

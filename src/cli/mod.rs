@@ -31,6 +31,7 @@ mod range;
 mod recover;
 mod reference;
 mod serve;
+mod syntax;
 mod top;
 mod txn;
 mod usage;
@@ -59,6 +60,7 @@ const VERSION: &str = concat!(
 );
 
 const EXIT_CODES: &str = "Aliases: set, del, rm, ls, import, export.
+--endpoint, --security, --timeout and --output may precede the command.
 Exit codes: 0 success, 1 failure, 2 usage error, 3 key not found.
 Without a command, kvstore runs `kvstore serve`.";
 
@@ -210,7 +212,9 @@ pub fn run() -> ExitCode {
 /// Returns the command line of this process, and the result of [`usage::check`] for it.
 fn parse() -> Result<(Cli, Result<()>), clap::Error> {
     let mut command = help::grouped(without_empty_variables(Cli::command()));
-    let mut matches = command.try_get_matches_from_mut(env::args_os())?;
+    let (words, name) = syntax::reorder(&command, env::args_os());
+    let mut matches =
+        command.try_get_matches_from_mut(words).map_err(|error| syntax::with_tip(error, &name))?;
     let usage = usage::check(&command, &matches);
     Ok((Cli::from_arg_matches_mut(&mut matches)?, usage))
 }

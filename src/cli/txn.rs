@@ -3,15 +3,20 @@
 use std::io::{self, Read as _};
 
 use super::args::{Connection, OutputArgs, ttl};
+use super::document::compact;
 use super::error::{Error, Result};
-use super::output::{Item, Output};
+use super::output::{Content, Item, Output, print_message};
+use crate::net::Client;
 use crate::proto::v1::{
-    AddOperation, Condition, DeleteOperation, GetOperation, Operation, OperationResult,
+    AddOperation, Condition, DeleteOperation, GetOperation, GetRequest, Operation, OperationResult,
     PutOperation, TxnRequest, TxnResponse, condition, operation, operation_result, put_operation,
 };
 
 /// Maximum size of a transaction read from standard input. No node accepts a larger one.
 const REQUEST_BYTES_MAX: u64 = 1 << 30;
+
+/// Maximum number of failed conditions for which the current value is read to explain the failure.
+const EXPLAINED_MAX: usize = 3;
 
 const HELP: &str = r#"Examples:
   kvstore txn --if-absent lock --put 'lock={"by": "me"}' --ttl 30s --else-get lock
@@ -50,19 +55,19 @@ struct Changes {
     #[arg(long, value_name = "KEY")]
     if_exists: Vec<String>,
     /// Require that the key has this version; 0 means that it must not exist
-    #[arg(long, value_name = "KEY=VERSION", value_parser = pair::<u64>)]
+    #[arg(long, value_name = "KEY=VERSION", value_parser = version)]
     if_version: Vec<(String, u64)>,
     /// Require that the key has this JSON text, byte for byte
-    #[arg(long, value_name = "KEY=JSON", value_parser = pair::<String>)]
+    #[arg(long, value_name = "KEY=JSON", value_parser = pair)]
     if_value: Vec<(String, String)>,
     /// Store JSON text
-    #[arg(long, value_name = "KEY=JSON", value_parser = pair::<String>)]
+    #[arg(long, value_name = "KEY=JSON", value_parser = pair)]
     put: Vec<(String, String)>,
     /// Delete a key
     #[arg(long, value_name = "KEY")]
     delete: Vec<String>,
     /// Add to a JSON integer; a missing key counts as 0
-    #[arg(long, value_name = "KEY=NUMBER", value_parser = pair::<i64>)]
+    #[arg(long, value_name = "KEY=NUMBER", value_parser = addend)]
     add: Vec<(String, i64)>,
     /// Read a key's value from before the transaction
     #[arg(long, value_name = "KEY")]
@@ -72,13 +77,13 @@ struct Changes {
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     ttl: Option<u32>,
     /// Like --put, but runs if a condition fails
-    #[arg(long, value_name = "KEY=JSON", value_parser = pair::<String>)]
+    #[arg(long, value_name = "KEY=JSON", value_parser = pair)]
     else_put: Vec<(String, String)>,
     /// Like --delete, but runs if a condition fails
     #[arg(long, value_name = "KEY")]
     else_delete: Vec<String>,
     /// Like --add, but runs if a condition fails
-    #[arg(long, value_name = "KEY=NUMBER", value_parser = pair::<i64>)]
+    #[arg(long, value_name = "KEY=NUMBER", value_parser = addend)]
     else_add: Vec<(String, i64)>,
     /// Like --get, but runs if a condition fails
     #[arg(long, value_name = "KEY")]
@@ -97,7 +102,8 @@ impl Txn {
         }
         request.request_id = self.request_id.or(request.request_id);
         let asked = request.clone();
-        let response = self.connection.client().txn(request).await?;
+        let client = self.connection.client();
+        let response = client.txn(request).await?;
         let succeeded = response.succeeded;
         if self.form.is_json() {
             output.line(&to_json(response))?;
@@ -106,16 +112,42 @@ impl Txn {
             for (operation, result) in done.into_iter().zip(response.results) {
                 output.line(&to_text(&operation, result))?;
             }
-            for position in response.failed_conditions {
-                let condition = asked.conditions.get(position as usize);
-                let key = condition.map(|condition| condition.key.as_str()).unwrap_or_default();
-                super::output::print_message(&format!(
-                    "the condition on key {key:?} does not hold"
-                ));
+            let failed = response
+                .failed_conditions
+                .iter()
+                .filter_map(|position| asked.conditions.get(*position as usize));
+            for (count, condition) in failed.enumerate() {
+                let cause = if count < EXPLAINED_MAX {
+                    hidden_difference(&client, condition).await
+                } else {
+                    None
+                };
+                let (key, cause) =
+                    (&condition.key, cause.map(|cause| format!(": {cause}")).unwrap_or_default());
+                print_message(&format!("the condition on key {key:?} does not hold{cause}"));
             }
         }
         if succeeded { Ok(()) } else { Err(Error::AlreadyReported) }
     }
+}
+
+/// Explains a failed value condition if the key's current value only looks like the expected one.
+/// The value is read after the transaction, and a failure of that read is ignored.
+async fn hidden_difference(client: &Client, condition: &Condition) -> Option<String> {
+    let Some(condition::Test::Value(expected)) = &condition.test else { return None };
+    let request = GetRequest { key: condition.key.clone(), ..GetRequest::default() };
+    let difference = match Item::from(client.get(request).await.ok()??).content? {
+        Content::Json(text) if text == *expected => return None,
+        Content::Json(text) if text.trim_end_matches(['\r', '\n']) == expected => {
+            "has a trailing newline"
+        }
+        Content::Json(text) if compact(&text) == compact(expected) => "differs only in white space",
+        Content::Raw(bytes) if bytes[..] == *expected.as_bytes() => "was stored as raw bytes",
+        _ => return None,
+    };
+    Some(format!(
+        "the current value {difference}, and --if-value compares JSON text byte for byte; consider --if-version"
+    ))
 }
 
 fn read(input: impl io::Read) -> Result<TxnRequest> {
@@ -124,19 +156,29 @@ fn read(input: impl io::Read) -> Result<TxnRequest> {
     read.map_err(|error| Error::Failed(format!("cannot read standard input: {error}")))?;
     let text = crate::util::text::decode(bytes)
         .map_err(|(at, wrong)| Error::Failed(format!("standard input, byte {at}: {wrong}")))?;
-    serde_json::from_str(&text).map_err(|error| {
+    crate::api::parse_txn(text.as_bytes()).map_err(|error| {
         Error::Failed(format!("standard input is not a valid JSON transaction: {error}"))
     })
 }
 
 /// Splits `KEY=VALUE` at the first `=`.
-fn pair<T: std::str::FromStr>(text: &str) -> Result<(String, T), String>
-where
-    T::Err: std::fmt::Display,
-{
+fn pair(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("there is no = after the key")?;
-    let value = value.parse().map_err(|error| format!("{value:?}: {error}"))?;
-    Ok((key.to_owned(), value))
+    Ok((key.to_owned(), value.to_owned()))
+}
+
+/// Parses `KEY=VERSION`.
+fn version(text: &str) -> Result<(String, u64), String> {
+    let (key, value) = pair(text)?;
+    let invalid = |_| format!("{value:?} is not a whole number from 0 to {}", u64::MAX);
+    Ok((key, value.parse().map_err(invalid)?))
+}
+
+/// Parses `KEY=NUMBER`.
+fn addend(text: &str) -> Result<(String, i64), String> {
+    let (key, value) = pair(text)?;
+    let invalid = |_| format!("{value:?} is not a whole number from {} to {}", i64::MIN, i64::MAX);
+    Ok((key, value.parse().map_err(invalid)?))
 }
 
 impl Changes {

@@ -20,6 +20,7 @@ mod console;
 mod dev;
 mod disk;
 mod engine;
+mod error_causes;
 mod expiry;
 mod file_modes;
 mod first_steps;

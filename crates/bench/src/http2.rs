@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderValue, Request, Response, Uri};
 use super::Error;
 use super::tally::Failure;
 use crate::net::Endpoint;
-use crate::net::tls::{CallerSecurity, connect_as};
+use crate::net::tls::{CallerSecurity, connect_as, plaintext_hint};
 
 /// The HTTP/2 flow control windows are large enough that they never delay a response.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
@@ -45,7 +45,13 @@ impl Connection {
                 Endpoint::NOBODY_THERE
             ))
         };
-        let connected = connect_as(endpoint, security).await.map_err(|error| failed(&error))?;
+        let connected =
+            connect_as(endpoint, security).await.map_err(|error| match plaintext_hint(&error) {
+                Some(hint) => {
+                    Error::Server(format!("cannot connect to {}: {hint}", endpoint.url()))
+                }
+                None => failed(&error),
+            })?;
         let authorization = connected.authorization.map(HeaderValue::try_from).transpose();
         let authorization = authorization.map_err(|error| failed(&error))?;
         let (sender, connection) = h2::client::Builder::new()

@@ -35,7 +35,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 
 pub use self::caller::{CallerSecurity, ClientConnection, Credential, connect_as, operator_proof};
 pub use self::certificate::{CertificateInfo, facts};
-pub use self::dial::{Stream, channel_key, connect_secured, key_of, speaks_no_tls};
+pub use self::dial::{Stream, channel_key, connect_secured, key_of, plaintext_hint, speaks_no_tls};
 pub use self::issue::{Authority, IssuedCertificate, Subject};
 pub use self::node::{
     NodeFiles, NodeRequirements, NodeSecurity, PEER_PROTOCOL, SECRETS_MAX, is_of_node,

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tonic::{Code, Status, TimeoutExpired};
 use tonic_types::StatusExt as _;
 
+use crate::net::tls::plaintext_hint;
 use crate::net::{ChannelClosed, Endpoint};
 
 /// The `ErrorInfo.domain` of every error that originates from a node.
@@ -30,13 +31,24 @@ pub struct Failure {
     pub(super) retry_after: Option<Duration>,
     /// True if the TCP connection was accepted but the TLS handshake failed.
     pub(super) refused_tls: bool,
+    /// True if the server responded to the TLS handshake in plaintext.
+    pub(super) plaintext_server: bool,
 }
 
 impl Failure {
     pub(super) fn new(code: Code, reason: &str, message: String, maybe_applied: bool) -> Self {
         let (reason, metadata, retry_after) = (reason.to_owned(), BTreeMap::new(), None);
-        let refused_tls = false;
-        Self { code, reason, message, metadata, maybe_applied, retry_after, refused_tls }
+        let (refused_tls, plaintext_server) = (false, false);
+        Self {
+            code,
+            reason,
+            message,
+            metadata,
+            maybe_applied,
+            retry_after,
+            refused_tls,
+            plaintext_server,
+        }
     }
 
     /// True if the node runs a release that does not have the called method.
@@ -52,8 +64,14 @@ impl Failure {
     }
 
     /// Creates the failure of a call that was never sent because the TLS handshake failed.
-    pub(super) fn refused_tls(endpoint: &Endpoint, why: impl fmt::Display) -> Self {
-        Self { refused_tls: true, ..Self::unconnected(endpoint, why) }
+    pub(super) fn refused_tls(endpoint: &Endpoint, error: std::io::Error) -> Self {
+        let hint = plaintext_hint(&error);
+        let why = hint.map_or_else(|| error.to_string(), str::to_owned);
+        Self {
+            refused_tls: true,
+            plaintext_server: hint.is_some(),
+            ..Self::unconnected(endpoint, why)
+        }
     }
 
     /// Creates the failure of a call whose client-side deadline expired while waiting for
@@ -86,6 +104,7 @@ impl Failure {
             maybe_applied: info.reason == "OUTCOME_UNKNOWN",
             retry_after: details.retry_info().and_then(|info| info.retry_delay),
             refused_tls: false,
+            plaintext_server: false,
         }
     }
 
@@ -98,6 +117,12 @@ impl Failure {
     /// rejected.
     pub fn is_refused_tls(&self) -> bool {
         self.refused_tls
+    }
+
+    /// True if an `https://` endpoint does not use TLS.
+    #[doc(hidden)]
+    pub fn is_plaintext_server(&self) -> bool {
+        self.plaintext_server
     }
 
     /// True if the call was ended by tonic's client-side deadline timer, and not by the node.

@@ -73,3 +73,12 @@ pub fn speaks_no_tls(error: &io::Error) -> bool {
         ))
     )
 }
+
+/// Returns an explanation of the connection error `error` if the server responded to the TLS
+/// handshake in plaintext. A server that only closed the connection may have had another reason.
+#[doc(hidden)]
+pub fn plaintext_hint(error: &io::Error) -> Option<&'static str> {
+    (error.kind() == io::ErrorKind::InvalidData && speaks_no_tls(error)).then_some(
+        "the server does not use TLS on this port; use an http:// address, or enable TLS there",
+    )
+}
