@@ -1,17 +1,18 @@
-//! Exports trace spans to a collector using OTLP over gRPC.
+//! Exports trace spans to a collector using OTLP, over gRPC or HTTP.
 //!
-//! A dedicated task drains the queue of the [`Tracer`] several times a second. While the collector
-//! is unavailable, the queue fills up and further spans are dropped and counted. The start and end
-//! of an outage are logged.
+//! A dedicated task drains the queue of the [`Tracer`] several times a second, and retries transient
+//! failures with exponential backoff. Spans are dropped and counted if their export times out or the
+//! queue is full. The start and end of an outage are logged.
 //!
-//! The messages are generated from `proto/opentelemetry` and sent with the existing gRPC client,
-//! because the OpenTelemetry crates would add a second queue, sampler and exporter for a single
-//! RPC.
+//! The messages are generated from `proto/opentelemetry` and sent with the existing gRPC and HTTP
+//! clients, because the OpenTelemetry crates would add a second queue, sampler and exporter for a
+//! single RPC.
 
 #[cfg(test)]
 mod tests;
+mod transport;
 
-use std::error::Error as _;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -20,16 +21,11 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tonic::Request;
-use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue};
-use tonic::transport::Channel;
 
+use self::transport::{ExportError, Transport};
 use super::Error;
-use crate::config::{Config, Traces};
-use crate::net::tls::connect_as;
-use crate::net::{Endpoint, KeepAlive, open_over, root};
+use crate::config::{self, Config, Sampler, Traces};
 use crate::proto::otlp::any_value::Value;
-use crate::proto::otlp::trace_service_client::TraceServiceClient;
 use crate::proto::otlp::{
     AnyValue, ExportRequest, KeyValue, Resource, ResourceSpans, Scope, ScopeSpans, Span, SpanKind,
     SpanStatus, StatusCode,
@@ -43,8 +39,11 @@ const EVERY: Duration = Duration::from_millis(200);
 /// Maximum spans per export request.
 const BATCH_MAX: usize = 512;
 
-/// Timeout for one export, including connecting.
-const SEND_MAX: Duration = Duration::from_secs(5);
+/// The backoff before the first retry. It doubles with each retry.
+const BACKOFF_FIRST: Duration = Duration::from_millis(100);
+
+/// Maximum delay before a retry, even if the collector requests a longer one.
+const BACKOFF_MAX: Duration = Duration::from_mins(1);
 
 /// The delay before the next export after an export has failed.
 const REST: Duration = Duration::from_secs(1);
@@ -52,20 +51,14 @@ const REST: Duration = Duration::from_secs(1);
 /// Timeout for exporting the remaining spans at shutdown.
 const LAST_MAX: Duration = Duration::from_secs(1);
 
-/// Keepalive settings for the collector connection.
-const KEEP_ALIVE: KeepAlive = KeepAlive {
-    interval: Duration::from_secs(20),
-    timeout: Duration::from_secs(20),
-    while_idle: false,
-};
-
 /// The task that sends spans.
 pub(super) struct Exporter {
     task: JoinHandle<()>,
     stopping: CancellationToken,
 }
 
-/// Starts the tracer and exporter. The tracer is disabled if no collector is configured.
+/// Starts the tracer and exporter. The tracer is disabled if no collector is configured, or if
+/// tracing is turned off.
 ///
 /// # Errors
 ///
@@ -74,26 +67,30 @@ pub(super) fn start(
     config: &Config,
     metrics: &Metrics,
 ) -> Result<(Tracer, Option<Exporter>), Error> {
-    let Some(endpoint) = &config.traces.endpoint else { return Ok((Tracer::default(), None)) };
-    let endpoint: Endpoint = endpoint
-        .parse()
-        .map_err(|why| Error::Unsupported(format!("kvstore.traces.endpoint: {why}")))?;
-    let headers = config.traces.headers.iter().map(|header| read_header(header));
-    let headers = headers.collect::<Option<Vec<_>>>().ok_or_else(|| {
-        let message = "kvstore.traces.headers has an invalid header name or value";
-        Error::Unsupported(message.to_owned())
-    })?;
+    let settings = &config.traces;
+    let is_on = !settings.disabled && settings.sampler != Sampler::Never;
+    let Some(url) = settings.endpoint.as_ref().filter(|_| is_on) else {
+        return Ok((Tracer::default(), None));
+    };
+    let transport = Transport::new(url, settings).map_err(Error::Unsupported)?;
+    let (ratio, is_parent_based) = match settings.sampler {
+        Sampler::Always => (u64::MAX, false),
+        Sampler::Never => (0, false),
+        Sampler::Ratio => (settings.sampled, false),
+        Sampler::ParentOrAlways => (u64::MAX, true),
+        Sampler::ParentOrNever => (0, true),
+        Sampler::ParentOrRatio => (settings.sampled, true),
+    };
     let help = "Trace spans dropped because the collector did not accept them in time";
     let dropped = IntCounter::new("kvstore_spans_dropped_total", help).expect("the name is valid");
     let registered = metrics.register(Box::new(dropped.clone()));
     registered.expect("the metric name is unique");
-    let (tracer, queue) = Tracer::new(config.traces.sampled, dropped.clone());
+    let (tracer, queue) = Tracer::with_sampler(ratio, is_parent_based, dropped.clone());
     let stopping = CancellationToken::new();
     let collector = Collector {
-        endpoint,
-        headers,
-        resource: resource(&config.traces, &config.node.id),
-        client: None,
+        transport,
+        timeout: if settings.timeout.is_zero() { Duration::MAX } else { settings.timeout },
+        resource: resource(settings, &config.node.id),
         dropped,
         away: Episode::new(Duration::ZERO),
     };
@@ -113,10 +110,10 @@ impl Exporter {
 
 /// The collector and the connection to it.
 struct Collector {
-    endpoint: Endpoint,
-    headers: Vec<(AsciiMetadataKey, AsciiMetadataValue)>,
+    transport: Transport,
+    /// The time limit for one batch, including retries.
+    timeout: Duration,
     resource: Resource,
-    client: Option<TraceServiceClient<Channel>>,
     dropped: IntCounter,
     away: Episode,
 }
@@ -130,11 +127,11 @@ impl Collector {
             let is_last = stopping.is_cancelled() || queue.is_closed();
             while let Some(spans) = take(&mut queue) {
                 let count = spans.len() as u64;
-                match timeout(SEND_MAX, self.send(spans)).await {
-                    Ok(Ok(rejected)) => {
-                        self.dropped.inc_by(rejected);
+                let error = match self.send(spans, &stopping).await {
+                    Ok(rejected) => {
+                        self.dropped.inc_by(rejected.min(count));
                         if let Some(EpisodeSummary { lasted, .. }) = self.away.unmet() {
-                            let endpoint = &self.endpoint;
+                            let endpoint = self.transport.describe();
                             tracing::info!(
                                 ?lasted,
                                 "the collector at {endpoint} accepts traces again"
@@ -142,13 +139,14 @@ impl Collector {
                         }
                         continue;
                     }
-                    Ok(Err(why)) => self.lose(count, &why),
-                    Err(_) => self.lose(count, &format!("no response within {SEND_MAX:?}")),
-                }
+                    Err(error) => error,
+                };
+                self.lose(count, &error.message);
                 if is_last {
                     return;
                 }
-                let _ = stopping.run_until_cancelled(sleep(REST)).await;
+                let rest = error.retry_after.unwrap_or_default().clamp(REST, BACKOFF_MAX);
+                let _ = stopping.run_until_cancelled(sleep(rest)).await;
                 break;
             }
             if is_last {
@@ -158,32 +156,48 @@ impl Collector {
     }
 
     fn lose(&mut self, count: u64, why: &str) {
-        self.client = None;
         self.dropped.inc_by(count);
         if self.away.met() {
-            let endpoint = &self.endpoint;
+            let endpoint = self.transport.describe();
             tracing::warn!(
                 "the collector at {endpoint} does not accept traces, so they are dropped: {why}"
             );
         }
     }
 
-    /// Sends spans. Returns how many of them the collector has rejected.
-    async fn send(&mut self, spans: Vec<traces::Span>) -> Result<u64, String> {
+    /// Sends spans, and retries transient failures until the timeout. Returns how many of the spans
+    /// the collector has rejected.
+    async fn send(
+        &mut self,
+        spans: Vec<traces::Span>,
+        stopping: &CancellationToken,
+    ) -> Result<u64, ExportError> {
         let request = self.request(spans);
-        if let Some(client) = &mut self.client {
-            // On failure, reconnect below, because the connection may have closed since the last
-            // export.
-            let sent = export(client, &self.headers, request.clone()).await;
-            if sent.is_ok() {
-                return sent;
+        let (limit, started) = (self.timeout, Instant::now());
+        let remaining = || limit.saturating_sub(started.elapsed());
+        let mut backoff = BACKOFF_FIRST;
+        loop {
+            let error = match timeout(remaining(), self.transport.export(&request)).await {
+                Ok(Ok(response)) => {
+                    let rejected = response.partial_success.unwrap_or_default().rejected_spans;
+                    return Ok(u64::try_from(rejected).unwrap_or(0));
+                }
+                Ok(Err(error)) => error,
+                Err(_) => ExportError {
+                    message: format!("no response within {limit:?}"),
+                    retry_after: None,
+                },
+            };
+            let Some(requested) = error.retry_after else { return Err(error) };
+            let delay =
+                backoff.mul_f64(rand::random_range(0.5..1.0)).max(requested).min(BACKOFF_MAX);
+            // A stopping node retries only once, in case an idle connection has been closed.
+            if delay >= remaining() || (stopping.is_cancelled() && backoff > BACKOFF_FIRST) {
+                return Err(error);
             }
+            let _ = stopping.run_until_cancelled(sleep(delay)).await;
+            backoff = (backoff * 2).min(BACKOFF_MAX);
         }
-        let connected =
-            connect_as(&self.endpoint, None).await.map_err(|error| error.to_string())?;
-        let channel = open_over(&self.endpoint, KEEP_ALIVE, connected.stream).await?;
-        let client = self.client.insert(TraceServiceClient::new(channel));
-        export(client, &self.headers, request).await
     }
 
     fn request(&self, spans: Vec<traces::Span>) -> ExportRequest {
@@ -208,42 +222,14 @@ fn take(queue: &mut mpsc::Receiver<traces::Span>) -> Option<Vec<traces::Span>> {
     (!spans.is_empty()).then_some(spans)
 }
 
-async fn export(
-    client: &mut TraceServiceClient<Channel>,
-    headers: &[(AsciiMetadataKey, AsciiMetadataValue)],
-    request: ExportRequest,
-) -> Result<u64, String> {
-    let mut request = Request::new(request);
-    for (name, value) in headers {
-        request.metadata_mut().insert(name.clone(), value.clone());
-    }
-    let answer = client.export(request).await.map_err(|status| match status.source() {
-        Some(cause) => root(cause),
-        None => format!("{:?}: {}", status.code(), status.message()),
-    })?;
-    let rejected = answer.into_inner().partial_success.map(|partly| partly.rejected_spans);
-    Ok(rejected.and_then(|count| u64::try_from(count).ok()).unwrap_or(0))
-}
-
-/// Reads `name=value`, whose value may be percent-encoded.
-fn read_header(header: &str) -> Option<(AsciiMetadataKey, AsciiMetadataValue)> {
-    let (name, value) = header.split_once('=')?;
-    let name = AsciiMetadataKey::from_bytes(name.trim().to_ascii_lowercase().as_bytes()).ok()?;
-    let value = percent_encoding::percent_decode_str(value.trim()).decode_utf8().ok()?;
-    let mut value = AsciiMetadataValue::try_from(&*value).ok()?;
-    value.set_sensitive(true);
-    Some((name, value))
-}
-
-/// Describes this node to the collector.
+/// Describes this node to the collector. Configured attributes override the built-in ones.
 fn resource(traces: &Traces, node: &str) -> Resource {
-    let text = |key: &str, text: &str| fact(key, AttributeValue::Text(text.to_owned()));
-    let attributes = vec![
-        text("service.name", &traces.service),
-        text("service.instance.id", node),
-        text("service.version", VERSION),
-    ];
-    Resource { attributes }
+    let built_in = [("service.instance.id", node), ("service.version", VERSION)];
+    let mut all = BTreeMap::from(built_in.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    all.extend(traces.attributes.iter().filter_map(|text| config::traces::attribute(text)));
+    all.insert("service.name".to_owned(), traces.service.clone());
+    let attributes = all.into_iter().map(|(name, value)| fact(&name, AttributeValue::Text(value)));
+    Resource { attributes: attributes.collect() }
 }
 
 fn encode(span: traces::Span, nanos: impl Fn(Instant) -> u64) -> Span {

@@ -7,7 +7,7 @@ use super::names::{environment_name, is_service_link, nearest, strip_environment
 use super::problem::Origin;
 use super::sanitize::unquoted;
 use super::table::KEYS;
-use super::{CLIENT_ENVIRONMENT, Config, TEST_ENVIRONMENT};
+use super::{CLIENT_ENVIRONMENT, Config, TEST_ENVIRONMENT, traces};
 
 /// Maximum number of elements in a list given as `NAME_0`, `NAME_1`, ...
 const LIST_ITEMS_MAX: usize = 1_024;
@@ -56,7 +56,8 @@ impl Layers {
                     whole.push((name, value.clone()));
                 }
                 _ if key.aliases.contains(&name.as_str()) => {
-                    aliases.push((name.as_str(), value.clone()));
+                    let text = traces::translate(name, value, &mut self.warnings);
+                    aliases.extend(text.map(|text| (name.as_str(), text)));
                 }
                 _ => continue,
             }
@@ -148,12 +149,6 @@ impl Layers {
             // Warn instead of failing startup, because other programs also use environment
             // variables with these prefixes.
             self.warnings.push(format!("environment {name} has no effect; did you mean {meant}?"));
-        } else if ["OTEL_EXPORTER_OTLP_PROTOCOL", "OTEL_EXPORTER_OTLP_TRACES_PROTOCOL"]
-            .contains(&name)
-            && unquoted(value) != "grpc"
-        {
-            self.warnings
-                .push(format!("environment {name} has no effect: trace export always uses gRPC"));
         } else if upper == "MANAGEMENT_SERVER_PORT" {
             self.warnings.push(format!(
                 "environment {name} has no effect: /actuator is served on server.port"

@@ -37,6 +37,8 @@ mod settings;
 mod table;
 #[cfg(test)]
 mod tests;
+#[doc(hidden)]
+pub mod traces;
 mod value;
 mod volume;
 mod yaml;
@@ -50,8 +52,8 @@ pub use names::environment_name;
 pub use problem::{ConfigError, Origin, Problem};
 pub use settings::{
     Backup, Check, Cluster, Compaction, Config, Cors, Engine, Grpc, HashRing, Http2, Jwt, Limits,
-    LogFormat, LogLevel, Logging, Member, Node, Raft, Renew, Server, Shutdown, Storage, SyncMode,
-    Traces,
+    LogFormat, LogLevel, Logging, Member, Node, Raft, Renew, Sampler, Server, Shutdown, Storage,
+    SyncMode, TraceProtocol, Traces,
 };
 pub use table::{KEYS, REPLICATION_FACTOR_MAX};
 pub use value::{duration, endpoint, size};
@@ -176,6 +178,10 @@ pub fn load(sources: &Sources) -> Result<LoadedConfig, ConfigError> {
             Ok(text) => {
                 values.insert(item.target.clone(), setting(item, &text));
             }
+            // An OpenTelemetry variable never prevents startup, even with an unresolved placeholder.
+            Err(message) if item.key.starts_with("OTEL_") => {
+                warnings.push(format!("{} has no effect: {message}", item.origin));
+            }
             Err(message) => {
                 bad.insert(item.target.clone());
                 let (origin, key) = (Some(item.origin.clone()), item.key.clone());
@@ -183,6 +189,8 @@ pub fn load(sources: &Sources) -> Result<LoadedConfig, ConfigError> {
             }
         }
     }
+
+    traces::resolve(&mut config.traces, &mut values, sources, &mut warnings);
 
     let is_set = |key: &str| row(key).is_some_and(|index| last.contains_key(&Target::Key(index)));
     for DerivedSetting { key, text, origin } in

@@ -114,6 +114,38 @@ words! {
     }
 }
 
+words! {
+    /// The transport over which traces are exported.
+    TraceProtocol {
+        /// HTTP if the collector's URL has a path, port 4318 or no port, and otherwise gRPC.
+        #[default]
+        Auto = "auto",
+        /// OTLP/gRPC.
+        Grpc = "grpc",
+        /// OTLP/HTTP with protobuf bodies.
+        Http = "http/protobuf",
+    }
+}
+
+words! {
+    /// The OpenTelemetry sampler, which selects the requests to trace.
+    Sampler {
+        /// Traces every request.
+        Always = "always_on",
+        /// Traces no request.
+        Never = "always_off",
+        /// Traces a fraction of the requests, regardless of the client's decision.
+        Ratio = "traceidratio",
+        /// Follows the client's decision, and traces every request without one.
+        ParentOrAlways = "parentbased_always_on",
+        /// Follows the client's decision, and traces no request without one.
+        ParentOrNever = "parentbased_always_off",
+        /// Follows the client's decision, and traces a fraction of the requests without one.
+        #[default]
+        ParentOrRatio = "parentbased_traceidratio",
+    }
+}
+
 /// The effective configuration of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
@@ -458,6 +490,24 @@ pub struct Traces {
     pub sampled: u64,
     /// `service`: the name of the service.
     pub service: String,
+    /// `disabled`: turns tracing off even if there is an endpoint.
+    pub disabled: bool,
+    /// `protocol`: the OTLP transport.
+    pub protocol: TraceProtocol,
+    /// `sampler`: selects the requests to trace.
+    pub sampler: Sampler,
+    /// `attributes`: resource attributes, each a percent-encoded `name=value`.
+    pub attributes: Vec<String>,
+    /// `compression`: true for `gzip`.
+    pub gzip: bool,
+    /// `timeout`: the time limit for exporting one batch, including retries; zero means no limit.
+    pub timeout: Duration,
+    /// `ca-file`: the CAs trusted for the collector; `None` means the system's CAs.
+    pub ca_file: Option<PathBuf>,
+    /// `certificate-file`: the client certificate for the collector.
+    pub certificate_file: Option<PathBuf>,
+    /// `key-file`: the private key of the client certificate.
+    pub key_file: Option<PathBuf>,
 }
 
 /// `kvstore.backup.*`.

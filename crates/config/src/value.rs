@@ -108,13 +108,6 @@ pub fn endpoint(text: &str) -> bool {
     named && count(port).is_some_and(|port| (1..=65_535).contains(&port))
 }
 
-/// True for `http://host:port`, `https://host:port` and `host:port`.
-pub(super) fn address_of_url(text: &str) -> bool {
-    let schemes = ["http://", "https://"];
-    let rest = schemes.iter().find_map(|scheme| text.strip_prefix(scheme)).unwrap_or(text);
-    endpoint(rest.strip_suffix('/').unwrap_or(rest))
-}
-
 /// Parses a fraction from 0 to 1, and scales it so that 1 is `u64::MAX`.
 #[expect(
     clippy::cast_possible_truncation,

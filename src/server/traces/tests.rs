@@ -1,5 +1,7 @@
 //! Tests trace export against an in-process collector.
 
+mod over_http;
+
 use std::net::{Ipv4Addr, TcpListener as StdListener};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,9 +11,11 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
-use tonic::{Response, Status};
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
 use tonic_types::StatusExt as _;
 
+use super::transport::KEEP_ALIVE;
 use super::*;
 use crate::config::{self, Sources};
 use crate::proto::otlp::ExportResponse;
@@ -19,7 +23,7 @@ use crate::proto::otlp::trace_service_server::{TraceService, TraceServiceServer}
 use crate::proto::v1::kv_service_client::KvServiceClient;
 use crate::proto::v1::{GetRequest, GetRingRequest, PutRequest, put_request};
 use crate::server::Server;
-use crate::telemetry::traces::{SpanId, TraceContext, TraceId};
+use crate::telemetry::traces::{Parent, SpanId, TraceContext, TraceId};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -40,7 +44,7 @@ impl TraceService for Collected {
         request: Request<ExportRequest>,
     ) -> Result<Response<ExportResponse>, Status> {
         if self.is_away.load(Ordering::SeqCst) {
-            return Err(Status::unavailable("away"));
+            return Err(Status::internal("not retryable"));
         }
         let key = request.metadata().get("x-key").and_then(|key| key.to_str().ok());
         self.keys.lock().extend(key.map(str::to_owned));
@@ -264,15 +268,52 @@ async fn export_resumes_after_a_collector_outage() {
 async fn invalid_trace_headers_are_rejected() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     for header in ["x y=1", "x=%00"] {
-        let settings = [
-            "kvstore.traces.endpoint=127.0.0.1:4317".to_owned(),
-            format!("kvstore.traces.headers={header}"),
-        ];
-        let config = load(&directory, &settings).config;
+        let mut config =
+            load(&directory, &["kvstore.traces.endpoint=127.0.0.1:4317".to_owned()]).config;
+        config.traces.headers = vec![header.to_owned()];
         let error = start(&config, &Metrics::new()).err().expect(header);
         assert!(error.to_string().contains("kvstore.traces.headers"), "{error}");
     }
     let config = load(&directory, &[]).config;
     let (tracer, exporter) = start(&config, &Metrics::new()).expect("nothing is asked for");
     assert!(exporter.is_none() && !tracer.samples(None));
+}
+
+#[tokio::test]
+async fn samplers_decide_as_specified() {
+    let (_, address) = Collected::start().await;
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let tracer = |settings: &str| {
+        let settings = format!("endpoint={address} {settings}");
+        let settings: Vec<_> =
+            settings.split(' ').map(|it| format!("kvstore.traces.{it}")).collect();
+        start(&load(&directory, &settings).config, &Metrics::new()).expect("valid settings").0
+    };
+    let parent = |digit, is_sampled| {
+        let trace = TraceId::from_hex(&[digit; 32]).expect("hex digits");
+        Some(Parent { trace, span: SpanId::random(), is_sampled })
+    };
+    // The decisions without a parent, with a sampled parent, and with an unsampled parent.
+    for (settings, expected) in [
+        ("sampler=always_on", [true, true, true]),
+        ("sampler=always_on disabled=true", [false, false, false]),
+        ("sampler=always_off", [false, false, false]),
+        ("sampler=traceidratio sampled=0", [false, false, false]),
+        ("sampler=parentbased_always_on", [true, true, false]),
+        ("sampler=parentbased_always_off", [false, true, false]),
+        ("sampler=parentbased_traceidratio sampled=1", [true, true, false]),
+    ] {
+        let tracer = tracer(settings);
+        let parents = [None, parent(b'1', true), parent(b'1', false)];
+        assert_eq!(parents.map(|parent| tracer.samples(parent.as_ref())), expected, "{settings}");
+    }
+    let (half, all) =
+        (tracer("sampler=traceidratio sampled=0.5"), tracer("sampler=parentbased_always_on"));
+    for _ in 0..1_000 {
+        assert!(
+            half.samples(parent(b'7', false).as_ref())
+                && !half.samples(parent(b'8', true).as_ref())
+        );
+        assert!(all.samples(parent(b'f', true).as_ref()), "the rate limit does not apply");
+    }
 }

@@ -68,8 +68,10 @@ pub enum AttributeValue {
 pub struct Tracer(Option<Arc<Recorder>>);
 
 struct Recorder {
-    /// Sampling probability for calls without a `traceparent`, as a fraction of `u64::MAX`.
+    /// Sampling probability, as a fraction of `u64::MAX`.
     part: u64,
+    /// True if the `sampled` flag of a `traceparent` takes precedence over the probability.
+    is_parent_based: bool,
     asked: SamplingBudget,
     begun: Instant,
     spans: mpsc::Sender<Span>,
@@ -80,22 +82,41 @@ impl Tracer {
     /// Creates a tracer that samples calls with probability `part / u64::MAX`, and returns it with
     /// the receiver of its export queue. Spans that cannot be queued are counted in `dropped`.
     pub fn new(part: u64, dropped: IntCounter) -> (Self, mpsc::Receiver<Span>) {
-        let (spans, queue) = mpsc::channel(SPANS_MAX);
-        let (asked, begun) = (SamplingBudget::default(), Instant::now());
-        (Self(Some(Arc::new(Recorder { part, asked, begun, spans, dropped }))), queue)
+        Self::with_sampler(part, true, dropped)
     }
 
-    /// Returns true if a call should be traced. If the client sent a `traceparent`, its `sampled`
-    /// flag decides, up to [`CLIENT_SAMPLED_MAX`] calls per second.
+    /// Like [`Self::new`], but ignores the client's sampling decision unless `is_parent_based`.
+    #[doc(hidden)]
+    pub fn with_sampler(
+        part: u64,
+        is_parent_based: bool,
+        dropped: IntCounter,
+    ) -> (Self, mpsc::Receiver<Span>) {
+        let (spans, queue) = mpsc::channel(SPANS_MAX);
+        let (asked, begun) = (SamplingBudget::default(), Instant::now());
+        (
+            Self(Some(Arc::new(Recorder { part, is_parent_based, asked, begun, spans, dropped }))),
+            queue,
+        )
+    }
+
+    /// Returns true if a call should be traced. A parent-based tracer follows the `sampled` flag of
+    /// the client's `traceparent`. Beyond [`CLIENT_SAMPLED_MAX`] such calls per second, the
+    /// sampling probability applies to them too.
     #[inline]
     pub fn samples(&self, parent: Option<&Parent>) -> bool {
         let Some(recorder) = &self.0 else { return false };
-        match parent {
-            None => recorder.part > 0 && rand::random::<u64>() <= recorder.part,
-            Some(parent) => {
-                parent.is_sampled && recorder.asked.admit(recorder.begun.elapsed().as_secs())
-            }
+        let Some(parent) = parent else {
+            return recorder.part > 0 && rand::random::<u64>() <= recorder.part;
+        };
+        // Derive the decision from the trace id, so that all calls of a trace get the same one.
+        let low = u128::from_be_bytes(*parent.trace.as_bytes()) & u128::from(u64::MAX);
+        let is_in_ratio = recorder.part > 0 && low <= u128::from(recorder.part);
+        if !recorder.is_parent_based {
+            return is_in_ratio;
         }
+        parent.is_sampled
+            && (is_in_ratio || recorder.asked.admit(recorder.begun.elapsed().as_secs()))
     }
 
     /// Starts a span with the context `place`, as a child of `parent`.
