@@ -16,6 +16,7 @@
 //! between nodes. `client` and `load` generate the workload, `nemesis` injects faults, `watch`
 //! collects statistics, and `scenario` drives a run. The `linz` crate checks linearizability.
 
+mod backup_faults;
 mod backups;
 mod check;
 mod client;
@@ -24,6 +25,7 @@ mod corruption;
 mod counts;
 #[cfg(target_os = "linux")]
 mod disk;
+mod drill;
 mod everything;
 mod failover;
 mod large_writes;
