@@ -262,12 +262,72 @@ async fn scheduled_backups_run_and_report_failures() {
     let listed = kvstore(&node, &["backup", "list", &directory, "-o", "json"], b"").json();
     assert!(listed["keys"].as_u64() >= Some(302), "{listed}");
 
+    for (options, kept) in [
+        ("--every 6d", "last 2"),
+        ("--every 6d --keep-daily 7", "last 2, daily 7"),
+        ("--every 6d --keep-last 0", "daily 7"),
+    ] {
+        let arguments: Vec<_> =
+            ["backup", "schedule"].into_iter().chain(options.split(' ')).collect();
+        let said = kvstore(&node, &arguments, b"").done();
+        assert!(said.ends_with(&format!("kept: {kept}\n")), "{options}: {said}");
+    }
+
     let node = TestNode::start().await;
+    let error = kvstore(&node, &schedule, b"").failed(1);
+    assert!(error.contains("kvstore.backup.url is not set"), "{error}");
+
+    let blocked = place.path().join("blocked");
+    let node = TestNode::with(&[&format!("kvstore.backup.url={}", blocked.display())]).await;
+    std::fs::write(&blocked, "").expect("written");
+    assert!(kvstore(&node, &schedule, b"").failed(1).contains("blocked"));
+    assert!(kvstore(&node, &["backup", "schedule"], b"").done().contains("no backups"));
+    // The target passes the check, but a backup cannot write its claim file.
+    std::fs::remove_file(&blocked).and_then(|()| std::fs::create_dir(&blocked)).expect("replaced");
+    std::fs::write(blocked.join("running"), "").expect("written");
     kvstore(&node, &schedule, b"").done();
     let failed = |status: &serde_json::Value| {
-        status["backupTrouble"].as_str().is_some_and(|said| said.contains("kvstore.backup.url"))
+        status["backupTrouble"].as_str().is_some_and(|said| said.contains("running"))
     };
     until(&node, failed).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn restore_reports_what_it_left_out_and_can_add_it_later() {
+    let place = tempfile::tempdir().expect("a temporary directory");
+    let directory = place.path().to_str().expect("a text");
+    let run = |node: &TestNode, line: &str| {
+        let words = line.split(' ').map(|word| if word == "TARGET" { directory } else { word });
+        kvstore(node, &words.collect::<Vec<_>>(), b"")
+    };
+    let source = TestNode::with(&[&format!("kvstore.backup.url={directory}")]).await;
+    for line in [
+        "put k 1",
+        "user set ada --role reader",
+        "cluster settings --moves 9 --replace-after 0",
+        "backup schedule --every 7d --keep-last 2",
+    ] {
+        assert_eq!(run(&source, line).code, 0, "{line}");
+    }
+    until(&source, |status| status["backupSeconds"].as_f64() > Some(0.0)).await;
+
+    // This node has no backup target, so the schedule is rejected before anything changes.
+    let node = TestNode::start().await;
+    let error = run(&node, "backup restore TARGET --with users,schedule").failed(1);
+    assert!(error.contains("kvstore.backup.url is not set"), "{error}");
+    let restored = run(&node, "backup restore TARGET -o json");
+    let report: serde_json::Value = serde_json::from_slice(&restored.out).expect("JSON");
+    assert_eq!(report["leftOut"], serde_json::json!(["users", "schedule", "settings"]));
+    let settings = "cluster settings --replace-after 0s --moves 9";
+    for advice in ["--only users", "--only schedule", settings] {
+        assert!(restored.err.contains(advice), "{}", restored.err);
+    }
+    assert!(!run(&node, "user list").done().contains("ada"));
+    let said = run(&node, "backup restore TARGET --only users").done();
+    assert!(said.contains("restored 2 users, 0 roles, 0 tokens"), "{said}");
+    assert!(run(&node, "user list").done().contains("ada"));
+    run(&node, settings).done();
 }
 
 /// Waits until the node's status satisfies the given predicate.
