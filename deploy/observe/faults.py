@@ -324,8 +324,9 @@ def bad_memory(stage: Stage) -> None:
 
 def blocked_backups(stage: Stage) -> None:
     """Puts a file where backups need a directory."""
-    place = stage.home / "place"
-    node = stage.one(KVSTORE_BACKUP_URL=str(place / "backups"))
+    place = stage.home / "place" / "running"
+    place.parent.mkdir(mode=0o700)
+    node = stage.one(KVSTORE_BACKUP_URL=str(place.parent))
     place.touch()
     node.run("backup", "schedule", "--every", "1h")
     node.raises("backup_failed")
