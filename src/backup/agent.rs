@@ -23,17 +23,18 @@ use uuid::Uuid;
 
 use super::rpc::{self, BackupRequest, decode_answer, encode_answer, from_json, to_json};
 use super::target::is_name;
+use super::target_check::{PROBE_TIMEOUT, TargetSettings};
 use super::throttle::Throttle;
-use crate::cluster::NodeName;
+use crate::cluster::{Feature, NodeName};
 use crate::error::{Error, Reason, Result};
 use crate::node::{Admission, GATE, Node, PAUSE_MAX, pause_writes};
 use crate::peers::RequestHandler;
 use crate::raft::Replica;
 use crate::raft::blocking::{blocking, wait_while};
 use crate::raft::files::remove_files;
-use crate::raft::types::GroupId;
+use crate::raft::types::{GroupId, ReplicaId};
 use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END};
-use crate::storage::{Direction, KeyRange, checkpoint_files};
+use crate::storage::{self, Direction, KeyRange, check_table, checkpoint_files};
 use crate::types::ShardId;
 use crate::util::fs::FileSystem;
 
@@ -51,6 +52,10 @@ const GATE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for a node to create a checkpoint, which takes a flush and some hard links.
 const TAKE_MAX: Duration = Duration::from_mins(2);
 
+/// Timeout for requests that are sent to all members, so that a frozen node delays a backup only
+/// briefly.
+const BROADCAST_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Maximum number of concurrent backup runs. The number is limited because each run pins SSTables
 /// that compaction would otherwise delete. Starting another run evicts the least recently used run.
 const RUNS_MAX: usize = 8;
@@ -67,10 +72,23 @@ struct Inner {
     throttle: Throttle,
     /// The id of the last restore for which this node received a `LoadRequestIds` call.
     request_ids_run: AtomicU64,
+    /// The target of scheduled backups, once the scheduler has started.
+    target: OnceLock<TargetSettings>,
 }
 
 struct Run {
     used: Instant,
+    /// The replica from which each shard's checkpoint was taken.
+    replicas: BTreeMap<u32, ReplicaId>,
+}
+
+/// The result of verifying a checkpoint file on its node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FileVerdict {
+    /// True if the node's copy of the file is corrupt.
+    pub(crate) corrupt: bool,
+    /// True if the shard has other replicas.
+    pub(crate) replicated: bool,
 }
 
 /// Describes the checkpoint of one shard.
@@ -132,7 +150,12 @@ impl Agent {
     ) -> Self {
         let throttle = Throttle::new(rate);
         let (runs, request_ids_run) = (Mutex::default(), AtomicU64::new(0));
-        Self(Arc::new(Inner { node, fs, directory, runs, throttle, request_ids_run }))
+        let target = OnceLock::new();
+        Self(Arc::new(Inner { node, fs, directory, runs, throttle, request_ids_run, target }))
+    }
+
+    pub(super) fn target(&self) -> &OnceLock<TargetSettings> {
+        &self.0.target
     }
 
     pub(super) fn request_ids_run(&self) -> &AtomicU64 {
@@ -156,7 +179,8 @@ impl Agent {
         }
         let limit = match &question {
             BackupRequest::Hold { shards, .. } => admission(shards).1,
-            BackupRequest::Leads => PAUSE_MAX,
+            BackupRequest::Replicas | BackupRequest::End { .. } => BROADCAST_TIMEOUT,
+            BackupRequest::Probe { .. } => PROBE_TIMEOUT + BROADCAST_TIMEOUT,
             _ => TAKE_MAX,
         };
         let asked = here.meta().route().ask(node, question.encode(), limit)?;
@@ -187,6 +211,22 @@ impl Agent {
             )
         })?;
         Ok(FilePart { crc32c: u32::from_le_bytes(*crc32c), data: answer.slice(4..) })
+    }
+
+    /// Makes `node` verify an SSTable of a checkpoint, and replace the replica if it is corrupt.
+    pub(crate) async fn verify_file(
+        &self,
+        node: &NodeName,
+        run: Uuid,
+        shard: u32,
+        file: String,
+    ) -> Result<FileVerdict> {
+        let local = self.node()?;
+        if node != local.name() && !local.allows(Feature::BackupChecks) {
+            let message = "verifying a file on another node needs cluster version 3; run `kvstore cluster upgrade`";
+            return Err(Error::new(Reason::FailedPrecondition, message));
+        }
+        self.ask_for(node, BackupRequest::Verify { run, shard, file }).await
     }
 
     /// Removes the checkpoints of a backup run on `nodes`. An unreachable node removes its own
@@ -229,10 +269,11 @@ impl Agent {
                 self.remove(run);
                 Ok(Bytes::new())
             }
-            BackupRequest::Leads => {
-                let led = self.node()?.replicas().into_iter().filter(|it| it.is_leader());
-                Ok(to_json(&led.map(|replica| replica.group().0).collect::<Vec<_>>()))
+            BackupRequest::Replicas => self.report_replicas().map(|reports| to_json(&reports)),
+            BackupRequest::Verify { run, shard, file } => {
+                self.verify_here(run, shard, &file).map(|verdict| to_json(&verdict))
             }
+            BackupRequest::Probe { id, step } => self.probe(id, step).await.map(|()| Bytes::new()),
             BackupRequest::Look { shard } => {
                 self.restore_state(shard).await.map(|looked| to_json(&looked))
             }
@@ -258,7 +299,7 @@ impl Agent {
         // cannot block new backups.
         let idlest = runs.iter().min_by_key(|(_, run)| run.used).map(|(id, _)| *id);
         let replaced = idlest.filter(|_| runs.len() >= RUNS_MAX);
-        runs.insert(id, Run { used: Instant::now() });
+        runs.insert(id, Run { used: Instant::now(), replicas: BTreeMap::new() });
         runs.retain(|id, _| Some(*id) != replaced);
         drop(runs);
         if let Some(replaced) = replaced {
@@ -335,7 +376,9 @@ impl Agent {
             let message = "the backup's write pause ended before the shard's checkpoint was taken";
             return Err(Error::new(Reason::NoQuorum, message));
         }
-        if !self.0.runs.lock().contains_key(&run) {
+        let recorded =
+            self.0.runs.lock().get_mut(&run).map(|run| run.replicas.insert(shard, replica.id()));
+        if recorded.is_none() {
             // The run ended while the checkpoint was being created.
             self.remove(run);
             return Err(run_ended_error());
@@ -385,6 +428,32 @@ impl Agent {
             io::ErrorKind::NotFound => run_ended_error(),
             _ => Error::new(Reason::Internal, format!("cannot read {}: {error}", path.display())),
         })
+    }
+
+    fn verify_here(&self, run: Uuid, shard: u32, file: &str) -> Result<FileVerdict> {
+        let replica =
+            self.0.runs.lock().get(&run).and_then(|run| run.replicas.get(&shard).copied());
+        let replica = replica.ok_or_else(run_ended_error)?;
+        let (fs, directory) = (&*self.0.fs, self.directory(run, shard));
+        let files = blocking(|| checkpoint_files(fs, &directory))?;
+        let Some(uid) = files.iter().find(|it| it.name == file).and_then(|it| it.uid) else {
+            let message =
+                format!("{file:?} is not an SSTable of this backup of {}", ShardId(shard));
+            return Err(Error::new(Reason::InvalidRequest, message));
+        };
+        let local = self.node()?;
+        let replicated = self.route(shard)?.replicas().values().any(|node| node != local.name());
+        let corrupt = match blocking(|| check_table(fs, &directory.join(file), uid)) {
+            Ok(()) => false,
+            Err(storage::Error::Corruption { offset, detail, .. }) => {
+                let what =
+                    format!("a backup found corruption in {file} at offset {offset}: {detail}");
+                local.record_corruption(GroupId(shard), replica, what);
+                true
+            }
+            Err(error) => return Err(error.into()),
+        };
+        Ok(FileVerdict { corrupt, replicated })
     }
 
     async fn restore_state(&self, shard: u32) -> Result<RestoreState> {

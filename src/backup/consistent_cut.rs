@@ -28,8 +28,8 @@
 //! visible before T and is also in the backup. No clocks are compared, and only the leaders take
 //! part. If a barrier times out, writes resume and the attempt is discarded.
 //!
-//! If none of [`TRIES`] attempts succeeds, each shard is checkpointed independently and the backup
-//! is marked as inconsistent.
+//! If none of [`TRIES`] attempts succeeds, each shard is checkpointed independently and the cut is
+//! marked as inconsistent. A backup discards such a cut unless the operator has allowed it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -40,6 +40,7 @@ use uuid::Uuid;
 
 use super::agent::{Agent, ShardCheckpoint};
 use super::rpc::BackupRequest;
+use super::survey::Survey;
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::node::{GATE, ShardRoute};
@@ -50,9 +51,6 @@ const TRIES: u32 = 7;
 
 /// Linear backoff step between attempts. The total backoff outlasts a few leader elections.
 const PAUSE: Duration = Duration::from_millis(300);
-
-/// Maximum attempts to find a node that serves a shard.
-const ASKED_MAX: usize = 10;
 
 /// Checkpoints of all shards of a cluster, held on its nodes.
 #[derive(Debug)]
@@ -77,10 +75,11 @@ impl Agent {
         let cluster = self.node()?.cluster();
         let mut run = new_run();
         for number in 1..=TRIES {
+            let survey = self.survey().await?;
             let shards = self.serving()?;
             let taken = match shards[..] {
-                [only] => self.take_one(run, only).await.map(|taken| vec![taken]),
-                _ => self.take_together(run, &shards).await,
+                [only] => self.take_one(&survey, run, only).await.map(|taken| vec![taken]),
+                _ => self.take_together(&survey, run, &shards).await,
             };
             match taken {
                 Ok(shards) => return Ok(ConsistentCut { run, cluster, consistent: true, shards }),
@@ -93,13 +92,15 @@ impl Agent {
                         sleep(PAUSE * number).await;
                     } else if shards.len() == 1 {
                         return Err(error);
+                    } else {
+                        tracing::warn!(%error, "cannot take a backup that is consistent across shards");
                     }
                 }
             }
         }
-        tracing::warn!("this backup is not consistent across shards");
+        let survey = self.survey().await?;
         let shards = self.serving()?;
-        let taken = join_all(shards.iter().map(|shard| self.take_one(run, *shard))).await;
+        let taken = join_all(shards.iter().map(|shard| self.take_one(&survey, run, *shard))).await;
         match taken.into_iter().collect() {
             Ok(shards) => Ok(ConsistentCut { run, cluster, consistent: false, shards }),
             Err(error) => {
@@ -118,7 +119,7 @@ impl Agent {
         Ok(state.serving().map(|(id, _)| id.0).collect())
     }
 
-    fn members(&self) -> Vec<NodeName> {
+    pub(super) fn members(&self) -> Vec<NodeName> {
         let state = self.node().ok().and_then(|node| node.meta().state());
         state.map(|state| state.members.keys().cloned().collect()).unwrap_or_default()
     }
@@ -132,95 +133,61 @@ impl Agent {
         })
     }
 
-    /// Returns this node's best guess at a shard's leader.
-    fn leader(&self, shard: u32) -> Result<NodeName> {
-        let (node, route) = (self.node()?, self.route(shard)?);
-        if route.local_replica().is_some_and(|replica| replica.is_leader()) {
-            return Ok(node.name().clone());
-        }
-        route.holders()?.into_iter().next().ok_or_else(|| {
-            Error::new(
-                Reason::NoLeader,
-                format!("no node is known to host a replica of {}", GroupId(shard)),
-            )
-        })
+    /// Checkpoints one shard without a write barrier, preferably on the local replica.
+    async fn take_one(&self, survey: &Survey, run: Uuid, shard: u32) -> Result<ShardCheckpoint> {
+        self.at_replica(survey, shard, BackupRequest::Take { run, shard, held: false }).await
     }
 
-    /// Returns the likely leader of each of `shards`. A local replica knows the leader of its
-    /// shard. If a shard has no local replica, this node asks the other nodes which shards they
-    /// lead.
-    async fn leaders(&self, shards: &[u32]) -> Result<Vec<(u32, NodeName)>> {
-        let is_remote = |shard: u32| self.route(shard).is_ok_and(|it| it.local_replica().is_none());
-        let mut claims = BTreeMap::new();
-        if shards.iter().copied().any(is_remote) {
-            let members = self.members();
-            let led =
-                members.iter().map(|node| self.ask_for::<Vec<u32>>(node, BackupRequest::Leads));
-            for (node, led) in members.iter().zip(join_all(led).await) {
-                let led = led.unwrap_or_default().into_iter().filter(|shard| is_remote(*shard));
-                claims.extend(led.map(|shard| (shard, node.clone())));
-            }
-        }
-        let leader = |shard: &u32| claims.remove(shard).map_or_else(|| self.leader(*shard), Ok);
-        shards.iter().zip(shards.iter().map(leader)).map(|(id, node)| Ok((*id, node?))).collect()
-    }
-
-    /// Checkpoints one shard without a write barrier, on the local replica if there is one.
-    async fn take_one(&self, run: Uuid, shard: u32) -> Result<ShardCheckpoint> {
-        let question = BackupRequest::Take { run, shard, held: false };
-        self.at_replica(shard, question).await
-    }
-
-    /// Sends a request to the local replica of `shard`, or else tries its other replicas in turn.
-    pub(super) async fn at_replica<T: serde::de::DeserializeOwned>(
+    /// Pauses writes on `shards` at the first of `candidates` that leads them. Returns each shard
+    /// with that node.
+    async fn pause(
         &self,
-        shard: u32,
-        question: BackupRequest,
-    ) -> Result<T> {
-        let route = self.route(shard)?;
-        if route.reader(false).is_some() {
-            return self.ask_for(self.node()?.name(), question).await;
-        }
-        let mut why =
-            Error::new(Reason::NoLeader, format!("no node serves {} now", GroupId(shard)));
-        for _ in 0..ASKED_MAX {
-            let holder = self.leader(shard)?;
-            match self.ask_for(&holder, question.clone()).await {
-                Ok(answer) => return Ok(answer),
-                Err(error) if error.reason() == Reason::FailedPrecondition => return Err(error),
-                Err(error) => why = error,
+        run: Uuid,
+        (candidates, shards): (Vec<NodeName>, Vec<u32>),
+    ) -> Result<Vec<(u32, NodeName)>> {
+        let mut failure = Error::new(Reason::NoLeader, "a shard has no leader");
+        for node in candidates {
+            match self.ask(&node, BackupRequest::Hold { run, shards: shards.clone() }).await {
+                Ok(_) => {
+                    return Ok(shards.into_iter().map(|shard| (shard, node.clone())).collect());
+                }
+                Err(error) if error.reason() == Reason::NoLeader => failure = error,
+                Err(error) => return Err(error),
             }
-            route.is_not_served_by(&holder, None);
-            sleep(PAUSE / 10).await;
         }
-        Err(why)
+        Err(failure)
     }
 
     /// Pauses writes on all shards with a write barrier, and then checkpoints each shard.
-    async fn take_together(&self, run: Uuid, shards: &[u32]) -> Result<Vec<ShardCheckpoint>> {
-        let leaders = self.leaders(shards).await?;
-        let (mut gate, mut others) = (BTreeMap::<_, Vec<u32>>::new(), BTreeMap::new());
-        for (shard, node) in &leaders {
-            let led = if *shard == GATE.0 { &mut gate } else { &mut others };
-            led.entry(node.clone()).or_default().push(*shard);
-        }
-        let hold = |(node, shards): (NodeName, Vec<u32>)| async move {
-            let held = self.ask(&node, BackupRequest::Hold { run, shards: shards.clone() }).await;
-            if let Err(error) = &held
-                && error.reason() == Reason::NoLeader
-                && node != *self.node()?.name()
-            {
-                for shard in shards {
-                    self.route(shard)?.is_not_served_by(&node, None);
-                }
+    async fn take_together(
+        &self,
+        survey: &Survey,
+        run: Uuid,
+        shards: &[u32],
+    ) -> Result<Vec<ShardCheckpoint>> {
+        let candidates = shards.iter().map(|shard| self.leader_candidates(survey, *shard));
+        let candidates = try_join_all(candidates).await?;
+        let (mut gate, mut others) = (Vec::new(), Vec::new());
+        // Shards with the same known leader share one request.
+        let mut by_leader = BTreeMap::<_, Vec<u32>>::new();
+        for (&shard, candidates) in shards.iter().zip(candidates) {
+            if shard == GATE.0 {
+                gate.push((candidates, vec![shard]));
+            } else if candidates.len() == 1 {
+                by_leader.entry(candidates).or_default().push(shard);
+            } else {
+                others.push((candidates, vec![shard]));
             }
-            held
-        };
+        }
+        others.extend(by_leader);
         // Pause writes on shard 0 (`gate`) first, because its leader is the only one that may delay
-        // a pause request. The other shards must keep accepting writes during that delay.
-        try_join_all(gate.into_iter().map(hold)).await?;
-        // Every shard must be paused before the first checkpoint is taken.
-        try_join_all(others.into_iter().map(hold)).await?;
+        // a pause request. The other shards must keep accepting writes during that delay. Every
+        // shard must be paused before the first checkpoint is taken.
+        let mut leaders = Vec::new();
+        for requests in [gate, others] {
+            let paused = requests.into_iter().map(|request| self.pause(run, request));
+            leaders.extend(try_join_all(paused).await?.concat());
+        }
         let take = |(shard, node): (u32, NodeName)| async move {
             self.ask_for::<ShardCheckpoint>(&node, BackupRequest::Take { run, shard, held: true })
                 .await

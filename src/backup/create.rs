@@ -5,16 +5,23 @@
 //! last, and the SSTables are then listed again in case a concurrent prune deleted some.
 //!
 //! An interrupted run leaves its SSTables behind, and the next run reuses them.
+//!
+//! If a node fails or has a corrupt SSTable, the backup starts over from a new cut, which uses other
+//! replicas. Replacing only that shard's checkpoint would make the backup inconsistent.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::Path;
+use std::pin::pin;
+use std::time::Duration;
 
 use futures::future::try_join;
-use futures::stream::{StreamExt as _, TryStreamExt as _};
+use futures::stream::StreamExt as _;
 use tokio::task::{JoinError, spawn_blocking};
+use tokio::time::sleep;
 use uuid::Uuid;
 
+use super::agent::FileVerdict;
 use super::claim::{Claim, ClaimKind};
 use super::manifest::{BackupManifest, ManifestFile, path_of};
 use super::ownership::{is_checkpoint_file, is_checkpoint_path};
@@ -23,7 +30,9 @@ use super::target::{BackupTarget, StoredFile, check_name, free_name};
 use super::{BackupError, Progress};
 use crate::error::{Error, Reason};
 use crate::net::Client;
+use crate::node::RESTORE;
 use crate::storage::check_table;
+use crate::types::ShardId;
 use crate::util::fs::{RealFileSystem, private};
 use crate::util::time::{Clock as _, SystemClock};
 
@@ -33,6 +42,37 @@ const FILES_MAX: usize = 4;
 /// The number of bytes written to a backup file between fsyncs. Syncing more at once would stall
 /// the write-ahead log of a node that uses the same disk.
 const UNSYNCED_BYTES_MAX: usize = 2 << 20;
+
+/// Maximum number of cuts that one backup tries to transfer.
+const ATTEMPTS_MAX: u32 = 4;
+
+/// The delay before a backup starts over, during which leaders can move.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Whether a backup must be consistent across shards.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Consistency {
+    /// The backup fails without a consistent cut.
+    Required,
+    /// The backup may capture each shard at a different time if no consistent cut succeeds.
+    Preferred,
+}
+
+/// The reason why one cut was not stored.
+enum AttemptError {
+    /// A file could not be read from its node. A new cut may succeed.
+    Unreadable(BackupError),
+    /// A file failed verification. A new cut may succeed.
+    Corrupt(BackupError),
+    /// A new cut would not help.
+    Fatal(BackupError),
+}
+
+impl From<Error> for AttemptError {
+    fn from(error: Error) -> Self {
+        Self::Fatal(error.into())
+    }
+}
 
 /// A finished backup.
 #[derive(Debug)]
@@ -55,8 +95,8 @@ struct MissingFile {
     path: String,
 }
 
-/// Creates a backup in the target `place`. The backup is called `name`, or is named after the
-/// current time if no name is given.
+/// Creates a consistent backup in the target `place`. The backup is called `name`, or is named
+/// after the current time if no name is given.
 ///
 /// # Errors
 ///
@@ -67,7 +107,18 @@ pub async fn create(
     name: Option<String>,
     progress: &dyn Progress,
 ) -> Result<BackupSummary, BackupError> {
-    create_from(&Source::Client(client), place, name, progress).await
+    create_with(client, place, name, Consistency::Required, progress).await
+}
+
+/// Like [`create`], with a choice of `consistency`.
+pub(crate) async fn create_with(
+    client: &Client,
+    place: &BackupTarget,
+    name: Option<String>,
+    consistency: Consistency,
+    progress: &dyn Progress,
+) -> Result<BackupSummary, BackupError> {
+    create_from(&Source::Client(client), place, name, consistency, progress).await
 }
 
 /// Creates a backup of the cluster behind `source`.
@@ -75,6 +126,7 @@ pub(super) async fn create_from(
     source: &Source<'_>,
     place: &BackupTarget,
     name: Option<String>,
+    consistency: Consistency,
     progress: &dyn Progress,
 ) -> Result<BackupSummary, BackupError> {
     name.as_deref().map_or(Ok(()), check_name)?;
@@ -98,11 +150,11 @@ pub(super) async fn create_from(
         }
     }
     // Check that the target is writable before the cluster does any work.
-    let workshop = place.staging_dir()?;
+    drop(place.staging_dir()?);
     let claim = Claim::new(place, ClaimKind::Create).await?;
     let create = async {
         claim.wait_for_prune(place).await?;
-        cut_and_store(source, place, name, made.as_millis(), workshop.path(), progress).await
+        cut_and_store(source, place, name, made.as_millis(), consistency, progress).await
     };
     let created = claim.keep(place, create).await;
     claim.end(place).await;
@@ -115,14 +167,32 @@ async fn cut_and_store(
     place: &BackupTarget,
     name: String,
     made_ms: u64,
-    workshop: &Path,
+    consistency: Consistency,
     progress: &dyn Progress,
 ) -> Result<BackupSummary, BackupError> {
-    let StartedBackup { run, contents } = source.begin(made_ms).await?;
-    let nodes = contents.shards.iter().map(|shard| shard.node.clone()).collect();
-    let added = store(source, place, name, run, contents, workshop, progress).await;
-    source.end(run, nodes).await;
-    added
+    let mut attempt = 1;
+    loop {
+        let StartedBackup { run, contents } = source.begin(made_ms).await?;
+        let nodes = contents.shards.iter().map(|shard| shard.node.clone()).collect();
+        let stored = if contents.consistent || consistency == Consistency::Preferred {
+            store(source, place, name.clone(), run, contents, progress).await
+        } else {
+            let message = "cannot take a consistent backup, because a shard leader was unreachable, slow or replaced in every attempt (the node's log has the cause); try again, or run `kvstore backup create` with --allow-inconsistent";
+            Err(Error::new(Reason::FailedPrecondition, message).into())
+        };
+        source.end(run, nodes).await;
+        let error = match stored {
+            Ok(summary) => return Ok(summary),
+            Err(AttemptError::Fatal(error)) => return Err(error),
+            Err(AttemptError::Unreadable(error) | AttemptError::Corrupt(error)) => error,
+        };
+        if attempt == ATTEMPTS_MAX {
+            return Err(error);
+        }
+        progress.warn(&format!("restarting the backup: {error}"));
+        attempt += 1;
+        sleep(RETRY_DELAY).await;
+    }
 }
 
 async fn store(
@@ -131,20 +201,28 @@ async fn store(
     name: String,
     run: Uuid,
     contents: BackupManifest,
-    workshop: &Path,
     progress: &dyn Progress,
-) -> Result<BackupSummary, BackupError> {
+) -> Result<BackupSummary, AttemptError> {
+    let staging = place.staging_dir()?;
     let there = place.list("tables").await?;
     let wanted = missing(&name, &contents, &there);
     let new_bytes = wanted.iter().map(|wanted| wanted.file.bytes).sum();
     let new_files = wanted.len() as u64;
     progress.begin(new_bytes);
     let bring = |(number, wanted): (usize, MissingFile)| {
-        let to = workshop.join(number.to_string());
+        let to = staging.path().join(number.to_string());
         async move { transfer_file(source, place, run, wanted, &to, progress).await }
     };
     let brought = futures::stream::iter(wanted.into_iter().enumerate()).map(bring);
-    brought.buffer_unordered(FILES_MAX).try_collect::<()>().await?;
+    let (mut transfers, mut corruption) = (pin!(brought.buffer_unordered(FILES_MAX)), Ok(()));
+    while let Some(result) = transfers.next().await {
+        match result {
+            // Continue, so that one attempt finds all corrupt replicas of its cut.
+            Err(AttemptError::Corrupt(_)) => corruption = result,
+            result => result?,
+        }
+    }
+    corruption?;
     place.write(&path_of(&name), &contents.encode()).await?;
     let gone = missing(&name, &contents, &place.list("tables").await?);
     if let Some(gone) = gone.into_iter().find(|wanted| wanted.file.uid.is_some()) {
@@ -187,17 +265,17 @@ async fn transfer_file(
     wanted: MissingFile,
     to: &Path,
     progress: &dyn Progress,
-) -> Result<(), BackupError> {
+) -> Result<(), AttemptError> {
     let MissingFile { shard, node, file, path } = wanted;
     let broken = |error: std::io::Error| {
         let message = format!("cannot write {}: {error}", to.display());
         Error::new(Reason::FailedPrecondition, message)
     };
     let mut written = private::create_file(to).map_err(broken)?;
-    let mut read = source.read(run, node, shard, file.name.clone());
+    let mut read = source.read(run, node.clone(), shard, file.name.clone());
     let panicked = |error: JoinError| Error::new(Reason::Internal, error.to_string());
     let (mut bytes, mut unsynced) = (0, 0);
-    while let Some(part) = read.next().await? {
+    while let Some(part) = read.next().await.map_err(AttemptError::Unreadable)? {
         written.write_all(&part).map_err(broken)?;
         bytes += part.len() as u64;
         progress.advance(part.len() as u64);
@@ -222,13 +300,36 @@ async fn transfer_file(
     let both = try_join(spawn_blocking(move || written.sync_all()), spawn_blocking(check)).await;
     let (synced, checked) = both.map_err(panicked)?;
     synced.map_err(broken)?;
-    checked.map_err(|error| {
-        let message = format!(
-            "file {} of {} is corrupt on its node: {error}",
-            file.name,
-            crate::types::ShardId(shard)
-        );
-        Error::new(Reason::Corruption, message)
-    })?;
+    if let Err(error) = checked {
+        // If this fails, the file is removed later with the staging directory.
+        let _ = std::fs::remove_file(to);
+        let what = format!("file {} of {}", file.name, ShardId(shard));
+        let verdict = source.verify(run, node.clone(), shard, file.name).await;
+        return Err(corruption_error(&what, &node, &error.to_string(), verdict));
+    }
     Ok(place.store(&path, to).await?)
+}
+
+/// Describes a downloaded `file` that failed verification, given its node's `verdict`.
+fn corruption_error(
+    file: &str,
+    node: &str,
+    detail: &str,
+    verdict: Result<FileVerdict, BackupError>,
+) -> AttemptError {
+    let error = |message: String| BackupError::from(Error::new(Reason::Corruption, message));
+    match verdict {
+        Ok(FileVerdict { corrupt: true, replicated: true }) => AttemptError::Corrupt(error(
+            format!("{file} is corrupt on {node}, which has marked its replica for replacement"),
+        )),
+        Ok(FileVerdict { corrupt: true, replicated: false }) => AttemptError::Fatal(error(
+            format!("{file} is corrupt on {node}, and the shard has no other replica; {RESTORE}"),
+        )),
+        Ok(FileVerdict { corrupt: false, .. }) => AttemptError::Corrupt(error(format!(
+            "{file} is intact on {node}, but the downloaded copy is not: {detail}"
+        ))),
+        Err(failure) => AttemptError::Corrupt(error(format!(
+            "{file} from {node} is corrupt ({detail}), and the node did not verify its copy: {failure}"
+        ))),
+    }
 }

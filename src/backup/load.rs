@@ -202,7 +202,9 @@ impl Agent {
     }
 
     async fn restore_states(&self, shards: &[u32]) -> Result<Vec<RestoreState>> {
-        let look = |shard: &u32| self.at_replica(*shard, BackupRequest::Look { shard: *shard });
+        let survey = self.survey().await?;
+        let look =
+            |shard: &u32| self.at_replica(&survey, *shard, BackupRequest::Look { shard: *shard });
         try_join_all(shards.iter().map(look)).await
     }
 

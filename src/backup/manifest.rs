@@ -10,11 +10,13 @@
 //! | `madeMs` | start time, in milliseconds since the Unix epoch |
 //! | `consistent` | true if the backup is consistent across shards |
 //! | `users` | roles, users and tokens; omitted if they are the defaults |
+//! | `settings` | the cluster settings and the backup schedule; release 0.2.0 neither writes nor reads this field |
 //! | `shards` | array of `shard`, `node`, `keys`, `lastVersion`, `nowMs`, `files`; a file has `name`, `bytes` and, if it is an SSTable, `uid` |
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::settings::SavedSettings;
 use super::target::is_name;
 use crate::access::Document;
 
@@ -40,6 +42,9 @@ pub struct BackupManifest {
     /// The cluster's roles, users and tokens, or `None` if they are the defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub users: Option<Document>,
+    /// The cluster's settings and backup schedule, or `None` if release 0.2.0 created the backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) settings: Option<SavedSettings>,
     /// The shards that owned keys when the backup was created.
     pub shards: Vec<ManifestShard>,
 }
@@ -100,7 +105,7 @@ impl BackupManifest {
         shards: Vec<ManifestShard>,
     ) -> Self {
         let (magic, version) = (MAGIC.to_owned(), VERSION);
-        Self { magic, version, cluster, engine, made_ms, consistent, users, shards }
+        Self { magic, version, cluster, engine, made_ms, consistent, users, settings: None, shards }
     }
 
     /// Returns the number of keys.
@@ -195,6 +200,14 @@ mod tests {
             assert!(BackupManifest::decode(&bent).is_err(), "{at}");
             assert!(BackupManifest::decode(&bytes[..at]).is_err(), "{at}");
         }
+    }
+
+    #[test]
+    fn manifest_of_release_0_2_0_is_readable() {
+        let json = r#"{"magic":"kvstore-backup","version":2,"engine":"lsm","madeMs":5,"shards":[],
+            "cluster":"00000000-0000-0000-0000-000000000000","consistent":true}"#;
+        let manifest = BackupManifest::decode(&seal(json.into())).expect("format 2");
+        assert_eq!((manifest.made_ms, manifest.settings), (5, None));
     }
 
     #[test]

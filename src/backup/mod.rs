@@ -3,11 +3,11 @@
 //!
 //! | topic | module |
 //! |---|---|
-//! | a consistent cut across all shards, taken by the nodes | `consistent_cut`, `agent`; `rpc` has their messages |
-//! | the manifest, and file storage | `manifest`, `target` |
+//! | a consistent cut across all shards, taken by the nodes | `consistent_cut`, `agent`; `survey` selects the replicas, and `rpc` has the messages |
+//! | the manifest, and file storage | `manifest`, `settings`, `target` |
 //! | encryption with a key file | `cipher` |
 //! | creating a backup, from any process that can access the target | `create`; `source` abstracts the cluster |
-//! | scheduled backups | `schedule` |
+//! | scheduled backups | `schedule`; `target_check` checks their target |
 //! | deleting old backups, concurrently with new ones | `prune`, `claim`; `ownership` recognizes the files that kvstore wrote |
 //! | verification, and the client side of a restore | `prepared`, `restore`, `parts` |
 //! | the node side of a restore | `load` |
@@ -34,6 +34,8 @@ mod claim;
 mod consistent_cut;
 pub mod copy;
 mod create;
+#[cfg(test)]
+mod fault_tests;
 mod in_doubt;
 mod load;
 mod manifest;
@@ -44,10 +46,13 @@ mod prune;
 mod restore;
 mod rpc;
 mod schedule;
+mod settings;
 #[cfg(test)]
 pub(crate) mod simulated;
 mod source;
+mod survey;
 mod target;
+mod target_check;
 #[cfg(test)]
 mod tests;
 mod throttle;
@@ -59,16 +64,20 @@ pub use self::cipher::Key;
 pub use self::consistent_cut::ConsistentCut;
 pub use self::copy::{Manifest, create as create_copy, is_copy, shard_directory, verify};
 pub use self::create::{BackupSummary, create};
+pub(crate) use self::create::{Consistency, create_with};
 pub use self::load::{LoadRow, RestoreProgress};
 pub use self::manifest::BackupManifest;
+pub(crate) use self::prepared::read_manifest;
 pub use self::prepared::{
     BackupListing, CorruptFile, VerifiedBackup, VerifyReport, check, list, newest,
 };
 pub use self::prune::{PruneSummary, prune};
+pub(crate) use self::restore::load_all;
 pub use self::restore::{
     ConflictPolicy, PrefixRestore, RestoreSummary, give_up, restore, restore_part,
 };
 pub use self::schedule::Scheduler;
+pub(crate) use self::settings::SavedSettings;
 pub use self::target::BackupTarget;
 pub use crate::compat::backup::*;
 use crate::error::Error;

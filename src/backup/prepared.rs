@@ -80,12 +80,17 @@ pub async fn list(place: &BackupTarget) -> Result<Vec<BackupListing>> {
         (!name.contains('/')).then(|| name.to_owned())
     });
     let read = async |name: String| {
-        let contents = read(place, &name).await.map(|(contents, _)| contents);
+        let contents = read_manifest(place, &name).await;
         BackupListing { name, contents }
     };
     let mut found: Vec<_> = stream::iter(names).map(read).buffered(LISTS_MAX).collect().await;
     found.sort_by_key(|found| found.contents.as_ref().map_or(u64::MAX, |listed| listed.made_ms));
     Ok(found)
+}
+
+/// Reads only the manifest of the backup `name`.
+pub(crate) async fn read_manifest(place: &BackupTarget, name: &str) -> Result<BackupManifest> {
+    read(place, name).await.map(|(manifest, _)| manifest)
 }
 
 async fn read(place: &BackupTarget, name: &str) -> Result<(BackupManifest, u32)> {

@@ -158,6 +158,17 @@ pub async fn restore(
     prepared: Arc<VerifiedBackup>,
     progress: Arc<dyn Progress>,
 ) -> Result<RestoreSummary, BackupError> {
+    let (summary, end) = load_all(client, prepared, progress).await?;
+    client.end_restore(end).await?;
+    Ok(summary)
+}
+
+/// Like [`restore`], but leaves the cluster in loading mode, and returns the request that ends it.
+pub(crate) async fn load_all(
+    client: &Client,
+    prepared: Arc<VerifiedBackup>,
+    progress: Arc<dyn Progress>,
+) -> Result<(RestoreSummary, EndRestoreRequest), BackupError> {
     let (begun, target) = begin(client, &prepared).await?;
     let (run, last_version) = (begun.run, prepared.contents.last_version());
     progress.begin(prepared.contents.keys());
@@ -189,8 +200,7 @@ pub async fn restore(
     sent?;
     let keys = keys?;
     let last_version = target.last_version(last_version);
-    client.end_restore(EndRestoreRequest { run, last_version, give_up: false }).await?;
-    Ok(RestoreSummary { keys, kept: 0 })
+    Ok((RestoreSummary { keys, kept: 0 }, EndRestoreRequest { run, last_version, give_up: false }))
 }
 
 /// Whether the node that receives a restore runs the current kvstore release or an earlier one.

@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::target_check::ProbeStep;
 use crate::error::{Error, Reason, Result};
 
 const KIND: u8 = 3;
@@ -39,8 +40,12 @@ pub(super) enum BackupRequest {
     End { run: Uuid },
     /// Returns a shard's restore state.
     Look { shard: u32 },
-    /// Returns the shards that the node leads. Release 0.2.0 rejects this request.
-    Leads,
+    /// Describes the node's replicas. Release 0.2.0 rejects this request.
+    Replicas,
+    /// Verifies an SSTable of a checkpoint. Needs `Feature::BackupChecks`.
+    Verify { run: Uuid, shard: u32, file: String },
+    /// Runs one step of a check of `kvstore.backup.url`. Needs `Feature::BackupChecks`.
+    Probe { id: Uuid, step: ProbeStep },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -136,7 +141,9 @@ mod tests {
             BackupRequest::Read { run, shard: 1, file: "000001.sst".to_owned(), offset: 1 << 40 },
             BackupRequest::End { run },
             BackupRequest::Look { shard: 16 },
-            BackupRequest::Leads,
+            BackupRequest::Replicas,
+            BackupRequest::Verify { run, shard: 1, file: "000001.sst".to_owned() },
+            BackupRequest::Probe { id: run, step: ProbeStep::Check },
         ] {
             let bytes = question.encode();
             assert!(is_backup_request(&bytes));

@@ -17,10 +17,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::agent::Agent;
 use super::cipher::Key;
-use super::create::create_from;
+use super::create::{Consistency, create_from};
 use super::prune::prune;
 use super::source::Source;
 use super::target::BackupTarget;
+use super::target_check::TargetSettings;
 use super::{BackupError, BackupSummary};
 use crate::cluster::{BackupPlan, CompletedBackup, RetentionPolicy};
 use crate::error::{Error, Reason, Result};
@@ -47,6 +48,8 @@ pub struct Scheduler {
 impl Scheduler {
     /// Runs until `stopping` is cancelled.
     pub async fn run(self, stopping: CancellationToken) {
+        let target = TargetSettings { url: self.place.clone(), key_file: self.key_file.clone() };
+        self.agent.target().get_or_init(|| target);
         let scheduler = Arc::new(self);
         let mut failed: Option<Instant> = None;
         while stopping.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_some() {
@@ -139,7 +142,7 @@ impl Scheduler {
         let key = self.key_file.as_deref().map(Key::read).transpose()?;
         let place = BackupTarget::open(place, key).await?;
         let source = Source::Node(&self.agent, &self.engine);
-        let added = create_from(&source, &place, None, &()).await?;
+        let added = create_from(&source, &place, None, Consistency::Required, &()).await?;
         Ok((place, added))
     }
 

@@ -4,15 +4,17 @@
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::agent::{Agent, FilePart, PART_BYTES, ShardCheckpoint};
+use super::agent::{Agent, FilePart, FileVerdict, PART_BYTES, ShardCheckpoint};
 use super::manifest::{BackupManifest, ManifestFile, ManifestShard};
+use super::settings::SavedSettings;
 use super::{BackupError, ConsistentCut};
 use crate::access::Document;
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::net::{BackupFile, Client};
 use crate::proto::admin::{
-    BackupShard, BeginBackupRequest, BeginBackupResponse, EndBackupRequest, ReadBackupRequest,
+    BackupShard, BeginBackupRequest, BeginBackupResponse, EndBackupRequest,
+    GetClusterSettingsRequest, ReadBackupRequest, VerifyBackupFileRequest,
 };
 
 /// The way in which a backup reaches the cluster.
@@ -36,10 +38,14 @@ impl<'a> Source<'a> {
     pub(super) async fn begin(&self, made_ms: u64) -> Result<StartedBackup, BackupError> {
         match self {
             Self::Client(client) => {
+                let settings =
+                    client.get_cluster_settings(GetClusterSettingsRequest {}).await?.settings;
                 let begun = client.begin_backup(BeginBackupRequest {}).await?;
                 let run = Uuid::try_parse(&begun.run)
                     .map_err(|_| invalid_response("without a valid run id"))?;
-                Ok(StartedBackup { run, contents: listed(&begun, made_ms)? })
+                let mut contents = listed(&begun, made_ms)?;
+                contents.settings = settings.map(SavedSettings::from);
+                Ok(StartedBackup { run, contents })
             }
             Self::Node(agent, engine) => {
                 let users = agent.node()?.meta().users();
@@ -49,7 +55,9 @@ impl<'a> Source<'a> {
                 let ConsistentCut { run, cluster, consistent, shards } = cut;
                 let shards = shards.into_iter().map(ManifestShard::from).collect();
                 let from = (cluster, (*engine).to_owned());
-                let contents = BackupManifest::new(from, made_ms, consistent, users, shards);
+                let mut contents = BackupManifest::new(from, made_ms, consistent, users, shards);
+                contents.settings =
+                    agent.node()?.meta().state().as_deref().map(SavedSettings::from);
                 Ok(StartedBackup { run, contents })
             }
         }
@@ -68,6 +76,29 @@ impl<'a> Source<'a> {
                     Ok(())
                 };
                 let _ = at_node(agent, end).await;
+            }
+        }
+    }
+
+    /// Makes `node` verify its copy of a checkpoint file.
+    pub(super) async fn verify(
+        &self,
+        run: Uuid,
+        node: String,
+        shard: u32,
+        file: String,
+    ) -> Result<FileVerdict, BackupError> {
+        match self {
+            Self::Client(client) => {
+                let request = VerifyBackupFileRequest { run: run.to_string(), node, shard, file };
+                let response = client.verify_backup_file(request).await?;
+                Ok(FileVerdict { corrupt: response.corrupt, replicated: response.replicated })
+            }
+            Self::Node(agent, _) => {
+                let verify = |agent: Agent| async move {
+                    agent.verify_file(&NodeName(node), run, shard, file).await
+                };
+                Ok(at_node(agent, verify).await?)
             }
         }
     }

@@ -112,6 +112,11 @@ impl BackupTarget {
         Self::with(Kind::Bucket(bucket), key).await
     }
 
+    /// Returns a view of the target's root, in which files are not encrypted.
+    pub(super) fn without_key(&self) -> Self {
+        Self { kind: self.kind.clone(), key: None, folder: String::new() }
+    }
+
     /// Formats a path within the target for display.
     pub fn show(&self, path: &str) -> String {
         // Show the root as the user gave it, without the encryption folder.

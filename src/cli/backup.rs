@@ -1,6 +1,8 @@
 //! `backup`: creates, lists, verifies, restores and prunes cluster backups. Single-node copies are
 //! verified and restored offline, on the machine that stores them.
 
+mod metadata;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,17 +11,16 @@ use clap::{Subcommand, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
+use self::metadata::{MetadataPlan, Part};
 use super::args::{ConfigArgs, Connection, OutputArgs, seconds};
 use super::error::{Error, Result};
 use super::output::{Output, age, count, print_message, size, to_count};
 use crate::backup::{
-    self, BackupListing, BackupManifest, BackupTarget, ConflictPolicy, Key, Manifest,
+    self, BackupListing, BackupManifest, BackupTarget, ConflictPolicy, Consistency, Key, Manifest,
     PrefixRestore, PruneSummary, VerifiedBackup, VerifyReport,
 };
 use crate::cluster::RetentionPolicy;
-use crate::proto::admin::{
-    BackupSchedule, CreateBackupRequest, GetClusterSettingsRequest, UpdateClusterSettingsRequest,
-};
+use crate::proto::admin::{BackupSchedule, CreateBackupRequest, GetClusterSettingsRequest};
 use crate::server;
 use crate::util::time::{Clock as _, SystemClock};
 
@@ -35,6 +36,10 @@ pub(super) enum Command {
         /// Name of the backup; defaults to the current time
         #[arg(long, value_name = "NAME")]
         name: Option<String>,
+        /// If no point-in-time snapshot can be taken, capture each shard at a different time instead
+        /// of failing
+        #[arg(long, requires = "place")]
+        allow_inconsistent: bool,
         #[command(flatten)]
         key: KeyArgs,
         #[command(flatten)]
@@ -99,17 +104,17 @@ impl KeyArgs {
 #[derive(clap::Args)]
 pub(super) struct KeepArgs {
     /// Keep the newest N backups
-    #[arg(long = "keep-last", value_name = "N", default_value_t, hide_default_value = true)]
-    last: u32,
+    #[arg(long = "keep-last", value_name = "N")]
+    last: Option<u32>,
     /// Keep the newest backup from each of the last N hours that have a backup
-    #[arg(long = "keep-hourly", value_name = "N", default_value_t, hide_default_value = true)]
-    hourly: u32,
+    #[arg(long = "keep-hourly", value_name = "N")]
+    hourly: Option<u32>,
     /// Keep the newest backup from each of the last N days that have a backup
-    #[arg(long = "keep-daily", value_name = "N", default_value_t, hide_default_value = true)]
-    daily: u32,
+    #[arg(long = "keep-daily", value_name = "N")]
+    daily: Option<u32>,
     /// Keep the newest backup from each of the last N weeks that have a backup
-    #[arg(long = "keep-weekly", value_name = "N", default_value_t, hide_default_value = true)]
-    weekly: u32,
+    #[arg(long = "keep-weekly", value_name = "N")]
+    weekly: Option<u32>,
 }
 
 /// `kvstore backup prune`.
@@ -145,7 +150,12 @@ pub(super) struct Schedule {
 
 const SCHEDULE_HELP: &str =
     "Without --every, shows the current schedule. One node backs up the whole cluster to its
-kvstore.backup.url. Without a --keep option, all backups are kept.";
+kvstore.backup.url, which is checked on every running node before the schedule changes.
+
+Retention rules that you do not name stay as they are, and the value 0 removes a rule. Without any
+rule, all backups are kept.";
+
+const INCONSISTENT: &str = "the backup is not a point-in-time snapshot: its shards were captured at different times, so it may contain only part of a transaction";
 
 const PRUNE_HELP: &str = "A backup is kept if any rule selects it. The rules apply separately to each cluster in the location.
 Hours, days and weeks are in UTC. While a backup is running, unreferenced files are left for the
@@ -160,6 +170,9 @@ GOOGLE_APPLICATION_CREDENTIALS, or AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_
 const RESTORE_HELP: &str =
     "The whole backup is verified before the first key is written. To resume an interrupted restore, run
 the same command again; the cluster rejects client requests until the restore completes.
+
+Only keys are restored by default, and the command lists what it left out. To replace a lost
+cluster, add --with users,schedule.
 
 A single-node copy (from `kvstore backup create` without a location) is restored into the empty data
 directory of a stopped node. The node configuration options apply only to this case.";
@@ -187,6 +200,14 @@ pub(super) struct Restore {
     /// Abort an interrupted restore and leave the cluster empty
     #[arg(long, conflicts_with = "part")]
     give_up: bool,
+    /// Restore these parts of the backup in addition to all keys, such as users,schedule
+    #[arg(long, value_name = "PARTS", value_delimiter = ',')]
+    #[arg(conflicts_with_all = ["part", "to", "existing", "give_up"])]
+    with: Vec<Part>,
+    /// Restore these parts of the backup and no keys; the cluster does not have to be empty
+    #[arg(long, value_name = "PARTS", value_delimiter = ',')]
+    #[arg(conflicts_with_all = ["part", "to", "existing", "give_up", "with"])]
+    only: Vec<Part>,
     #[command(flatten)]
     key: KeyArgs,
     #[command(flatten)]
@@ -227,9 +248,12 @@ impl Command {
             Self::Create { place: None, name, form, connection, .. } => {
                 super::block_on(create_copy(name, &form, &connection, output))
             }
-            Self::Create { place: Some(place), name, key, form, connection } => {
+            Self::Create { place: Some(place), name, allow_inconsistent, key, form, connection } => {
+                let consistency =
+                    if allow_inconsistent { Consistency::Preferred } else { Consistency::Required };
                 super::block_on(async {
-                    create(&key.open(&place).await?, name, &form, &connection, output).await
+                    let place = key.open(&place).await?;
+                    create(&place, name, consistency, &form, &connection, output).await
                 })
             }
             Self::List { place, key, form } => {
@@ -253,7 +277,10 @@ impl Command {
                 let loaded = restore.config.load()?;
                 let manifest = server::restore(Path::new(&restore.place), &loaded.config)?;
                 let directory = loaded.config.storage.data_dir.display();
-                let said = format!("restored into {directory}: {}", summary(&manifest));
+                let said = format!(
+                    "restored into {directory}: {}; a node copy has no backup schedule or cluster settings",
+                    summary(&manifest)
+                );
                 restore.form.done(output, &said, &object(&manifest))
             }
             Self::Restore(restore) => super::block_on(restore.run(output)),
@@ -305,12 +332,13 @@ impl Drop for Bar {
 async fn create(
     place: &BackupTarget,
     name: Option<String>,
+    consistency: Consistency,
     form: &OutputArgs,
     connection: &Connection,
     output: &mut Output,
 ) -> Result<()> {
     let bar = Bar::of_bytes();
-    let added = backup::create(&connection.client(), place, name, &*bar).await?;
+    let added = backup::create_with(&connection.client(), place, name, consistency, &*bar).await?;
     drop(bar);
     let contents = &added.contents;
     let keys = count(contents.keys(), "key", "keys");
@@ -322,9 +350,7 @@ async fn create(
     form.done(output, &said, &object)?;
     if !contents.consistent {
         output.finish()?;
-        print_message(
-            "the backup is not a point-in-time snapshot, because shard leaders changed while it was created",
-        );
+        print_message(INCONSISTENT);
     }
     Ok(())
 }
@@ -453,27 +479,51 @@ impl Restore {
         // Raise the open file limit, because a restore keeps the SSTables of all shards open at
         // once.
         server::raise_open_files();
-        let bar = Bar::of_bytes();
-        bar.0.set_message("checking");
         let name = match name {
             Some(name) => name,
             None => backup::newest(&place).await?,
         };
+        let client = connection.client();
+        let is_full = prefix.is_none() && !give_up;
+        let mut plan = MetadataPlan::default();
+        if is_full {
+            // Plan first, so that a rejected part fails the command before the download.
+            let manifest = backup::read_manifest(&place, &name).await?;
+            let parts = if self.only.is_empty() { &self.with } else { &self.only };
+            plan = MetadataPlan::new(&client, &name, &manifest, parts).await?;
+        }
+        if !self.only.is_empty() {
+            plan.apply(&client, None).await?;
+            let mut object = json!({ "name": name });
+            let parts = plan.describe(&mut object).join(", ");
+            if parts.is_empty() {
+                return Err(Error::AlreadyReported);
+            }
+            return form.done(output, &format!("{name}: restored {parts}"), &object);
+        }
+        let bar = Bar::of_bytes();
+        bar.0.set_message("checking");
         let prepared = Arc::new(VerifiedBackup::open(&place, &name, &*bar).await?);
         drop(bar);
-        let client = connection.client();
-        let name = prepared.name.clone();
         if give_up {
             backup::give_up(&client, &prepared).await?;
             let said =
                 format!("aborted the restore of {name}; the cluster is empty and serves requests");
             return form.done(output, &said, &json!({ "name": name, "gaveUp": true }));
         }
+        if !prepared.contents.consistent {
+            print_message(INCONSISTENT);
+        }
         let bar = Bar::of_keys();
         bar.0.set_message("restoring");
         let progress = Arc::clone(&bar) as Arc<dyn backup::Progress>;
         let restored = match prefix {
-            None => backup::restore(&client, prepared, progress).await?,
+            None => {
+                let (restored, end) = backup::load_all(&client, prepared, progress).await?;
+                bar.0.finish_and_clear();
+                plan.apply(&client, Some(end)).await?;
+                restored
+            }
             Some(prefix) => {
                 let to = to.unwrap_or_else(|| prefix.clone());
                 let part = PrefixRestore { prefix, to, existing: existing.into() };
@@ -483,19 +533,23 @@ impl Restore {
         drop(bar);
         let kept =
             if restored.kept == 0 { String::new() } else { format!(", kept {}", restored.kept) };
-        let said = format!("{name}: restored {}{kept}", count(restored.keys, "key", "keys"));
-        let object = json!({ "name": name, "keys": restored.keys, "kept": restored.kept });
-        form.done(output, &said, &object)
+        let mut parts = vec![count(restored.keys, "key", "keys")];
+        let mut object = json!({ "name": name, "keys": restored.keys, "kept": restored.kept });
+        if is_full {
+            parts.extend(plan.describe(&mut object));
+            plan.report_left_out(&mut object);
+        }
+        form.done(output, &format!("{name}: restored {}{kept}", parts.join(", ")), &object)
     }
 }
 
 impl Prune {
     async fn run(self, output: &mut Output) -> Result<()> {
         let keep = RetentionPolicy {
-            last: self.keep.last,
-            hourly: self.keep.hourly,
-            daily: self.keep.daily,
-            weekly: self.keep.weekly,
+            last: self.keep.last.unwrap_or_default(),
+            hourly: self.keep.hourly.unwrap_or_default(),
+            daily: self.keep.daily.unwrap_or_default(),
+            weekly: self.keep.weekly.unwrap_or_default(),
         };
         let place = self.key.open(&self.place).await?;
         let pruned = backup::prune(&place, keep, self.dry_run).await?;
@@ -527,19 +581,19 @@ impl Schedule {
     async fn run(self, output: &mut Output) -> Result<()> {
         let client = self.connection.client();
         let KeepArgs { last, hourly, daily, weekly } = self.keep;
-        let settings = if let Some(every_seconds) = self.every {
-            let backups = Some(BackupSchedule {
+        let mut settings =
+            client.get_cluster_settings(GetClusterSettingsRequest {}).await?.settings;
+        if let Some(every_seconds) = self.every {
+            let current = settings.unwrap_or_default().backups.unwrap_or_default();
+            let schedule = BackupSchedule {
                 every_seconds,
-                keep_last: last,
-                keep_hourly: hourly,
-                keep_daily: daily,
-                keep_weekly: weekly,
-            });
-            let change = UpdateClusterSettingsRequest { backups, ..Default::default() };
-            client.update_cluster_settings(change).await?.settings
-        } else {
-            client.get_cluster_settings(GetClusterSettingsRequest {}).await?.settings
-        };
+                keep_last: last.unwrap_or(current.keep_last),
+                keep_hourly: hourly.unwrap_or(current.keep_hourly),
+                keep_daily: daily.unwrap_or(current.keep_daily),
+                keep_weekly: weekly.unwrap_or(current.keep_weekly),
+            };
+            settings = client.schedule_backups(schedule).await?.settings;
+        }
         let schedule = settings.unwrap_or_default().backups.unwrap_or_default();
         let kept = [
             ("last", schedule.keep_last),

@@ -7,7 +7,9 @@ use futures::{Stream, StreamExt as _, stream};
 use tonic::Status;
 use uuid::Uuid;
 
-use crate::access::Document;
+use super::cluster::UserMutation;
+use super::{AdminApi, changes};
+use crate::access::{Caller, ChangeRecord, Document, Permission};
 use crate::api::kv::validate;
 use crate::api::status;
 use crate::backup::{Agent, FilePart, LoadRow, PART_BYTES, RestoreProgress, ShardCheckpoint};
@@ -15,11 +17,13 @@ use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::loaded_row::Value as LoadedValue;
 use crate::proto::admin::{
-    BackupFile, BackupShard, BeginBackupResponse, BeginRestoreResponse, EndBackupRequest,
-    EndRestoreRequest, LoadRequestIdsRequest, LoadRowsRequest, LoadedRow, ReadBackupRequest,
-    ReadBackupResponse, RestoredSlice,
+    BackupFile, BackupSchedule, BackupShard, BeginBackupResponse, BeginRestoreResponse,
+    EndBackupRequest, EndRestoreRequest, LoadRequestIdsRequest, LoadRowsRequest, LoadedRow,
+    ReadBackupRequest, ReadBackupResponse, RestoreMetadataRequest, RestoreMetadataResponse,
+    RestoredSlice, UpdateClusterSettingsRequest, VerifyBackupFileRequest, VerifyBackupFileResponse,
 };
 use crate::types::{Key, Value, Version};
+use crate::util::time::Timestamp;
 
 /// Number of file chunks to read ahead of the client.
 const READ_AHEAD: usize = 2;
@@ -95,6 +99,16 @@ pub(in crate::api) fn read(agent: &Agent, request: ReadBackupRequest) -> Result<
 
 const STEP: u64 = PART_BYTES as u64;
 
+pub(super) async fn verify_file(
+    agent: &Agent,
+    request: VerifyBackupFileRequest,
+) -> Result<VerifyBackupFileResponse> {
+    let VerifyBackupFileRequest { run: id, node, shard, file } = request;
+    let (id, node) = (run(&id)?, validate::node("node", node)?);
+    let verdict = agent.verify_file(&node, id, shard, file).await?;
+    Ok(VerifyBackupFileResponse { corrupt: verdict.corrupt, replicated: verdict.replicated })
+}
+
 pub(in crate::api) async fn end(agent: &Agent, request: EndBackupRequest) -> Result<()> {
     let nodes = request.nodes.into_iter().map(|node| validate::node("nodes", node));
     let nodes: Vec<NodeName> = nodes.collect::<Result<_>>()?;
@@ -161,4 +175,70 @@ pub(in crate::api) async fn end_restore(agent: &Agent, request: EndRestoreReques
         return Err(Error::new(Reason::InvalidRequest, message));
     }
     agent.end_load(run, Version(last_version), give_up).await
+}
+
+impl AdminApi {
+    /// Checks the nodes' backup target if `schedule` enables scheduled backups. Then authorizes the
+    /// caller again, because the check can take seconds.
+    pub(super) async fn check_schedule(
+        &self,
+        caller: &Caller,
+        schedule: Option<BackupSchedule>,
+    ) -> Result<()> {
+        if schedule.is_none_or(|schedule| schedule.every_seconds == 0) {
+            return Ok(());
+        }
+        self.operations.agent.check_target().await?;
+        self.api.authorize(caller, Permission::Admin).map(drop)
+    }
+
+    /// Restores the users and the schedule, and then ends the restore of the keys. This is one call
+    /// because the users must be in force before the keys are served, but may exclude the caller.
+    /// Every step is idempotent, so a failed call can be repeated.
+    pub(super) async fn apply_metadata(
+        &self,
+        request: RestoreMetadataRequest,
+        caller: &Caller,
+    ) -> Result<RestoreMetadataResponse> {
+        let RestoreMetadataRequest { access, schedule, end, validate_only } = request;
+        let parts = [
+            ("users", access.is_some()),
+            ("schedule", schedule.is_some()),
+            ("keys", end.is_some()),
+        ];
+        let parts: Vec<_> =
+            parts.iter().filter_map(|(name, is_set)| is_set.then_some(*name)).collect();
+        let target = parts.join(", ");
+        let description = if validate_only {
+            "validate only".to_owned()
+        } else {
+            changes::of_fields(None, &schedule)
+        };
+        self.begin_cluster_change(caller, &target, &description).await?;
+        let users = access.map(|access| Document::from_backup(access.as_bytes())).transpose();
+        let users =
+            users.map_err(|why| Error::new(Reason::InvalidRequest, why).with("field", "access"))?;
+        self.check_schedule(caller, schedule).await?;
+        let mut response = RestoreMetadataResponse::default();
+        if validate_only {
+            return Ok(response);
+        }
+        if let Some(users) = users {
+            let replace = |change: ChangeRecord| -> Result<UserMutation> {
+                Ok(Box::new(move |document| {
+                    document.restore(users.clone(), Timestamp::from_millis(change.at));
+                    Ok(true)
+                }))
+            };
+            response.pending = self.api.change_users(caller, &target, replace).await?.pending;
+        }
+        if schedule.is_some() {
+            let change = UpdateClusterSettingsRequest { backups: schedule, ..Default::default() };
+            self.cluster().change_settings(change).await?;
+        }
+        if let Some(end) = end {
+            end_restore(&self.operations.agent, end).await?;
+        }
+        Ok(response)
+    }
 }

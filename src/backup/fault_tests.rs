@@ -1,0 +1,91 @@
+//! Backups and restores in simulated five-node clusters, in which no node has every shard.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::create::create_from;
+use super::source::Source;
+use super::tests::Play;
+use super::{BackupTarget, Consistency, list};
+use crate::node::sim::{Shape, shape, simulate, wait};
+use crate::raft::types::GroupId;
+use crate::types::Version;
+
+/// Long enough for elections and leader balancing to finish.
+const SETTLE: Duration = Duration::from_secs(10);
+
+async fn five_nodes() -> Arc<Play> {
+    let play = Play::start(Shape { founders: 5, groups: 6, ..shape() }, 1).await;
+    wait("the cluster converges", || play.cluster.check_converged().is_ok()).await;
+    sleep(SETTLE).await;
+    play
+}
+
+#[test]
+fn every_node_backs_up_and_restores_with_a_node_down() {
+    simulate(1, async || {
+        let play = five_nodes().await;
+        let leader = play.cluster.leader(GroupId(0));
+        for down in [None, leader] {
+            if let Some(node) = down {
+                play.cluster.crash(node, true);
+                sleep(SETTLE).await;
+            }
+            for node in (0..5).filter(|node| Some(*node) != down) {
+                let (agent, start) = (play.agents.lock()[&node].clone(), Instant::now());
+                let cut = agent.cut().await.expect("every shard has a leader");
+                agent.end(cut.run, cut.nodes()).await;
+                assert!(cut.consistent && cut.shards.len() == 6, "node {node}: {cut:?}");
+                assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
+                let restore = agent.begin_load(7).await.expect("every shard has a leader");
+                agent.end_load(restore.run, Version(0), true).await.expect("it is aborted");
+            }
+        }
+        play.cluster.end().await;
+    });
+}
+
+/// A corrupt leader cannot be replaced while another replica is down, so the backup itself must
+/// move the leadership.
+#[test]
+fn backup_avoids_a_corrupt_leader_that_cannot_be_replaced_yet() {
+    simulate(1, async || {
+        let (play, group) = (five_nodes().await, GroupId(0));
+        let cluster = &play.cluster;
+        let follower =
+            cluster.holders(group).into_iter().find(|it| Some(*it) != cluster.leader(group));
+        cluster.crash(follower.expect("three replicas"), true);
+        sleep(SETTLE).await;
+        let leader = cluster.leader(group).expect("two replicas are a quorum");
+        let agent = play.agents.lock()[&leader].clone();
+        let node = agent.node().expect("it runs");
+        let replica = node.replica(group).expect("it leads").id();
+        node.record_corruption(group, replica, "a flipped bit".to_owned());
+        let cut = agent.cut().await.expect("an intact replica is up");
+        assert!(cut.consistent && cut.shards[0].node != node.name().0, "{cut:?}");
+        cluster.end().await;
+    });
+}
+
+/// The coordinator reaches the followers of a shard, but not its leader.
+#[test]
+fn inconsistent_backup_is_stored_only_on_request() {
+    simulate(1, async || {
+        let (play, group) = (five_nodes().await, GroupId(0));
+        let cluster = &play.cluster;
+        let node = (0..5).find(|node| !cluster.holders(group).contains(node)).expect("two nodes");
+        cluster.network.cut(node, cluster.leader(group).expect("it is led"));
+        let agent = play.agents.lock()[&node].clone();
+        let source = Source::Node(&agent, "lsm");
+        let target = BackupTarget::in_memory(Arc::default(), None).await.expect("it is empty");
+        let create = |consistency| Box::pin(create_from(&source, &target, None, consistency, &()));
+        let error = create(Consistency::Required).await.expect_err("no consistent cut");
+        assert!(error.to_string().contains("--allow-inconsistent"), "{error}");
+        assert!(list(&target).await.expect("readable").is_empty());
+        let backup = create(Consistency::Preferred).await.expect("followers are reachable");
+        assert!(!backup.contents.consistent);
+        cluster.end().await;
+    });
+}

@@ -1,0 +1,80 @@
+//! The cluster settings and the backup schedule, as a manifest stores them.
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{ClusterState, RetentionPolicy};
+use crate::proto::admin::{BackupSchedule, ClusterSettings};
+
+/// The cluster-wide settings at the time of a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct SavedSettings {
+    replication_factor: u32,
+    replace_after_seconds: u64,
+    moves_max: u32,
+    upgrade_by_hand: bool,
+    /// The backup interval, or 0 if no backups were scheduled.
+    every_seconds: u32,
+    keep: RetentionPolicy,
+}
+
+impl SavedSettings {
+    /// Returns the backup schedule, if there was one.
+    pub(crate) fn schedule(&self) -> Option<BackupSchedule> {
+        (self.every_seconds > 0).then_some(BackupSchedule {
+            every_seconds: self.every_seconds,
+            keep_last: self.keep.last,
+            keep_hourly: self.keep.hourly,
+            keep_daily: self.keep.daily,
+            keep_weekly: self.keep.weekly,
+        })
+    }
+
+    /// Returns the options of `kvstore cluster settings` that change `current` to these settings.
+    pub(crate) fn differences(&self, current: &Self) -> Vec<String> {
+        let current = current.options();
+        self.options().into_iter().filter(|option| !current.contains(option)).collect()
+    }
+
+    fn options(&self) -> [String; 4] {
+        [
+            format!("--replication-factor {}", self.replication_factor),
+            format!("--replace-after {}s", self.replace_after_seconds),
+            format!("--moves {}", self.moves_max),
+            format!("--upgrade-by-hand {}", self.upgrade_by_hand),
+        ]
+    }
+}
+
+impl From<ClusterSettings> for SavedSettings {
+    fn from(settings: ClusterSettings) -> Self {
+        let schedule = settings.backups.unwrap_or_default();
+        Self {
+            replication_factor: settings.replication_factor,
+            replace_after_seconds: settings.replace_after_seconds.into(),
+            moves_max: settings.moves_max,
+            upgrade_by_hand: settings.upgrade_by_hand,
+            every_seconds: schedule.every_seconds,
+            keep: RetentionPolicy {
+                last: schedule.keep_last,
+                hourly: schedule.keep_hourly,
+                daily: schedule.keep_daily,
+                weekly: schedule.keep_weekly,
+            },
+        }
+    }
+}
+
+impl From<&ClusterState> for SavedSettings {
+    fn from(state: &ClusterState) -> Self {
+        let (settings, plan) = (&state.settings, state.backups.clone().unwrap_or_default());
+        Self {
+            replication_factor: settings.replication_factor,
+            replace_after_seconds: settings.replace_after_seconds,
+            moves_max: settings.moves_max,
+            upgrade_by_hand: settings.upgrade_by_hand,
+            every_seconds: plan.every_seconds,
+            keep: plan.keep,
+        }
+    }
+}

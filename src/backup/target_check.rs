@@ -1,0 +1,151 @@
+//! Checks `kvstore.backup.url` before a backup schedule is accepted.
+//!
+//! Any node may come to run the scheduled backups, so all must reach the same target with the same
+//! key. The node that receives the schedule writes a marker file that names its key. Every running
+//! node then reads the marker, and writes and deletes a file of its own.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::timeout;
+use uuid::Uuid;
+
+use super::agent::Agent;
+use super::cipher::Key;
+use super::rpc::BackupRequest;
+use super::target::BackupTarget;
+use crate::cluster::{Feature, NodeName};
+use crate::error::{Error, Reason, Result};
+
+/// Timeout of one step on one node.
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Bounds the threads that a hung network file system can block.
+static PROBE_THREADS: Semaphore = Semaphore::const_new(4);
+
+/// One step of a check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum ProbeStep {
+    /// Writes the marker.
+    Mark,
+    /// Reads the marker, and exercises the permissions that backups and prunes need.
+    Check,
+    /// Deletes the marker.
+    Unmark,
+}
+
+/// A node's `kvstore.backup.url` and `kvstore.backup.key-file`.
+#[derive(Debug, Clone)]
+pub(super) struct TargetSettings {
+    pub(super) url: Option<String>,
+    pub(super) key_file: Option<PathBuf>,
+}
+
+impl TargetSettings {
+    async fn probe(&self, id: Uuid, step: ProbeStep) -> Result<()> {
+        let url = self.url.as_deref();
+        let url =
+            url.ok_or_else(|| unusable("kvstore.backup.url is not set; set it on every node"))?;
+        let key = self.key_file.as_deref().map(Key::read).transpose()?;
+        let key_name = key.as_ref().map(|key| key.name().as_bytes().to_vec()).unwrap_or_default();
+        let target = BackupTarget::open(url, key).await?;
+        // Write outside the key's folder, because creating the folder binds the target to the key.
+        let root = target.without_key();
+        match step {
+            ProbeStep::Mark => root.write(&marker(id), &key_name).await,
+            ProbeStep::Unmark => root.remove([&marker(id)]).await,
+            ProbeStep::Check => {
+                drop(target.staging_dir()?);
+                target.list("backups").await?;
+                let own = marker(Uuid::new_v4());
+                root.write(&own, b"").await?;
+                root.remove([&own]).await?;
+                match root.read(&marker(id)).await? {
+                    Some(name) if name == key_name => Ok(()),
+                    Some(_) => Err(unusable(
+                        "the nodes have different keys; give all the same kvstore.backup.key-file",
+                    )),
+                    None => Err(unusable(format!(
+                        "{} is not shared by all nodes; set kvstore.backup.url to one bucket or network file system",
+                        root.show("")
+                    ))),
+                }
+            }
+        }
+    }
+}
+
+impl Agent {
+    /// Checks that every running node can write scheduled backups to the same target. Below cluster
+    /// version 3, checks only this node.
+    ///
+    /// # Errors
+    ///
+    /// FAILED_PRECONDITION with the first node that cannot, and the cause.
+    pub(crate) async fn check_target(&self) -> Result<()> {
+        let (local, id) = (self.node()?, Uuid::new_v4());
+        let mut nodes = vec![local.name().clone()];
+        if local.allows(Feature::BackupChecks) {
+            nodes = self.survey().await?.nodes().cloned().collect();
+        }
+        for node in self.members().iter().filter(|node| !nodes.contains(node)) {
+            tracing::warn!(%node, "cannot check a node's backup target, because the node is down or the cluster is not upgraded");
+        }
+        self.probe_at(local.name(), id, ProbeStep::Mark).await?;
+        let checks =
+            join_all(nodes.iter().map(|node| self.probe_at(node, id, ProbeStep::Check))).await;
+        let unmarked = self.probe_at(local.name(), id, ProbeStep::Unmark).await;
+        checks.into_iter().chain([unmarked]).collect()
+    }
+
+    async fn probe_at(&self, node: &NodeName, id: Uuid, step: ProbeStep) -> Result<()> {
+        let response = self.ask(node, BackupRequest::Probe { id, step }).await;
+        response.map(drop).map_err(|error| match error.reason() {
+            Reason::NoLeader | Reason::NotServing => error,
+            _ => unusable(format!("scheduled backups would fail on {node}: {}", error.message())),
+        })
+    }
+
+    /// Runs one step on a dedicated thread, because a directory target blocks on its file system.
+    pub(super) async fn probe(&self, id: Uuid, step: ProbeStep) -> Result<()> {
+        let settings = self.target().get().cloned();
+        let settings =
+            settings.ok_or_else(|| Error::new(Reason::NotServing, "the node is starting"))?;
+        let probe = async {
+            let permit = PROBE_THREADS.acquire().await.expect("the semaphore is never closed");
+            let (mut sender, receiver) = oneshot::channel();
+            let work = move || {
+                let _permit = permit;
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+                let result =
+                    runtime.map_err(|error| unusable(error.to_string())).and_then(|runtime| {
+                        runtime.block_on(async {
+                            tokio::select! {
+                                result = Box::pin(settings.probe(id, step)) => result,
+                                () = sender.closed() => Ok(()),
+                            }
+                        })
+                    });
+                let _ = sender.send(result);
+            };
+            let thread = std::thread::Builder::new().name("backup-check".to_owned()).spawn(work);
+            thread.map_err(|error| unusable(format!("cannot start a thread: {error}")))?;
+            receiver.await.unwrap_or_else(|_| Err(unusable("the check panicked")))
+        };
+        timeout(PROBE_TIMEOUT, probe).await.unwrap_or_else(|_| {
+            Err(unusable(format!("kvstore.backup.url did not respond within {PROBE_TIMEOUT:?}")))
+        })
+    }
+}
+
+fn marker(id: Uuid) -> String {
+    format!(".kvstore-check-{id}")
+}
+
+fn unusable(message: impl Into<String>) -> Error {
+    Error::new(Reason::FailedPrecondition, message.into())
+}
