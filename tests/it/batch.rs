@@ -58,7 +58,7 @@ async fn a_bad_line_is_named_after_everything_before_it_is_stored() {
     let said = kvstore(&node, &["batch", "-"], lines.as_bytes()).failed(1);
     assert_eq!(
         said,
-        "kvstore: standard input:2501: column 23: key must be a string; 2500 entries stored before it\n"
+        "kvstore: standard input:2501: column 23: key must be a string; the import stopped here, after storing 2500 entries\n"
     );
     let all = stored(&node).await;
     assert_eq!(all.len(), 2_500);
@@ -74,7 +74,7 @@ async fn a_bad_line_is_named_after_everything_before_it_is_stored() {
         "kvstore: {name}:2: column 9: byte 0xFF is not UTF-8; if the text uses a legacy encoding"
     );
     assert!(said.starts_with(&place), "{said}");
-    assert!(said.ends_with("; 1 entry stored before it\n"), "{said}");
+    assert!(said.ends_with(", after storing 1 entry\n"), "{said}");
     let said = kvstore(&node, &["batch", "/no/such/file"], b"").failed(1);
     assert!(said.contains("cannot read /no/such/file"), "{said}");
 }
@@ -150,16 +150,19 @@ async fn array_on_one_line_is_streamed() {
     assert_eq!(stored(&node).await.len(), 20_000);
     let cut = &array[..array.len() - 1];
     let said = kvstore(&node, &["batch"], cut.as_bytes()).failed(1);
-    assert!(said.contains("in the middle of an array; 20000 entries stored"), "{said}");
+    assert!(
+        said.contains("in the middle of an array; the import stopped here, after storing 20000"),
+        "{said}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unsupported_input_format_suggests_a_conversion() {
+async fn input_without_keys_suggests_an_option() {
     let node = TestNode::start().await;
     for (input, hint) in [
-        ("id;name\n1;Ada\n", r"python3 -c 'import csv, json; "),
-        ("[{\"id\": 1}]", "jq -c '.[] | {key: (.id | tostring), value: .}' FILE | kvstore batch"),
-        ("{\"user/1\": {}}", "jq -c 'to_entries[]' FILE | kvstore batch"),
+        ("id;name\n1;Ada\n", "--key COLUMN"),
+        ("[{\"id\": 1}]", "--key FIELD"),
+        ("{\"user/1\": {}}", "--from map"),
         ("car/1\t{\"seats\": 4}\n", "`kvstore scan`"),
     ] {
         let said = kvstore(&node, &["batch"], input.as_bytes()).failed(1);
@@ -186,7 +189,10 @@ async fn last_line_wins_for_a_duplicate_key() {
         writeln!(lines, r#"{{"key":"k{}","value":{line}}}"#, line % 1_500).expect("a string");
     }
     lines.push_str("{\"key\":\"k0\",\"raw\":\"AA==\"}\n{\"key\":\"k0\",\"value\":\"last\"}\n");
-    assert_eq!(kvstore(&node, &["batch"], lines.as_bytes()).done(), "stored 6002 entries\n");
+    let ended = kvstore(&node, &["batch"], lines.as_bytes());
+    assert_eq!((ended.code, ended.out.as_slice()), (0, &b"stored 6002 entries\n"[..]));
+    assert!(ended.err.contains(":1501: duplicate key \"k0\", first in line 1\n"), "{}", ended.err);
+    assert!(ended.err.ends_with("4402 more problems not shown\n"), "{}", ended.err);
     let all = stored(&node).await;
     assert_eq!(all.len(), 1_500);
     assert_eq!(text(&all["k0"]), "\"last\"");
@@ -237,4 +243,88 @@ async fn scan_output_round_trips_through_batch() {
     let keys_only = kvstore(&from, &["scan", "--keys-only", "--limit", "1"], b"");
     let refused = kvstore(&to, &["batch"], &keys_only.out).failed(1);
     assert!(refused.contains("there is no value"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn duplicate_or_missing_keys_store_nothing_unless_allowed() {
+    let node = TestNode::start().await;
+    let input = b"{\"status\":\"open\",\"id\":1}\n{\"status\":\"open\",\"id\":2}\n{\"id\":3}\n";
+    let batch =
+        |more: &[&str]| kvstore(&node, &[&["batch", "--key", "status"], more].concat(), input);
+    for more in [&[][..], &["--dry-run"], &["--skip-invalid"], &["--duplicates", "last"]] {
+        let ended = batch(more);
+        assert_eq!(ended.code, 1, "{more:?}");
+        for message in
+            [":2: duplicate key \"open\", first in line 1", ":3: missing key", "nothing was stored"]
+        {
+            assert!(ended.err.contains(message), "{}", ended.err);
+        }
+    }
+    assert!(stored(&node).await.is_empty());
+    let ended = batch(&["--skip-invalid", "--duplicates", "last"]);
+    assert_eq!(ended.out, b"stored 2 entries; 1 invalid record skipped\n");
+    assert_eq!(text(&stored(&node).await["open"]), r#"{"status":"open","id":2}"#);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sample_files_are_stored_except_in_a_dry_run() {
+    let node = TestNode::start().await;
+    for (name, option, key, value) in [
+        ("users.csv", "--key=csv/{id}", "csv/9007199254740993", &b"\"balance\":-0.10}"[..]),
+        ("users.json", "--key=json/{id}", "json/9007199254740992", b"\"balance\":1234.50}"),
+        ("etcd.json", "--from=etcd", "/app/logo", b"\x00\xff"),
+        ("consul.json", "--from=consul", "app/port", b"8080"),
+        ("redis-dump.ndjson", "--from=redis-dump", "greeting", b"abcd\n"),
+        ("wrangler.json", "--from=wrangler", "flags", b"{\"beta\":true}"),
+        ("mongoexport.ndjson", "--from=mongoexport", "65a1f0c2e4b0a1b2c3d4e5f6", b":19.90}"),
+    ] {
+        let file = format!("{}/tests/fixtures/import/{name}", env!("CARGO_MANIFEST_DIR"));
+        let dry = kvstore(&node, &["batch", &file, option, "--dry-run"], b"");
+        assert!(String::from_utf8_lossy(&dry.out).contains(key), "{name}: {}", dry.err);
+        assert!(!stored(&node).await.contains_key(key), "{name}");
+        assert_eq!(kvstore(&node, &["batch", &file, option], b"").code, 0, "{name}");
+        assert!(kvstore(&node, &["get", key], b"").out.ends_with(value), "{name}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn options_that_do_not_apply_are_rejected() {
+    let node = TestNode::start().await;
+    let endpoint = format!("--endpoint={}", node.grpc_url());
+    for options in [
+        ["--key=id", "--numbers=comma"],
+        ["--key=id", "--lease-ttl=5"],
+        ["--from=consul", "--value=id"],
+        ["--from=consul", "--records=id"],
+        ["--from=csv", "--dry-run"],
+        ["--dry-run", endpoint.as_str()],
+    ] {
+        kvstore(&node, &["batch", options[0], options[1]], b"{\"id\":1}").failed(2);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn different_ttls_and_raw_values_share_requests() {
+    let node =
+        TestNode::with(&["kvstore.limits.batch-entries=300", "kvstore.limits.value-size=100B"])
+            .await;
+    let mut lines = String::new();
+    for key in 1..=1_000 {
+        let field = ["raw", "value"][key % 2];
+        writeln!(lines, r#"{{"key":"k{key}","{field}":"AP8=","ttl":{key}000}}"#).expect("a string");
+    }
+    assert_eq!(kvstore(&node, &["batch"], lines.as_bytes()).done(), "stored 1000 entries\n");
+    let metrics = reqwest::get(node.url("/actuator/prometheus")).await.expect("a response");
+    let metrics = metrics.text().await.expect("text");
+    let counters = metrics.lines().filter(|line| line.starts_with("kvstore_operations_total{"));
+    let calls: u64 = counters.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum();
+    assert!((4..20).contains(&calls), "{calls} calls");
+    for key in [1, 2, 1_000] {
+        let item = kvstore(&node, &["get", &format!("k{key}"), "-o", "json"], b"").json();
+        assert_eq!(item["ttl"].as_u64().map(|ttl| ttl.div_ceil(1_000)), Some(key));
+    }
+    let lines =
+        format!("{{\"key\":\"a\",\"raw\":\"\"}}\n{{\"key\":\"b\",\"value\":{}}}", "1".repeat(101));
+    let error = kvstore(&node, &["batch"], lines.as_bytes()).failed(1);
+    assert!(error.contains("standard input:2: entry \"b\": the value"), "{error}");
 }

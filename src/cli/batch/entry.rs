@@ -1,4 +1,4 @@
-//! Extracts keys and values from one JSON object of the input.
+//! Reads native entries, which are the JSON objects that kvstore itself exports.
 //!
 //! Entries are exported in two formats: the CLI writes the document itself, and REST writes a
 //! string that contains JSON text. The `version` field distinguishes them, because it is a string
@@ -14,6 +14,7 @@
 //! | no `key`, only strings, and nothing else in the input | each key with its JSON text (the body of `POST /api/v1/kv/batch`) |
 
 use std::collections::BTreeMap;
+use std::io::Read;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -23,18 +24,20 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use serde_json::{Error, Number};
 
+use super::event::{BadLine, Event, Sink};
 use super::hints;
+use super::objects::Objects;
 use crate::cli::document::compact;
 
 /// A key with its value.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(super) struct Entry {
     pub(super) key: String,
     pub(super) content: Content,
     pub(super) ttl: Option<u32>,
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(super) enum Content {
     Json(String),
     Raw(Bytes),
@@ -42,7 +45,7 @@ pub(super) enum Content {
 
 /// The detected format of an input object, with its entries.
 #[derive(Debug, PartialEq)]
-pub(super) enum EntryFormat {
+enum EntryFormat {
     Entry(Entry),
     Page {
         items: Vec<Entry>,
@@ -99,8 +102,44 @@ fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de RawVa
     Deserialize::deserialize(deserializer).map(Some)
 }
 
+/// Reads all objects of the input.
+pub(super) fn read_all(
+    objects: &mut Objects<impl Read>,
+    sink: &mut Sink<'_>,
+) -> Result<(), BadLine> {
+    let (mut is_first, mut is_incomplete) = (true, false);
+    while let Some(object) = objects.next()? {
+        let entries = match read(object.text.get(), object.in_array) {
+            Ok(EntryFormat::Entry(entry)) => Ok(vec![entry]),
+            Ok(EntryFormat::Page { items, more }) => {
+                is_incomplete = more;
+                Ok(items)
+            }
+            Ok(EntryFormat::Map(entries)) if is_first && objects.peek_token()?.is_none() => {
+                Ok(entries)
+            }
+            Ok(EntryFormat::Map(_)) => Err(hints::no_key(object.text.get()).into()),
+            Err(invalid) => Err(invalid),
+        };
+        is_first = false;
+        match entries {
+            Ok(entries) => {
+                for entry in entries {
+                    sink(Event::record(object.position(), Ok(entry)))?;
+                }
+            }
+            Err(InvalidEntry { at, message }) => sink(Event::Invalid(object.bad(at, &message)))?,
+        }
+    }
+    if is_incomplete {
+        let warning = "more keys follow the page that was read; `kvstore scan` and /api/v1/kv/scan export all keys";
+        sink(Event::Warning(warning.to_owned()))?;
+    }
+    Ok(())
+}
+
 /// Reads `object`, which is the text of a JSON object.
-pub(super) fn read(object: &str, in_array: bool) -> Result<EntryFormat, InvalidEntry> {
+fn read(object: &str, in_array: bool) -> Result<EntryFormat, InvalidEntry> {
     let error = match serde_json::from_str::<Line<'_>>(object) {
         Ok(line) => return Ok(EntryFormat::Entry(line.entry()?)),
         Err(error) => error,
@@ -108,7 +147,11 @@ pub(super) fn read(object: &str, in_array: bool) -> Result<EntryFormat, InvalidE
     let members: BTreeMap<String, &RawValue> = serde_json::from_str(object)?;
     let member = |name: &str| members.get(name).map(|value| value.get());
     if member("key").is_some() {
-        return Err(error.into());
+        let mut invalid = InvalidEntry::from(error);
+        if invalid.message.starts_with("unknown field") {
+            invalid.message = format!("{}; {}", invalid.message, hints::options_for(object));
+        }
+        return Err(invalid);
     }
     if let Some(items) = member("items").filter(|items| items.starts_with('[')) {
         let items: Vec<&RawValue> = serde_json::from_str(items)?;
@@ -125,10 +168,7 @@ pub(super) fn read(object: &str, in_array: bool) -> Result<EntryFormat, InvalidE
         return Err(format!("this is an error response from a node: {message}").into());
     }
     if in_array || members.is_empty() {
-        return Err(hints::no_key(object, in_array).into());
-    }
-    if members.values().all(|value| value.get().starts_with('{')) {
-        return Err(hints::KEYS_WITH_DOCUMENTS.to_owned().into());
+        return Err(hints::no_key(object).into());
     }
     let entries = members.into_iter().map(|(key, value)| {
         let text: String = serde_json::from_str(value.get())?;
@@ -137,7 +177,7 @@ pub(super) fn read(object: &str, in_array: bool) -> Result<EntryFormat, InvalidE
     });
     match entries.collect::<Result<_, Error>>() {
         Ok(entries) => Ok(EntryFormat::Map(entries)),
-        Err(_) => Err(hints::no_key(object, false).into()),
+        Err(_) => Err(hints::no_key(object).into()),
     }
 }
 
@@ -287,8 +327,8 @@ mod tests {
         for (object, why) in [
             (r#"{"key":"k","vlaue":1}"#, "unknown field `vlaue`"),
             (r#"{"value":1}"#, "there is no \"key\""),
-            (r#"{"name":"John","age":"5"}"#, "jq -c '{key: (.name | tostring)"),
-            (r#"{"user/1":{"name":"John"}}"#, "to_entries"),
+            (r#"{"name":"John","age":"5"}"#, "--key FIELD"),
+            (r#"{"user/1":{"name":"John"}}"#, "--from map"),
             (
                 r#"{"code":5,"message":"no such path","details":[]}"#,
                 "response from a node: \"no such path\"",

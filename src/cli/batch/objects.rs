@@ -3,13 +3,14 @@
 //!
 //! Only one object is in memory at a time, regardless of the size of the input or an array. The
 //! parser stops at the first invalid byte, so an unclosed object does not consume the lines after
-//! it.
+//! it. Formats that put all records into one object are streamed with [`Objects::members`].
 
 use std::io::{self, BufRead as _, Read};
 
 use serde::Deserialize as _;
 use serde_json::value::RawValue;
 
+use super::event::{BadLine, Position};
 use super::hints;
 use crate::util::text;
 
@@ -19,14 +20,7 @@ const OBJECT_BYTES_MAX: usize = 96 << 20;
 /// Maximum number of bytes read from an invalid line to choose a hint.
 const HINT_BYTES_MAX: usize = 1 << 10;
 
-/// An input error and its line number.
-#[derive(Debug)]
-pub(super) struct BadLine {
-    pub(super) line: u64,
-    pub(super) message: String,
-}
-
-/// The unparsed text of an object, with the position of its first byte.
+/// The unparsed text of an object or another value, with the position of its first byte.
 #[derive(Debug)]
 pub(super) struct Object {
     pub(super) text: Box<RawValue>,
@@ -36,10 +30,14 @@ pub(super) struct Object {
 }
 
 impl Object {
+    pub(super) fn position(&self) -> Position {
+        Position { line: self.line, column: self.column }
+    }
+
     /// Returns an error for this object. `at` is a 1-based line and column within its text.
     pub(super) fn bad(&self, at: Option<(usize, usize)>, message: &str) -> BadLine {
         let Some((line, column)) = at else {
-            return BadLine { line: self.line, message: message.to_owned() };
+            return self.position().bad(message);
         };
         let (line, column) = (line.max(1) as u64 - 1, column as u64);
         let column = if line == 0 { self.column + column.max(1) - 1 } else { column };
@@ -105,9 +103,101 @@ impl<R: Read> Objects<R> {
         }
     }
 
+    /// Calls `visit` for each remaining object.
+    pub(super) fn each(
+        &mut self,
+        mut visit: impl FnMut(Object) -> Result<(), BadLine>,
+    ) -> Result<(), BadLine> {
+        while let Some(object) = self.next()? {
+            visit(object)?;
+        }
+        Ok(())
+    }
+
+    /// Consumes an object of any size. `visit` receives each member's name, and must consume the
+    /// member's value.
+    pub(super) fn members(
+        &mut self,
+        mut visit: impl FnMut(&mut Self, String) -> Result<(), BadLine>,
+    ) -> Result<(), BadLine> {
+        self.list("{", b'}', |objects| {
+            let name = objects.value()?;
+            let name = serde_json::from_str(name.text.get())
+                .map_err(|_| name.bad(None, "expected a field name"))?;
+            objects.literal(":")?;
+            visit(objects, name)
+        })
+    }
+
+    /// Consumes an array of any size, and calls `visit` for each element.
+    pub(super) fn elements(
+        &mut self,
+        mut visit: impl FnMut(Object) -> Result<(), BadLine>,
+    ) -> Result<(), BadLine> {
+        self.list("[", b']', |objects| visit(objects.value()?))
+    }
+
+    /// Consumes comma-separated items between `open` and `close`.
+    fn list(
+        &mut self,
+        open: &str,
+        close: u8,
+        mut item: impl FnMut(&mut Self) -> Result<(), BadLine>,
+    ) -> Result<(), BadLine> {
+        self.literal(open)?;
+        let mut separator = "";
+        while self.peek_token()? != Some(close) {
+            self.literal(separator)?;
+            item(self)?;
+            separator = ",";
+        }
+        self.input.advance(close);
+        Ok(())
+    }
+
+    /// Consumes any JSON value.
+    pub(super) fn value(&mut self) -> Result<Object, BadLine> {
+        if matches!(self.peek_token()?, Some(b'{' | b'[' | b'"')) {
+            return self.input.object(false);
+        }
+        // The JSON parser would consume the byte after a number, so find the value's end here.
+        let (start, mut text) = (self.position(), String::new());
+        while text.len() < OBJECT_BYTES_MAX
+            && let Some(byte) = self.input.peek()?
+            && (byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
+        {
+            self.input.advance(byte);
+            text.push(char::from(byte));
+        }
+        let text = RawValue::from_string(text).map_err(|_| start.bad("expected a JSON value"))?;
+        Ok(Object { text, line: start.line, column: start.column, in_array: false })
+    }
+
+    /// Consumes white space and then exactly `text`.
+    pub(super) fn literal(&mut self, text: &str) -> Result<(), BadLine> {
+        self.peek_token()?;
+        for byte in text.bytes() {
+            if self.input.peek()? != Some(byte) {
+                let position = self.position();
+                let found = match self.input.peek()? {
+                    Some(_) => format!("{:?}", hints::excerpt(&self.input.read_rest_of_line()?)),
+                    None => "the end of the input".to_owned(),
+                };
+                return Err(position.bad(&format!("expected `{text}`, found {found}")));
+            }
+            self.input.advance(byte);
+        }
+        Ok(())
+    }
+
+    /// Returns the position of the next byte.
+    pub(super) fn position(&self) -> Position {
+        Position { line: self.input.line, column: self.input.column + 1 }
+    }
+
     /// Skips white space and peeks at the next byte. Also skips byte-order marks, because
     /// concatenated files have them in the middle.
-    fn peek_token(&mut self) -> Result<Option<u8>, BadLine> {
+    pub(super) fn peek_token(&mut self) -> Result<Option<u8>, BadLine> {
         loop {
             match self.input.peek()? {
                 Some(byte @ (b' ' | b'\t' | b'\n' | b'\r' | 0xEF | 0xBB | 0xBF)) => {
@@ -146,7 +236,8 @@ impl<R: Read> Objects<R> {
             Ok(rest) => begun + &rest,
             Err(bad) => return bad,
         };
-        BadLine { line, message: format!("column {column}: {}", hints::no_object(&rest)) }
+        let hint = hints::no_object(&rest, (line, column) == (1, 1));
+        BadLine { line, message: format!("column {column}: {hint}") }
     }
 }
 

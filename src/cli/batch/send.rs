@@ -2,7 +2,6 @@
 //! last value of a key wins.
 
 use std::collections::{BTreeSet, HashSet};
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -10,12 +9,12 @@ use indicatif::ProgressBar;
 use tokio::sync::mpsc::Receiver;
 use xxhash_rust::xxh64::xxh64;
 
-use super::objects::BadLine;
-use super::read::{Batch, ImportRequest, Sizes};
+use super::event::BadLine;
+use super::pack::{Batch, Sizes};
+use super::request::{self, Rejection};
 use crate::cli::error::{Error, Result};
 use crate::cli::output::count;
-use crate::net::{Client, Failure};
-use crate::proto::v1::{BatchPutRequest, PutRequest, put_request};
+use crate::net::Client;
 
 /// Maximum requests in flight. Single-entry requests need high concurrency to benefit from the
 /// node's group commit.
@@ -28,30 +27,9 @@ const ENTRIES_MAX: usize = 8_000;
 /// Maximum bytes in flight.
 const BYTES_MAX: usize = 16 << 20;
 
-impl ImportRequest {
-    /// Bytes of keys and values.
-    fn bytes(&self) -> usize {
-        match self {
-            Self::Batch(batch) => batch.bytes,
-            Self::Raw { key, bytes, .. } => key.len() + bytes.len(),
-        }
-    }
-
-    fn first_line(&self) -> u64 {
-        match self {
-            Self::Batch(batch) => batch.entries.values().map(|text| text.line).min().unwrap_or(0),
-            Self::Raw { line, .. } => *line,
-        }
-    }
-
-    /// Returns hashes of the keys. A hash collision is harmless: it only delays a request.
-    fn keys(&self) -> Vec<u64> {
-        let hash = |key: &String| xxh64(key.as_bytes(), 0);
-        match self {
-            Self::Batch(batch) => batch.entries.keys().map(hash).collect(),
-            Self::Raw { key, .. } => vec![hash(key)],
-        }
-    }
+/// Returns hashes of the keys. A hash collision is harmless: it only delays a request.
+fn key_hashes(batch: &Batch) -> Vec<u64> {
+    batch.items.iter().map(|item| xxh64(item.entry.key.as_bytes(), 0)).collect()
 }
 
 /// The outcome of an import request.
@@ -61,7 +39,7 @@ struct ImportResult {
     first_line: u64,
     /// Number of stored lines.
     stored: u64,
-    failure: Option<(Option<u64>, Failure)>,
+    failure: Option<Rejection>,
 }
 
 /// The progress of the import, and its first failure.
@@ -71,10 +49,10 @@ struct Tally {
     bytes: usize,
     keys: HashSet<u64>,
     /// Requests in flight.
-    under_way: usize,
+    in_flight: usize,
     /// The first input line of each failed request.
     failed: BTreeSet<u64>,
-    failure: Option<(Option<u64>, Failure)>,
+    failure: Option<Rejection>,
 }
 
 impl Tally {
@@ -84,7 +62,7 @@ impl Tally {
         for key in &sent.keys {
             self.keys.remove(key);
         }
-        self.under_way -= 1;
+        self.in_flight -= 1;
         if let Some(failure) = sent.failure {
             self.failed.insert(sent.first_line);
             self.failure.get_or_insert(failure);
@@ -93,8 +71,8 @@ impl Tally {
     }
 
     fn has_capacity(&self, entries: usize, bytes: usize) -> bool {
-        self.under_way == 0
-            || (self.under_way < REQUESTS_MAX
+        self.in_flight == 0
+            || (self.in_flight < REQUESTS_MAX
                 && self.keys.len() + entries <= ENTRIES_MAX
                 && self.bytes + bytes <= BYTES_MAX)
     }
@@ -104,59 +82,59 @@ impl Tally {
 /// waits for the requests in flight, so that the reported count is accurate.
 pub(super) async fn all(
     client: &Client,
-    mut parcels: Receiver<Result<ImportRequest, BadLine>>,
+    mut batches: Receiver<Result<Batch, BadLine>>,
     sizes: &Sizes,
     name: &str,
     bar: &ProgressBar,
 ) -> Result<u64> {
     let mut tally = Tally::default();
-    let mut under_way = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     let mut bad_line = None;
     while tally.failure.is_none() {
-        let parcel = tokio::select! {
+        let batch = tokio::select! {
             biased;
-            Some(sent) = under_way.next() => {
+            Some(sent) = in_flight.next() => {
                 tally.count(sent, bar);
                 continue;
             }
-            parcel = parcels.recv() => parcel,
+            batch = batches.recv() => batch,
         };
-        let parcel = match parcel {
-            Some(Ok(parcel)) => parcel,
+        let batch = match batch {
+            Some(Ok(batch)) => batch,
             Some(Err(bad)) => {
                 bad_line = Some(bad);
                 break;
             }
             None => break,
         };
-        let (keys, bytes) = (parcel.keys(), parcel.bytes());
+        let (keys, bytes) = (key_hashes(&batch), batch.bytes);
         // If a key is already in flight, wait for the earlier write to complete first.
         let comes_again = keys.iter().any(|key| tally.keys.contains(key));
-        while (comes_again && !under_way.is_empty()) || !tally.has_capacity(keys.len(), bytes) {
-            match under_way.next().await {
+        while (comes_again && !in_flight.is_empty()) || !tally.has_capacity(keys.len(), bytes) {
+            match in_flight.next().await {
                 Some(sent) => tally.count(sent, bar),
                 None => break,
             }
         }
         if tally.failure.is_some() {
-            tally.failed.insert(parcel.first_line());
+            tally.failed.insert(batch.first_line);
             break;
         }
         tally.keys.extend(&keys);
         tally.bytes += bytes;
-        tally.under_way += 1;
-        under_way.push(send(client, sizes, parcel, keys));
+        tally.in_flight += 1;
+        in_flight.push(send(client, sizes, batch, keys));
     }
-    while let Some(sent) = under_way.next().await {
+    while let Some(sent) = in_flight.next().await {
         tally.count(sent, bar);
     }
     match (tally.failure, bad_line) {
         (None, None) => Ok(tally.stored),
         (None, Some(BadLine { line, message })) => Err(Error::Failed(format!(
-            "{name}:{line}: {message}; {} stored before it",
+            "{name}:{line}: {message}; the import stopped here, after storing {}",
             count(tally.stored, "entry", "entries")
         ))),
-        (Some((line, mut failure)), _) => {
+        (Some(Rejection { line, mut failure }), _) => {
             let first = tally.failed.first().copied().unwrap_or(0);
             let place = line.map_or_else(|| format!("{name}: "), |line| format!("{name}:{line}: "));
             failure.message = format!(
@@ -169,92 +147,7 @@ pub(super) async fn all(
     }
 }
 
-async fn send(
-    client: &Client,
-    sizes: &Sizes,
-    parcel: ImportRequest,
-    keys: Vec<u64>,
-) -> ImportResult {
-    let (bytes, first_line) = (parcel.bytes(), parcel.first_line());
-    let (stored, failure) = match parcel {
-        ImportRequest::Batch(batch) => send_batch(client, sizes, batch).await,
-        ImportRequest::Raw { line, key, bytes, ttl } => {
-            let content = Some(put_request::Content::Raw(bytes));
-            let request = PutRequest { key, content, ttl, ..PutRequest::default() };
-            match client.put(request).await {
-                Ok(_) => (1, None),
-                Err(failure) => (0, Some((Some(line), failure))),
-            }
-        }
-    };
-    ImportResult { keys, bytes, first_line, stored, failure }
-}
-
-/// Sends a batch, splitting it in half recursively if the node rejects it as too large.
-async fn send_batch(
-    client: &Client,
-    sizes: &Sizes,
-    batch: Batch,
-) -> (u64, Option<(Option<u64>, Failure)>) {
-    let (mut stored, mut parts) = (0, vec![batch]);
-    while let Some(batch) = parts.pop() {
-        let entries = batch.entries.iter().map(|(key, text)| (key.clone(), text.text.clone()));
-        // The import need not be atomic: a failed line is reported by number, and the other entries
-        // remain stored.
-        let (entries, ttl) = (entries.collect(), batch.ttl);
-        let request = BatchPutRequest { entries, ttl, request_id: None, per_shard: true };
-        match client.batch_put(request).await {
-            Ok(_) => stored += batch.lines,
-            Err(failure) if batch.entries.len() > 1 && is_too_large(&failure, sizes) => {
-                parts.extend(halves(batch));
-            }
-            Err(failure) => return (stored, Some((line_of(&batch, &failure), failure))),
-        }
-    }
-    (stored, None)
-}
-
-/// Returns true if the node rejected the batch as a whole, rather than a single entry, for
-/// exceeding a limit. In that case, also caps later batches at that limit.
-fn is_too_large(failure: &Failure, sizes: &Sizes) -> bool {
-    let fact = |name: &str| failure.metadata.get(name).map(String::as_str);
-    if failure.reason != "LIMIT_EXCEEDED" || fact("key").is_some() {
-        return false;
-    }
-    let keep = |size: &AtomicUsize, share: usize| {
-        let max = fact("max").and_then(|max| max.parse::<usize>().ok());
-        size.fetch_min(max.map_or(1, |max| (max / share).max(1)), Ordering::Relaxed);
-        true
-    };
-    match fact("limit") {
-        Some("kvstore.limits.batch-entries") => keep(&sizes.entries, 1),
-        Some("kvstore.limits.batch-size") => keep(&sizes.bytes, 1),
-        // Leave a margin, because the node's limit also counts the encoding overhead of each entry.
-        Some("kvstore.limits.request-size") => keep(&sizes.bytes, 2),
-        _ => false,
-    }
-}
-
-fn halves(batch: Batch) -> [Batch; 2] {
-    let middle = batch.entries.len() / 2;
-    let mut halves = [(); 2].map(|()| Batch { ttl: batch.ttl, ..Batch::default() });
-    for (index, (key, text)) in batch.entries.into_iter().enumerate() {
-        let half = &mut halves[usize::from(index >= middle)];
-        half.bytes += key.len() + text.text.len();
-        half.lines += 1;
-        half.entries.insert(key, text);
-    }
-    // An input line whose key was repeated later in the batch has no entry of its own. Count such
-    // lines in the first half of the split batch, so that the total line count stays the same.
-    let lines: u64 = halves.iter().map(|half| half.lines).sum();
-    halves[0].lines += batch.lines - lines;
-    halves
-}
-
-/// Returns the input line of the entry that the node rejected. Matches keys by prefix, because the
-/// error contains only the start of the key.
-fn line_of(batch: &Batch, failure: &Failure) -> Option<u64> {
-    let start = failure.metadata.get("key")?;
-    let named = batch.entries.iter().filter(|(key, _)| key.starts_with(start.as_str()));
-    named.map(|(_, text)| text.line).min()
+async fn send(client: &Client, sizes: &Sizes, batch: Batch, keys: Vec<u64>) -> ImportResult {
+    let (stored, failure) = request::store(client, sizes, &batch).await;
+    ImportResult { keys, bytes: batch.bytes, first_line: batch.first_line, stored, failure }
 }

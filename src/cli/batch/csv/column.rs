@@ -1,0 +1,96 @@
+//! Infers whether a CSV column holds numbers, and converts its cells to JSON.
+//!
+//! The type belongs to the column and not to the cell, so that a field has the same type in every
+//! document. For example, the postal code `01067` makes all postal codes strings.
+
+use crate::cli::batch::fields::{is_number, quoted};
+use crate::cli::batch::hints::excerpt;
+use crate::cli::batch::options::Numbers;
+
+/// A line number and an excerpt of the cell in that line.
+type Example = (u64, String);
+
+#[derive(Default)]
+pub(super) struct Column {
+    pub(super) name: String,
+    numbers: Option<Numbers>,
+    /// True while a point may be a thousands separator, as in the German `1.234`.
+    point_may_group: bool,
+    /// True if some cell is a number, in the selected style or with a decimal comma.
+    has_numbers: bool,
+    first_text: Option<Example>,
+    first_grouped: Option<Example>,
+}
+
+impl Column {
+    pub(super) fn new(name: &str, numbers: Option<Numbers>, delimiter: u8) -> Self {
+        // Spreadsheets avoid the comma as a delimiter in the locales that have a decimal comma.
+        let point_may_group = numbers.is_none() && delimiter != b',';
+        Self { name: name.to_owned(), numbers, point_may_group, ..Self::default() }
+    }
+
+    pub(super) fn observe(&mut self, line: u64, cell: &str) {
+        let cell = cell.trim();
+        if cell.is_empty() {
+            return;
+        }
+        if self.number(cell).is_none() {
+            self.has_numbers |= self.numbers.is_none() && with_decimal_point(cell).is_some();
+            self.first_text.get_or_insert_with(|| (line, excerpt(cell)));
+            return;
+        }
+        self.has_numbers = true;
+        if let Some((integer, fraction)) = cell.trim_start_matches('-').split_once('.') {
+            self.point_may_group &= integer.len() <= 3 && integer != "0" && fraction.len() == 3;
+            self.first_grouped.get_or_insert_with(|| (line, excerpt(cell)));
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        !self.has_numbers && self.first_text.is_none()
+    }
+
+    /// Returns a cell that prevents the column from being numeric.
+    fn counterexample(&self) -> Option<&Example> {
+        self.first_text.as_ref().or(self.first_grouped.as_ref().filter(|_| self.point_may_group))
+    }
+
+    /// Returns a warning if the column contains numbers but is stored as strings.
+    pub(super) fn warning(&self) -> Option<String> {
+        let (line, cell) = self.counterexample().filter(|_| self.has_numbers)?;
+        let advice = if self.first_text.is_none() {
+            "; if that is a decimal point, add --numbers point"
+        } else if with_decimal_point(cell).is_some() {
+            "; if that is a decimal comma, add --numbers comma"
+        } else {
+            ""
+        };
+        Some(format!(
+            "column {:?} is read as strings, because line {line} has {cell:?}{advice}",
+            self.name
+        ))
+    }
+
+    pub(super) fn json(&self, cell: &str) -> String {
+        if !self.has_numbers || self.counterexample().is_some() {
+            return quoted(cell);
+        }
+        match cell.trim() {
+            "" => "null".to_owned(),
+            digits => self.number(digits).unwrap_or_else(|| quoted(cell)),
+        }
+    }
+
+    fn number(&self, cell: &str) -> Option<String> {
+        match self.numbers {
+            None | Some(Numbers::Point) => is_number(cell).then(|| cell.to_owned()),
+            Some(Numbers::Comma) => with_decimal_point(cell),
+            Some(Numbers::None) => None,
+        }
+    }
+}
+
+/// Converts a number with an optional decimal comma to JSON.
+fn with_decimal_point(cell: &str) -> Option<String> {
+    Some(cell.replace(',', ".")).filter(|number| !cell.contains('.') && is_number(number))
+}

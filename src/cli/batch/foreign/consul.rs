@@ -1,0 +1,32 @@
+//! Reads the output of `consul kv export`, and of Consul's `GET /v1/kv/?recurse`, which capitalizes
+//! the same field names.
+
+use std::io::Read;
+
+use super::{ExportedKey, base64_field, content, emit};
+use crate::cli::batch::event::{BadLine, Sink};
+use crate::cli::batch::fields::Fields;
+use crate::cli::batch::objects::Objects;
+use crate::cli::batch::options::InputOptions;
+
+pub(in crate::cli::batch) fn read(
+    objects: &mut Objects<impl Read>,
+    options: &InputOptions,
+    sink: &mut Sink<'_>,
+) -> Result<(), BadLine> {
+    objects.each(|record| emit(&record, decode(record.text.get()), options, sink))
+}
+
+fn decode(record: &str) -> Result<ExportedKey, String> {
+    let mut fields = Fields::parse(record)?;
+    for (name, _) in &mut fields.0 {
+        name.make_ascii_lowercase();
+    }
+    let key = fields.key_part("key")?;
+    // Consul writes the field even for an empty value.
+    fields.text("value")?;
+    let has_flags = fields.optional::<u64>("flags")?.is_some_and(|flags| flags != 0);
+    let warning = (has_flags || fields.get("session").is_some())
+        .then_some("some keys have Consul flags or sessions; only their values are imported");
+    Ok(ExportedKey { warning, ..ExportedKey::new(key, content(base64_field(&fields, "value")?)) })
+}

@@ -1,0 +1,153 @@
+//! Stores one batch with as few requests as the cluster allows.
+//!
+//! `BatchPut` carries only JSON values with one TTL. Any other batch is sent as a transaction of
+//! puts. An import does not need the transaction's atomicity, so if the cluster rejects the
+//! transaction as a whole, for example during an upgrade, the batch is sent in smaller requests.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures::future::join_all;
+
+use super::entry::{Content, Entry};
+use super::hints::excerpt;
+use super::pack::{Batch, Item, Sizes};
+use crate::net::{Client, Failure};
+use crate::proto::v1::{
+    BatchPutRequest, Operation, PutOperation, PutRequest, TxnRequest, operation, put_operation,
+    put_request,
+};
+
+/// Maximum number of concurrent requests for the parts of one batch.
+const PARTS_MAX: usize = 16;
+
+/// A failed request.
+pub(super) struct Rejection {
+    /// The input line of the entry that caused the failure, if one entry did.
+    pub(super) line: Option<u64>,
+    pub(super) failure: Failure,
+}
+
+/// Stores `batch`. Returns the number of input entries stored, and the first failure.
+pub(super) async fn store(
+    client: &Client,
+    sizes: &Sizes,
+    batch: &Batch,
+) -> (u64, Option<Rejection>) {
+    let mut pending: Vec<Vec<&Item>> = vec![batch.items.iter().collect()];
+    let (mut stored, mut rejection) = (0, None);
+    while !pending.is_empty() && rejection.is_none() {
+        let parts = pending.split_off(pending.len().saturating_sub(PARTS_MAX));
+        let results = join_all(parts.iter().map(|part| call(client, part))).await;
+        for (part, result) in parts.iter().zip(results) {
+            let Err(mut failure) = result else {
+                stored += part.iter().map(|item| item.occurrences).sum::<u64>();
+                continue;
+            };
+            let line = rejected_line(part, &mut failure);
+            let can_split = part.len() > 1
+                && line.is_none()
+                && !failure.maybe_applied
+                && !failure.is_unconnected();
+            if can_split && is_too_large(&failure, sizes) {
+                pending.extend(part.chunks(part.len().div_ceil(2)).map(<[_]>::to_vec));
+            } else if can_split && !is_uniform(part) {
+                pending.extend(without_transactions(part));
+            } else {
+                rejection.get_or_insert(Rejection { line, failure });
+            }
+        }
+    }
+    (stored, rejection)
+}
+
+/// True if `BatchPut` can carry `items`.
+fn is_uniform(items: &[&Item]) -> bool {
+    items.iter().all(|item| {
+        matches!(item.entry.content, Content::Json(_)) && item.entry.ttl == items[0].entry.ttl
+    })
+}
+
+/// Groups the JSON values by TTL, and makes each raw value a part of its own.
+fn without_transactions<'a>(items: &[&'a Item]) -> Vec<Vec<&'a Item>> {
+    let (mut parts, mut by_ttl) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+    for &item in items {
+        match item.entry.content {
+            Content::Json(_) => by_ttl.entry(item.entry.ttl).or_default().push(item),
+            Content::Raw(_) => parts.push(vec![item]),
+        }
+    }
+    parts.extend(by_ttl.into_values());
+    parts
+}
+
+/// Sends `items`, which is not empty, in one request.
+async fn call(client: &Client, items: &[&Item]) -> Result<(), Failure> {
+    let Entry { key, content, ttl } = &items[0].entry;
+    let entries = items.iter().map(|item| item.entry.clone());
+    if is_uniform(items) {
+        let texts = entries.filter_map(|entry| match entry.content {
+            Content::Json(text) => Some((entry.key, text)),
+            Content::Raw(_) => None,
+        });
+        let request = BatchPutRequest {
+            entries: texts.collect(),
+            ttl: *ttl,
+            request_id: None,
+            per_shard: true,
+        };
+        return client.batch_put(request).await.map(drop);
+    }
+    if let (1, Content::Raw(bytes)) = (items.len(), content) {
+        let content = Some(put_request::Content::Raw(bytes.clone()));
+        let request = PutRequest { key: key.clone(), content, ttl: *ttl, ..PutRequest::default() };
+        return client.put(request).await.map(drop);
+    }
+    let puts = entries.map(|Entry { key, content, ttl }| {
+        let content = Some(match content {
+            Content::Json(text) => put_operation::Content::Value(text),
+            Content::Raw(bytes) => put_operation::Content::Raw(bytes),
+        });
+        Operation { kind: Some(operation::Kind::Put(PutOperation { key, content, ttl })) }
+    });
+    client.txn(TxnRequest { operations: puts.collect(), ..TxnRequest::default() }).await.map(drop)
+}
+
+/// Returns the input line of the entry that the node rejected. If the message refers to the entry
+/// by its index in a transaction, replaces the index with the key.
+fn rejected_line(items: &[&Item], failure: &mut Failure) -> Option<u64> {
+    if let Some(rest) = failure.message.strip_prefix("operations[") {
+        let (index, reason) = rest.split_once("]: ")?;
+        let item = items.get(index.parse::<usize>().ok()?)?;
+        failure.message = format!("entry {:?}: {reason}", excerpt(&item.entry.key));
+        return Some(item.line);
+    }
+    if let [item] = items {
+        return Some(item.line);
+    }
+    // The error contains only the start of a long key.
+    let start = failure.metadata.get("key")?;
+    let named = items.iter().filter(|item| item.entry.key.starts_with(start.as_str()));
+    named.min_by_key(|item| (item.entry.key != *start, item.line)).map(|item| item.line)
+}
+
+/// Returns true if the node rejected the batch as a whole, rather than a single entry, for
+/// exceeding a limit. In that case, also caps later batches at that limit.
+fn is_too_large(failure: &Failure, sizes: &Sizes) -> bool {
+    let fact = |name: &str| failure.metadata.get(name).map(String::as_str);
+    if failure.reason != "LIMIT_EXCEEDED" || fact("key").is_some() {
+        return false;
+    }
+    let keep = |size: &AtomicUsize, share: usize| {
+        let max = fact("max").and_then(|max| max.parse::<usize>().ok());
+        size.fetch_min(max.map_or(1, |max| (max / share).max(1)), Ordering::Relaxed);
+        true
+    };
+    match fact("limit") {
+        Some("kvstore.limits.batch-entries") => keep(&sizes.entries, 1),
+        Some("kvstore.limits.batch-size") => keep(&sizes.bytes, 1),
+        // Leave a margin, because the node's limit also counts the encoding overhead of each entry.
+        Some("kvstore.limits.request-size") => keep(&sizes.bytes, 2),
+        _ => false,
+    }
+}

@@ -1,0 +1,154 @@
+//! Detects the format and encoding of the input, and runs the reader for that format.
+
+use std::io::{self, BufRead as _, Read, Seek};
+
+use encoding_rs::{Encoding, WINDOWS_1252};
+use encoding_rs_io::DecodeReaderBytesBuilder;
+
+use super::csv::Table;
+use super::event::{BadLine, Event, Sink};
+use super::objects::Objects;
+use super::options::{Format, InputOptions};
+use super::{entry, foreign, records};
+use crate::util::text::{self, DecodeError};
+
+/// Number of bytes at the start of the input that are searched for the format and the CSV header.
+const HEAD_BYTES: u64 = 1 << 20;
+
+/// Everything that is needed to turn the input into events.
+pub(super) struct Source {
+    /// The command's options. [`Self::inspect`] fills in the detected format and encoding.
+    pub(super) options: InputOptions,
+    table: Option<Table>,
+    is_encoding_assumed: bool,
+}
+
+impl Source {
+    pub(super) fn new(options: InputOptions) -> Self {
+        Self { options, table: None, is_encoding_assumed: false }
+    }
+
+    /// Detects what the options leave open, and rewinds `input`. Only native entries can be read
+    /// without this step.
+    pub(super) fn inspect(&mut self, input: &mut (impl Read + Seek)) -> Result<(), BadLine> {
+        let start = head(&mut *input)?;
+        let archives: [&[u8]; 3] = [b"PK\x03\x04", b"\xD0\xCF\x11\xE0", b"\x1F\x8B"];
+        if archives.iter().any(|magic| start.starts_with(magic)) {
+            let message =
+                "the input is a workbook or a compressed file; save it as CSV, or decompress it";
+            return Err(BadLine { line: 1, message: message.to_owned() });
+        }
+        if self.options.key.is_some() && self.options.from.is_none() {
+            // Ignore white space, byte-order marks and the zero bytes of UTF-16.
+            let first = start.iter().find(|byte| !b" \t\r\n\0\xEF\xBB\xBF\xFE\xFF".contains(byte));
+            let is_json = matches!(first, None | Some(b'{' | b'['));
+            self.options.from = Some(if is_json { Format::Json } else { Format::Csv });
+        }
+        let is_csv = self.options.from == Some(Format::Csv);
+        if is_csv && self.options.encoding.is_none() && is_legacy(self.restart(input)?) {
+            (self.options.encoding, self.is_encoding_assumed) = (Some(WINDOWS_1252), true);
+        }
+        if is_csv || self.options.encoding.is_some() {
+            check_text(self.restart(input)?, self.options.encoding)?;
+        }
+        if is_csv && let Some(key) = &self.options.key {
+            let mut table = Table::detect(&head(self.restart(input)?)?, key, &self.options)?;
+            table.infer_types(self.restart(input)?)?;
+            self.table = Some(table);
+        }
+        input.rewind().map_err(unreadable)
+    }
+
+    /// Reads `input` until its end, a syntax error, or an error from `sink`.
+    pub(super) fn read(&self, input: &mut dyn Read, sink: &mut Sink<'_>) -> Result<(), BadLine> {
+        if self.is_encoding_assumed {
+            let warning = "the input is not UTF-8 and was read as Windows-1252; use --encoding if that is wrong";
+            sink(Event::Warning(warning.to_owned()))?;
+        }
+        let (input, options) = (self.transcode(input), &self.options);
+        if let Some(table) = &self.table {
+            return table.read(text::Reader::new(input), sink);
+        }
+        let objects = &mut Objects::new(input);
+        match options.from {
+            None => entry::read_all(objects, sink),
+            Some(Format::Csv) => unreachable!("`inspect` detects the table"),
+            Some(Format::Json | Format::Mongoexport) => records::read(objects, options, sink),
+            Some(Format::Map) => foreign::read_map(objects, options, sink),
+            Some(Format::Etcd) => foreign::etcd::read(objects, options, sink),
+            Some(Format::Consul) => foreign::consul::read(objects, options, sink),
+            Some(Format::RedisDump) => foreign::redis::read(objects, options, sink),
+            Some(Format::Wrangler) => foreign::wrangler::read(objects, options, sink),
+        }
+    }
+
+    fn transcode<'a>(&self, input: &'a mut dyn Read) -> Box<dyn Read + 'a> {
+        match self.options.encoding {
+            None => Box::new(input),
+            encoding => Box::new(
+                DecodeReaderBytesBuilder::new().encoding(encoding).bom_override(true).build(input),
+            ),
+        }
+    }
+
+    /// Returns the text of `input` from its start.
+    fn restart<'a>(&self, input: &'a mut (impl Read + Seek)) -> Result<Text<'a>, BadLine> {
+        input.rewind().map_err(unreadable)?;
+        Ok(text::Reader::new(self.transcode(input)))
+    }
+}
+
+/// UTF-8 text. Its buffer always holds complete characters.
+type Text<'a> = text::Reader<Box<dyn Read + 'a>>;
+
+fn head(input: impl Read) -> Result<Vec<u8>, BadLine> {
+    let mut head = Vec::new();
+    input.take(HEAD_BYTES).read_to_end(&mut head).map_err(unreadable)?;
+    Ok(head)
+}
+
+fn unreadable(error: io::Error) -> BadLine {
+    BadLine { line: 1, message: format!("cannot be read: {error}") }
+}
+
+/// True if the first non-ASCII character is not UTF-8. An invalid byte after valid UTF-8 characters
+/// indicates corruption instead, and decoding such a file as Windows-1252 would garble it.
+fn is_legacy(mut text: Text<'_>) -> bool {
+    loop {
+        let length = match text.fill_buf() {
+            Ok(ready) if ready.is_empty() || !ready.is_ascii() => return false,
+            Ok(ready) => ready.len(),
+            Err(error) => {
+                let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<DecodeError>());
+                return matches!(cause, Some(DecodeError::Byte(_) | DecodeError::Cut));
+            }
+        };
+        text.consume(length);
+    }
+}
+
+/// Checks that all of `text` can be decoded. The transcoder for `encoding` does not fail on invalid
+/// bytes but substitutes U+FFFD, so that character counts as an error.
+fn check_text(mut text: Text<'_>, encoding: Option<&'static Encoding>) -> Result<(), BadLine> {
+    let mut line = 1;
+    loop {
+        let ready = text
+            .fill_buf()
+            .map_err(|error| BadLine { line, message: format!("{error}, or use --encoding") })?;
+        let length = ready.len();
+        if length == 0 {
+            return Ok(());
+        }
+        for character in String::from_utf8_lossy(ready).chars() {
+            line += u64::from(character == '\n');
+            if let (char::REPLACEMENT_CHARACTER, Some(encoding)) = (character, encoding) {
+                let message = format!(
+                    "the text is not valid {}; use --encoding to name its encoding",
+                    encoding.name()
+                );
+                return Err(BadLine { line, message });
+            }
+        }
+        text.consume(length);
+    }
+}

@@ -1,0 +1,275 @@
+//! Reads the samples in `tests/fixtures/import`, and the forms in which people save such files.
+
+use std::io::Cursor;
+
+use clap::{Args as _, FromArgMatches as _};
+use proptest::prelude::*;
+
+use super::*;
+use crate::util::time::{Clock as _, SystemClock};
+
+const USERS: [&str; 2] = [
+    r#"user/9007199254740992  {"id":9007199254740992,"name":"Zoë","city":"Köln","balance":1234.50}"#,
+    r#"user/9007199254740993  {"id":9007199254740993,"name":"Lee, \"Bo\"","city":"Orléans","balance":-0.10}"#,
+];
+
+fn sample(name: &str) -> String {
+    let path = format!("{}/tests/fixtures/import/{name}", env!("CARGO_MANIFEST_DIR"));
+    std::fs::read_to_string(path).expect("the sample exists")
+}
+
+/// Returns the entries of `input` with their line numbers, and all messages.
+fn entries(arguments: &str, input: &[u8]) -> (Vec<(u64, Entry)>, String) {
+    let command = InputOptions::augment_args(clap::Command::new("batch").no_binary_name(true));
+    let matches = command.try_get_matches_from(arguments.split_whitespace()).expect(arguments);
+    let mut source = Source::new(InputOptions::from_arg_matches(&matches).expect(arguments));
+    let (mut input, mut report, mut entries) = (Cursor::new(input), Report::default(), Vec::new());
+    let read = source.inspect(&mut input).and_then(|()| {
+        source.read(&mut input, &mut |event| {
+            report.observe(&event);
+            if let Event::Entry(position, entry) = event {
+                entries.push((position.line, entry));
+            }
+            Ok(())
+        })
+    });
+    if let Err(bad) = read {
+        report.observe(&Event::Invalid(bad));
+    }
+    (entries, report.messages("in"))
+}
+
+/// Checks the entries of `input` as `--dry-run` shows them, and returns the messages.
+#[track_caller]
+fn assert_reads(arguments: &str, input: impl AsRef<[u8]>, expected: &[&str]) -> String {
+    let (entries, messages) = entries(arguments, input.as_ref());
+    let shown: Vec<_> = entries.iter().map(|(_, entry)| preview(entry, None)).collect();
+    assert_eq!(shown, expected, "{}: {messages}", input.as_ref().escape_ascii());
+    messages
+}
+
+/// Checks `text` with every line ending and Unicode encoding.
+#[track_caller]
+fn assert_reads_every_form(arguments: &str, text: &str, expected: &[&str]) {
+    for text in [text.trim_end().to_owned(), text.replace('\n', "\r\n"), text.replace('\n', "\r")] {
+        let marked = format!("\u{feff}{text}");
+        let little = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let big = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        for input in [text.into_bytes(), marked.into_bytes(), little, big] {
+            let messages = assert_reads(arguments, input, expected);
+            assert!(!messages.contains("in:"), "{messages}");
+        }
+    }
+}
+
+#[test]
+fn json_records_keep_their_digits() {
+    for name in ["users.json", "users.ndjson"] {
+        assert_reads_every_form("--key user/{id}", &sample(name), &USERS);
+    }
+    let wrapped = format!(r#"{{"total":2,"data":{},"next":null}}"#, sample("users.json"));
+    assert_reads_every_form("--key user/{id} --records data", &wrapped, &USERS);
+    assert_reads(
+        "--key {a.b}/{c} --value v",
+        r#"{"a":{"b":"x"},"c":1.0,"v":[1]}"#,
+        &["x/1.0  [1]"],
+    );
+    assert_reads("--from map --key m/{key}", r#"{"a":1.50,"b":{}}"#, &["m/a  1.50", "m/b  {}"]);
+}
+
+#[test]
+fn csv_is_read_as_spreadsheets_save_it() {
+    let commas = sample("users.csv");
+    let with = |delimiter: &str| {
+        commas.replace(',', delimiter).replace(&format!("Lee{delimiter}"), "Lee,")
+    };
+    for text in [
+        with(","),
+        with(";"),
+        with("\t"),
+        with(", "),
+        format!("sep=:\n{}", with(":")),
+        format!("\"sep=;\"\n{}", with(";")),
+        format!("Users, 2024;;;\n;;;\n{};;;\n", with(";")),
+        commas.replace('\n', ",\n \n"),
+    ] {
+        assert_reads_every_form("--key user/{id}", &text, &USERS);
+        let legacy = encoding_rs::WINDOWS_1252.encode(&text).0;
+        assert!(assert_reads("--key user/{ID}", legacy, &USERS).contains("Windows-1252"));
+    }
+    assert_reads("--key user/{id} --numbers comma", with(";").replace('.', ","), &USERS);
+    assert_reads("--key id --encoding windows-1251", b"id\n\xdf", &[r#"Я  {"id":"Я"}"#]);
+    assert_reads("--key id", ",id\n0,a", &[r#"a  {"column1":0,"id":"a"}"#]);
+}
+
+#[test]
+fn csv_column_is_numeric_only_if_that_is_unambiguous() {
+    for (option, [a, b], expected, warning) in [
+        ("", ["1.50", ""], ["a  1.50", "b  null"], ""),
+        ("", ["1.234", "0.125"], ["a  1.234", "b  0.125"], ""),
+        ("", ["53111", "01067"], ["a  \"53111\"", "b  \"01067\""], "line 3 has \"01067\""),
+        ("", ["1.234", "5"], ["a  \"1.234\"", "b  \"5\""], "--numbers point"),
+        ("", ["1,5", "2,5"], ["a  \"1,5\"", "b  \"2,5\""], "--numbers comma"),
+        ("--numbers point", ["1.234", "5"], ["a  1.234", "b  5"], ""),
+        ("--numbers comma", ["1.234", "5"], ["a  \"1.234\"", "b  \"5\""], "line 2"),
+        ("--numbers none", ["1", ""], ["a  \"1\"", "b  \"\""], ""),
+    ] {
+        let messages = assert_reads(
+            &format!("--key k --value v {option}"),
+            format!("k;v\na;{a}\nb;{b}"),
+            &expected,
+        );
+        assert!(
+            messages.contains(warning) && messages.is_empty() == warning.is_empty(),
+            "{messages}"
+        );
+    }
+}
+
+#[test]
+fn etcd_values_and_leases_are_decoded() {
+    let expected = [
+        r#"/app/config  {"id":9007199254740993}"#,
+        r#"/app/empty  raw """#,
+        r#"/app/logo  raw "\x00\xff""#,
+        r#"/app/name  raw "Zo\xc3\xab""#,
+    ];
+    assert_reads_every_form("--from etcd", &sample("etcd.json"), &expected);
+    let leased = r#"{"id":4111120936232487691,"ttl":99,"granted-ttl":100} {"id":7,"ttl":-1}
+        {"kvs":[{"key":"YQ==","value":"MQ==","lease":4111120936232487691},
+        {"key":"Yg==","lease":7}, {"key":"Yw==","value":"Mw==","lease":"255"}],"more":true}"#;
+    let messages = assert_reads("--from etcd", leased, &["a  1  (ttl 99)"]);
+    assert!(messages.contains("timetolive ff") && messages.contains("incomplete"), "{messages}");
+    assert_reads("--from etcd --lease-ttl 1m", leased, &["a  1  (ttl 99)", "c  3  (ttl 60)"]);
+}
+
+#[test]
+fn consul_values_are_decoded() {
+    let expected = ["app/  raw \"\"", "app/port  8080"];
+    assert_reads_every_form("--from consul", &sample("consul.json"), &expected);
+    let http = r#"[{"Key":"app/","Value":null},{"Key":"app/port","Flags":1,"Value":"ODA4MA=="}]"#;
+    assert!(assert_reads("--from consul", http, &expected).contains("flags"));
+}
+
+#[test]
+fn redis_types_and_ttls_are_decoded() {
+    let expected = [
+        r#"0/greeting  raw "abcd\n""#,
+        r#"0/logo  raw "\x00\xff"  (ttl 600)"#,
+        r#"0/user:1  {"name":"Zoë"}"#,
+        r#"1/scores  [["bo",1.5]]"#,
+    ];
+    assert_reads_every_form(
+        "--from redis-dump --key {db}/{key}",
+        &sample("redis-dump.ndjson"),
+        &expected,
+    );
+}
+
+#[test]
+fn wrangler_values_and_expirations_are_decoded() {
+    let expected = [r#"flags  {"beta":true}"#, r#"logo  raw "\x00\xff"  (ttl 600)"#];
+    assert_reads_every_form("--from wrangler", &sample("wrangler.json"), &expected);
+    let bulk_get = "{\"a\": \"1\", \"b\": {\"value\": \"2\"}}\n\nSuccess!\n";
+    assert_reads_every_form("--from wrangler", bulk_get, &["a  1", "b  2"]);
+    let at = SystemClock.now().as_millis() / 1_000 + 3_600;
+    let input = format!(r#"[{{"key":"a","value":"","expiration":{at}}}]"#);
+    let ttl = entries("--from wrangler", input.as_bytes()).0[0].1.ttl;
+    assert!(matches!(ttl, Some(3_000..=3_600)), "{ttl:?}");
+}
+
+#[test]
+fn extended_json_becomes_plain_json() {
+    let expected = [
+        r#"65a1f0c2e4b0a1b2c3d4e5f6  {"_id":"65a1f0c2e4b0a1b2c3d4e5f6","at":"2024-01-02T03:04:05Z","total":19.90}"#,
+        r#"9007199254740993  {"_id":9007199254740993,"at":["1969-12-31T23:59:58.5Z"],"total":{"$numberDouble":"NaN"}}"#,
+        r#"00010203-0405-0607-0809-0a0b0c0d0e0f  {"_id":"00010203-0405-0607-0809-0a0b0c0d0e0f","name":"Zoë"}"#,
+    ];
+    assert_reads_every_form("--from mongoexport", &sample("mongoexport.ndjson"), &expected);
+    let deep = format!("{{\"_id\":1,\"a\":{}{}}}", "[".repeat(5_000), "]".repeat(5_000));
+    assert!(assert_reads("--from mongoexport", deep, &[]).contains("nests deeper"));
+}
+
+#[test]
+fn rest_map_is_accepted_only_as_the_sole_object() {
+    let map = r#"{"a":"1","b":"{}"}"#;
+    assert_reads("", map, &["a  1", "b  {}"]);
+    for records in [format!("{map}\n{map}"), format!("[{map}]")] {
+        assert!(assert_reads("", records, &[]).contains("no \"key\""));
+    }
+}
+
+#[test]
+fn export_without_its_option_is_recognized() {
+    for name in
+        ["etcd.json", "consul.json", "redis-dump.ndjson", "wrangler.json", "mongoexport.ndjson"]
+    {
+        let (format, _) = name.split_once('.').expect("an extension");
+        assert!(
+            assert_reads("", sample(name), &[]).contains(&format!("--from {format}")),
+            "{name}"
+        );
+    }
+}
+
+#[test]
+fn problems_are_reported_with_their_lines() {
+    let cases: &[(&str, &[u8], &str)] = &[
+        (
+            "--key id",
+            b"id,a\r\n\r\n1,\"x\r\ny\"\r\n1,z",
+            "in:5: duplicate key \"1\", first in line 3",
+        ),
+        ("--key id", b"id,a\n ,x", "in:2: missing key"),
+        ("--key id", b"id,a\n1,\"x\n2,y\n", "in:2: a quoted cell"),
+        ("--key id", b"id,a\n1,\"x\n2,\"y\"\n", "in:2: a quoted cell"),
+        ("--key id", b"id,a\n1,x,y", "in:2: expected 2 cells"),
+        ("--key id", b"id,a\n1", "in:2: expected 2 cells"),
+        ("--key id", b"id,a\n1,x\nid,a", "in:3: the row repeats"),
+        ("--key id", b"id,a,a\n1,2,3", "in:1: two columns"),
+        ("--key id", b"id;a\n9,0072E+15;x", "in:2: the key column"),
+        ("--key id", b"sku;a\n1;x", "has \"sku\", \"a\""),
+        ("--key id", b"id\n\xc3\xa9\n\xe9x", "in:3: byte 0xE9"),
+        ("--key id --encoding utf-8", b"id\n\xe9x", "in:2: the text is not valid"),
+        ("--key id", b"PK\x03\x04", "workbook"),
+        ("--key id", b"{\"id\":1}\n{\"id\":null}", "in:2: missing key"),
+        ("--key id", b"[{\"id\":1},{\"id\":\"1\"}]", "in:1: column 11: duplicate"),
+        ("--key id", b"{\"data\":[{\"id\":1}]}", "--records \"data\""),
+        ("--key id --records x", b"{\"data\":[]}", "no field \"x\""),
+        ("--from etcd", b"{\"kvs\":[{\"key\":\"/w==\"}]}", "not UTF-8"),
+        ("--from etcd", b"{\"kvs\":[{\"key\":\"YQ==\"}", "the end of the input"),
+        ("--from etcd", b"{\"node\":{}}", "no \"kvs\""),
+        ("--from consul", br#"[{"key":"a","value":"*"}]"#, "not base64"),
+        ("--from wrangler", br#"{"key":"a","value":"1"}"#, "in an array"),
+        (
+            "--from wrangler",
+            br#"[{"key":"a","value":"","expiration":1900000000000}]"#,
+            "milliseconds",
+        ),
+    ];
+    for (arguments, input, message) in cases {
+        let (_, messages) = entries(arguments, input);
+        assert!(messages.contains(message), "{}: {messages}", input.escape_ascii());
+    }
+}
+
+proptest! {
+    #[test]
+    fn csv_cells_and_line_numbers_round_trip(
+        cells in prop::collection::vec("[a1é ,;|\"\t\n]{0,6}", 1..8),
+        delimiter in prop::sample::select(vec![",", ";", "\t", "|"]),
+        ending in prop::sample::select(vec!["\n", "\r\n", "\r"]),
+    ) {
+        let mut rows = vec![format!("k{delimiter}v")];
+        let (mut expected, mut line) = (Vec::new(), 2);
+        for (key, cell) in cells.iter().enumerate() {
+            let quote = if cell.contains(delimiter) || cell.contains(['"', '\n']) { "\"" } else { "" };
+            rows.push(format!("{key}{delimiter}{quote}{}{quote}", cell.replace('"', "\"\"")));
+            let content = Content::Json(fields::quoted(cell));
+            expected.push((line, Entry { key: key.to_string(), content, ttl: None }));
+            line += cell.split('\n').count() as u64;
+        }
+        let read = entries("--key k --value v --numbers none", rows.join(ending).as_bytes());
+        prop_assert_eq!(read, (expected, String::new()));
+    }
+}
