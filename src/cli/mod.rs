@@ -46,6 +46,9 @@ use clap_complete::Shell;
 use futures::future::LocalBoxFuture;
 
 use self::args::ConfigArgs;
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub use self::batch::fuzzing::import as fuzz_import;
 use self::error::{Error, Result};
 use self::output::{Output, print_message};
 use crate::bench;
@@ -97,7 +100,7 @@ enum Command {
     Delete(delete::Delete),
     /// Check conditions and update several keys atomically
     Txn(txn::Txn),
-    /// Import JSON entries from a file or standard input
+    /// Import JSON, CSV or the export of another store
     #[command(alias = "import")]
     Batch(batch::Args),
     /// List one page of a range of keys

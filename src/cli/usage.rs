@@ -49,6 +49,9 @@ pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<()> {
     match path.as_slice() {
         ["delete"] => delete(&line)?,
         ["txn"] => txn(&line)?,
+        ["batch"] if line.has("dry-run") => {
+            line.reject(&["endpoint", "security", "timeout"], "--dry-run contacts no node")?;
+        }
         ["config"] => config(&line)?,
         ["doctor"] => doctor(&line)?,
         ["bench"] => bench(&line)?,

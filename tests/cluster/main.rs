@@ -28,6 +28,7 @@ mod disk;
 mod drill;
 mod everything;
 mod failover;
+mod import;
 mod large_writes;
 mod lists;
 mod load;
