@@ -94,8 +94,15 @@ async fn check_cluster(connection: &Connection) -> Result<(Vec<Finding>, usize)>
     let silent: BTreeSet<String> = observed.silent.iter().map(|node| node.id.clone()).collect();
     let answered = observed.nodes.len();
     let mut findings = of_nodes(observed);
-    let shards = client.list_shards(ListShardsRequest {}).await?.shards;
-    findings.extend(zones::check(&nodes, &shards));
+    if nodes.iter().any(|node| !node.zone.is_empty()) {
+        let listed = client.list_shards(ListShardsRequest {}).await;
+        if let Err(failure) = &listed {
+            let text = format!("cannot check the zones of the shards: {failure}");
+            let remedy = "run doctor again when all nodes are up";
+            findings.push(Finding::warn("zones_unchecked", &[], text, remedy));
+        }
+        findings.extend(zones::check(&nodes, &listed.unwrap_or_default().shards));
+    }
     let visits = nodes.iter().filter(|node| !silent.contains(&node.id));
     let mut clocks = vec![Offset { node: "this machine".to_owned(), ahead: 0.0, error: 0.0 }];
     for visited in join_all(visits.map(|node| probe_node(connection, node))).await {
