@@ -12,7 +12,9 @@
 //! | pausing writes at the start of a backup or snapshot | `write_barrier`, `shared_barrier`, `pause_budget` |
 //! | inbound peer messages | `inbound` |
 //! | heartbeats for quiesced groups | `coalesced_heartbeats` |
-//! | log compaction, leader balancing | `maintenance` |
+//! | log compaction | `log_retention` |
+//! | reacting to a nearly full disk | `disk_pressure` |
+//! | leader balancing | `maintenance` |
 //! | measuring downtime for TTLs | `saved_clocks` |
 //! | the replicated cluster state | `meta` |
 //! | propagating user changes, and bounding their staleness | `users` |
