@@ -69,7 +69,7 @@ impl Agent {
             match response {
                 Ok(reports) => survey.reports.push((node, reports)),
                 Err(error) if error.reason() == Reason::FailedPrecondition => {
-                    survey.outdated.push(node)
+                    survey.outdated.push(node);
                 }
                 Err(error) => tracing::debug!(%node, %error, "a node did not report its replicas"),
             }

@@ -22,7 +22,7 @@ const NO_HISTORY: [(&str, &str); 1] = [("KVSTORE_WATCH_HISTORYTIME", "0s")];
 async fn fill(cluster: &Cluster) {
     let client = cluster.client(0);
     let puts = (0..120).map(|number| {
-        let value = Value::from_iter((0..400).map(|_| rand::random::<u32>()));
+        let value: Value = (0..400).map(|_| rand::random::<u32>()).collect();
         let content = Some(put_request::Content::Value(value.to_string()));
         client.put(PutRequest { key: format!("k/{number}"), content, ..PutRequest::default() })
     });

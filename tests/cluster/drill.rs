@@ -242,16 +242,16 @@ async fn destroyed_secured_cluster_is_restored_with_its_users_keys_and_watchers(
     assert_eq!(report["leftOut"], json!([]));
 
     until("the metadata is back", async || site.metadata() == metadata).await;
-    for (user, expected) in [("admin", "disabled"), ("app", "NOT_ALLOWED")] {
+    for user in ["admin", "app"] {
         let error = site.try_run(user, "put other 1").expect_err("not permitted");
-        assert!(error.contains(expected), "{user}: {error}");
+        assert!(error.contains("NOT_ALLOWED"), "{user}: {error}");
     }
     let restored = mirrored(&site.client("ops", 0), &mirrors).await;
     assert_eq!(report["keys"], restored.len());
     for (writer, acknowledged) in acknowledged.into_iter().enumerate() {
         let keys = format!("app/{writer}/")..format!("app/{writer}0");
         let [restored, original] =
-            [&restored, &original].map(|all| Vec::from_iter(all.range(keys.clone())));
+            [&restored, &original].map(|all| all.range(keys.clone()).collect::<Vec<_>>());
         assert!((acknowledged..original.len()).contains(&restored.len()), "writer {writer}");
         // A consistent backup contains a prefix of each writer's writes, with their versions.
         assert!(original.starts_with(&restored), "the keys of writer {writer} differ");

@@ -106,7 +106,7 @@ impl MetadataPlan {
                 self.left_out.push(("schedule", warning));
             }
             None if is_requested => {
-                print_message("the backup has no schedule; set one with `kvstore backup schedule`")
+                print_message("the backup has no schedule; set one with `kvstore backup schedule`");
             }
             _ => {}
         }
