@@ -1,24 +1,37 @@
-// Polls the alarms and current metrics of all nodes while the page is visible.
+// Polls alarms, current metrics and key counts while the page is visible.
 
 import { useEffect, useState } from "preact/hooks";
 
 import type { ObserveResponse } from "../gen/kvstore/admin/v1/admin_pb.js";
-import { admin } from "./api.js";
+import { admin, read } from "./api.js";
+import { type Count, countsOf } from "./counts.js";
 
 const PAUSE_MS = 2_000;
-/** The node waits up to one second for its peers. */
+/** The node waits up to two seconds for its peers. */
 const TIMEOUT_MS = 3_000;
 
 /** Returns the last response, or `undefined` if there is none, as with an older release. */
 export function useObserved(): ObserveResponse | undefined {
-  const [observed, setObserved] = useState<ObserveResponse>();
+  return usePolled((signal) => admin.observe({}, { signal, timeoutMs: TIMEOUT_MS }));
+}
+
+/** Returns the count of each of the `listed` shards. */
+export function useCounts(listed: readonly Count[]): readonly Count[] {
+  const stats = usePolled<{ shards?: Count[] }>(async () =>
+    JSON.parse(await read("api/v1/kv/stats", AbortSignal.timeout(TIMEOUT_MS))),
+  );
+  return countsOf(listed, stats?.shards);
+}
+
+/** Calls `load` periodically. Returns its last result, or `undefined` if that call failed. */
+function usePolled<T>(load: (signal: AbortSignal) => Promise<T>): T | undefined {
+  const [observed, setObserved] = useState<T>();
   useEffect(() => {
     const stop = new AbortController();
     let timer: ReturnType<typeof setTimeout>;
     const look = async (): Promise<void> => {
       if (!document.hidden) {
-        const limits = { timeoutMs: TIMEOUT_MS, signal: stop.signal };
-        const answer = await admin.observe({}, limits).catch(() => undefined);
+        const answer = await load(stop.signal).catch(() => undefined);
         if (!stop.signal.aborted) {
           setObserved(answer);
         }

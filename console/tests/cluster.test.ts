@@ -77,6 +77,8 @@ test("a killed node is on the overview within 5 s", () =>
     site.url,
     async (page) => {
       await page.getByText("Any one node can fail without loss of availability").waitFor();
+      // An estimate would read "about 4".
+      await page.locator(".figures").getByText("4", { exact: true }).waitFor();
       await screenshot(page, "overview");
       await page.goto(`${site.url}#/document?key=user/ada`);
       await page.getByText(/led by n[123]/).waitFor();

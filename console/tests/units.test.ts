@@ -12,6 +12,7 @@ import {
   ShardSchema,
   StatusResponseSchema,
 } from "../gen/kvstore/admin/v1/admin_pb.js";
+import { about, countsOf, totalOf } from "../src/counts.js";
 import { growth, sampleOf, slowest } from "../src/figures.js";
 import { changes, indented, tokens, withLineEnds } from "../src/json.js";
 import { type Key, list, ROWS_MAX, type Row } from "../src/listing.js";
@@ -246,4 +247,13 @@ test("an urgent alarm is told first, unless something is broken", () => {
   assert.deepEqual(judged([], ["disk_full", "page"]), ["weak", "n2: the disk is full.", 1]);
   const broken = ["broken", "No document can be read or written."];
   assert.deepEqual(judged(["n1", "n2"], ["disk_full", "page"]).slice(0, 2), broken);
+});
+
+test("a total is exact only if every shard was counted", () => {
+  const estimate = { keys: 1, bytes: 10 };
+  const exact = { keys: 2, bytes: 20, exact: true };
+  const shown = [[exact, exact], [exact, estimate], [exact], undefined]
+    .map((counted) => totalOf(countsOf([estimate, estimate], counted)))
+    .map((total) => `${about(total)}${total.keys}, ${total.bytes}`);
+  assert.deepEqual(shown, ["4, 40", "about 3, 30", "about 2, 20", "about 2, 20"]);
 });

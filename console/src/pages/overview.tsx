@@ -1,8 +1,9 @@
 // The overview page, which shows cluster health.
 
-import type { Alarm, NodeFigures, Shard } from "../../gen/kvstore/admin/v1/admin_pb.js";
+import type { Alarm, NodeFigures } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import type { Since, View } from "../cluster.js";
-import { useObserved } from "../observed.js";
+import { about, totalOf } from "../counts.js";
+import { useCounts, useObserved } from "../observed.js";
 import { Moves, NodeLink, NodeState, type PageProps, Shell, Table, Title } from "../parts.js";
 import { bytes, clock, count, duration, several } from "../text.js";
 import { alarmProblem, type Cluster, type Verdict, withAlarms } from "../verdict.js";
@@ -77,22 +78,17 @@ function Begun({ since }: { since: Since | undefined }) {
   return <>{since && `Since ${since.before ? "before " : ""}${clock(since.at)}.`}</>;
 }
 
-function Figures({ cluster: { nodes, shards, status } }: { cluster: Cluster }) {
-  // The node counts only the shards that it holds. Documents are spread evenly over all shards.
-  const here = shards.filter(({ replicas }) => replicas.includes(status.node));
-  const about = here.length < shards.length ? "about " : "";
-  const sum = (of: (shard: Shard) => number): number =>
-    here.reduce((total, shard) => total + of(shard), 0) *
-    (shards.length / Math.max(1, here.length));
+function Figures({ cluster: { nodes, shards } }: { cluster: Cluster }) {
+  const total = totalOf(useCounts(shards));
   return (
     <dl class="figures">
       <div>
         <dt>Documents</dt>
-        <dd>{about + count(sum(({ keys }) => keys))}</dd>
+        <dd>{about(total) + count(total.keys)}</dd>
       </div>
       <div>
         <dt>Data</dt>
-        <dd>{about + bytes(sum((shard) => shard.bytes))}</dd>
+        <dd>{about(total) + bytes(total.bytes)}</dd>
       </div>
       <div>
         <dt>Nodes</dt>

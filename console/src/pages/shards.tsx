@@ -3,6 +3,8 @@
 import { useEffect, useRef } from "preact/hooks";
 
 import type { Node, Shard } from "../../gen/kvstore/admin/v1/admin_pb.js";
+import { about, type Count } from "../counts.js";
+import { useCounts } from "../observed.js";
 import { Moves, NodeLink, type PageProps, Shell, Table, Title } from "../parts.js";
 import { address } from "../route.js";
 import { bytes, count } from "../text.js";
@@ -11,10 +13,11 @@ import { isAway, obstacle } from "../verdict.js";
 const ROWS_MAX = 128;
 
 export function Shards({ route, view: { cluster } }: PageProps) {
+  const counts = useCounts(cluster?.shards ?? []);
   if (cluster === undefined) {
     return <Title text="Shards" />;
   }
-  const { shards, nodes, status } = cluster;
+  const { shards, nodes } = cluster;
   const chosen = route.field("shard") === "" ? -1 : Number(route.field("shard"));
   const from = Number(route.field("from")) || Math.max(0, Math.floor(chosen / ROWS_MAX) * ROWS_MAX);
   return (
@@ -44,16 +47,11 @@ export function Shards({ route, view: { cluster } }: PageProps) {
             key={shard.id}
             shard={shard}
             nodes={nodes}
-            asked={status.node}
+            counted={counts[shard.id] ?? shard}
             chosen={shard.id === chosen}
           />
         ))}
       </Table>
-      {shards.some(({ replicas }) => !replicas.includes(status.node)) && (
-        <p>
-          <small>?: {status.node} counts only the shards that it holds.</small>
-        </p>
-      )}
       <p class="actions">
         {from > 0 && <a href={address("shards")}>First page</a>}
         {from + ROWS_MAX < shards.length && (
@@ -68,19 +66,17 @@ export function Shards({ route, view: { cluster } }: PageProps) {
 interface LineProps {
   readonly shard: Shard;
   readonly nodes: readonly Node[];
-  /** The node that answers. It counts only its own shards. */
-  readonly asked: string;
+  readonly counted: Count;
   readonly chosen: boolean;
 }
 
-function Line({ shard, nodes, asked, chosen }: LineProps) {
+function Line({ shard, nodes, counted, chosen }: LineProps) {
   const row = useRef<HTMLTableRowElement>(null);
   useEffect(() => {
     if (chosen) {
       row.current?.scrollIntoView({ block: "center" });
     }
   }, [chosen]);
-  const counted = shard.replicas.includes(asked);
   return (
     <tr ref={row} aria-current={chosen ? "true" : undefined}>
       <th scope="row">{shard.id}</th>
@@ -96,8 +92,8 @@ function Line({ shard, nodes, asked, chosen }: LineProps) {
           {role(shard, id)}
         </td>
       ))}
-      <td>{counted ? count(shard.keys) : "?"}</td>
-      <td>{counted ? bytes(shard.bytes) : "?"}</td>
+      <td>{about(counted) + count(counted.keys)}</td>
+      <td>{about(counted) + bytes(counted.bytes)}</td>
     </tr>
   );
 }
