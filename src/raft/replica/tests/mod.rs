@@ -5,8 +5,11 @@ mod guards;
 mod slow_disk;
 mod standalone;
 
+use std::sync::atomic::Ordering;
+
 use std::future::{pending, ready};
 use std::path::PathBuf;
+use tokio::time::sleep;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
