@@ -34,13 +34,13 @@ pub(super) struct DiskSpaceGuard {
     reserve_bytes: u64,
     credit_bytes: AtomicU64,
     /// The disk space that the running merges of all engines may need.
-    merging_bytes: AtomicU64,
+    merge_space: AtomicU64,
 }
 
 impl DiskSpaceGuard {
     /// Creates a guard that keeps `reserve_bytes` of disk space free.
     pub(super) const fn new(reserve_bytes: u64) -> Self {
-        Self { reserve_bytes, credit_bytes: AtomicU64::new(0), merging_bytes: AtomicU64::new(0) }
+        Self { reserve_bytes, credit_bytes: AtomicU64::new(0), merge_space: AtomicU64::new(0) }
     }
 
     /// Returns the disk space that another merge may use. Merges leave twice the reserve free, or
@@ -48,21 +48,21 @@ impl DiskSpaceGuard {
     pub(super) fn merge_budget(&self, fs: &dyn FileSystem, directory: &Path) -> u64 {
         let available = fs.space(directory).map_or(u64::MAX, |space| space.available);
         let kept = self.reserve_bytes.saturating_mul(2).min(available / 2);
-        (available - kept).saturating_sub(self.merging_bytes.load(Ordering::Acquire))
+        (available - kept).saturating_sub(self.merge_space.load(Ordering::Acquire))
     }
 
     /// Deducts `bytes` from the merge budget until [`Self::end_merge`] is called.
     pub(super) fn begin_merge(&self, bytes: u64) {
-        self.merging_bytes.fetch_add(bytes, Ordering::AcqRel);
+        self.merge_space.fetch_add(bytes, Ordering::AcqRel);
     }
 
     pub(super) fn end_merge(&self, bytes: u64) {
-        self.merging_bytes.fetch_sub(bytes, Ordering::AcqRel);
+        self.merge_space.fetch_sub(bytes, Ordering::AcqRel);
     }
 
     /// True if any engine is running a merge.
     pub(super) fn is_merging(&self) -> bool {
-        self.merging_bytes.load(Ordering::Acquire) > 0
+        self.merge_space.load(Ordering::Acquire) > 0
     }
 
     /// Returns [`Error::DiskFull`] if there is not enough free space for `batch`. A delete-only

@@ -77,7 +77,7 @@ impl Engine {
         // Only flushed writes may shadow an entry, because a crash can undo the other writes.
         match self.flush() {
             Err(Error::DiskFull { .. }) => {
-                (candidates, _) = self.candidates(garbage_percent, Writes::Flushed)?
+                (candidates, _) = self.candidates(garbage_percent, Writes::Flushed)?;
             }
             flushed => flushed?,
         }
