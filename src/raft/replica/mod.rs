@@ -107,7 +107,7 @@ use crate::raft::message::{Envelope, Rejection, Reply};
 use crate::raft::network::{AnnouncedCommit, Network, SnapshotTransfers};
 use crate::raft::state::{ReplicaState, StateMachine};
 use crate::raft::types::{GroupId, NodeName, ReplicaId, TypeConfig, spawn};
-use crate::storage::Reader;
+use crate::storage::{Reader, StorageEngine};
 use crate::util::time::Timestamp;
 
 /// Delay before retrying a command or read that found no leader.
@@ -348,7 +348,7 @@ impl Replica {
     /// Returns a lower bound on the time at which the next key expires. The change log's expiry
     /// index is preferred, because an engine may know only the range of its expiry times.
     fn next_expiry(&self) -> Option<Timestamp> {
-        let of_engine = self.state.with_engine(|engine| engine.next_expiry())?;
+        let of_engine = self.state.with_engine(StorageEngine::next_expiry)?;
         let indexed = self.state.history().and_then(|log| log.next_expiry());
         Some(indexed.unwrap_or(of_engine))
     }
