@@ -5,16 +5,14 @@ mod guards;
 mod slow_disk;
 mod standalone;
 
-use std::sync::atomic::Ordering;
-
 use std::future::{pending, ready};
 use std::path::PathBuf;
-use tokio::time::sleep;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::command::{Change, Command};
