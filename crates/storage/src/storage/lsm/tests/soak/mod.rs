@@ -121,6 +121,7 @@ fn long_history_reads_as_a_map() {
         "compactions_dead",
         "compactions_tombstones",
         "compactions_expired",
+        "compactions_garbage",
         "compactions_manual",
     ] {
         assert!(figures.lock()[happened] > 0.0, "{happened}: none");
