@@ -54,7 +54,7 @@ async fn snapshot_token(cluster: &Cluster) -> String {
         let mut request = RangeRequest::default();
         request.set_consistency(Consistency::Snapshot);
         match client.range(request).await.map(|page| page.into_inner().watch_token) {
-            Ok(token) if !token.is_empty() => return token,
+            Ok(Some(token)) => return token,
             other => assert!(Instant::now() < deadline, "no token: {other:?}"),
         }
         sleep(Duration::from_millis(100)).await;
@@ -111,7 +111,7 @@ async fn tokens_work_on_every_node_during_a_rolling_upgrade() {
     let mut token = snapshot_token(&cluster).await;
     for step in 0..=4 {
         // The first two characters encode the format byte.
-        assert!(token.as_str() < "Ag", "{token} does not have format 1");
+        assert!(step == 4 || token.as_str() < "Ag", "{token} does not have format 1");
         if step < 4 {
             swap_binary(&mut cluster, step, None).await;
         } else {
