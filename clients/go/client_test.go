@@ -297,24 +297,24 @@ func TestWhatCannotBeSentIsRefusedBeforeItLooksLikeABrokenConnection(t *testing.
 	client, _ := connect(t, Config{}, (&fake{}).start(t))
 	ctx, wrong := context.Background(), "a\xff"
 	for name, call := range map[string]func() error{
-		"key of Put":         func() error { _, err := client.Put(ctx, wrong, 1); return err },
-		"value of PutText":   func() error { _, err := client.PutText(ctx, "a", wrong); return err },
-		"request id":         func() error { _, err := client.Put(ctx, "a", 1, WithRequestID(wrong)); return err },
-		"key of Get":         func() error { _, err := client.Get(ctx, wrong); return err },
-		"key of Delete":      func() error { _, err := client.Delete(ctx, wrong); return err },
-		"key of BatchPut":    func() error { _, err := client.BatchPut(ctx, map[string]any{wrong: 1}); return err },
-		"value of BatchPut":  func() error { _, err := client.BatchPutText(ctx, map[string]string{"a": wrong}); return err },
-		"key of BatchGet":    func() error { _, err := client.BatchGet(ctx, []string{wrong}); return err },
-		"prefix of Range":    func() error { return firstError(client.Range(ctx, WithPrefix(wrong))) },
-		"start of Scan":      func() error { return firstError(client.Scan(ctx, WithStart(wrong))) },
-		"ttl with fractions": func() error { _, err := client.Put(ctx, "a", 1, WithTTL(1500*time.Millisecond)); return err },
-		"ttl of 0":           func() error { _, err := client.Put(ctx, "a", 1, WithTTL(0)); return err },
-		"ttl below 0":        func() error { _, err := client.Put(ctx, "a", 1, WithTTL(-time.Second)); return err },
-		"ttl above 32 bits":  func() error { _, err := client.Put(ctx, "a", 1, WithTTL((math.MaxUint32+1)*time.Second)); return err },
-		"ttl of a Get":       func() error { _, err := client.Get(ctx, "a", WithTTL(time.Second)); return err },
-		"prefix of a Put":    func() error { _, err := client.Put(ctx, "a", 1, WithPrefix("a")); return err },
-		"page size of Scan":  func() error { return firstError(client.Scan(ctx, WithPageSize(1))) },
-		"window of 0":        func() error { _, err := client.Session(ctx, WithWindow(0)); return err },
+		"key of Put":        func() error { _, err := client.Put(ctx, wrong, 1); return err },
+		"value of PutText":  func() error { _, err := client.PutText(ctx, "a", wrong); return err },
+		"request id":        func() error { _, err := client.Put(ctx, "a", 1, WithRequestID(wrong)); return err },
+		"key of Get":        func() error { _, err := client.Get(ctx, wrong); return err },
+		"key of Delete":     func() error { _, err := client.Delete(ctx, wrong); return err },
+		"key of BatchPut":   func() error { _, err := client.BatchPut(ctx, map[string]any{wrong: 1}); return err },
+		"value of BatchPut": func() error { _, err := client.BatchPutText(ctx, map[string]string{"a": wrong}); return err },
+		"key of BatchGet":   func() error { _, err := client.BatchGet(ctx, []string{wrong}); return err },
+		"prefix of Range":   func() error { return firstError(client.Range(ctx, WithPrefix(wrong))) },
+		"start of Scan":     func() error { return firstError(client.Scan(ctx, WithStart(wrong))) },
+		"ttl in the past":   func() error { _, err := client.Put(ctx, "a", 1, WithTTL(-time.Millisecond)); return err },
+		"ttl of 0":          func() error { _, err := client.Put(ctx, "a", 1, WithTTL(0)); return err },
+		"ttl below 0":       func() error { _, err := client.Put(ctx, "a", 1, WithTTL(-time.Second)); return err },
+		"ttl above 32 bits": func() error { _, err := client.Put(ctx, "a", 1, WithTTL((math.MaxUint32+1)*time.Second)); return err },
+		"ttl of a Get":      func() error { _, err := client.Get(ctx, "a", WithTTL(time.Second)); return err },
+		"prefix of a Put":   func() error { _, err := client.Put(ctx, "a", 1, WithPrefix("a")); return err },
+		"page size of Scan": func() error { return firstError(client.Scan(ctx, WithPageSize(1))) },
+		"window of 0":       func() error { _, err := client.Session(ctx, WithWindow(0)); return err },
 	} {
 		if err := call(); err == nil {
 			t.Errorf("%s: no error", name)
@@ -382,5 +382,13 @@ func TestAServerThatComesBackIsFoundByTheSameCall(t *testing.T) {
 	}
 	if entry, err := client.Get(context.Background(), "a"); err != nil || entry.Key != "back" || waits < 3 {
 		t.Fatalf("%v, %v after %d waits", entry, err, waits)
+	}
+}
+
+func TestTTLIsRoundedUp(t *testing.T) {
+	for ttl, want := range map[time.Duration]uint32{1: 1, time.Second: 1, time.Second + 1: 2, time.Hour - 1: 3600} {
+		if o, err := collect(callPut, []Option{WithTTL(ttl)}); err != nil || *o.ttl != want {
+			t.Errorf("%v is not sent as %d s: %v", ttl, want, err)
+		}
 	}
 }

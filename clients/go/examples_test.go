@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -39,6 +40,19 @@ func TestExamplesRun(t *testing.T) {
 			}
 		})
 	}
+	t.Run("election_survives_an_unavailable_cluster", func(t *testing.T) {
+		silent, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer silent.Close()
+		t.Setenv("KVSTORE_ENDPOINTS", "http://"+silent.Addr().String())
+		alone := compete(t, filepath.Join(built, "election"), "n1", []string{"1"})
+		if !alone.read() || len(alone.terms) > 0 {
+			t.Fatal("the candidate has ended, or claims to lead")
+		}
+		alone.kill(t)
+	})
 	for name, c := range map[string]struct {
 		key string
 		ttl []string

@@ -70,14 +70,14 @@ type options struct {
 	progress    bool
 }
 
-// WithTTL makes the written keys expire after ttl, which must be a whole number of seconds and at least one.
+// WithTTL makes the written keys expire after ttl, which must be positive and is rounded up to whole seconds.
 // For Put, PutText, PutRaw, BatchPut, BatchPutText, OpPut, OpPutText and OpPutRaw.
 func WithTTL(ttl time.Duration) Option {
 	return Option{"WithTTL", callPut | callBatchPut | callOpPut, func(o *options) error {
-		if ttl < time.Second || ttl%time.Second != 0 || ttl/time.Second > math.MaxUint32 {
-			return invalid(reasonInvalidTTL, "the ttl is %v; it must be whole seconds, 1 to %d", ttl, uint32(math.MaxUint32))
+		if ttl <= 0 || ttl > math.MaxUint32*time.Second {
+			return invalid(reasonInvalidTTL, "the ttl is %v; it must be above 0 and at most %d seconds", ttl, uint32(math.MaxUint32))
 		}
-		seconds := uint32(ttl / time.Second)
+		seconds := uint32((ttl + time.Second - 1) / time.Second)
 		o.ttl = &seconds
 		return nil
 	}}

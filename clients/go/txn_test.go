@@ -105,7 +105,7 @@ func TestTxnThatCannotBeSentIsRefused(t *testing.T) {
 	for name, option := range map[string]Option{
 		"value":             Do(OpPut("a", func() {})),
 		"text":              Do(OpPutText("a", "\xff")),
-		"ttl":               Otherwise(OpPut("a", 1, WithTTL(time.Millisecond))),
+		"ttl":               Otherwise(OpPut("a", 1, WithTTL(0))),
 		"key":               Do(OpGet("\xff")),
 		"option of Put":     Do(OpPut("a", 1, WithIfVersion(1))),
 		"key of condition":  When(Absent("\xff")),

@@ -12,8 +12,10 @@ import (
 )
 
 const (
-	// A stream that sends nothing for this long is considered broken. Nodes send a token every 30 seconds.
-	watchSilence = 90 * time.Second
+	// A stream that sends nothing for this long is considered broken. Nodes send a heartbeat every 4 seconds.
+	watchSilence = 10 * time.Second
+	// The same limit for release 0.2.0, which has no heartbeats and sends a token every 30 seconds.
+	watchSilenceMax = 90 * time.Second
 	// Longer than all retries of a call, so that the retry count limits the start of a watch. A real deadline
 	// could expire while a node reads a large initial state.
 	watchBegin = 1000 * time.Second
@@ -115,6 +117,11 @@ type watching struct {
 	begin   *attempts // the initial attempts; nil once the watch is established
 	retries int
 
+	// The current silence limit. It doubles after each timeout until a token arrives, so that a large message
+	// can still pass a slow link.
+	silence    time.Duration
+	heartbeats bool // the stream has sent a heartbeat
+
 	stream grpc.ServerStreamingClient[pb.WatchResponse] // nil: to be opened
 	end    context.CancelFunc                           // cancels the stream
 	timer  *time.Timer                                  // cancels an idle stream
@@ -140,9 +147,10 @@ func (c *Client) watching(given []Option) (*watching, error) {
 		return nil, err
 	}
 	return &watching{
-		client: c, progress: o.progress, told: make(map[string]told), end: func() {},
+		client: c, progress: o.progress, told: make(map[string]told), end: func() {}, silence: c.silence,
 		request: &pb.WatchRequest{
 			Keys: o.keys, Prefixes: o.prefixes, StartKey: o.start, EndKey: o.end, KeysOnly: o.keysOnly, Token: o.token, State: o.state,
+			Heartbeats: true,
 		},
 		begin: c.attempts(time.Now().Add(watchBegin)),
 	}, nil
@@ -172,22 +180,38 @@ func (w *watching) next(ctx context.Context) (*pb.WatchResponse, error) {
 func (w *watching) receive(ctx context.Context) (*pb.WatchResponse, error) {
 	if w.stream == nil {
 		ctx, w.end = context.WithCancel(ctx)
-		w.timer = time.AfterFunc(w.client.silence, w.end)
-		w.at, w.sent, w.fresh = w.client.endpoint(), &sent{}, true
+		w.timer = time.AfterFunc(w.silence, w.end)
+		w.at, w.sent, w.fresh, w.heartbeats = w.client.endpoint(), &sent{}, true, false
 		stream, err := w.at.service.Watch(ctx, w.request, w.sent.option())
 		if err != nil {
-			w.timer.Stop()
+			w.stopTimer()
 			return nil, err
 		}
 		w.stream = stream
 	}
-	w.timer.Reset(w.client.silence)
-	defer w.timer.Stop()
+	w.timer.Reset(w.silence)
+	defer w.stopTimer()
 	return w.stream.Recv()
+}
+
+// stopTimer stops the silence timer, and raises the limit if the timer has fired.
+func (w *watching) stopTimer() {
+	if !w.timer.Stop() {
+		w.silence = min(2*w.silence, watchSilenceMax)
+	}
 }
 
 // received returns the changes in a message that have not been delivered yet.
 func (w *watching) received(message *pb.WatchResponse) (changes []*Change) {
+	switch {
+	case message.GetToken() == "" && len(message.GetEvents()) == 0 && !message.GetReset_():
+		w.heartbeats = true
+		return nil
+	case !w.heartbeats:
+		w.silence = watchSilenceMax
+	case message.GetToken() != "":
+		w.silence = w.client.silence
+	}
 	if !w.fresh {
 		// Only a second message resets the backoff, because even a stream that keeps breaking sends its first.
 		w.retries = 0

@@ -154,6 +154,7 @@ func TestWatchSendsWhatItsOptionsSay(t *testing.T) {
 	mustBe(t, err, ErrPermissionDenied)
 	want := &pb.WatchRequest{
 		Keys: []string{"k", "l"}, Prefixes: []string{"p/", "q/"}, StartKey: "a", EndKey: "b", Token: "t", State: true, KeysOnly: true,
+		Heartbeats: true,
 	}
 	if !proto.Equal((*requests)[0], want) {
 		t.Fatalf("sent %v, want %v", (*requests)[0], want)
@@ -270,14 +271,28 @@ func TestWatchEndsWithItsLoopContextOrClient(t *testing.T) {
 	}
 }
 
-func TestSilentWatchIsOpenedAgain(t *testing.T) {
-	ended := make(chan struct{}, 1)
-	second, _ := watched(t, refused)
-	client, _ := connect(t, Config{}, waiting(ended).start(t), second)
-	client.silence = 50 * time.Millisecond
-	all, err := toldBy(client.Watch(context.Background()))
-	if mustBe(t, err, ErrPermissionDenied); all != "a=1" {
-		t.Fatalf("told %q", all)
+func TestWatchLeavesASilentNode(t *testing.T) {
+	for _, messages := range [][]*pb.WatchResponse{nil, {message("", ""), message("", "t0")}} {
+		silent := &fake{onWatch: func(_ *pb.WatchRequest, stream grpc.ServerStreamingServer[pb.WatchResponse]) error {
+			for _, message := range messages {
+				_ = stream.Send(message)
+			}
+			<-stream.Context().Done()
+			return nil
+		}}
+		second, _ := watched(t, refused)
+		client, _ := connect(t, Config{}, silent.start(t), second)
+		client.silence = 200 * time.Millisecond
+		ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+		_, err := toldBy(client.Watch(ctx))
+		cancel()
+		mustBe(t, err, ErrPermissionDenied)
 	}
-	<-ended
+}
+
+func TestSilenceLimitIsLongWithoutHeartbeats(t *testing.T) {
+	w, _ := (&Client{silence: watchSilence}).watching(nil)
+	if w.received(message("", "t0")); w.silence != watchSilenceMax {
+		t.Fatalf("the limit is %v", w.silence)
+	}
 }

@@ -30,7 +30,7 @@ class Cache:
                     self.complete.set()
                 else:
                     change.apply_to(entries)
-        except (KvError, RuntimeError) as error:  # The watch was rejected, or the client was closed.
+        except KvError as error:  # The watch was rejected.
             self.failure = error
 
     def values(self) -> dict[str, Any]:

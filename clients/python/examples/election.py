@@ -7,7 +7,18 @@ Start several, and kill the leader.
 import sys
 import time
 
-from kvstore import Client, absent, delete, get, has_value, put
+from kvstore import (
+    Client,
+    DeadlineExceeded,
+    OutcomeUnknown,
+    Overloaded,
+    Unavailable,
+    absent,
+    delete,
+    get,
+    has_value,
+    put,
+)
 
 LEADER, TTL_SECONDS = "examples/leader", 15
 
@@ -31,11 +42,16 @@ def stand(kv: Client, me: str, ttl: int) -> None:
     while True:
         # Measure from before the call, because the response may be delayed. Allow 10% for clock drift.
         until = time.time() + 0.9 * ttl
-        leader = campaign(kv, me, ttl)
-        if leader == me:
-            print(f"{me} leads from {time.time():.3f} until {until:.3f}", flush=True)
+        try:
+            leader = campaign(kv, me, ttl)
+        except (Unavailable, Overloaded, OutcomeUnknown, DeadlineExceeded) as error:
+            # For example, the quorum is lost. A leader must stop working when its last term ends.
+            print(f"{me} will retry: {error}", flush=True)
         else:
-            print(f"{me} follows {leader}", flush=True)
+            if leader == me:
+                print(f"{me} leads from {time.time():.3f} until {until:.3f}", flush=True)
+            else:
+                print(f"{me} follows {leader}", flush=True)
         time.sleep(ttl / 3)
 
 

@@ -2,6 +2,7 @@
 
 import inspect
 from collections.abc import Callable
+from datetime import timedelta
 from decimal import Decimal
 from enum import Enum
 from pathlib import Path
@@ -25,9 +26,8 @@ Serve = Callable[..., Fake]
         ("put", [None, 1], {}, "key must be str, not NoneType"),
         ("put", ["k", {1, 2}], {}, "value cannot be written as JSON: .* set"),
         ("put", ["k", b"raw"], {}, "value cannot be written as JSON: .*; put_raw stores bytes"),
-        ("put", ["k", 1], {"ttl": 1.5}, "ttl must be int, not float"),
-        ("put", ["k", 1], {"ttl": "60"}, "ttl must be int, not str"),
-        ("put", ["k", 1], {"ttl": True}, "ttl must be int, not bool"),
+        ("put", ["k", 1], {"ttl": "60"}, "ttl must be a number of seconds or a timedelta, not str"),
+        ("put", ["k", 1], {"ttl": True}, "ttl must be a number of seconds or a timedelta, not bool"),
         ("put", ["k", 1], {"if_version": "7"}, "if_version must be int, not str"),
         ("put", ["k", 1], {"request_id": 7}, "request_id must be str, not int"),
         ("put", ["k", 1], {"timeout": "5"}, "timeout must be a number of seconds, not str"),
@@ -83,6 +83,8 @@ def client_call(client: Any, method: str) -> Any:
     ("options", "message"),
     [
         ({"ttl": -1}, "ttl is -1; it must be from 0 to 4294967295"),
+        ({"ttl": timedelta(seconds=-0.5)}, "ttl is -0.5 seconds"),
+        ({"ttl": float("nan")}, "ttl is nan"),
         ({"ttl": 2**32}, "ttl is 4294967296"),
         ({"if_version": 2**64}, "if_version is"),
         ({"request_id": "\ud800"}, "request_id cannot be sent as UTF-8"),

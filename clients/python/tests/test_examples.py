@@ -6,9 +6,11 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from fake import Fake, refuse
 
 from kvstore import Client
 
@@ -98,3 +100,10 @@ def test_winner_killed_another_follows_without_overlap(example: str, endpoints: 
     for one in first.terms:
         for other in second.terms:
             assert max(one[0], other[0]) >= min(one[1], other[1]), "two have won at once"
+
+
+def test_election_survives_an_unavailable_cluster(serve: Callable[..., Fake]) -> None:
+    server = serve(refuse("UNAVAILABLE", "NO_QUORUM"))
+    with Candidate(server.endpoint, "election", "n1", "1") as candidate:
+        assert candidate.stdout
+        assert candidate.stdout.readline().startswith("n1 will retry")

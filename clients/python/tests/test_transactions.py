@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -298,3 +299,8 @@ def test_wait_before_the_next_run_doubles_up_to_its_limit(monkeypatch: pytest.Mo
     monkeypatch.setattr("kvstore._transact.WAIT_FIRST_SECONDS", 0.125)
     runs = Runs(100, jitter=lambda: 1.0)
     assert [runs.wait() for _ in range(4)] == [0.125, 0.25, WAIT_MAX_SECONDS, WAIT_MAX_SECONDS]
+
+
+@pytest.mark.parametrize(("ttl", "seconds"), [(1.5, 2), (timedelta(microseconds=1), 1), (timedelta(days=1), 86_400)])
+def test_ttl_is_rounded_up(ttl: float | timedelta, seconds: int) -> None:
+    assert put("a", 1, ttl=ttl).put.ttl == seconds

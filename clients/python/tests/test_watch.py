@@ -65,8 +65,10 @@ def test_watch_names_what_it_was_asked_for(open_client: Open, serve: Serve) -> N
     assert told(watch(keys=["k"], prefix="p/", start="a", end="b", state=True, keys_only=True)) == []
     assert told(watch(prefix=["p/", "q/"], token="t0")) == []
     assert server.requests == [
-        kv_pb2.WatchRequest(keys=["k"], prefixes=["p/"], start_key="a", end_key="b", state=True, keys_only=True),
-        kv_pb2.WatchRequest(prefixes=["p/", "q/"], token="t0"),
+        kv_pb2.WatchRequest(
+            keys=["k"], prefixes=["p/"], start_key="a", end_key="b", state=True, keys_only=True, heartbeats=True
+        ),
+        kv_pb2.WatchRequest(prefixes=["p/", "q/"], token="t0", heartbeats=True),
     ]
     assert min(left or 0 for left in server.times_left) > 1e9, "a watch has no deadline"
 
@@ -172,18 +174,37 @@ def test_waits_between_streams_grow(monkeypatch: pytest.MonkeyPatch) -> None:
     assert waits(message(token="t"), message(token="u")) == 0.05
 
 
-def test_silent_watch_is_opened_again(open_client: Open, serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in ("_client", "_aio_client"):
+@pytest.mark.parametrize("sent", [[], [message(), message(token="t0")]])
+def test_watch_leaves_a_silent_node(
+    open_client: Open, serve: Serve, monkeypatch: pytest.MonkeyPatch, sent: list[kv_pb2.WatchResponse]
+) -> None:
+    for module in ("_client", "_aio_client", "_watch"):
         monkeypatch.setattr(f"kvstore.{module}.SILENCE_SECONDS", 0.2)
     released = threading.Event()
 
     def silent(request: Any, context: Any) -> Iterator[kv_pb2.WatchResponse]:
-        yield message(token="t0")
-        released.wait(10)
+        yield from sent
+        released.wait(30)
+        yield message("z=1", "t9")
 
-    server = serve(silent, stream(message("a=1", "t1")))
-    assert next(iter(open_client(server).watch())).key == "a"
+    client = open_client(serve(silent), serve(stream(message("a=1", "t1"))))
+    assert next(iter(client.watch())).key == "a"
     released.set()
+
+
+def test_silence_limit_adapts_to_slow_links_and_older_nodes() -> None:
+    watching = Watching((), None, None, None, None, False, False, False)
+
+    def limit_after(*messages: kv_pb2.WatchResponse) -> float:
+        watching.request()
+        for each in messages:
+            list(watching.received(each))
+        return watching.silence
+
+    assert limit_after(message(token="t")) == 90
+    assert limit_after(message(), message(token="t")) == 10
+    watching.timed_out()
+    assert limit_after(message(), message("a=1")) == 20
 
 
 def waiting(began: threading.Event, ended: threading.Event) -> Act:
@@ -206,23 +227,35 @@ def test_leaving_the_loop_closes_the_watch(open_client: Open, serve: Serve) -> N
     assert ended.wait(5)
 
 
-def test_closing_the_client_ends_a_waiting_watch(serve: Serve) -> None:
-    began, ended, caught = threading.Event(), threading.Event(), []
-    client = Client(serve(waiting(began, ended)).endpoint)
+@pytest.mark.parametrize("when", ["waiting", "reconnecting", "in the loop"])
+def test_closing_the_client_ends_a_watch_without_an_error(serve: Serve, when: str) -> None:
+    def endpoint() -> str:
+        if when == "reconnecting":
+            return serve(stream(message("a=1", "t0")), refuse("UNAVAILABLE", "NO_LEADER")).endpoint
+        return serve(waiting(threading.Event(), threading.Event())).endpoint
 
-    def follow() -> None:
-        try:
-            for _ in client.watch():
-                pass
-        except (KvError, RuntimeError) as error:
-            caught.append(error)
+    client = Client(endpoint())
+    watch = client.watch()
+    assert next(watch).key == "a"
+    closer = threading.Timer(0.05, client.close)
+    closer.start()
+    if when == "in the loop":
+        closer.join()
+    assert list(watch) == []
+    with pytest.raises(RuntimeError, match="closed"):
+        next(client.watch())
 
-    thread = threading.Thread(target=follow)
-    thread.start()
-    assert began.wait(5)
-    client.close()
-    thread.join(5)
-    assert len(caught) == 1
+    async def with_asyncio() -> None:
+        client = AsyncClient(endpoint())
+        watch = client.watch()
+        assert (await anext(watch)).key == "a"
+        closer = asyncio.create_task(client.close())
+        if when == "in the loop":
+            await closer
+        assert [change async for change in watch] == []
+        await closer
+
+    asyncio.run(with_asyncio())
 
 
 def test_asyncio_cancelling_the_task_ends_a_watch(serve: Serve) -> None:

@@ -28,9 +28,15 @@ async function stand(me) {
   for (;;) {
     // Measure from before the call, because the response may be delayed. Allow 10% for clock drift.
     const until = Date.now() + 900 * ttl;
-    const leader = await campaign(me);
-    if (leader === me) console.log(`${me} leads from ${Date.now()} until ${until}`);
-    else console.log(`${me} follows ${leader}`);
+    try {
+      const leader = await campaign(me);
+      if (leader === me) console.log(`${me} leads from ${Date.now()} until ${until}`);
+      else console.log(`${me} follows ${leader}`);
+    } catch (error) {
+      if (!["unavailable", "overloaded", "outcome-unknown", "deadline-exceeded"].includes(error.kind)) throw error;
+      // For example, the quorum is lost. A leader must stop working when its last term ends.
+      console.log(`${me} will retry: ${error.message}`);
+    }
     await setTimeout((1000 * ttl) / 3);
   }
 }

@@ -46,8 +46,15 @@ export function version(name: string, value: unknown): bigint {
   return value;
 }
 
+/** Rounds the ttl up to whole seconds, so that the key never expires early. */
 export function expiry({ ttl }: { ttl?: number | undefined }): { ttl?: number } {
-  return ttl === undefined ? {} : { ttl: uint("ttl", ttl, "INVALID_TTL") };
+  if (ttl === undefined) {
+    return {};
+  }
+  if (!Number.isFinite(ttl) || ttl < 0 || ttl > U32_MAX) {
+    throw invalid("INVALID_TTL", `ttl is ${ttl}; it must be a number of seconds above 0 and at most ${U32_MAX}`);
+  }
+  return { ttl: Math.ceil(ttl) };
 }
 
 /**

@@ -77,12 +77,12 @@ export interface DeleteOptions extends WriteOptions {
 }
 
 export interface PutOptions extends DeleteOptions {
-  /** Seconds until the key expires, at least 1. If absent, the key does not expire. */
+  /** Seconds until the key expires, rounded up. If absent, the key does not expire. */
   ttl?: number | undefined;
 }
 
 export interface BatchPutOptions extends WriteOptions {
-  /** Seconds until the keys expire, at least 1. If absent, the keys do not expire. */
+  /** Seconds until the keys expire, rounded up. If absent, the keys do not expire. */
   ttl?: number | undefined;
   /**
    * Make the batch atomic per shard only, which is faster for bulk loading. After a failure, some shards may have

@@ -2,6 +2,8 @@
 
 import { Code, ConnectError } from "@connectrpc/connect";
 
+const deadlineExceeded = (): ConnectError => new ConnectError("timed out waiting for the server", Code.DeadlineExceeded);
+
 export class Stream<T> {
   readonly #stop = new AbortController();
   readonly #signal: AbortSignal | undefined;
@@ -17,9 +19,9 @@ export class Stream<T> {
     }
   }
 
-  /** Returns the next item, or throws if none arrives within `waitMs`. */
-  async next(waitMs: number): Promise<IteratorResult<T>> {
-    const late = (): void => this.#stop.abort(new ConnectError("timed out waiting for the server", Code.DeadlineExceeded));
+  /** Returns the next item, or throws the result of `timedOut` if none arrives within `waitMs`. */
+  async next(waitMs: number, timedOut = deadlineExceeded): Promise<IteratorResult<T>> {
+    const late = (): void => this.#stop.abort(timedOut());
     const timer = setTimeout(late, waitMs);
     try {
       return await this.#items.next();

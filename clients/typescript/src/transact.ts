@@ -20,7 +20,7 @@ const WAIT_MAX_MS = 500;
 
 /** Options of a put in a transaction. */
 export interface ExpiryOptions {
-  /** Seconds until the key expires, at least 1. If absent, the key does not expire. */
+  /** Seconds until the key expires, rounded up. If absent, the key does not expire. */
   ttl?: number | undefined;
 }
 

@@ -70,8 +70,10 @@ export interface Notice extends Told {
 /** An event from a watch. */
 export type Change = PutChange | GoneChange | Notice;
 
-/** A stream that sends nothing for this long is considered broken. Nodes send a token every 30 seconds. */
-const SILENCE_MS = 90_000;
+/** A stream that sends nothing for this long is considered broken. Nodes send a heartbeat every 4 seconds. */
+const SILENCE_MS = 10_000;
+/** The same limit for release 0.2.0, which has no heartbeats and sends a token every 30 seconds. */
+const SILENCE_MAX_MS = 90_000;
 /**
  * Longer than all retries of a call, so that the retry count limits the start of a watch. A real deadline could expire
  * while a node reads a large initial state.
@@ -109,6 +111,13 @@ export class Watch {
   #stream: Stream<WatchResponse> | undefined;
   /** True until the stream has sent something. */
   #fresh = true;
+  /** True if the stream has sent a heartbeat. */
+  #heartbeats = false;
+  /**
+   * The current silence limit. It doubles after each timeout until a token arrives, so that a large message can still
+   * pass a slow link.
+   */
+  #silenceMs = SILENCE_MS;
   /** The source of the stream. */
   #endpoint: number | string = 0;
   /** Unregisters the callback that ends the stream when the client is closed. */
@@ -128,6 +137,7 @@ export class Watch {
       token: text(token, "the token", "INVALID_TOKEN"),
       state: state === true,
       keysOnly: keysOnly === true,
+      heartbeats: true,
     });
     this.#begin = new Attempts(calls, false, signal, calls.clock.now() + BEGIN_MS);
   }
@@ -138,7 +148,7 @@ export class Watch {
       this.check();
       const stream = (this.#stream ??= this.#open(this.#begin?.next() ?? this.#calls.current()));
       try {
-        const { done, value } = await stream.next(SILENCE_MS);
+        const { done, value } = await stream.next(this.#silenceMs, () => this.#timedOut());
         if (!done) {
           return this.#received(value);
         }
@@ -155,15 +165,32 @@ export class Watch {
     this.#calls.check(this.#signal);
   }
 
+  /** Records that the stream was silent for too long, and returns a retryable error. */
+  #timedOut(): ConnectError {
+    const error = new ConnectError(`the node has sent nothing for ${this.#silenceMs} ms`, Code.Unavailable);
+    this.#silenceMs = Math.min(2 * this.#silenceMs, SILENCE_MAX_MS);
+    return error;
+  }
+
   #open({ endpoint, stub }: Place): Stream<WatchResponse> {
     this.#endpoint = endpoint;
     this.#fresh = true;
+    this.#heartbeats = false;
     const stream = new Stream(this.#signal, (signal) => stub.watch({ ...this.#request }, { signal }));
     this.#forget = this.#calls.onClose(() => void stream.close());
     return stream;
   }
 
   #received({ reset, events, token }: WatchResponse): Change[] {
+    if (token === "" && events.length === 0 && !reset) {
+      this.#heartbeats = true;
+      return [];
+    }
+    if (!this.#heartbeats) {
+      this.#silenceMs = SILENCE_MAX_MS;
+    } else if (token !== "") {
+      this.#silenceMs = SILENCE_MS;
+    }
     const request = this.#request;
     const changes: Change[] = [];
     if (!this.#fresh) {
@@ -229,7 +256,7 @@ export class Watch {
     }
     const { error, retryAfterMs } = failureOf(thrown, false);
     calls.failed(this.#endpoint, error);
-    // A watch has no deadline, so this error came from a proxy or from the idle timeout.
+    // A watch has no deadline, so this error came from a proxy.
     if (!retryable(error) && error.kind !== "deadline-exceeded") {
       throw error;
     }

@@ -3,8 +3,11 @@
 // kvstore.cors.origins=http://127.0.0.1:4173, or the port in KVSTORE_TEST_ORIGIN_PORT.
 
 import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
 import type { Server } from "node:http";
 import { after, before, describe, test } from "node:test";
+import { fileURLToPath } from "node:url";
 
 import { chromium, type Browser, type Page } from "playwright-core";
 
@@ -16,6 +19,7 @@ import { server, suite } from "./suite.js";
 const ENDPOINT = server("KVSTORE_HTTP");
 const PORT = Number(process.env["KVSTORE_TEST_ORIGIN_PORT"] ?? 4173);
 const ORIGIN = `http://127.0.0.1:${PORT}`;
+const WITH_NODE = fileURLToPath(new URL("../../../../scripts/with-node", import.meta.url));
 const FLAGS = [
   "--no-sandbox",
   "--disable-gpu",
@@ -101,6 +105,28 @@ describe("the client in a browser", () => {
         true,
       ]);
     }));
+
+  test("an EventSource reconnects after a transient error", { timeout: 60_000 }, async (t) => {
+    const settings = ["--set", "kvstore.limits.watchers=1", "--set", `kvstore.cors.origins=${ORIGIN}`];
+    const node = spawn(WITH_NODE, [...settings, "sh", "-c", "echo $KVSTORE_HTTP; cat"], { stdio: ["pipe", "pipe", "inherit"] });
+    t.after(() => void node.stdin.end());
+    const [line] = (await once(node.stdout, "data")) as [Buffer];
+    await onPage(async (page) => {
+      const outcome = await page.evaluate(async (url) => {
+        const next = (source: EventSource, type: string) => new Promise((resolve) => source.addEventListener(type, resolve));
+        const first = new EventSource(`${url}?keys=a`);
+        await next(first, "message");
+        // The node is overloaded until the first watch ends.
+        const second = new EventSource(`${url}?keys=b`);
+        await next(second, "error");
+        if (second.readyState === EventSource.CLOSED) return "closed";
+        first.close();
+        await next(second, "message");
+        return "reconnected";
+      }, `${line.toString().trim()}/api/v1/watch`);
+      assert.equal(outcome, "reconnected");
+    });
+  });
 
   test("errors keep reason, metadata and kind across origins", () =>
     onPage(async (page) => {

@@ -9,6 +9,7 @@ import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 
 import { Client } from "../src/node.js";
+import { deadUrl } from "./fake.js";
 import { server } from "./suite.js";
 
 const PATIENCE_MS = 60_000;
@@ -113,6 +114,14 @@ describe("a killed winner", { concurrency: true }, () => {
       }
     });
   }
+});
+
+test("the election survives an unavailable cluster", async (t) => {
+  const env = { ...process.env, KVSTORE_ENDPOINTS: await deadUrl() };
+  const child = spawn(process.execPath, [fileURLToPath(example("election")), "n1", "1"], { env, timeout: PATIENCE_MS });
+  t.after(() => void child.kill("SIGKILL"));
+  const lines = createInterface(child.stdout)[Symbol.asyncIterator]();
+  for (let round = 0; round < 2; round++) assert.match((await lines.next()).value ?? "", /^n1 will retry/);
 });
 
 test("the cache after a reset keeps its entries until complete", async () => {

@@ -134,7 +134,7 @@ test("txn that cannot be sent is refused", async () => {
     [{ put: "a", get: "a", value: 1 }, "INVALID_REQUEST"],
     [{}, "INVALID_REQUEST"],
     [{ put: "a", value: NaN }, "INVALID_JSON"],
-    [{ put: "a", value: 1, ttl: 1.5 }, "INVALID_TTL"],
+    [{ put: "a", value: 1, ttl: -0.5 }, "INVALID_TTL"],
     [{ get: "\ud800" }, "INVALID_KEY"],
     [{ add: "a", by: 0.5 }, "INVALID_VALUE"],
     [{ add: "a", by: 2n ** 63n }, "INVALID_VALUE"],

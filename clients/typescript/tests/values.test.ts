@@ -78,7 +78,7 @@ test("put encodes values as JSON, putText sends text as it is, putRaw bytes", as
     },
   });
   using client = new Client({ endpoints: server.url });
-  await client.put("a", { b: [1, null, "é"] }, { ttl: 60, ifVersion: 0n });
+  await client.put("a", { b: [1, null, "é"] }, { ttl: 59.1, ifVersion: 0n });
   await client.put("a", "text");
   await client.put("a", null);
   await client.putText("a", " [1.0] ");
@@ -124,7 +124,7 @@ test("what protobuf cannot carry is refused before anything is sent", async () =
     ["INVALID_JSON", () => client.putText("a", '"\ud83d"')],
     ["INVALID_JSON", () => client.batchPutText({ a: 1 as unknown as string })],
     ["INVALID_VALUE", () => client.putRaw("a", "text" as unknown as Uint8Array)],
-    ["INVALID_TTL", () => client.put("a", 1, { ttl: 1.5 })],
+    ["INVALID_TTL", () => client.put("a", 1, { ttl: NaN })],
     ["INVALID_TTL", () => client.put("a", 1, { ttl: -1 })],
     ["INVALID_TTL", () => client.batchPut({ a: 1 }, { ttl: 2 ** 32 })],
     ["INVALID_VERSION", () => client.put("a", 1, { ifVersion: -1n })],

@@ -179,7 +179,7 @@ test("a watch sends what its options say", async () => {
   using client = new TestClient({ endpoints: server.url }, new TestClock());
   const sent = { keys: ["k"], prefixes: ["p/", "q/"], token: "t", state: true, keysOnly: true };
   await read(client, { ...sent, start: "a", end: "b" });
-  assert.deepEqual({ ...asked[0] }, { $typeName: "kvstore.v1.WatchRequest", ...sent, startKey: "a", endKey: "b" });
+  assert.deepEqual({ ...asked[0] }, { $typeName: "kvstore.v1.WatchRequest", ...sent, startKey: "a", endKey: "b", heartbeats: true });
   for (const wrong of [{ keys: ["\ud800"] }, { prefixes: ["\ud800"] }, { token: "\ud800" }]) {
     assert.equal((await read(client, wrong)).error.kind, "invalid-argument");
   }
@@ -247,18 +247,23 @@ for (const [name, end] of [
   });
 }
 
-test("a silent watch is opened again", async (t) => {
-  const { setTimeout: set } = globalThis;
-  // The 90-second idle timeout is shortened to 50 ms here.
-  t.mock.method(globalThis, "setTimeout", (callback: () => void, ms: number) => set(callback, ms === 90_000 ? 50 : ms));
-  await using first = await fake({
-    async *watch(_request, { signal }) {
-      yield message("a=1", "t1");
-      await new Promise((resolve) => signal.addEventListener("abort", resolve));
-    },
+for (const [name, limitMs, messages] of [
+  ["from the start", 10_000, []],
+  ["after heartbeats", 10_000, [message(""), message("", "t1")]],
+  ["and has no heartbeats", 90_000, [message("", "t1")]],
+] as const) {
+  test(`a watch leaves a node that is silent ${name}`, { timeout: 30_000 }, async (t) => {
+    const { setTimeout: set } = globalThis;
+    const timers = t.mock.method(globalThis, "setTimeout", (callback: () => void, ms: number) => set(callback, ms === limitMs ? 200 : ms));
+    await using first = await fake({
+      async *watch(_request, { signal }) {
+        yield* messages;
+        await new Promise((resolve) => signal.addEventListener("abort", resolve));
+      },
+    });
+    await using second = await fake(streams(REFUSED).handlers);
+    using client = new TestClient({ endpoints: [first.url, second.url] }, new TestClock());
+    assert.equal((await read(client)).error.reason, "NOT_ALLOWED");
+    assert.ok(timers.mock.calls.some((call) => call.arguments[1] === limitMs));
   });
-  const { handlers } = streams(REFUSED);
-  await using second = await fake(handlers);
-  using client = new TestClient({ endpoints: [first.url, second.url] }, new TestClock());
-  assert.equal((await read(client)).told, "a=1");
-});
+}

@@ -5,6 +5,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"os"
@@ -43,21 +44,29 @@ func resign(ctx context.Context, client *kvstore.Client, me string) error {
 	return err
 }
 
-// stand campaigns until the process ends or a call fails.
+// stand campaigns until the process ends or a call fails permanently.
 func stand(ctx context.Context, client *kvstore.Client, me string, ttl time.Duration) error {
 	for ; ; time.Sleep(ttl / 3) {
 		// Measure from before the call, because the response may be delayed. Allow 10% for clock drift.
 		until := time.Now().Add(ttl - ttl/10)
 		leads, err := campaign(ctx, client, me, ttl)
-		if err != nil {
+		switch {
+		case isTransient(err):
+			// For example, the quorum is lost. A leader must stop working when its last term ends.
+			fmt.Printf("%s will retry: %v\n", me, err)
+		case err != nil:
 			return err
-		}
-		if leads == me {
+		case leads == me:
 			fmt.Printf("%s leads from %d until %d\n", me, time.Now().UnixMilli(), until.UnixMilli())
-		} else {
+		default:
 			fmt.Printf("%s follows %s\n", me, leads)
 		}
 	}
+}
+
+func isTransient(err error) bool {
+	return errors.Is(err, kvstore.ErrUnavailable) || errors.Is(err, kvstore.ErrOverloaded) ||
+		errors.Is(err, kvstore.ErrOutcomeUnknown) || errors.Is(err, context.DeadlineExceeded)
 }
 
 func main() {

@@ -15,6 +15,7 @@ import grpc.aio
 from kvstore import _arguments as arguments
 from kvstore import _operations as operations
 from kvstore._aio_session import AsyncSession
+from kvstore._arguments import Ttl
 from kvstore._channels import LOOP_INTERCEPTORS, LoopConnector, certificates
 from kvstore._fork import FORKS
 from kvstore._operations import Consistency, Entry, Operation, Stats, Walk
@@ -93,7 +94,7 @@ class AsyncClient:
         await self.close()
 
     async def close(self) -> None:
-        """Closes all connections. Calls in flight fail."""
+        """Closes all connections. Calls in flight fail, and watches end without an error."""
         for channel in self._endpoints.close() + self._streams.close():
             await channel.close()
             FORKS.left(channel)
@@ -103,15 +104,15 @@ class AsyncClient:
         key: str,
         value: object,
         *,
-        ttl: int | None = None,
+        ttl: Ttl | None = None,
         if_version: int | None = None,
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Stores any JSON-serializable value and returns the key's new version.
 
-        ttl: seconds until the key expires, at least 1. Without it, the key does not expire, and any previous TTL is
-        removed.
+        ttl: seconds until the key expires, or a `timedelta`, rounded up to whole seconds. Without it, the key does not
+        expire, and any previous TTL is removed.
         if_version: write only if the key has this version; 0 means only if the key does not exist. Otherwise raises
         `VersionMismatch`.
         request_id: an idempotency key. Retries with the same id are applied only once. Reusing the id of a different
@@ -126,7 +127,7 @@ class AsyncClient:
         key: str,
         text: str,
         *,
-        ttl: int | None = None,
+        ttl: Ttl | None = None,
         if_version: int | None = None,
         request_id: str | None = None,
         timeout: float | None = None,
@@ -140,7 +141,7 @@ class AsyncClient:
         key: str,
         raw: bytes,
         *,
-        ttl: int | None = None,
+        ttl: Ttl | None = None,
         if_version: int | None = None,
         request_id: str | None = None,
         timeout: float | None = None,
@@ -188,7 +189,7 @@ class AsyncClient:
         self,
         values: Mapping[str, object],
         *,
-        ttl: int | None = None,
+        ttl: Ttl | None = None,
         request_id: str | None = None,
         per_shard: bool = False,
         timeout: float | None = None,
@@ -205,7 +206,7 @@ class AsyncClient:
         self,
         texts: Mapping[str, str],
         *,
-        ttl: int | None = None,
+        ttl: Ttl | None = None,
         request_id: str | None = None,
         per_shard: bool = False,
         timeout: float | None = None,
@@ -394,14 +395,21 @@ class AsyncClient:
         return self._watch(Watching(keys, prefix, start, end, token, state, keys_only, progress))
 
     async def _watch(self, watching: Watching) -> AsyncGenerator[Change, None]:
+        self._endpoints.check()
         watching.begins(len(self._endpoints))
         while True:
-            number, slot = self._stream_slot()
+            try:
+                number, slot = self._stream_slot()
+            except RuntimeError:
+                if self._endpoints.closed:
+                    return
+                raise
             call = slot.stub.Watch(watching.request(), metadata=self._endpoints.headers)
             answers = aiter(call)
-            with LoopWatchdog(SILENCE_SECONDS, call.cancel, first=SILENCE_SECONDS) as watchdog:
+            with LoopWatchdog(SILENCE_SECONDS, call.cancel, first=watching.silence) as watchdog:
                 try:
                     while True:
+                        cancels = _cancels()
                         # Guard only the wait: an exception thrown in at the `yield` belongs to the consumer.
                         try:
                             answer = await anext(answers, None)
@@ -409,10 +417,12 @@ class AsyncClient:
                             error = from_rpc(failure, write=False)
                             break
                         except asyncio.CancelledError:
-                            if not (watchdog.barked or self._endpoints.closed):
+                            # gRPC reports a cancelled call in the same way as a cancelled task.
+                            if _cancels() > cancels or not (watchdog.barked or self._endpoints.closed):
                                 raise
-                            closed = from_transport("the client was closed", write=False)
-                            error = watchdog.error() if watchdog.barked else closed
+                            if self._endpoints.closed:
+                                return
+                            error = watching.timed_out()
                             break
                         if answer is None:
                             error = from_transport("the node has ended the watch", write=False)
@@ -424,13 +434,13 @@ class AsyncClient:
                                 await asyncio.sleep(0)
                                 turn = Turn()
                             yield change
-                        watchdog.waiting(SILENCE_SECONDS)
+                        watchdog.waiting(watching.silence)
                 finally:
                     call.cancel()
                     slot.release()
             self._endpoints.failed(number, error)
             if self._endpoints.closed:
-                raise error
+                return
             await asyncio.sleep(watching.wait_after(error, number))
 
     async def stats(self, *, timeout: float | None = None) -> Stats:

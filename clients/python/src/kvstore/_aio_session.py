@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import grpc
 
 from kvstore import _operations as operations
+from kvstore._arguments import Ttl
 from kvstore._endpoints import Headers
 from kvstore._operations import Consistency, Entry, Operation
 from kvstore._session import broken, refusal, request, result
@@ -75,7 +76,7 @@ class AsyncSession:
         key: str,
         value: object,
         *,
-        ttl: int | None = None,
+        ttl: Ttl | None = None,
         if_version: int | None = None,
         request_id: str | None = None,
     ) -> int:
@@ -87,7 +88,7 @@ class AsyncSession:
         key: str,
         text: str,
         *,
-        ttl: int | None = None,
+        ttl: Ttl | None = None,
         if_version: int | None = None,
         request_id: str | None = None,
     ) -> int:
@@ -99,7 +100,7 @@ class AsyncSession:
         key: str,
         raw: bytes,
         *,
-        ttl: int | None = None,
+        ttl: Ttl | None = None,
         if_version: int | None = None,
         request_id: str | None = None,
     ) -> int:
@@ -118,7 +119,7 @@ class AsyncSession:
         self,
         values: Mapping[str, object],
         *,
-        ttl: int | None = None,
+        ttl: Ttl | None = None,
         request_id: str | None = None,
         per_shard: bool = False,
     ) -> int:
@@ -129,7 +130,7 @@ class AsyncSession:
         self,
         texts: Mapping[str, str],
         *,
-        ttl: int | None = None,
+        ttl: Ttl | None = None,
         request_id: str | None = None,
         per_shard: bool = False,
     ) -> int:

@@ -6,10 +6,14 @@ import json
 import math
 import operator
 from collections.abc import Iterable
+from datetime import timedelta
 from numbers import Real
 from typing import Any, TypeVar
 
 M = TypeVar("M")
+
+#: A time to live: seconds, or a `timedelta`. It is rounded up to whole seconds.
+Ttl = float | timedelta
 
 U32_MAX, U64_MAX = 2**32 - 1, 2**64 - 1
 
@@ -46,6 +50,20 @@ def raw_bytes(name: str, value: object) -> bytes:
 def whole(name: str, value: object, largest: int = U32_MAX) -> int | None:
     """Validates and returns `None` or an integer from 0 to `largest`."""
     return None if value is None else number(name, value, 0, largest)
+
+
+def ttl(value: object) -> int | None:
+    """Validates a time to live, and rounds it up to whole seconds so that the key never expires early."""
+    if isinstance(value, timedelta):
+        value = value.total_seconds()
+    if isinstance(value, float):
+        if not 0 <= value <= U32_MAX:
+            raise ValueError(f"ttl is {value} seconds; it must be above 0 and at most {U32_MAX}")
+        return math.ceil(value)
+    try:
+        return whole("ttl", value)
+    except TypeError:
+        raise wrong_type("ttl", "a number of seconds or a timedelta", value) from None
 
 
 def number(name: str, value: object, smallest: int, largest: int) -> int:

@@ -12,6 +12,7 @@ import grpc
 
 from kvstore import _arguments as arguments
 from kvstore import _operations as operations
+from kvstore._arguments import Ttl
 from kvstore._channels import THREAD_INTERCEPTORS, ThreadConnector, certificates
 from kvstore._fork import FORKS
 from kvstore._operations import Consistency, Entry, Operation, Stats, Walk
@@ -93,7 +94,7 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Closes all connections. Calls in flight fail."""
+        """Closes all connections. Calls in flight fail, and watches end without an error."""
         for channel in self._endpoints.close() + self._streams.close():
             channel.close()
 
@@ -102,15 +103,15 @@ class Client:
         key: str,
         value: object,
         *,
-        ttl: int | None = None,
+        ttl: Ttl | None = None,
         if_version: int | None = None,
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Stores any JSON-serializable value and returns the key's new version.
 
-        ttl: seconds until the key expires, at least 1. Without it, the key does not expire, and any previous TTL is
-        removed.
+        ttl: seconds until the key expires, or a `timedelta`, rounded up to whole seconds. Without it, the key does not
+        expire, and any previous TTL is removed.
         if_version: write only if the key has this version; 0 means only if the key does not exist. Otherwise raises
         `VersionMismatch`.
         request_id: an idempotency key. Retries with the same id are applied only once. Reusing the id of a different
@@ -125,7 +126,7 @@ class Client:
         key: str,
         text: str,
         *,
-        ttl: int | None = None,
+        ttl: Ttl | None = None,
         if_version: int | None = None,
         request_id: str | None = None,
         timeout: float | None = None,
@@ -139,7 +140,7 @@ class Client:
         key: str,
         raw: bytes,
         *,
-        ttl: int | None = None,
+        ttl: Ttl | None = None,
         if_version: int | None = None,
         request_id: str | None = None,
         timeout: float | None = None,
@@ -185,7 +186,7 @@ class Client:
         self,
         values: Mapping[str, object],
         *,
-        ttl: int | None = None,
+        ttl: Ttl | None = None,
         request_id: str | None = None,
         per_shard: bool = False,
         timeout: float | None = None,
@@ -200,7 +201,7 @@ class Client:
         self,
         texts: Mapping[str, str],
         *,
-        ttl: int | None = None,
+        ttl: Ttl | None = None,
         request_id: str | None = None,
         per_shard: bool = False,
         timeout: float | None = None,
@@ -383,18 +384,24 @@ class Client:
         return self._watch(Watching(keys, prefix, start, end, token, state, keys_only, progress))
 
     def _watch(self, watching: Watching) -> Generator[Change, None, None]:
+        self._endpoints.check()
         watching.begins(len(self._endpoints))
         while True:
             with FORKS:
                 forks = FORKS.count
-                number, slot = self._stream_slot()
-                call = slot.stub.Watch(watching.request(), metadata=self._endpoints.headers)
+                try:
+                    number, slot = self._stream_slot()
+                    call = slot.stub.Watch(watching.request(), metadata=self._endpoints.headers)
+                except (RuntimeError, ValueError):
+                    if self._endpoints.closed:
+                        return
+                    raise
                 answers = iter(call)
                 # As in a scan, interceptors may return a plain generator.
                 cancel = getattr(call, "cancel", None)
                 if cancel is not None:
                     FORKS.ends(call)
-            with ThreadWatchdog(SILENCE_SECONDS, cancel or time.monotonic, first=SILENCE_SECONDS) as watchdog:
+            with ThreadWatchdog(SILENCE_SECONDS, cancel or time.monotonic, first=watching.silence) as watchdog:
                 try:
                     while True:
                         with FORKS:
@@ -406,9 +413,9 @@ class Client:
                             break
                         watchdog.resting()
                         yield from watching.received(answer)
-                        watchdog.waiting(SILENCE_SECONDS)
+                        watchdog.waiting(watching.silence)
                 except grpc.RpcError as failure:
-                    error = watchdog.error() if watchdog.barked else from_rpc(failure, write=False)
+                    error = watching.timed_out() if watchdog.barked else from_rpc(failure, write=False)
                 finally:
                     (cancel or cast(Any, call).close)()
                     slot.release()
@@ -416,7 +423,7 @@ class Client:
                 continue  # A fork has ended the stream.
             self._endpoints.failed(number, error)
             if self._endpoints.closed:
-                raise error
+                return
             time.sleep(watching.wait_after(error, number))
 
     def stats(self, *, timeout: float | None = None) -> Stats:

@@ -14,6 +14,7 @@ from typing import Any, Generic, Literal, TypeVar
 from google.protobuf.message import Message
 
 from kvstore import _arguments as arguments
+from kvstore._arguments import Ttl
 from kvstore.v1 import kv_pb2
 
 T = TypeVar("T")
@@ -102,32 +103,32 @@ class Operation(Generic[T]):
 
 
 def put(
-    key: str, value: object, *, ttl: int | None = None, if_version: int | None = None, request_id: str | None = None
+    key: str, value: object, *, ttl: Ttl | None = None, if_version: int | None = None, request_id: str | None = None
 ) -> Operation[int]:
     """Stores one value as JSON. The result is the new version."""
     return _put(key, {"value": arguments.json_text("value", value)}, ttl, if_version, request_id)
 
 
 def put_text(
-    key: str, text: str, *, ttl: int | None = None, if_version: int | None = None, request_id: str | None = None
+    key: str, text: str, *, ttl: Ttl | None = None, if_version: int | None = None, request_id: str | None = None
 ) -> Operation[int]:
     """Stores already encoded JSON text. The result is the new version."""
     return _put(key, {"value": arguments.text("text", text)}, ttl, if_version, request_id)
 
 
 def put_raw(
-    key: str, raw: bytes, *, ttl: int | None = None, if_version: int | None = None, request_id: str | None = None
+    key: str, raw: bytes, *, ttl: Ttl | None = None, if_version: int | None = None, request_id: str | None = None
 ) -> Operation[int]:
     """Stores bytes. The result is the new version."""
     return _put(key, {"raw": arguments.raw_bytes("raw", raw)}, ttl, if_version, request_id)
 
 
 def _put(
-    key: str, content: dict[str, Any], ttl: int | None, if_version: int | None, request_id: str | None
+    key: str, content: dict[str, Any], ttl: Ttl | None, if_version: int | None, request_id: str | None
 ) -> Operation[int]:
     request = kv_pb2.PutRequest(
         key=arguments.text("key", key),
-        ttl=arguments.whole("ttl", ttl),
+        ttl=arguments.ttl(ttl),
         if_version=arguments.whole("if_version", if_version, arguments.U64_MAX),
         request_id=new_request_id(request_id),
         **content,
@@ -168,7 +169,7 @@ def delete_range(
 
 
 def batch_put(
-    values: Mapping[str, object], *, ttl: int | None = None, request_id: str | None = None, per_shard: bool = False
+    values: Mapping[str, object], *, ttl: Ttl | None = None, request_id: str | None = None, per_shard: bool = False
 ) -> Operation[int]:
     """Stores multiple values as JSON. The result is the number stored."""
     items = arguments.mapping("values", values)
@@ -177,7 +178,7 @@ def batch_put(
 
 
 def batch_put_text(
-    texts: Mapping[str, str], *, ttl: int | None = None, request_id: str | None = None, per_shard: bool = False
+    texts: Mapping[str, str], *, ttl: Ttl | None = None, request_id: str | None = None, per_shard: bool = False
 ) -> Operation[int]:
     """Stores multiple JSON texts. The result is the number stored."""
     items = arguments.mapping("texts", texts)
@@ -185,10 +186,10 @@ def batch_put_text(
     return _batch_put(checked, ttl, request_id, per_shard)
 
 
-def _batch_put(entries: dict[str, str], ttl: int | None, request_id: str | None, per_shard: bool) -> Operation[int]:
+def _batch_put(entries: dict[str, str], ttl: Ttl | None, request_id: str | None, per_shard: bool) -> Operation[int]:
     request = kv_pb2.BatchPutRequest(
         entries=entries,
-        ttl=arguments.whole("ttl", ttl),
+        ttl=arguments.ttl(ttl),
         request_id=new_request_id(request_id),
         per_shard=arguments.flag("per_shard", per_shard),
     )

@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 import grpc
 
 from kvstore import _operations as operations
+from kvstore._arguments import Ttl
 from kvstore._endpoints import Headers
 from kvstore._fork import FORKS
 from kvstore._operations import Consistency, Entry, Operation
@@ -91,7 +92,7 @@ class Session:
         key: str,
         value: object,
         *,
-        ttl: int | None = None,
+        ttl: Ttl | None = None,
         if_version: int | None = None,
         request_id: str | None = None,
     ) -> Future[int]:
@@ -103,7 +104,7 @@ class Session:
         key: str,
         text: str,
         *,
-        ttl: int | None = None,
+        ttl: Ttl | None = None,
         if_version: int | None = None,
         request_id: str | None = None,
     ) -> Future[int]:
@@ -115,7 +116,7 @@ class Session:
         key: str,
         raw: bytes,
         *,
-        ttl: int | None = None,
+        ttl: Ttl | None = None,
         if_version: int | None = None,
         request_id: str | None = None,
     ) -> Future[int]:
@@ -134,7 +135,7 @@ class Session:
         self,
         values: Mapping[str, object],
         *,
-        ttl: int | None = None,
+        ttl: Ttl | None = None,
         request_id: str | None = None,
         per_shard: bool = False,
     ) -> Future[int]:
@@ -145,7 +146,7 @@ class Session:
         self,
         texts: Mapping[str, str],
         *,
-        ttl: int | None = None,
+        ttl: Ttl | None = None,
         request_id: str | None = None,
         per_shard: bool = False,
     ) -> Future[int]:

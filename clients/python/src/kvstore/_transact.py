@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 
 from kvstore import _arguments as arguments
 from kvstore import _txn as txn
+from kvstore._arguments import Ttl
 from kvstore._operations import Entry, Operation
 from kvstore._txn import TxnResult
 from kvstore.errors import DeadlineExceeded, KvError, VersionMismatch
@@ -30,15 +31,15 @@ class Writes:
         #: The last read that failed. The function may have caught the error and treated the key as missing.
         self.failure: KvError | None = None
 
-    def put(self, key: str, value: object, *, ttl: int | None = None) -> None:
+    def put(self, key: str, value: object, *, ttl: Ttl | None = None) -> None:
         """Stores any JSON-serializable value on commit."""
         self._writes[key] = txn.put(key, value, ttl=ttl)
 
-    def put_text(self, key: str, text: str, *, ttl: int | None = None) -> None:
+    def put_text(self, key: str, text: str, *, ttl: Ttl | None = None) -> None:
         """Stores already encoded JSON text, byte for byte, on commit."""
         self._writes[key] = txn.put_text(key, text, ttl=ttl)
 
-    def put_raw(self, key: str, raw: bytes, *, ttl: int | None = None) -> None:
+    def put_raw(self, key: str, raw: bytes, *, ttl: Ttl | None = None) -> None:
         """Stores arbitrary bytes on commit."""
         self._writes[key] = txn.put_raw(key, raw, ttl=ttl)
 

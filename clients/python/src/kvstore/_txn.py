@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from kvstore import _arguments as arguments
+from kvstore._arguments import Ttl
 from kvstore._operations import Entry, Operation, entry, new_request_id
 from kvstore.v1 import kv_pb2
 
@@ -70,23 +71,23 @@ def has_raw(key: str, raw: bytes) -> kv_pb2.Condition:
     return kv_pb2.Condition(key=arguments.text("key", key), raw=arguments.raw_bytes("raw", raw))
 
 
-def put(key: str, value: object, *, ttl: int | None = None) -> kv_pb2.Operation:
+def put(key: str, value: object, *, ttl: Ttl | None = None) -> kv_pb2.Operation:
     """Stores any JSON-serializable value, like `Client.put`."""
     return _put(kv_pb2.PutOperation(key=arguments.text("key", key), value=arguments.json_text("value", value)), ttl)
 
 
-def put_text(key: str, text: str, *, ttl: int | None = None) -> kv_pb2.Operation:
+def put_text(key: str, text: str, *, ttl: Ttl | None = None) -> kv_pb2.Operation:
     """Stores already encoded JSON text byte for byte."""
     return _put(kv_pb2.PutOperation(key=arguments.text("key", key), value=arguments.text("text", text)), ttl)
 
 
-def put_raw(key: str, raw: bytes, *, ttl: int | None = None) -> kv_pb2.Operation:
+def put_raw(key: str, raw: bytes, *, ttl: Ttl | None = None) -> kv_pb2.Operation:
     """Stores any bytes."""
     return _put(kv_pb2.PutOperation(key=arguments.text("key", key), raw=arguments.raw_bytes("raw", raw)), ttl)
 
 
-def _put(made: kv_pb2.PutOperation, ttl: int | None) -> kv_pb2.Operation:
-    seconds = arguments.whole("ttl", ttl)
+def _put(made: kv_pb2.PutOperation, ttl: Ttl | None) -> kv_pb2.Operation:
+    seconds = arguments.ttl(ttl)
     if seconds is not None:
         made.ttl = seconds
     return kv_pb2.Operation(put=made)

@@ -14,11 +14,13 @@ from typing import Any, Literal
 from kvstore import _arguments as arguments
 from kvstore import _retry as retry
 from kvstore._operations import Entry, entry
-from kvstore.errors import DeadlineExceeded, KvError
+from kvstore.errors import DeadlineExceeded, KvError, from_transport
 from kvstore.v1 import kv_pb2
 
-#: A stream that sends nothing for this long is considered broken. Nodes send a token every 30 seconds.
-SILENCE_SECONDS = 90.0
+#: A stream that sends nothing for this long is considered broken. Nodes send a heartbeat every 4 seconds.
+SILENCE_SECONDS = 10.0
+#: The same limit for release 0.2.0, which has no heartbeats and sends a token every 30 seconds.
+SILENCE_MAX_SECONDS = 90.0
 #: More than the retries of a call take.
 BEGIN_SECONDS = 1_000.0
 #: The number of doublings after which the backoff stops growing.
@@ -98,6 +100,11 @@ class Watching:
         self._retries = 0
         #: True until a stream has sent something.
         self._fresh = True
+        #: True if the current stream has sent a heartbeat.
+        self._heartbeats = False
+        #: The current silence limit. It doubles after each timeout until a token arrives, so that a large message can
+        #: still pass a slow link.
+        self.silence = SILENCE_SECONDS
 
     def begins(self, endpoints: int) -> None:
         """Limits the watch to the retries of a normal call until one of its `endpoints` responds."""
@@ -106,11 +113,18 @@ class Watching:
 
     def request(self) -> kv_pb2.WatchRequest:
         """Returns the request of the next stream."""
-        self._fresh = True
-        return kv_pb2.WatchRequest(**self._filter, token=self._token, state=self._state)
+        self._fresh, self._heartbeats = True, False
+        return kv_pb2.WatchRequest(**self._filter, token=self._token, state=self._state, heartbeats=True)
 
     def received(self, message: kv_pb2.WatchResponse) -> Iterator[Change]:
         """Returns the changes in `message` that have not been delivered yet."""
+        if not (message.token or message.events or message.reset):
+            self._heartbeats = True
+            return
+        if not self._heartbeats:
+            self.silence = SILENCE_MAX_SECONDS
+        elif message.token:
+            self.silence = SILENCE_SECONDS
         fresh, self._fresh = self._fresh, False
         self._begin = None
         if not fresh:
@@ -135,6 +149,12 @@ class Watching:
             if self._progress:
                 yield Change("progress", self._token)
 
+    def timed_out(self) -> KvError:
+        """Records that the stream was silent for too long, and returns a retryable error."""
+        error = from_transport(f"the node has sent nothing for {self.silence:g} seconds", write=False)
+        self.silence = min(2 * self.silence, SILENCE_MAX_SECONDS)
+        return error
+
     def wait_after(self, error: KvError, asked: int) -> float:
         """Returns the seconds to wait before reconnecting, after the node `asked` returned `error`.
 
@@ -143,7 +163,7 @@ class Watching:
         """
         if self._begin is not None:
             return self._begin.wait_after(error, asked)
-        # A watch has no deadline, so this error came from a proxy or from the idle timeout.
+        # A watch has no deadline, so this error came from a proxy.
         if not retry.may_be_retried(error) and not isinstance(error, DeadlineExceeded):
             raise error
         window = min(retry.WAIT_MAX_SECONDS, retry.WAIT_FIRST_SECONDS * (1 << self._retries))
