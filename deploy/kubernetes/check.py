@@ -8,12 +8,15 @@ the pods as processes, with the settings, environment and probes that the manife
 PROGRAM is target/release/kvstore by default.
 """
 
+import contextlib
+import functools
 import os
 import pathlib
 import re
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
 
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
@@ -55,14 +58,16 @@ def backups_have_room(built: str) -> None:
         sys.exit(f"statefulset.yaml: backups need {wanted} at {path}")
 
 
+def run_script(environment: dict[str, str], script: str) -> str:
+    command = ["timeout", "120", "bash", "-euc", script]
+    result = subprocess.run(command, env=environment, cwd=environment["POD_STATE"], text=True, capture_output=True, check=False)
+    assert result.returncode == 0, f"{script}\n{result.stdout}{result.stderr}"
+    return result.stdout
+
+
 def scaling_up_with_retained_volumes(environment: dict[str, str]) -> None:
     """Tests each row of the page's table of scale-ups. Starts where the page ends: kvstore-3 and its volume are gone."""
-
-    def succeeds(script: str) -> None:
-        command = ["timeout", "120", "bash", "-euc", script]
-        result = subprocess.run(command, env=environment, text=True, capture_output=True, check=False)
-        assert result.returncode == 0, f"{script}\n{result.stdout}{result.stderr}"
-
+    succeeds = functools.partial(run_script, environment)
     page = PAGE.read_text()
     scale_down = "kubectl scale statefulset/kvstore --replicas=3"
     scale_up = "kubectl scale statefulset/kvstore --replicas=4"
@@ -78,7 +83,9 @@ def scaling_up_with_retained_volumes(environment: dict[str, str]) -> None:
     succeeds(f"{replace_volume}{serves}")
 
 
-def page_is_true(kubectl: str, program: pathlib.Path) -> None:
+@contextlib.contextmanager
+def local_pods(kubectl: str, program: pathlib.Path) -> Iterator[dict[str, str]]:
+    """Yields an environment in which `kubectl` is pods.py, and stops the pods afterwards."""
     with tempfile.TemporaryDirectory() as directory:
         state = pathlib.Path(directory)
         (state / "bin").mkdir()
@@ -96,11 +103,16 @@ def page_is_true(kubectl: str, program: pathlib.Path) -> None:
             "KVSTORE_HTTP": "http://127.0.0.1:8080",
         }
         try:
-            subprocess.run([ROOT / "scripts/readme", PAGE], env=environment, check=True)
-            scaling_up_with_retained_volumes(environment)
+            yield environment
         finally:
             if (state / "applied.yaml").exists():
                 subprocess.run([state / "bin/kubectl", "stop", "all"], env=environment, check=True)
+
+
+def page_is_true(kubectl: str, program: pathlib.Path) -> None:
+    with local_pods(kubectl, program) as environment:
+        subprocess.run([ROOT / "scripts/readme", PAGE], env=environment, check=True)
+        scaling_up_with_retained_volumes(environment)
 
 
 def main() -> None:

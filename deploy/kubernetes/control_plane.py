@@ -81,7 +81,8 @@ class ControlPlane:
         wait_until("kube-apiserver is ready", self.is_ready)
         self.spawn(
             "kube-controller-manager", "--kubeconfig=kubeconfig", "--secure-port=0", "--leader-elect=false",
-            "--controllers=statefulset,garbagecollector,pvc-protection,serviceaccount",
+            "--controllers=statefulset,garbagecollector,pvc-protection,serviceaccount,horizontalpodautoscaling",
+            "--horizontal-pod-autoscaler-sync-period=500ms",
         )
 
     def spawn(self, name: str, *arguments: str) -> None:

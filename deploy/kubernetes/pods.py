@@ -1,15 +1,17 @@
 #!/usr/bin/env python3
 """Stands in for kubectl and its cluster: runs the pods of these manifests as processes of this machine.
 
-It does what docs/kubernetes.md asks for, and no more: create secret, apply, rollout status, scale,
-exec, logs, delete. A pod has an address of its own, 127.0.1.N, in place of its name, and a directory in
+It does what docs/kubernetes.md and deploy/helm/check.py need: create secret, apply, rollout status, scale,
+exec, logs, wait, delete. A pod has an address of its own, 127.0.1.N, in place of its name, and a directory in
 place of its root. POD_STATE names the directory of all pods, KVSTORE the program in the image.
 """
 
+import json
 import os
 import re
 import shutil
 import signal
+import ssl
 import subprocess
 import sys
 import time
@@ -44,23 +46,29 @@ def address(number: int) -> str:
 
 def by_address(text: str) -> str:
     """Puts addresses in place of the names of pods."""
-    return re.sub(r"kvstore-(\d+)\.kvstore-peers", lambda name: address(int(name[1])), text)
+    return re.sub(r"kvstore-(\d+)\.kvstore-peers(\.[-\w]+\.svc)?", lambda name: address(int(name[1])), text)
 
 
 class Pod:
-    """One pod of the StatefulSet."""
+    """One pod of the StatefulSet or of a Job."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, kind: str = "StatefulSet") -> None:
         self.name = name
         self.number = int(name.rpartition("-")[2])
         self.home = STATE / name
         self.volume = STATE / f"data-{name}"
         #: Exists while the claim is deleted and the pod still uses it.
         self.released = STATE / f"released-{name}"
-        self.spec = manifests()["StatefulSet"]["spec"]["template"]["spec"]
+        if self.is_running():
+            self.spec = json.loads((self.home / "spec").read_text())
+        else:
+            self.spec = manifests()[kind]["spec"]["template"]["spec"]
         self.container = self.spec["containers"][0]
+        self.volumes = {volume["name"]: volume for volume in self.spec["volumes"]}
 
     def directory(self, volume: str) -> Path:
+        if claim := self.volumes.get(volume, {}).get("persistentVolumeClaim"):
+            return STATE / claim["claimName"]
         return self.volume if volume == "data" else self.home / volume
 
     def placed(self, text: str) -> str:
@@ -78,6 +86,8 @@ class Pod:
         """Returns the environment of the image, and over it that of the container."""
         of_image = re.findall(r"^ENV (.+)$", DOCKERFILE.read_text(), re.MULTILINE)[0]
         found = dict(pair.split("=", 1) for pair in of_image.split())
+        for source in self.container.get("envFrom", []):
+            found |= {file.name: file.read_text() for file in (STATE / "secrets" / source["secretRef"]["name"]).iterdir()}
         for entry in self.container["env"]:
             if "value" in entry:
                 value = re.sub(r"\$\((\w+)\)", lambda name: found[name[1]], entry["value"])
@@ -92,17 +102,22 @@ class Pod:
 
     def mount(self) -> None:
         """Lays out what Kubernetes mounts."""
-        settings, secret = self.home / "settings", self.home / "secret"
         for mount in self.container["volumeMounts"]:
             self.directory(mount["name"]).mkdir(parents=True, exist_ok=True)
-        for file, text in manifests()["ConfigMap"]["data"].items():
-            (settings / file).write_text(self.placed(text))
-        wanted = next(volume["secret"] for volume in self.spec["volumes"] if "secret" in volume)
-        for file in (STATE / "secrets" / wanted["secretName"]).iterdir():
-            shutil.copy(file, secret)
+        for name, volume in self.volumes.items():
+            directory = self.directory(name)
+            if "configMap" in volume:
+                for file, text in manifests()["ConfigMap"]["data"].items():
+                    (directory / file).write_text(self.placed(text))
+            for source in volume.get("projected", {}).get("sources", [volume]):
+                if secret := source.get("secret"):
+                    stored = STATE / "secrets" / (secret.get("secretName") or secret["name"])
+                    for item in secret.get("items") or [{"key": key, "path": key} for key in os.listdir(stored)]:
+                        shutil.copy(stored / item["key"], directory / item["path"])
 
     def start(self) -> None:
         self.mount()
+        (self.home / "spec").write_text(json.dumps(self.spec))
         with open(self.home / "log", "w", encoding="utf-8") as log:
             process = subprocess.Popen(
                 [PROGRAM, "serve"], cwd=self.home / "settings", env=self.environment(),
@@ -131,17 +146,21 @@ class Pod:
             time.sleep(0.05)
 
     def probe(self, name: str) -> bool:
-        """Asks as the kubelet does."""
-        path = self.container[name]["httpGet"]["path"]
+        """Sends a probe. Like the kubelet, it does not verify the certificate."""
+        request = self.container[name]["httpGet"]
+        url = f"{request.get('scheme', 'HTTP').lower()}://{address(self.number)}:{HTTP_PORT}{request['path']}"
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         try:
-            with urllib.request.urlopen(f"http://{address(self.number)}:{HTTP_PORT}{path}", timeout=5) as answer:
+            with urllib.request.urlopen(url, timeout=5, context=context) as answer:
                 return answer.status == 200
         except (urllib.error.URLError, OSError):
             return False
 
     def exec(self, command: list[str]) -> None:
         """Runs a command in the pod. There, loopback is the pod."""
-        endpoint = f"http://{address(self.number)}:{GRPC_PORT}"
+        scheme = "https" if "KVSTORE_SECURITY_DIR" in self.environment() else "http"
+        endpoint = f"{scheme}://{address(self.number)}:{GRPC_PORT}"
         environment = {**self.environment(), "KVSTORE_ENDPOINTS": endpoint}
         environment["PATH"] = f"{Path(PROGRAM).parent}:{environment['PATH']}"
         os.chdir(self.home / "settings")
@@ -152,10 +171,11 @@ def pods() -> list[Pod]:
     return [Pod(f"kvstore-{number}") for number in range(replicas())]
 
 
-def apply(directory: str) -> None:
-    assert directory.rstrip("/").endswith("deploy/kubernetes"), directory
-    built = subprocess.run([os.environ["KUBECTL"], "kustomize", HERE], stdout=subprocess.PIPE, check=True, text=True).stdout
+def apply(built: str) -> None:
+    """Creates the objects or replaces them. A running pod keeps its settings until it is deleted."""
     (STATE / "applied.yaml").write_text(built)
+    if (STATE / "replicas").exists():
+        return
     (STATE / "replicas").write_text(str(manifests()["StatefulSet"]["spec"].get("replicas", 1)))
     for found in yaml.safe_load_all(built):
         group = found["apiVersion"].rpartition("/")[0].partition(".")[0]
@@ -192,19 +212,27 @@ def delete(pod: Pod) -> None:
         shutil.rmtree(pod.volume)
         pod.released.unlink()
     print(f'pod "{pod.name}" deleted')
-    pod.start()
+    Pod(pod.name).start()
 
 
 def main(words: list[str]) -> None:
     match words:
-        case ["create", "secret", "generic", name, literal]:
-            key, _, value = literal.removeprefix("--from-literal=").partition("=")
+        case ["create", "secret", "generic", name, *sources]:
             directory = STATE / "secrets" / name
             directory.mkdir(parents=True)
-            (directory / key).write_text(value)
+            for source in sources:
+                flag, key, value = source.split("=", 2)
+                (directory / key).write_bytes(Path(value).read_bytes() if flag == "--from-file" else value.encode())
             print(f"secret/{name} created")
         case ["apply", "-k", directory]:
-            apply(directory)
+            assert directory.rstrip("/").endswith("deploy/kubernetes"), directory
+            apply(subprocess.check_output([os.environ["KUBECTL"], "kustomize", HERE], text=True))
+        case ["apply", "-f", file]:
+            apply(Path(file).read_text())
+        case ["wait", "--for=condition=complete", job] if job == f"job/{manifests()['Job']['metadata']['name']}":
+            pod = Pod("job-0", "Job")
+            pod.mount()
+            os.execve(PROGRAM, [PROGRAM, *map(pod.placed, pod.container["args"])], pod.environment())
         case ["rollout", "status", "statefulset/kvstore"]:
             rollout_status()
         case ["scale", "statefulset/kvstore", replicas_wanted]:
