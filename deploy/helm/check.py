@@ -1,0 +1,235 @@
+#!/usr/bin/env python3
+"""Tests the Helm chart: deploy/helm/check.py [PROGRAM]
+
+Helm 3 and Helm 4 install, upgrade and roll back the chart on the private control plane of
+../kubernetes/control_plane.py. That control plane has no kubelet, so ../kubernetes/pods.py then runs
+the rendered pods as processes. PROGRAM is target/release/kvstore by default.
+"""
+
+import concurrent.futures
+import functools
+import json
+import os
+import re
+import sys
+import tomllib
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+ROOT = Path(__file__).resolve().parents[2]
+sys.path.insert(0, str(ROOT))
+
+from deploy.kubernetes.check import RELEASE, local_pods, run_script, schemas_fit
+from deploy.kubernetes.control_plane import ControlPlane, Namespace, running_control_plane, wait_until
+
+CHART = ROOT / "deploy/helm/kvstore"
+TLS = "--set tls.enabled=true,tls.existingSecret=certificate"
+BACKUP = "--set backup.existingClaim=shared,backup.encryptionKeySecret=backup-key,backup.credentialsSecret=bucket"
+# Arguments of --set, and a part of the error for each.
+INVALID_VALUES = {
+    "replicaCount=5": "replicaCount",
+    "minReplicas=2": "minReplicas",
+    "persistence.size=10GB": "size",
+    "tls.enabled=true": "exactly one of",
+    "tls.existingSecret=a": "TLS is off",
+    "tls.certManager.extraDnsNames[0]=a": "needs tls.certManager.issuerRef",
+    "backup.url=/data/backups": "url",
+    "backup.url=s3://a,backup.existingClaim=b": "only one of",
+    "backup.every=1h": "need a target",
+    "backup.keep.daily=7": "needs backup.every",
+    "config.kvstore.storage.dataDir=/tmp": "the chart manages",
+    "extraEnv[0].name=KVSTORE_SECURITY_DIR": "use the tls values",
+    r"podLabels.app\.kubernetes\.io/name=a": "selects its pods",
+}
+# Values that are copied into an object unchanged, and that no example in the manual sets.
+COPIED_VALUES = (
+    "image.tag", "imagePullSecrets[0].name", "clusterSecret", "extraEnv[0].name", "service.annotations.a",
+    "serviceAccount.annotations.a", "podAnnotations.a", "podLabels.a", "priorityClassName", "nodeSelector.a",
+    "tolerations[0].key",
+)
+
+
+def documented(language: str) -> list[str]:
+    return re.findall(rf"^```{language}\n(.*?)^```$", (ROOT / "docs/helm.md").read_text(), re.MULTILINE | re.DOTALL)
+
+
+def render(plane: ControlPlane, flags: str = "", release: str = "kvstore") -> str:
+    return plane.shell(f"helm4 template {release} '{CHART}' {flags}")
+
+
+def specs(rendered: str) -> dict[str, Any]:
+    """Returns the spec of each object by KIND/NAME."""
+    objects = yaml.safe_load_all(rendered)
+    return {f"{item['kind']}/{item['metadata']['name']}": item["spec"] for item in objects if "spec" in item}
+
+
+def defaults_match_the_manifests(plane: ControlPlane) -> None:
+    version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+    assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == version, "update Chart.yaml"
+    chart_only = r"(?m)^ *(app.kubernetes.io/instance|checksum/config|prometheus.io/scheme|serviceAccountName): .*|type: ClusterIP"
+    rendered = render(plane, "--namespace store").replace(".store.svc", "").replace(f"kvstore:{version}", "kvstore")
+    chart = specs(re.sub(chart_only, "", rendered))
+    manifests = plane.shell(f"kubectl kustomize '{ROOT}/deploy/kubernetes'")
+    # kustomize appends a hash to the name of the ConfigMap.
+    for name, spec in specs(re.sub(r"kvstore-\w{10}\b", "kvstore", manifests)).items():
+        assert chart[name] == spec, f"{name} differs:\nchart:     {chart[name]}\nmanifests: {spec}"
+    # The control plane has no metrics server, so the other tests would not notice scaling by load.
+    behavior = chart["HorizontalPodAutoscaler/kvstore"]["behavior"]
+    assert behavior["scaleUp"] == behavior["scaleDown"] == {"selectPolicy": "Disabled"}
+
+
+def invalid_values_are_rejected(plane: ControlPlane) -> None:
+    for values, expected in INVALID_VALUES.items():
+        error = plane.shell(f"! helm4 template kvstore '{CHART}' --set '{values}' 2>&1")
+        assert expected in error, f"{values}: {error}"
+
+
+def examples_pass_validation(plane: ControlPlane) -> None:
+    Namespace(plane, "examples").shell("kubectl label namespace examples pod-security.kubernetes.io/warn=restricted")
+    sizing, cert_manager, own_certificate, backup = documented("yaml")
+    copied = {value: f"marker{number:02}" for number, value in enumerate(COPIED_VALUES)}
+    flags = "--values values.yaml " + " ".join(f"--set '{value}={marker}'" for value, marker in copied.items())
+    for tls in ("", own_certificate, cert_manager):
+        (plane.directory / "values.yaml").write_text(sizing + backup + tls)
+        rendered = render(plane, flags, release="orders")
+        assert [value for value, marker in copied.items() if marker not in rendered] == []
+        # The API server does not have cert-manager's resource definitions.
+        built_in = yaml.safe_dump_all(item for item in yaml.safe_load_all(rendered) if item["kind"] != "Certificate")
+        (plane.directory / "rendered.yaml").write_text(built_in)
+        plane.shell("kubectl create --dry-run=server --warnings-as-errors -f rendered.yaml")
+    schemas_fit(built_in)
+    plane.shell(f"for helm in helm3 helm4; do $helm lint --strict '{CHART}' {flags} >&2; done")
+
+    certificate, nodes = (specs(rendered)[f"{kind}/orders-kvstore"] for kind in ("Certificate", "StatefulSet"))
+    pod, claim = nodes["template"]["spec"], nodes["volumeClaimTemplates"][0]["spec"]
+    variables = {entry["name"]: entry.get("value") for entry in pod["containers"][0]["env"]}
+    assert variables["NODE_HOST"].replace("$(POD_NAME)", "*") in certificate["dnsNames"]
+    assert certificate["secretName"] in json.dumps(pod["volumes"])
+    assert variables["KVSTORE_BACKUP_URL"] == "s3://bucket/kvstore"
+    assert pod["affinity"] == yaml.safe_load(sizing)["affinity"]
+    assert (claim["storageClassName"], claim["resources"]["requests"]["storage"]) == ("fast", "100Gi")
+
+
+def releases_keep_pods_and_volumes(plane: ControlPlane, helm: str) -> None:
+    namespace = Namespace(plane, helm)
+    upgrade = f"{helm} upgrade kvstore '{CHART}' --reuse-values"
+
+    def wait_for_pods(count: int) -> None:
+        wait_until(f"the autoscaler has set {count} replicas", lambda: namespace.replicas() == count)
+        namespace.wait_for_controller()
+
+    # The documented command waits for the pods, so mark them as ready in place of a kubelet.
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        install = pool.submit(plane.shell, f"cd '{ROOT}'\n" + documented("sh")[0].replace("helm ", f"{helm} "))
+        wait_until("three pods exist", lambda: install.done() or len(namespace.pods()) == 3)
+        ready = json.dumps({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}})
+        for pod in namespace.pods():
+            plane.shell(f"kubectl patch pod {pod} --subresource=status --patch '{ready}'")
+        install.result()
+
+    template = namespace.get("statefulset/kvstore")["spec"]["template"]
+    plane.shell(f"{upgrade} --set minReplicas=5")
+    wait_for_pods(5)
+    assert namespace.get("statefulset/kvstore")["spec"]["template"] == template, "scaling restarts the pods"
+    namespace.scale(6)
+    volumes, first_pods = namespace.volumes(), dict(sorted(namespace.pods().items())[:3])
+    assert len(volumes) == 6, volumes
+
+    plane.shell(f"{upgrade} --set minReplicas=3,config.logging.format=text")
+    assert namespace.get("statefulset/kvstore")["spec"]["template"] != template, "new settings do not restart the pods"
+    for command in (
+        f"{helm} rollback kvstore 1",
+        f"{upgrade} --set minReplicas=0",
+        f"! {upgrade} --set persistence.size=20Gi",
+        f"{helm} rollback kvstore 2",
+    ):
+        plane.shell(command)
+        namespace.expect(6, volumes)
+    wait_until("the new autoscaler has run", lambda: "conditions" in namespace.get("hpa/kvstore")["status"])
+    namespace.expect(6, volumes)
+    assert first_pods.items() <= namespace.pods().items(), "pods were deleted"
+
+    # As documented, replacing the StatefulSet falls back to minReplicas, but loses no volume.
+    plane.shell(f"{upgrade} {'--force' if helm == 'helm3' else '--force-replace --server-side=false'}")
+    wait_for_pods(5)
+    plane.shell(f"{helm} uninstall kvstore")
+    wait_until("the pods are deleted", lambda: not namespace.pods())
+    plane.shell(f"{helm} install kvstore '{CHART}' --set minReplicas=6")
+    wait_for_pods(6)
+    namespace.expect(6, volumes)
+    assert len(namespace.get("pvc -l app.kubernetes.io/name=kvstore,app.kubernetes.io/instance=kvstore")["items"]) == 6
+
+
+def nodes_run_with_tls_and_backups(plane: ControlPlane, program: Path) -> None:
+    """Installs the defaults, secures the running cluster, grows it to five nodes, and restores a scheduled backup."""
+    with local_pods(str(plane.tools / "kubectl"), program) as environment:
+        shell = functools.partial(run_script, environment)
+        ready = "kubectl rollout status statefulset/kvstore"
+        hook = "kubectl wait --for=condition=complete job/kvstore-backup-schedule"
+
+        def apply(flags: str) -> None:
+            Path(environment["POD_STATE"], "rendered.yaml").write_text(render(plane, flags))
+            shell("kubectl apply -f rendered.yaml")
+
+        def kvstore(arguments: str) -> str:
+            return shell(f"kubectl exec kvstore-0 -- sh -c 'KVSTORE_TIMEOUT=60s kvstore {arguments}'")
+
+        shell(documented("sh")[0].splitlines()[0])
+        shell("""
+            kvstore cert create pods=$(seq -s, -f 127.0.1.%g 5)
+            cd security/pods
+            kubectl create secret generic certificate --from-file={tls.crt=tls.crt,tls.key=tls.key,ca.crt=ca.crt}
+            kubectl create secret generic backup-key --from-file=key=<(head -c 32 /dev/urandom)
+            kubectl create secret generic bucket --from-literal=AWS_REGION=test
+        """)
+        apply("")
+        shell(f"kubectl scale statefulset/kvstore --replicas=3; {ready}")
+        kvstore("put answer 42")
+
+        (plane.directory / "values.yaml").write_text(documented("yaml")[0])
+        secured = f"--values values.yaml {TLS} {BACKUP}"
+        for flags in ("--set tls.required=false", "--set backup.every=7d,backup.keep.daily=123"):
+            apply(f"{secured} {flags}")
+            for number in (2, 1, 0):
+                shell(f"kubectl delete pod kvstore-{number}; {ready}")
+        anonymous = "curl -s --cacert security/pods/ca.crt -o /dev/null -w '%{http_code}' https://127.0.1.1:8080/api/v1/json/answer"
+        assert shell(anonymous) == "401"
+        assert re.search(r"limits\.watchers +1000000 ", kvstore("config"))
+        assert shell("kubectl exec kvstore-0 -- printenv AWS_REGION") == "test\n"
+        kvstore("token create admin")
+
+        shell(hook)
+        assert json.loads(kvstore("backup schedule -o json"))["keep"]["daily"] == 123
+        target = Path(environment["POD_STATE"], "shared/kvstore")
+        wait_until("the scheduled backup exists", lambda: any(target.rglob("backups/*.json")))
+        assert "--key-file" in shell(f"! kvstore backup list {target} 2>&1"), "the backup is not encrypted"
+        kvstore(f"backup restore {target} --prefix answer --to restored")
+        apply(f"{secured} --set backup.every=0")
+        shell(hook)
+        assert not json.loads(kvstore("backup schedule -o json")).get("everySeconds")
+
+        shell(f"kubectl scale statefulset/kvstore --replicas=5; {ready}")
+        assert shell("kubectl exec kvstore-4 -- kvstore get restored --timeout 60s").strip() == "42"
+
+
+def main() -> None:
+    program = Path(sys.argv[1] if len(sys.argv) > 1 else os.environ.get("KVSTORE", RELEASE)).resolve()
+    cases: list[tuple[Callable[..., None], tuple[str | Path, ...]]] = [
+        (defaults_match_the_manifests, ()),
+        (invalid_values_are_rejected, ()),
+        (examples_pass_validation, ()),
+        (releases_keep_pods_and_volumes, ("helm3",)),
+        (releases_keep_pods_and_volumes, ("helm4",)),
+        (nodes_run_with_tls_and_backups, (program,)),
+    ]
+    with running_control_plane() as plane:
+        for test, arguments in cases:
+            test(plane, *arguments)
+            print("passed:", test.__name__, *arguments, flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,149 @@
+{{- /* deploy/kubernetes/statefulset.yaml explains the fields that both files have. check.py keeps them equal. */}}
+{{- $name := include "kvstore.name" . }}
+{{- $backup := .Values.backup }}
+{{- $probeScheme := ternary ", scheme: HTTPS" "" .Values.tls.enabled }}
+{{- $annotations := dict
+  "checksum/config" ((include (print .Template.BasePath "/configmap.yaml") . | fromYaml).data | toJson | sha256sum)
+  "prometheus.io/scrape" "true"
+  "prometheus.io/scheme" (include "kvstore.scheme" .)
+  "prometheus.io/port" "8080"
+  "prometheus.io/path" "/actuator/prometheus"
+-}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  {{- include "kvstore.metadata" . | nindent 2 }}
+spec:
+  # `replicas` is left out, because a rollback applies an earlier revision without rendering it again, and
+  # would scale down a cluster that has grown since. The HorizontalPodAutoscaler sets the minimum.
+  serviceName: {{ $name }}-peers
+  podManagementPolicy: Parallel
+  minReadySeconds: 10
+  persistentVolumeClaimRetentionPolicy: { whenScaled: Retain, whenDeleted: Retain }
+  selector:
+    matchLabels:
+      {{- include "kvstore.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "kvstore.selector" . | nindent 8 }}
+        {{- with .Values.podLabels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      annotations:
+        {{- mergeOverwrite $annotations (.Values.podAnnotations | default dict) | toYaml | nindent 8 }}
+    spec:
+      {{- include "kvstore.pod" . | nindent 6 }}
+      terminationGracePeriodSeconds: {{ int64 .Values.terminationGracePeriodSeconds }}
+      {{- with .Values.affinity }}
+      affinity: {{ toJson . }}
+      {{- end }}
+      topologySpreadConstraints:
+        {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
+        - maxSkew: 1
+          topologyKey: {{ . }}
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              {{- include "kvstore.selector" $ | nindent 14 }}
+        {{- end }}
+      containers:
+        - name: kvstore
+          {{- include "kvstore.container" . | nindent 10 }}
+          # Settings that depend on a volume are variables, because pods of the previous revision read the new ConfigMap too.
+          env:
+            - name: POD_NAME
+              valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            - { name: NODE_ID, value: $(POD_NAME) }
+            - { name: NODE_HOST, value: $(POD_NAME).{{ include "kvstore.peerDomain" . }} }
+            - { name: SPRING_PROFILES_ACTIVE, value: $(POD_NAME) }
+            {{- if not (contains `"name":"KVSTORE_NODE_ZONE"` (toJson .Values.extraEnv)) }}
+            - name: KVSTORE_NODE_ZONE
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
+            {{- end }}
+            - { name: KVSTORE_STORAGE_DATADIR, value: /data/node }
+            {{- if .Values.tls.enabled }}
+            - { name: KVSTORE_SECURITY_DIR, value: /run/kvstore-security }
+            - { name: KVSTORE_SECURITY_REQUIRED, value: {{ quote .Values.tls.required }} }
+            {{- end }}
+            {{- if or $backup.url $backup.existingClaim }}
+            - { name: KVSTORE_BACKUP_URL, value: {{ $backup.url | default (print "/mnt/backups/" $name) | quote }} }
+            {{- end }}
+            {{- if $backup.encryptionKeySecret }}
+            - { name: KVSTORE_BACKUP_KEY_FILE, value: /run/kvstore-backup/key }
+            {{- end }}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
+          {{- with $backup.credentialsSecret }}
+          envFrom:
+            - secretRef: { name: {{ quote . }} }
+          {{- end }}
+          ports:
+            - { name: http, containerPort: 8080 }
+            - { name: grpc, containerPort: 9090 }
+          resources: {{ toJson .Values.resources }}
+          startupProbe:
+            httpGet: { path: /actuator/health/liveness, port: http{{ $probeScheme }} }
+            periodSeconds: 2
+            failureThreshold: 300
+          livenessProbe:
+            httpGet: { path: /actuator/health/liveness, port: http{{ $probeScheme }} }
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { path: /actuator/health/readiness, port: http{{ $probeScheme }} }
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 2
+          lifecycle:
+            preStop: { sleep: { seconds: 5 } }
+          volumeMounts:
+            - { name: data, mountPath: /data }
+            - { name: tmp, mountPath: /tmp }
+            - { name: settings, mountPath: /etc/kvstore, readOnly: true }
+            - { name: secret, mountPath: /run/kvstore, readOnly: true }
+            {{- if .Values.tls.enabled }}
+            - { name: security, mountPath: /run/kvstore-security, readOnly: true }
+            {{- end }}
+            {{- if $backup.existingClaim }}
+            - { name: backups, mountPath: /mnt/backups }
+            {{- end }}
+            {{- if $backup.encryptionKeySecret }}
+            - { name: backup-key, mountPath: /run/kvstore-backup, readOnly: true }
+            {{- end }}
+      volumes:
+        - name: tmp
+          emptyDir: { sizeLimit: {{ $backup.stagingSize }} }
+        - name: settings
+          configMap: { name: {{ $name }} }
+        - name: secret
+          secret: { secretName: {{ include "kvstore.clusterSecret" . }}, defaultMode: 0440 }
+        {{- if .Values.tls.enabled }}
+        - name: security
+          projected:
+            defaultMode: 0440
+            sources:
+              - secret: { name: {{ include "kvstore.tlsSecret" . }} }
+              - secret: { name: {{ include "kvstore.clusterSecret" . }}, items: [{ key: secret, path: cluster-secret }] }
+        {{- end }}
+        {{- with $backup.existingClaim }}
+        - name: backups
+          persistentVolumeClaim: { claimName: {{ quote . }} }
+        {{- end }}
+        {{- with $backup.encryptionKeySecret }}
+        - name: backup-key
+          secret: { secretName: {{ quote . }}, defaultMode: 0440 }
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: { storage: {{ .Values.persistence.size }} }

@@ -1,0 +1,69 @@
+{{- /* Rejects values that conflict or would have no effect. values.schema.json checks each value by itself. */}}
+{{- $name := include "kvstore.name" . }}
+{{- if not (regexMatch "^[a-z][-a-z0-9]{0,46}$" $name) }}
+  {{- fail (printf "the name %s must start with a letter, and have no dots and at most 47 characters; choose another release name" $name) }}
+{{- end }}
+
+{{- with .Values.tls }}
+  {{- if and .enabled (eq (empty .existingSecret) (empty .certManager.issuerRef)) }}
+    {{- fail "tls.enabled needs exactly one of tls.existingSecret and tls.certManager.issuerRef" }}
+  {{- end }}
+  {{- if and (not .enabled) (or .existingSecret .certManager.issuerRef (not .required)) }}
+    {{- fail "tls values are set, but TLS is off; set tls.enabled=true or remove them" }}
+  {{- end }}
+  {{- if and .certManager.extraDnsNames (not .certManager.issuerRef) }}
+    {{- fail "tls.certManager.extraDnsNames needs tls.certManager.issuerRef" }}
+  {{- end }}
+{{- end }}
+
+{{- with .Values.backup }}
+  {{- $scheduled := not (has (toString .every) (list "" "0")) }}
+  {{- if and .url .existingClaim }}
+    {{- fail "set only one of backup.url and backup.existingClaim" }}
+  {{- end }}
+  {{- if and (or $scheduled .encryptionKeySecret) (not (or .url .existingClaim)) }}
+    {{- fail "backup.every and backup.encryptionKeySecret need a target; set backup.url or backup.existingClaim" }}
+  {{- end }}
+  {{- if and (eq (toString .every) "") (add .keep.last .keep.hourly .keep.daily .keep.weekly) }}
+    {{- fail "backup.keep needs backup.every" }}
+  {{- end }}
+{{- end }}
+
+{{- range $label, $_ := include "kvstore.selector" . | fromYaml }}
+  {{- if hasKey ($.Values.podLabels | default dict) $label }}
+    {{- fail (printf "podLabels must not set %s, because the chart selects its pods by that label" $label) }}
+  {{- end }}
+{{- end }}
+
+{{- /* Prints the dotted path of each setting in .tree, followed by a space. */}}
+{{- define "kvstore.settingNames" }}
+  {{- range $key, $value := .tree }}
+    {{- if kindIs "map" $value }}
+      {{- include "kvstore.settingNames" (dict "tree" $value "prefix" (print $.prefix $key ".")) }}
+    {{- else }}
+      {{- print $.prefix $key " " }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- $settings := include "kvstore.settingNames" (dict "tree" .Values.config "prefix" "") | splitList " " }}
+{{- range .Values.extraEnv }}
+  {{- $settings = append $settings .name }}
+{{- end }}
+{{- /* The patterns match names in lower case without separators, to cover every spelling of a setting or variable. */}}
+{{- $managed := dict
+  "(kvstore)?node(id|host|port)|server(address|port)|kvstoregrpc(port|enabled)|springprofilesactive" "remove it"
+  "kvstorecluster(members|join)|kvstorestoragedatadir" "remove it"
+  "kvstoreclustersecret(file)?" "use clusterSecret"
+  "kvstoresecurity(dir|required)" "use the tls values"
+  "kvstorebackup(url|keyfile)" "use the backup values"
+}}
+{{- range $setting := $settings }}
+  {{- range $pattern, $remedy := $managed }}
+    {{- if regexMatch (printf "^(%s)$" $pattern) (regexReplaceAll "[-_.]" (lower $setting) "") }}
+      {{- fail (printf "config or extraEnv sets %s, which the chart manages; %s" $setting $remedy) }}
+    {{- end }}
+  {{- end }}
+  {{- if eq $setting "kvstore.backup.dir" }}
+    {{- fail "the image overrides config.kvstore.backup.dir; set KVSTORE_BACKUP_DIR in extraEnv" }}
+  {{- end }}
+{{- end }}

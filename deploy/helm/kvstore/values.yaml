@@ -1,0 +1,92 @@
+# See docs/helm.md. values.schema.json rejects unknown keys.
+
+image:
+  repository: kvstore
+  # Defaults to the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+# For example [{ name: registry-login }].
+imagePullSecrets: []
+
+# The minimum number of pods, 3 or more. Raising it adds pods, but lowering it never removes any.
+# With 0, the chart creates no HorizontalPodAutoscaler, and you set the number with `kubectl scale`.
+minReplicas: 3
+
+# An existing Secret whose key `secret` authenticates the nodes to each other. Defaults to the name of
+# the StatefulSet followed by `-cluster`.
+clusterSecret: ""
+
+# Each pod's data volume. Kubernetes rejects changes to these values after the installation.
+persistence:
+  size: 10Gi
+  # Empty selects the default storage class.
+  storageClass: ""
+
+tls:
+  # Enables TLS and authentication. Needs either existingSecret or certManager.issuerRef.
+  enabled: false
+  # Set to false while you secure a running cluster, to also accept clients and peers without TLS.
+  required: true
+  # A Secret with the keys tls.crt, tls.key and ca.crt.
+  existingSecret: ""
+  certManager:
+    # For example { kind: Issuer, name: kvstore-ca }.
+    issuerRef: {}
+    # Names that clients use besides those of the Service, such as a load balancer's.
+    extraDnsNames: []
+
+backup:
+  # The target of scheduled backups: either an s3://, gs:// or az:// URL, or a ReadWriteMany volume claim.
+  url: ""
+  existingClaim: ""
+  # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID.
+  credentialsSecret: ""
+  # A Secret whose key `key` holds the 32 bytes that encrypt the backups.
+  encryptionKeySecret: ""
+  # The interval, such as 1h. 0 disables the schedule, and "" leaves the cluster's schedule as it is.
+  every: ""
+  # Retention rules. If all are 0, every backup is kept.
+  keep: { last: 0, hourly: 0, daily: 0, weekly: 0 }
+  # The size limit of /tmp, where backups stage SSTables. A restore needs space for the whole backup.
+  stagingSize: 2Gi
+
+# Node settings, as in application.yml. A change restarts the pods one at a time.
+config:
+  logging: { format: json }
+  kvstore:
+    cluster:
+      # A pod that lost its volume rejoins automatically and copies the data from its peers.
+      renew: auto
+# Additional entries for the container's `env`, for example for settings that come from a Secret.
+extraEnv: []
+
+# A node sizes itself for the memory limit, up to 2 GB. Set config.kvstore.memory to use more.
+resources:
+  requests: { cpu: 500m, memory: 1Gi }
+  limits: { memory: 1Gi }
+
+# The Service for clients.
+service:
+  type: ClusterIP
+  annotations: {}
+
+serviceAccount:
+  # For example, the cloud role that may write to the backup bucket.
+  annotations: {}
+
+# Covers kvstore.shutdown.timeout (20s), the preStop sleep, leadership transfer and the final flush.
+terminationGracePeriodSeconds: 60
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
+podAnnotations: {}
+podLabels: {}
+priorityClassName: ""
+nodeSelector: {}
+tolerations: []
+# The pods prefer different hosts and zones. Add a podAntiAffinity to require that.
+affinity: {}
