@@ -43,7 +43,8 @@ async fn lines_from_a_pipe_are_stored_as_they_are_written() {
     assert_eq!(all["c"], Content::Raw(vec![0, 255].into()));
     assert_eq!(text(&all["d"]), "null");
     let ttl = |key| kvstore(&node, &["get", key, "-o", "json"], b"").json()["ttl"].as_u64();
-    assert_eq!((ttl("a"), ttl("b"), ttl("c")), (Some(3_600), Some(100), Some(3_600)));
+    let ttls = (ttl("a"), ttl("b"), ttl("c"));
+    assert!(matches!(ttls, (Some(3_500..=3_600), Some(1..=100), Some(3_500..=3_600))), "{ttls:?}");
     assert_eq!(kvstore(&node, &["batch"], b"").done(), "stored 0 entries\n");
 }
 

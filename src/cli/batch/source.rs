@@ -32,6 +32,10 @@ impl Source {
     /// without this step.
     pub(super) fn inspect(&mut self, input: &mut (impl Read + Seek)) -> Result<(), BadLine> {
         let start = head(&mut *input)?;
+        // A failed export at the start of a pipeline must not look like a successful import.
+        if start.is_empty() && !self.options.is_native() {
+            return Err(BadLine { line: 1, message: "the input is empty".to_owned() });
+        }
         let archives: [&[u8]; 3] = [b"PK\x03\x04", b"\xD0\xCF\x11\xE0", b"\x1F\x8B"];
         if archives.iter().any(|magic| start.starts_with(magic)) {
             let message =

@@ -232,6 +232,7 @@ fn problems_are_reported_with_their_lines() {
         ("--key id", b"id\n\xc3\xa9\n\xe9x", "in:3: byte 0xE9"),
         ("--key id --encoding utf-8", b"id\n\xe9x", "in:2: the text is not valid"),
         ("--key id", b"PK\x03\x04", "workbook"),
+        ("--from consul", b"", "the input is empty"),
         ("--key id", b"{\"id\":1}\n{\"id\":null}", "in:2: missing key"),
         ("--key id", b"[{\"id\":1},{\"id\":\"1\"}]", "in:1: column 11: duplicate"),
         ("--key id", b"{\"data\":[{\"id\":1}]}", "--records \"data\""),
