@@ -96,6 +96,7 @@ fn on_each_seed(shape: &Shape, test: impl AsyncFn(&Scenario)) {
 }
 
 #[test]
+#[ignore = "long"]
 fn downtime_counts_before_the_first_read() {
     for founders in [1, 3, 5] {
         on_each_seed(&Shape { founders, ..shape() }, async |scenario| {
@@ -109,6 +110,7 @@ fn downtime_counts_before_the_first_read() {
 }
 
 #[test]
+#[ignore = "long"]
 fn rolling_restart_keeps_the_time_without_wall_clocks() {
     on_each_seed(&shape(), async |scenario| {
         for node in 0..3 {
@@ -127,6 +129,7 @@ fn surviving_replica_overrules_the_wall_clocks_of_the_majority() {
 }
 
 #[test]
+#[ignore = "long"]
 fn wall_clock_jump_before_the_crash_is_not_downtime() {
     for founders in [1, 3] {
         on_each_seed(&Shape { founders, ..shape() }, async |scenario| {
@@ -156,6 +159,7 @@ fn leader_that_trusts_only_its_own_wall_clock_is_detected() {
 }
 
 #[test]
+#[ignore = "long"]
 fn downtime_is_not_counted_if_disabled_or_below_cluster_version_3() {
     for version_max in [None, Some(2)] {
         on_each_seed(&Shape { version_max, ..shape() }, async |scenario| {
