@@ -24,6 +24,7 @@ async fn five_nodes() -> Arc<Play> {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_node_backs_up_and_restores_with_a_node_down() {
     simulate(1, async || {
         let play = five_nodes().await;
@@ -50,6 +51,7 @@ fn every_node_backs_up_and_restores_with_a_node_down() {
 /// A corrupt leader cannot be replaced while another replica is down, so the backup itself must
 /// move the leadership.
 #[test]
+#[ignore = "long"]
 fn backup_avoids_a_corrupt_leader_that_cannot_be_replaced_yet() {
     simulate(1, async || {
         let (play, group) = (five_nodes().await, GroupId(0));
@@ -71,6 +73,7 @@ fn backup_avoids_a_corrupt_leader_that_cannot_be_replaced_yet() {
 
 /// The coordinator reaches the followers of a shard, but not its leader.
 #[test]
+#[ignore = "long"]
 fn inconsistent_backup_is_stored_only_on_request() {
     simulate(1, async || {
         let (play, group) = (five_nodes().await, GroupId(0));

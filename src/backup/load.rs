@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
+use tokio::time::{Instant, sleep};
 
 use super::agent::{Agent, RestoreState};
 use super::rpc::BackupRequest;
@@ -36,6 +37,16 @@ use crate::types::{Key, Value, Version};
 
 /// Timeout of one step, which may include a leader election.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a restore waits for a split that is due to begin. The split does not begin while a
+/// node is down.
+const SPLIT_START_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a restore waits for a split to complete.
+const SPLIT_TIMEOUT: Duration = Duration::from_mins(2);
+
+/// Poll interval while waiting for a split.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The progress of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,8 +88,9 @@ impl Agent {
     ///
     /// # Errors
     ///
-    /// FAILED_PRECONDITION if the cluster has a document, or is being split.
+    /// FAILED_PRECONDITION if the cluster has a document, or a split does not complete in time.
     pub async fn begin_load(&self, fingerprint: u32) -> Result<RestoreProgress> {
+        self.wait_for_split().await?;
         let shards = self.serving()?;
         // A restore is identified by an attempt number, which is a base number plus the backup's
         // fingerprint. Keep the fingerprint away from 0, 1 and `u32::MAX`, because those offsets
@@ -95,8 +107,13 @@ impl Agent {
                 parts: looked.iter().map(|it| it.parts).collect(),
             });
         }
-        let claim = |state: &mut ClusterState| state.claim_copy(newest);
-        let first = self.node()?.meta().change(claim).await?;
+        let claim = |state: &mut ClusterState| {
+            let is_current = state.serving().map(|(id, _)| id.0).eq(shards.iter().copied());
+            (is_current && !state.is_splitting()).then(|| state.claim_copy(newest)).transpose()
+        };
+        let first = self.node()?.meta().change(claim).await?.ok_or_else(|| {
+            Error::new(Reason::NotServing, "a shard split began during the restore; retry")
+        })?;
         let run = first + fingerprint;
         // Check for existing keys only in shards that still serve clients, because a shard that is
         // already being restored contains no client writes.
@@ -197,6 +214,26 @@ impl Agent {
             tracing::warn!(
                 "the restore finished, but this node did not receive the backup's request ids, which it needs to detect retried writes; if the restore was run with an older kvstore CLI, a retried write from before the backup may be applied twice"
             );
+        }
+        Ok(())
+    }
+
+    /// Waits for the split of the initial shard, which a new cluster with more nodes than replicas
+    /// runs just after it becomes ready.
+    async fn wait_for_split(&self) -> Result<()> {
+        let start = Instant::now();
+        while let Some(state) = self.node()?.meta().state() {
+            let is_due = state.whole.is_some()
+                && state.members.len() > state.settings.replication_factor as usize;
+            let may_begin = is_due && start.elapsed() < SPLIT_START_TIMEOUT;
+            if !may_begin && !state.is_splitting() {
+                break;
+            }
+            if start.elapsed() > SPLIT_TIMEOUT {
+                let message = "the cluster's initial shard is still being split; check that all nodes are up, and retry";
+                return Err(Error::new(Reason::FailedPrecondition, message));
+            }
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -12,6 +12,7 @@ use std::time::Instant;
 
 use kvstore::net::Client;
 use kvstore::net::tls::CallerSecurity;
+use kvstore::proto::admin::ListShardsRequest;
 use kvstore::proto::v1::{PutRequest, WatchRequest, item, put_request};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -203,6 +204,11 @@ async fn destroyed_secured_cluster_is_restored_with_its_users_keys_and_watchers(
     let _turn = TURN.lock().await;
     let mut site = Site::new();
     site.start().await;
+    let admin = site.client("admin", 0);
+    until("the initial shard is split", async || {
+        admin.list_shards(ListShardsRequest {}).await.is_ok_and(|it| it.shards.len() == 8)
+    })
+    .await;
     site.run("admin", "role set app --read app/ --write app/");
     for (user, role) in [("app", "app"), ("ops", "admin")] {
         site.run("admin", &format!("user set {user} --role {role}"));
@@ -235,7 +241,7 @@ async fn destroyed_secured_cluster_is_restored_with_its_users_keys_and_watchers(
     site.nodes.iter().for_each(Process::wipe);
     site.start().await;
     site.try_run("ops", "whoami").expect_err("the new cluster has no tokens");
-    // The restore disables the user who runs it.
+    // The restore waits for the split of the new cluster, and disables the user who runs it.
     let report = site.run("admin", "backup restore backups --with users,schedule -o json");
     let report: Value = serde_json::from_str(&report).expect("JSON");
     assert_eq!(report["restored"], json!(["users", "schedule"]));
