@@ -293,6 +293,8 @@ fn leader_stays_while_conditional_puts_read_a_slow_disk() {
                 None => sleep(Duration::from_millis(1)).await,
             }
         };
+        // A new leader accepts no entries until it has a lease.
+        leader.replica.confirm_by_lease().await.expect("a quorum responds");
         let created = leader.create_keys().await;
         for Member { replica, disk, .. } in &members {
             replica.wait_applied(leader.replica.state.applied()).await.expect("it is applied");
