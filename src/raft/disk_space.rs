@@ -38,7 +38,7 @@ pub(crate) enum DiskPressure {
     Near,
     /// Like `Near`, but less than twice the reserve is free, so the node frees what it can.
     Low,
-    /// Less than the reserve is free, so only deletes are accepted.
+    /// Less than the reserve is free, or so little more that puts are being rejected.
     Full,
 }
 
@@ -59,6 +59,8 @@ pub struct DiskSpace {
     /// When each peer last reported a full disk.
     full_peers: Mutex<BTreeMap<NodeName, Instant>>,
     last_pressure: Mutex<DiskPressure>,
+    /// When a write was last rejected for lack of local space.
+    rejected_at: Mutex<Option<Instant>>,
     full: Episode,
 }
 
@@ -73,6 +75,7 @@ impl DiskSpace {
             last_sample: Mutex::new(None),
             full_peers: Mutex::default(),
             last_pressure: Mutex::new(DiskPressure::None),
+            rejected_at: Mutex::new(None),
             full: Episode::new(RECOVERY_LOG_DELAY),
         }
     }
@@ -80,9 +83,16 @@ impl DiskSpace {
     /// Queries the free space and classifies it.
     pub(crate) fn pressure(&self) -> DiskPressure {
         let free = self.fs.space(&self.directory).map_or(u64::MAX, |space| space.available);
+        let is_rejecting = self.rejected_at.lock().is_some_and(|at| at.elapsed() < NOTICE_TTL);
         let pressure = match free.checked_sub(self.free_min) {
             None => DiskPressure::Full,
-            Some(spare) if spare < self.free_min.min(AMPLE_BYTES) => DiskPressure::Low,
+            Some(spare) if spare < self.free_min.min(AMPLE_BYTES) => {
+                if is_rejecting {
+                    DiskPressure::Full
+                } else {
+                    DiskPressure::Low
+                }
+            }
             Some(spare) if spare < AMPLE_BYTES => DiskPressure::Near,
             Some(_) => DiskPressure::None,
         };
@@ -145,6 +155,7 @@ impl DiskSpace {
             "the shard leader's disk would have {free} bytes free, below the minimum of {} (kvstore.storage.disk-free-min); deletes are still accepted",
             self.free_min
         );
+        *self.rejected_at.lock() = Some(Instant::now());
         if self.full.met() {
             tracing::error!("rejecting writes: {message}");
         }
