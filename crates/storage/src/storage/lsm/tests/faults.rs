@@ -386,8 +386,13 @@ fn only_that_read_fails(operation: Operation) {
                 assert!(is_of_a_read(&error), "{what}: {error}");
                 failed += 1;
             }
-            engine.write(&put(b"later", b"1"), Durability::Sync).expect("writes continue");
-            engine.write(&deleted(b"later"), Durability::Sync).expect("writes continue");
+            for batch in [put(b"later", b"1"), deleted(b"later")] {
+                // A stalled write reports the failed read of the compaction that it waits for.
+                let Err(error) = engine.write(&batch, Durability::Sync) else { continue };
+                assert!(is_of_a_read(&error), "{what}: {error}");
+                failed += 1;
+                engine.write(&batch, Durability::Sync).expect("writes continue");
+            }
         }
         assert!(failed <= 1, "{what}: {failed} reads failed");
         let struck = fs.faults_struck() > 0;
