@@ -46,7 +46,7 @@ const SPLIT_START_TIMEOUT: Duration = Duration::from_secs(10);
 const SPLIT_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Poll interval while waiting for a split.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The progress of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -112,7 +112,10 @@ impl Agent {
             (is_current && !state.is_splitting()).then(|| state.claim_copy(newest)).transpose()
         };
         let first = self.node()?.meta().change(claim).await?.ok_or_else(|| {
-            Error::new(Reason::NotServing, "a shard split began during the restore; retry")
+            Error::new(
+                Reason::NotServing,
+                "the cluster's initial shard is being split; retry when the split is complete",
+            )
         })?;
         let run = first + fingerprint;
         // Check for existing keys only in shards that still serve clients, because a shard that is
@@ -227,6 +230,11 @@ impl Agent {
                 && state.members.len() > state.settings.replication_factor as usize;
             let may_begin = is_due && start.elapsed() < SPLIT_START_TIMEOUT;
             if !may_begin && !state.is_splitting() {
+                break;
+            }
+            // A split waits for an interrupted restore, so that restore must not wait in turn.
+            let shards = self.restore_states(&self.serving()?).await.unwrap_or_default();
+            if shards.iter().any(|shard| shard.parts.is_some()) {
                 break;
             }
             if start.elapsed() > SPLIT_TIMEOUT {

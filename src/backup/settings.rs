@@ -39,7 +39,7 @@ impl SavedSettings {
     fn options(&self) -> [String; 4] {
         [
             format!("--replication-factor {}", self.replication_factor),
-            format!("--replace-after {}s", self.replace_after_seconds),
+            format!("--replace-after {}", self.replace_after_seconds),
             format!("--moves {}", self.moves_max),
             format!("--upgrade-by-hand {}", self.upgrade_by_hand),
         ]

@@ -319,7 +319,7 @@ async fn restore_reports_what_it_left_out_and_can_add_it_later() {
     let restored = run(&node, "backup restore TARGET -o json");
     let report: serde_json::Value = serde_json::from_slice(&restored.out).expect("JSON");
     assert_eq!(report["leftOut"], serde_json::json!(["users", "schedule", "settings"]));
-    let settings = "cluster settings --replace-after 0s --moves 9";
+    let settings = "cluster settings --replace-after 0 --moves 9";
     for advice in ["--only users", "--only schedule", settings] {
         assert!(restored.err.contains(advice), "{}", restored.err);
     }
