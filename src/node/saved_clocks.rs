@@ -122,6 +122,8 @@ impl Node {
     pub(super) async fn keep_clocks_saved(self: Arc<Self>) {
         loop {
             let is_saved = self.save_clocks(false);
+            // If the runtime was dropped during the write, end here, because a timer would panic.
+            tokio::task::yield_now().await;
             sleep(if is_saved { POLL_INTERVAL } else { RETRY_INTERVAL }).await;
         }
     }
