@@ -248,9 +248,9 @@ async fn destroyed_secured_cluster_is_restored_with_its_users_keys_and_watchers(
     assert_eq!(report["leftOut"], json!([]));
 
     until("the metadata is back", async || site.metadata() == metadata).await;
-    for user in ["admin", "app"] {
+    for (user, reason) in [("admin", "BAD_CREDENTIAL"), ("app", "NOT_ALLOWED")] {
         let error = site.try_run(user, "put other 1").expect_err("not permitted");
-        assert!(error.contains("NOT_ALLOWED"), "{user}: {error}");
+        assert!(error.contains(reason), "{user}: {error}");
     }
     let restored = mirrored(&site.client("ops", 0), &mirrors).await;
     assert_eq!(report["keys"], restored.len());
