@@ -68,11 +68,12 @@ class ShardStats:
     version: int
     writes: int
     reads: int
+    exact: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Stats:
-    """Statistics of the responding node. They are approximate while writes are in progress."""
+    """Statistics of the responding node. `keys` and `bytes` are estimates unless `exact` is true."""
 
     node: str
     uptime_seconds: float
@@ -82,6 +83,7 @@ class Stats:
     memory_bytes: int
     operations: Mapping[str, int]
     shards: tuple[ShardStats, ...]
+    exact: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -297,9 +299,10 @@ def _stats(answer: kv_pb2.StatsResponse) -> Stats:
         memory_bytes=int(answer.memory_bytes),
         operations={name: int(count) for name, count in answer.operations.items()},
         shards=tuple(
-            ShardStats(s.shard, int(s.keys), int(s.bytes), int(s.version), int(s.writes), int(s.reads))
+            ShardStats(s.shard, int(s.keys), int(s.bytes), int(s.version), int(s.writes), int(s.reads), s.exact)
             for s in answer.shards
         ),
+        exact=answer.exact,
     )
 
 
