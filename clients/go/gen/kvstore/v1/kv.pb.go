@@ -2348,7 +2348,11 @@ type WatchRequest struct {
 	// Send the current state of the keys first, then the changes. Cannot be combined with `token`.
 	State bool `protobuf:"varint,6,opt,name=state,proto3" json:"state,omitempty"`
 	// Omit the values. Defaults to false.
-	KeysOnly      bool `protobuf:"varint,7,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
+	KeysOnly bool `protobuf:"varint,7,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
+	// Send an empty message first, and after every 4 seconds without another message, so that the
+	// client can detect a frozen node. Release 0.2.0 ignores this field, so rely on heartbeats only
+	// if the stream's first message is empty.
+	Heartbeats    bool `protobuf:"varint,8,opt,name=heartbeats,proto3" json:"heartbeats,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2428,6 +2432,13 @@ func (x *WatchRequest) GetState() bool {
 func (x *WatchRequest) GetKeysOnly() bool {
 	if x != nil {
 		return x.KeysOnly
+	}
+	return false
+}
+
+func (x *WatchRequest) GetHeartbeats() bool {
+	if x != nil {
+		return x.Heartbeats
 	}
 	return false
 }
@@ -3131,9 +3142,10 @@ func (*StatsRequest) Descriptor() ([]byte, []int) {
 // statistics. Counts are doubles (exact up to 2^53), so that they are JSON numbers in REST.
 type StatsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The number of keys. May include expired keys that have not been reclaimed yet.
+	// The number of live keys. An estimate unless `exact` is true.
 	Keys float64 `protobuf:"fixed64,1,opt,name=keys,proto3" json:"keys,omitempty"`
-	// The logical size of keys and values in bytes, without storage overhead.
+	// The logical size of keys and values in bytes, without storage overhead. An estimate unless
+	// `exact` is true.
 	Bytes float64 `protobuf:"fixed64,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// Bytes on disk; 0 for the memory engine.
 	DiskBytes float64 `protobuf:"fixed64,3,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`
@@ -3148,6 +3160,8 @@ type StatsResponse struct {
 	Node string `protobuf:"bytes,7,opt,name=node,proto3" json:"node,omitempty"`
 	// Seconds since the node started.
 	UptimeSeconds float64 `protobuf:"fixed64,8,opt,name=uptime_seconds,json=uptimeSeconds,proto3" json:"uptime_seconds,omitempty"`
+	// True if `keys` and `bytes` are exact: every shard responded with exact counts.
+	Exact         bool `protobuf:"varint,9,opt,name=exact,proto3" json:"exact,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3238,6 +3252,13 @@ func (x *StatsResponse) GetUptimeSeconds() float64 {
 	return 0
 }
 
+func (x *StatsResponse) GetExact() bool {
+	if x != nil {
+		return x.Exact
+	}
+	return false
+}
+
 // Statistics for one shard.
 type ShardStats struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3252,7 +3273,10 @@ type ShardStats struct {
 	// Writes applied since the node started.
 	Writes float64 `protobuf:"fixed64,5,opt,name=writes,proto3" json:"writes,omitempty"`
 	// Reads served since the node started.
-	Reads         float64 `protobuf:"fixed64,6,opt,name=reads,proto3" json:"reads,omitempty"`
+	Reads float64 `protobuf:"fixed64,6,opt,name=reads,proto3" json:"reads,omitempty"`
+	// True if `keys` and `bytes` are exact. They are estimates while the shard is changing, has no
+	// quorum, or is still being counted. Counting continues after the response, so call again.
+	Exact         bool `protobuf:"varint,7,opt,name=exact,proto3" json:"exact,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3327,6 +3351,13 @@ func (x *ShardStats) GetReads() float64 {
 		return x.Reads
 	}
 	return 0
+}
+
+func (x *ShardStats) GetExact() bool {
+	if x != nil {
+		return x.Exact
+	}
+	return false
 }
 
 // Requests the leader of each shard.
@@ -3737,7 +3768,7 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\aversion\x18\x04 \x01(\x04R\aversion\x12\x15\n" +
 	"\x03ttl\x18\x05 \x01(\rH\x01R\x03ttl\x88\x01\x01B\t\n" +
 	"\acontentB\x06\n" +
-	"\x04_ttl\"\xbd\x01\n" +
+	"\x04_ttl\"\xdd\x01\n" +
 	"\fWatchRequest\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\tR\x04keys\x12\x1a\n" +
 	"\bprefixes\x18\x02 \x03(\tR\bprefixes\x12\x1b\n" +
@@ -3745,7 +3776,10 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\aend_key\x18\x04 \x01(\tR\x06endKey\x12\x14\n" +
 	"\x05token\x18\x05 \x01(\tR\x05token\x12\x14\n" +
 	"\x05state\x18\x06 \x01(\bR\x05state\x12\x1b\n" +
-	"\tkeys_only\x18\a \x01(\bR\bkeysOnly\"f\n" +
+	"\tkeys_only\x18\a \x01(\bR\bkeysOnly\x12\x1e\n" +
+	"\n" +
+	"heartbeats\x18\b \x01(\bR\n" +
+	"heartbeats\"f\n" +
 	"\rWatchResponse\x12\x14\n" +
 	"\x05reset\x18\x01 \x01(\bR\x05reset\x12)\n" +
 	"\x06events\x18\x02 \x03(\v2\x11.kvstore.v1.EventR\x06events\x12\x14\n" +
@@ -3786,7 +3820,7 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x06status\x18\b \x01(\v2\x12.google.rpc.StatusH\x00R\x06status\x12+\n" +
 	"\x03txn\x18\t \x01(\v2\x17.kvstore.v1.TxnResponseH\x00R\x03txnB\b\n" +
 	"\x06result\"\x0e\n" +
-	"\fStatsRequest\"\xf0\x02\n" +
+	"\fStatsRequest\"\x86\x03\n" +
 	"\rStatsResponse\x12\x12\n" +
 	"\x04keys\x18\x01 \x01(\x01R\x04keys\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x01R\x05bytes\x12\x1d\n" +
@@ -3798,10 +3832,11 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"operations\x12.\n" +
 	"\x06shards\x18\x06 \x03(\v2\x16.kvstore.v1.ShardStatsR\x06shards\x12\x12\n" +
 	"\x04node\x18\a \x01(\tR\x04node\x12%\n" +
-	"\x0euptime_seconds\x18\b \x01(\x01R\ruptimeSeconds\x1a=\n" +
+	"\x0euptime_seconds\x18\b \x01(\x01R\ruptimeSeconds\x12\x14\n" +
+	"\x05exact\x18\t \x01(\bR\x05exact\x1a=\n" +
 	"\x0fOperationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\"\x94\x01\n" +
+	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\"\xaa\x01\n" +
 	"\n" +
 	"ShardStats\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x12\n" +
@@ -3809,7 +3844,8 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x05bytes\x18\x03 \x01(\x01R\x05bytes\x12\x18\n" +
 	"\aversion\x18\x04 \x01(\x01R\aversion\x12\x16\n" +
 	"\x06writes\x18\x05 \x01(\x01R\x06writes\x12\x14\n" +
-	"\x05reads\x18\x06 \x01(\x01R\x05reads\"\x10\n" +
+	"\x05reads\x18\x06 \x01(\x01R\x05reads\x12\x14\n" +
+	"\x05exact\x18\a \x01(\bR\x05exact\"\x10\n" +
 	"\x0eGetRingRequest\"\xa2\x01\n" +
 	"\x0fGetRingResponse\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x16\n" +

@@ -97,13 +97,15 @@ type KvServiceClient interface {
 	// response never looks complete.
 	Scan(ctx context.Context, in *ScanRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ScanResponse], error)
 	// Streams changes to keys: puts, deletes and expirations. Changes to the same key arrive in
-	// order, and each change is delivered once between two resume tokens. The first message is sent
-	// immediately and carries a token; after that, a token is sent at least every 30 seconds.
+	// order, and each change is delivered once between two resume tokens. The first token is sent as
+	// soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
+	// when the node stops.
 	//
 	// A watch can be resumed from a token on any node, even after restarts, leader changes and
-	// replica moves. If the changes after the token are no longer retained, the server sets `reset`
-	// and sends the current state, and the client must discard its copy. In REST, the response is
-	// NDJSON, or server-sent events (Accept: text/event-stream) whose `id` is the token.
+	// replica moves. If the changes after the token are no longer retained, or the data was restored
+	// or rolled back, the server sets `reset` and sends the current state, and the client must
+	// discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
+	// text/event-stream) whose `id` is the token.
 	Watch(ctx context.Context, in *WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchResponse], error)
 	// Long-polls for the changes after `token`, for clients that cannot read a stream. Without a
 	// token, it returns a token for the current position. Returns FAILED_PRECONDITION with reason
@@ -120,8 +122,8 @@ type KvServiceClient interface {
 	// backpressure. After the client half-closes, the server sends all remaining responses and ends
 	// the stream.
 	Session(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[SessionRequest, SessionResponse], error)
-	// Returns storage and operation statistics, in total and per shard. The numbers are approximate
-	// while writes are in progress.
+	// Returns storage and operation statistics, in total and per shard. Key and byte counts are exact
+	// for idle shards, and are marked as estimates otherwise.
 	Stats(ctx context.Context, in *StatsRequest, opts ...grpc.CallOption) (*StatsResponse, error)
 	// Returns the leader of each shard, so that clients can send single-key operations directly to
 	// the leader. This is only an optimization: every node accepts every request, and forwards it if
@@ -355,13 +357,15 @@ type KvServiceServer interface {
 	// response never looks complete.
 	Scan(*ScanRequest, grpc.ServerStreamingServer[ScanResponse]) error
 	// Streams changes to keys: puts, deletes and expirations. Changes to the same key arrive in
-	// order, and each change is delivered once between two resume tokens. The first message is sent
-	// immediately and carries a token; after that, a token is sent at least every 30 seconds.
+	// order, and each change is delivered once between two resume tokens. The first token is sent as
+	// soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
+	// when the node stops.
 	//
 	// A watch can be resumed from a token on any node, even after restarts, leader changes and
-	// replica moves. If the changes after the token are no longer retained, the server sets `reset`
-	// and sends the current state, and the client must discard its copy. In REST, the response is
-	// NDJSON, or server-sent events (Accept: text/event-stream) whose `id` is the token.
+	// replica moves. If the changes after the token are no longer retained, or the data was restored
+	// or rolled back, the server sets `reset` and sends the current state, and the client must
+	// discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
+	// text/event-stream) whose `id` is the token.
 	Watch(*WatchRequest, grpc.ServerStreamingServer[WatchResponse]) error
 	// Long-polls for the changes after `token`, for clients that cannot read a stream. Without a
 	// token, it returns a token for the current position. Returns FAILED_PRECONDITION with reason
@@ -378,8 +382,8 @@ type KvServiceServer interface {
 	// backpressure. After the client half-closes, the server sends all remaining responses and ends
 	// the stream.
 	Session(grpc.BidiStreamingServer[SessionRequest, SessionResponse]) error
-	// Returns storage and operation statistics, in total and per shard. The numbers are approximate
-	// while writes are in progress.
+	// Returns storage and operation statistics, in total and per shard. Key and byte counts are exact
+	// for idle shards, and are marked as estimates otherwise.
 	Stats(context.Context, *StatsRequest) (*StatsResponse, error)
 	// Returns the leader of each shard, so that clients can send single-key operations directly to
 	// the leader. This is only an optimization: every node accepts every request, and forwards it if

@@ -1025,6 +1025,7 @@ class WatchRequest(google.protobuf.message.Message):
     TOKEN_FIELD_NUMBER: builtins.int
     STATE_FIELD_NUMBER: builtins.int
     KEYS_ONLY_FIELD_NUMBER: builtins.int
+    HEARTBEATS_FIELD_NUMBER: builtins.int
     start_key: builtins.str
     """The inclusive start of a range to watch, in addition to `keys` and `prefixes`."""
     end_key: builtins.str
@@ -1037,6 +1038,11 @@ class WatchRequest(google.protobuf.message.Message):
     """Send the current state of the keys first, then the changes. Cannot be combined with `token`."""
     keys_only: builtins.bool
     """Omit the values. Defaults to false."""
+    heartbeats: builtins.bool
+    """Send an empty message first, and after every 4 seconds without another message, so that the
+    client can detect a frozen node. Release 0.2.0 ignores this field, so rely on heartbeats only
+    if the stream's first message is empty.
+    """
     @property
     def keys(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """Individual keys to watch."""
@@ -1055,8 +1061,9 @@ class WatchRequest(google.protobuf.message.Message):
         token: builtins.str = ...,
         state: builtins.bool = ...,
         keys_only: builtins.bool = ...,
+        heartbeats: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["end_key", b"end_key", "keys", b"keys", "keys_only", b"keys_only", "prefixes", b"prefixes", "start_key", b"start_key", "state", b"state", "token", b"token"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["end_key", b"end_key", "heartbeats", b"heartbeats", "keys", b"keys", "keys_only", b"keys_only", "prefixes", b"prefixes", "start_key", b"start_key", "state", b"state", "token", b"token"]) -> None: ...
 
 global___WatchRequest = WatchRequest
 
@@ -1369,10 +1376,13 @@ class StatsResponse(google.protobuf.message.Message):
     SHARDS_FIELD_NUMBER: builtins.int
     NODE_FIELD_NUMBER: builtins.int
     UPTIME_SECONDS_FIELD_NUMBER: builtins.int
+    EXACT_FIELD_NUMBER: builtins.int
     keys: builtins.float
-    """The number of keys. May include expired keys that have not been reclaimed yet."""
+    """The number of live keys. An estimate unless `exact` is true."""
     bytes: builtins.float
-    """The logical size of keys and values in bytes, without storage overhead."""
+    """The logical size of keys and values in bytes, without storage overhead. An estimate unless
+    `exact` is true.
+    """
     disk_bytes: builtins.float
     """Bytes on disk; 0 for the memory engine."""
     memory_bytes: builtins.float
@@ -1381,6 +1391,8 @@ class StatsResponse(google.protobuf.message.Message):
     """The id of the responding node."""
     uptime_seconds: builtins.float
     """Seconds since the node started."""
+    exact: builtins.bool
+    """True if `keys` and `bytes` are exact: every shard responded with exact counts."""
     @property
     def operations(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.float]:
         """Operations since the node started, by kind: put, get, delete, batch_put, batch_get, range,
@@ -1402,8 +1414,9 @@ class StatsResponse(google.protobuf.message.Message):
         shards: collections.abc.Iterable[global___ShardStats] | None = ...,
         node: builtins.str = ...,
         uptime_seconds: builtins.float = ...,
+        exact: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "disk_bytes", b"disk_bytes", "keys", b"keys", "memory_bytes", b"memory_bytes", "node", b"node", "operations", b"operations", "shards", b"shards", "uptime_seconds", b"uptime_seconds"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "disk_bytes", b"disk_bytes", "exact", b"exact", "keys", b"keys", "memory_bytes", b"memory_bytes", "node", b"node", "operations", b"operations", "shards", b"shards", "uptime_seconds", b"uptime_seconds"]) -> None: ...
 
 global___StatsResponse = StatsResponse
 
@@ -1419,6 +1432,7 @@ class ShardStats(google.protobuf.message.Message):
     VERSION_FIELD_NUMBER: builtins.int
     WRITES_FIELD_NUMBER: builtins.int
     READS_FIELD_NUMBER: builtins.int
+    EXACT_FIELD_NUMBER: builtins.int
     shard: builtins.int
     """The shard's number, from 0."""
     keys: builtins.float
@@ -1431,6 +1445,10 @@ class ShardStats(google.protobuf.message.Message):
     """Writes applied since the node started."""
     reads: builtins.float
     """Reads served since the node started."""
+    exact: builtins.bool
+    """True if `keys` and `bytes` are exact. They are estimates while the shard is changing, has no
+    quorum, or is still being counted. Counting continues after the response, so call again.
+    """
     def __init__(
         self,
         *,
@@ -1440,8 +1458,9 @@ class ShardStats(google.protobuf.message.Message):
         version: builtins.float = ...,
         writes: builtins.float = ...,
         reads: builtins.float = ...,
+        exact: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "keys", b"keys", "reads", b"reads", "shard", b"shard", "version", b"version", "writes", b"writes"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "exact", b"exact", "keys", b"keys", "reads", b"reads", "shard", b"shard", "version", b"version", "writes", b"writes"]) -> None: ...
 
 global___ShardStats = ShardStats
 

@@ -192,13 +192,15 @@ class KvServiceServicer(object):
 
     def Watch(self, request, context):
         """Streams changes to keys: puts, deletes and expirations. Changes to the same key arrive in
-        order, and each change is delivered once between two resume tokens. The first message is sent
-        immediately and carries a token; after that, a token is sent at least every 30 seconds.
+        order, and each change is delivered once between two resume tokens. The first token is sent as
+        soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
+        when the node stops.
 
         A watch can be resumed from a token on any node, even after restarts, leader changes and
-        replica moves. If the changes after the token are no longer retained, the server sets `reset`
-        and sends the current state, and the client must discard its copy. In REST, the response is
-        NDJSON, or server-sent events (Accept: text/event-stream) whose `id` is the token.
+        replica moves. If the changes after the token are no longer retained, or the data was restored
+        or rolled back, the server sets `reset` and sends the current state, and the client must
+        discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
+        text/event-stream) whose `id` is the token.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -230,8 +232,8 @@ class KvServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Stats(self, request, context):
-        """Returns storage and operation statistics, in total and per shard. The numbers are approximate
-        while writes are in progress.
+        """Returns storage and operation statistics, in total and per shard. Key and byte counts are exact
+        for idle shards, and are marked as estimates otherwise.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

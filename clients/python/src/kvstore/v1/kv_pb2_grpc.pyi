@@ -123,13 +123,15 @@ class KvServiceStub:
         kvstore.v1.kv_pb2.WatchResponse,
     ]
     """Streams changes to keys: puts, deletes and expirations. Changes to the same key arrive in
-    order, and each change is delivered once between two resume tokens. The first message is sent
-    immediately and carries a token; after that, a token is sent at least every 30 seconds.
+    order, and each change is delivered once between two resume tokens. The first token is sent as
+    soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
+    when the node stops.
 
     A watch can be resumed from a token on any node, even after restarts, leader changes and
-    replica moves. If the changes after the token are no longer retained, the server sets `reset`
-    and sends the current state, and the client must discard its copy. In REST, the response is
-    NDJSON, or server-sent events (Accept: text/event-stream) whose `id` is the token.
+    replica moves. If the changes after the token are no longer retained, or the data was restored
+    or rolled back, the server sets `reset` and sends the current state, and the client must
+    discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
+    text/event-stream) whose `id` is the token.
     """
 
     Poll: grpc.UnaryUnaryMultiCallable[
@@ -161,8 +163,8 @@ class KvServiceStub:
         kvstore.v1.kv_pb2.StatsRequest,
         kvstore.v1.kv_pb2.StatsResponse,
     ]
-    """Returns storage and operation statistics, in total and per shard. The numbers are approximate
-    while writes are in progress.
+    """Returns storage and operation statistics, in total and per shard. Key and byte counts are exact
+    for idle shards, and are marked as estimates otherwise.
     """
 
     GetRing: grpc.UnaryUnaryMultiCallable[
@@ -275,13 +277,15 @@ class KvServiceAsyncStub:
         kvstore.v1.kv_pb2.WatchResponse,
     ]
     """Streams changes to keys: puts, deletes and expirations. Changes to the same key arrive in
-    order, and each change is delivered once between two resume tokens. The first message is sent
-    immediately and carries a token; after that, a token is sent at least every 30 seconds.
+    order, and each change is delivered once between two resume tokens. The first token is sent as
+    soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
+    when the node stops.
 
     A watch can be resumed from a token on any node, even after restarts, leader changes and
-    replica moves. If the changes after the token are no longer retained, the server sets `reset`
-    and sends the current state, and the client must discard its copy. In REST, the response is
-    NDJSON, or server-sent events (Accept: text/event-stream) whose `id` is the token.
+    replica moves. If the changes after the token are no longer retained, or the data was restored
+    or rolled back, the server sets `reset` and sends the current state, and the client must
+    discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
+    text/event-stream) whose `id` is the token.
     """
 
     Poll: grpc.aio.UnaryUnaryMultiCallable[
@@ -313,8 +317,8 @@ class KvServiceAsyncStub:
         kvstore.v1.kv_pb2.StatsRequest,
         kvstore.v1.kv_pb2.StatsResponse,
     ]
-    """Returns storage and operation statistics, in total and per shard. The numbers are approximate
-    while writes are in progress.
+    """Returns storage and operation statistics, in total and per shard. Key and byte counts are exact
+    for idle shards, and are marked as estimates otherwise.
     """
 
     GetRing: grpc.aio.UnaryUnaryMultiCallable[
@@ -447,13 +451,15 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[collections.abc.Iterator[kvstore.v1.kv_pb2.WatchResponse], collections.abc.AsyncIterator[kvstore.v1.kv_pb2.WatchResponse]]:
         """Streams changes to keys: puts, deletes and expirations. Changes to the same key arrive in
-        order, and each change is delivered once between two resume tokens. The first message is sent
-        immediately and carries a token; after that, a token is sent at least every 30 seconds.
+        order, and each change is delivered once between two resume tokens. The first token is sent as
+        soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
+        when the node stops.
 
         A watch can be resumed from a token on any node, even after restarts, leader changes and
-        replica moves. If the changes after the token are no longer retained, the server sets `reset`
-        and sends the current state, and the client must discard its copy. In REST, the response is
-        NDJSON, or server-sent events (Accept: text/event-stream) whose `id` is the token.
+        replica moves. If the changes after the token are no longer retained, or the data was restored
+        or rolled back, the server sets `reset` and sends the current state, and the client must
+        discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
+        text/event-stream) whose `id` is the token.
         """
 
     @abc.abstractmethod
@@ -491,8 +497,8 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
         request: kvstore.v1.kv_pb2.StatsRequest,
         context: _ServicerContext,
     ) -> typing.Union[kvstore.v1.kv_pb2.StatsResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.StatsResponse]]:
-        """Returns storage and operation statistics, in total and per shard. The numbers are approximate
-        while writes are in progress.
+        """Returns storage and operation statistics, in total and per shard. Key and byte counts are exact
+        for idle shards, and are marked as estimates otherwise.
         """
 
     @abc.abstractmethod

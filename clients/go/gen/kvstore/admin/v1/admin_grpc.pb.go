@@ -42,11 +42,13 @@ const (
 	AdminService_CreateBackup_FullMethodName          = "/kvstore.admin.v1.AdminService/CreateBackup"
 	AdminService_BeginBackup_FullMethodName           = "/kvstore.admin.v1.AdminService/BeginBackup"
 	AdminService_ReadBackup_FullMethodName            = "/kvstore.admin.v1.AdminService/ReadBackup"
+	AdminService_VerifyBackupFile_FullMethodName      = "/kvstore.admin.v1.AdminService/VerifyBackupFile"
 	AdminService_EndBackup_FullMethodName             = "/kvstore.admin.v1.AdminService/EndBackup"
 	AdminService_BeginRestore_FullMethodName          = "/kvstore.admin.v1.AdminService/BeginRestore"
 	AdminService_LoadRows_FullMethodName              = "/kvstore.admin.v1.AdminService/LoadRows"
 	AdminService_LoadRequestIds_FullMethodName        = "/kvstore.admin.v1.AdminService/LoadRequestIds"
 	AdminService_EndRestore_FullMethodName            = "/kvstore.admin.v1.AdminService/EndRestore"
+	AdminService_RestoreMetadata_FullMethodName       = "/kvstore.admin.v1.AdminService/RestoreMetadata"
 	AdminService_ListSlow_FullMethodName              = "/kvstore.admin.v1.AdminService/ListSlow"
 	AdminService_Echo_FullMethodName                  = "/kvstore.admin.v1.AdminService/Echo"
 	AdminService_EchoStream_FullMethodName            = "/kvstore.admin.v1.AdminService/EchoStream"
@@ -127,6 +129,9 @@ type AdminServiceClient interface {
 	BeginBackup(ctx context.Context, in *BeginBackupRequest, opts ...grpc.CallOption) (*BeginBackupResponse, error)
 	// Streams a file of a backup snapshot, from an offset to its end. Any node serves this call.
 	ReadBackup(ctx context.Context, in *ReadBackupRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadBackupResponse], error)
+	// Makes a node verify an SSTable of a backup snapshot. If the file is corrupt, the node replaces
+	// its replica, and later snapshots use another replica.
+	VerifyBackupFile(ctx context.Context, in *VerifyBackupFileRequest, opts ...grpc.CallOption) (*VerifyBackupFileResponse, error)
 	// Releases a backup snapshot, so that the nodes can delete its files.
 	EndBackup(ctx context.Context, in *EndBackupRequest, opts ...grpc.CallOption) (*EndBackupResponse, error)
 	// Puts an empty cluster into restore mode, or resumes an interrupted restore of the same backup.
@@ -140,6 +145,9 @@ type AdminServiceClient interface {
 	LoadRequestIds(ctx context.Context, in *LoadRequestIdsRequest, opts ...grpc.CallOption) (*LoadRequestIdsResponse, error)
 	// Finishes a restore, after which the cluster serves requests again.
 	EndRestore(ctx context.Context, in *EndRestoreRequest, opts ...grpc.CallOption) (*EndRestoreResponse, error)
+	// Restores the users and the backup schedule of a backup, and optionally finishes a restore.
+	// Repeating the call has no further effect.
+	RestoreMetadata(ctx context.Context, in *RestoreMetadataRequest, opts ...grpc.CallOption) (*RestoreMetadataResponse, error)
 	// Lists the slowest calls of the last hour on this node, with their keys.
 	ListSlow(ctx context.Context, in *ListSlowRequest, opts ...grpc.CallOption) (*ListSlowResponse, error)
 	// Returns the payload unchanged. `kvstore bench --echo` uses it to measure the maximum throughput
@@ -394,6 +402,16 @@ func (c *adminServiceClient) ReadBackup(ctx context.Context, in *ReadBackupReque
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AdminService_ReadBackupClient = grpc.ServerStreamingClient[ReadBackupResponse]
 
+func (c *adminServiceClient) VerifyBackupFile(ctx context.Context, in *VerifyBackupFileRequest, opts ...grpc.CallOption) (*VerifyBackupFileResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(VerifyBackupFileResponse)
+	err := c.cc.Invoke(ctx, AdminService_VerifyBackupFile_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminServiceClient) EndBackup(ctx context.Context, in *EndBackupRequest, opts ...grpc.CallOption) (*EndBackupResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(EndBackupResponse)
@@ -438,6 +456,16 @@ func (c *adminServiceClient) EndRestore(ctx context.Context, in *EndRestoreReque
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(EndRestoreResponse)
 	err := c.cc.Invoke(ctx, AdminService_EndRestore_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) RestoreMetadata(ctx context.Context, in *RestoreMetadataRequest, opts ...grpc.CallOption) (*RestoreMetadataResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RestoreMetadataResponse)
+	err := c.cc.Invoke(ctx, AdminService_RestoreMetadata_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -624,6 +652,9 @@ type AdminServiceServer interface {
 	BeginBackup(context.Context, *BeginBackupRequest) (*BeginBackupResponse, error)
 	// Streams a file of a backup snapshot, from an offset to its end. Any node serves this call.
 	ReadBackup(*ReadBackupRequest, grpc.ServerStreamingServer[ReadBackupResponse]) error
+	// Makes a node verify an SSTable of a backup snapshot. If the file is corrupt, the node replaces
+	// its replica, and later snapshots use another replica.
+	VerifyBackupFile(context.Context, *VerifyBackupFileRequest) (*VerifyBackupFileResponse, error)
 	// Releases a backup snapshot, so that the nodes can delete its files.
 	EndBackup(context.Context, *EndBackupRequest) (*EndBackupResponse, error)
 	// Puts an empty cluster into restore mode, or resumes an interrupted restore of the same backup.
@@ -637,6 +668,9 @@ type AdminServiceServer interface {
 	LoadRequestIds(context.Context, *LoadRequestIdsRequest) (*LoadRequestIdsResponse, error)
 	// Finishes a restore, after which the cluster serves requests again.
 	EndRestore(context.Context, *EndRestoreRequest) (*EndRestoreResponse, error)
+	// Restores the users and the backup schedule of a backup, and optionally finishes a restore.
+	// Repeating the call has no further effect.
+	RestoreMetadata(context.Context, *RestoreMetadataRequest) (*RestoreMetadataResponse, error)
 	// Lists the slowest calls of the last hour on this node, with their keys.
 	ListSlow(context.Context, *ListSlowRequest) (*ListSlowResponse, error)
 	// Returns the payload unchanged. `kvstore bench --echo` uses it to measure the maximum throughput
@@ -735,6 +769,9 @@ func (UnimplementedAdminServiceServer) BeginBackup(context.Context, *BeginBackup
 func (UnimplementedAdminServiceServer) ReadBackup(*ReadBackupRequest, grpc.ServerStreamingServer[ReadBackupResponse]) error {
 	return status.Errorf(codes.Unimplemented, "method ReadBackup not implemented")
 }
+func (UnimplementedAdminServiceServer) VerifyBackupFile(context.Context, *VerifyBackupFileRequest) (*VerifyBackupFileResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method VerifyBackupFile not implemented")
+}
 func (UnimplementedAdminServiceServer) EndBackup(context.Context, *EndBackupRequest) (*EndBackupResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method EndBackup not implemented")
 }
@@ -749,6 +786,9 @@ func (UnimplementedAdminServiceServer) LoadRequestIds(context.Context, *LoadRequ
 }
 func (UnimplementedAdminServiceServer) EndRestore(context.Context, *EndRestoreRequest) (*EndRestoreResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method EndRestore not implemented")
+}
+func (UnimplementedAdminServiceServer) RestoreMetadata(context.Context, *RestoreMetadataRequest) (*RestoreMetadataResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method RestoreMetadata not implemented")
 }
 func (UnimplementedAdminServiceServer) ListSlow(context.Context, *ListSlowRequest) (*ListSlowResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method ListSlow not implemented")
@@ -1175,6 +1215,24 @@ func _AdminService_ReadBackup_Handler(srv interface{}, stream grpc.ServerStream)
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AdminService_ReadBackupServer = grpc.ServerStreamingServer[ReadBackupResponse]
 
+func _AdminService_VerifyBackupFile_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(VerifyBackupFileRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).VerifyBackupFile(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_VerifyBackupFile_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).VerifyBackupFile(ctx, req.(*VerifyBackupFileRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AdminService_EndBackup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(EndBackupRequest)
 	if err := dec(in); err != nil {
@@ -1261,6 +1319,24 @@ func _AdminService_EndRestore_Handler(srv interface{}, ctx context.Context, dec 
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServiceServer).EndRestore(ctx, req.(*EndRestoreRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_RestoreMetadata_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RestoreMetadataRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).RestoreMetadata(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_RestoreMetadata_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).RestoreMetadata(ctx, req.(*RestoreMetadataRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1540,6 +1616,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _AdminService_BeginBackup_Handler,
 		},
 		{
+			MethodName: "VerifyBackupFile",
+			Handler:    _AdminService_VerifyBackupFile_Handler,
+		},
+		{
 			MethodName: "EndBackup",
 			Handler:    _AdminService_EndBackup_Handler,
 		},
@@ -1558,6 +1638,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "EndRestore",
 			Handler:    _AdminService_EndRestore_Handler,
+		},
+		{
+			MethodName: "RestoreMetadata",
+			Handler:    _AdminService_RestoreMetadata_Handler,
 		},
 		{
 			MethodName: "ListSlow",

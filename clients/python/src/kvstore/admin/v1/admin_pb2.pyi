@@ -711,7 +711,9 @@ class UpdateClusterSettingsRequest(google.protobuf.message.Message):
     """See ClusterSettings."""
     @property
     def backups(self) -> global___BackupSchedule:
-        """See ClusterSettings. Set `every_seconds` to 0 to disable scheduled backups."""
+        """See ClusterSettings. Set `every_seconds` to 0 to disable scheduled backups. Any other schedule
+        fails with FAILED_PRECONDITION unless all running nodes can use the same `kvstore.backup.url`.
+        """
 
     def __init__(
         self,
@@ -1023,9 +1025,9 @@ class Shard(google.protobuf.message.Message):
     leader: builtins.str
     """The id of the shard's leader. Empty if no leader is known."""
     keys: builtins.float
-    """The number of keys. 0 if the responding node holds no replica."""
+    """The estimated number of keys; KvService.Stats returns exact counts. 0 if no replica responded."""
     bytes: builtins.float
-    """The logical size of keys and values in bytes. 0 if the responding node holds no replica."""
+    """The estimated logical size of keys and values in bytes. 0 if no replica responded."""
     @property
     def replicas(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """The nodes that hold a replica, ordered by id."""
@@ -1299,7 +1301,7 @@ class CreateBackupResponse(google.protobuf.message.Message):
     files: builtins.int
     """The number of files in the backup."""
     keys: builtins.float
-    """The number of keys in the backup."""
+    """The estimated number of keys in the backup."""
     def __init__(
         self,
         *,
@@ -1385,7 +1387,7 @@ class BackupShard(google.protobuf.message.Message):
     node: builtins.str
     """The node that has the files."""
     keys: builtins.float
-    """The number of keys in the shard."""
+    """The estimated number of keys in the shard."""
     last_version: builtins.int
     """An upper bound on the versions in the shard."""
     now_ms: builtins.int
@@ -1495,6 +1497,58 @@ class ReadBackupResponse(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["crc32c", b"crc32c", "data", b"data"]) -> None: ...
 
 global___ReadBackupResponse = ReadBackupResponse
+
+@typing.final
+class VerifyBackupFileRequest(google.protobuf.message.Message):
+    """Identifies an SSTable of a backup snapshot."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    RUN_FIELD_NUMBER: builtins.int
+    NODE_FIELD_NUMBER: builtins.int
+    SHARD_FIELD_NUMBER: builtins.int
+    FILE_FIELD_NUMBER: builtins.int
+    run: builtins.str
+    """The snapshot's id, from BeginBackupResponse."""
+    node: builtins.str
+    """The node that has the file."""
+    shard: builtins.int
+    """The shard."""
+    file: builtins.str
+    """The name of the file."""
+    def __init__(
+        self,
+        *,
+        run: builtins.str = ...,
+        node: builtins.str = ...,
+        shard: builtins.int = ...,
+        file: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["file", b"file", "node", b"node", "run", b"run", "shard", b"shard"]) -> None: ...
+
+global___VerifyBackupFileRequest = VerifyBackupFileRequest
+
+@typing.final
+class VerifyBackupFileResponse(google.protobuf.message.Message):
+    """The result of verifying a file on its node."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    CORRUPT_FIELD_NUMBER: builtins.int
+    REPLICATED_FIELD_NUMBER: builtins.int
+    corrupt: builtins.bool
+    """Whether the node's copy of the file is corrupt."""
+    replicated: builtins.bool
+    """Whether the shard has replicas on other nodes."""
+    def __init__(
+        self,
+        *,
+        corrupt: builtins.bool = ...,
+        replicated: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["corrupt", b"corrupt", "replicated", b"replicated"]) -> None: ...
+
+global___VerifyBackupFileResponse = VerifyBackupFileResponse
 
 @typing.final
 class EndBackupRequest(google.protobuf.message.Message):
@@ -1792,6 +1846,64 @@ class EndRestoreResponse(google.protobuf.message.Message):
     ) -> None: ...
 
 global___EndRestoreResponse = EndRestoreResponse
+
+@typing.final
+class RestoreMetadataRequest(google.protobuf.message.Message):
+    """The parts of a backup to restore other than keys. Absent parts are left unchanged."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ACCESS_FIELD_NUMBER: builtins.int
+    SCHEDULE_FIELD_NUMBER: builtins.int
+    END_FIELD_NUMBER: builtins.int
+    VALIDATE_ONLY_FIELD_NUMBER: builtins.int
+    access: builtins.str
+    """Roles, users and tokens, as in BeginBackupResponse. They replace those of the cluster."""
+    validate_only: builtins.bool
+    """Only check `access` and the nodes' backup target, and change nothing."""
+    @property
+    def schedule(self) -> global___BackupSchedule:
+        """The backup schedule."""
+
+    @property
+    def end(self) -> global___EndRestoreRequest:
+        """The restore to finish afterwards. Use this field instead of EndRestore, because the restored
+        users may not include the client.
+        """
+
+    def __init__(
+        self,
+        *,
+        access: builtins.str | None = ...,
+        schedule: global___BackupSchedule | None = ...,
+        end: global___EndRestoreRequest | None = ...,
+        validate_only: builtins.bool = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_access", b"_access", "access", b"access", "end", b"end", "schedule", b"schedule"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_access", b"_access", "access", b"access", "end", b"end", "schedule", b"schedule", "validate_only", b"validate_only"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_access", b"_access"]) -> typing.Literal["access"] | None: ...
+
+global___RestoreMetadataRequest = RestoreMetadataRequest
+
+@typing.final
+class RestoreMetadataResponse(google.protobuf.message.Message):
+    """The requested parts are restored."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PENDING_FIELD_NUMBER: builtins.int
+    @property
+    def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The nodes that have not confirmed the restored users, including nodes that are down."""
+
+    def __init__(
+        self,
+        *,
+        pending: collections.abc.Iterable[builtins.str] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["pending", b"pending"]) -> None: ...
+
+global___RestoreMetadataResponse = RestoreMetadataResponse
 
 @typing.final
 class ListSlowRequest(google.protobuf.message.Message):

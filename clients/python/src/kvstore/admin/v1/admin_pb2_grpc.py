@@ -120,6 +120,11 @@ class AdminServiceStub(object):
                 request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ReadBackupRequest.SerializeToString,
                 response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ReadBackupResponse.FromString,
                 )
+        self.VerifyBackupFile = channel.unary_unary(
+                '/kvstore.admin.v1.AdminService/VerifyBackupFile',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.VerifyBackupFileRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.VerifyBackupFileResponse.FromString,
+                )
         self.EndBackup = channel.unary_unary(
                 '/kvstore.admin.v1.AdminService/EndBackup',
                 request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.EndBackupRequest.SerializeToString,
@@ -144,6 +149,11 @@ class AdminServiceStub(object):
                 '/kvstore.admin.v1.AdminService/EndRestore',
                 request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.EndRestoreRequest.SerializeToString,
                 response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.EndRestoreResponse.FromString,
+                )
+        self.RestoreMetadata = channel.unary_unary(
+                '/kvstore.admin.v1.AdminService/RestoreMetadata',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.RestoreMetadataRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.RestoreMetadataResponse.FromString,
                 )
         self.ListSlow = channel.unary_unary(
                 '/kvstore.admin.v1.AdminService/ListSlow',
@@ -372,6 +382,14 @@ class AdminServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def VerifyBackupFile(self, request, context):
+        """Makes a node verify an SSTable of a backup snapshot. If the file is corrupt, the node replaces
+        its replica, and later snapshots use another replica.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def EndBackup(self, request, context):
         """Releases a backup snapshot, so that the nodes can delete its files.
         """
@@ -405,6 +423,14 @@ class AdminServiceServicer(object):
 
     def EndRestore(self, request, context):
         """Finishes a restore, after which the cluster serves requests again.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RestoreMetadata(self, request, context):
+        """Restores the users and the backup schedule of a backup, and optionally finishes a restore.
+        Repeating the call has no further effect.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -598,6 +624,11 @@ def add_AdminServiceServicer_to_server(servicer, server):
                     request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ReadBackupRequest.FromString,
                     response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ReadBackupResponse.SerializeToString,
             ),
+            'VerifyBackupFile': grpc.unary_unary_rpc_method_handler(
+                    servicer.VerifyBackupFile,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.VerifyBackupFileRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.VerifyBackupFileResponse.SerializeToString,
+            ),
             'EndBackup': grpc.unary_unary_rpc_method_handler(
                     servicer.EndBackup,
                     request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.EndBackupRequest.FromString,
@@ -622,6 +653,11 @@ def add_AdminServiceServicer_to_server(servicer, server):
                     servicer.EndRestore,
                     request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.EndRestoreRequest.FromString,
                     response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.EndRestoreResponse.SerializeToString,
+            ),
+            'RestoreMetadata': grpc.unary_unary_rpc_method_handler(
+                    servicer.RestoreMetadata,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.RestoreMetadataRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.RestoreMetadataResponse.SerializeToString,
             ),
             'ListSlow': grpc.unary_unary_rpc_method_handler(
                     servicer.ListSlow,
@@ -1047,6 +1083,23 @@ class AdminService(object):
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 
     @staticmethod
+    def VerifyBackupFile(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.AdminService/VerifyBackupFile',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.VerifyBackupFileRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.VerifyBackupFileResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
     def EndBackup(request,
             target,
             options=(),
@@ -1128,6 +1181,23 @@ class AdminService(object):
         return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.AdminService/EndRestore',
             kvstore_dot_admin_dot_v1_dot_admin__pb2.EndRestoreRequest.SerializeToString,
             kvstore_dot_admin_dot_v1_dot_admin__pb2.EndRestoreResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def RestoreMetadata(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.AdminService/RestoreMetadata',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.RestoreMetadataRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.RestoreMetadataResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -179,6 +179,14 @@ class AdminServiceStub:
     ]
     """Streams a file of a backup snapshot, from an offset to its end. Any node serves this call."""
 
+    VerifyBackupFile: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.VerifyBackupFileRequest,
+        kvstore.admin.v1.admin_pb2.VerifyBackupFileResponse,
+    ]
+    """Makes a node verify an SSTable of a backup snapshot. If the file is corrupt, the node replaces
+    its replica, and later snapshots use another replica.
+    """
+
     EndBackup: grpc.UnaryUnaryMultiCallable[
         kvstore.admin.v1.admin_pb2.EndBackupRequest,
         kvstore.admin.v1.admin_pb2.EndBackupResponse,
@@ -213,6 +221,14 @@ class AdminServiceStub:
         kvstore.admin.v1.admin_pb2.EndRestoreResponse,
     ]
     """Finishes a restore, after which the cluster serves requests again."""
+
+    RestoreMetadata: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.RestoreMetadataRequest,
+        kvstore.admin.v1.admin_pb2.RestoreMetadataResponse,
+    ]
+    """Restores the users and the backup schedule of a backup, and optionally finishes a restore.
+    Repeating the call has no further effect.
+    """
 
     ListSlow: grpc.UnaryUnaryMultiCallable[
         kvstore.admin.v1.admin_pb2.ListSlowRequest,
@@ -447,6 +463,14 @@ class AdminServiceAsyncStub:
     ]
     """Streams a file of a backup snapshot, from an offset to its end. Any node serves this call."""
 
+    VerifyBackupFile: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.VerifyBackupFileRequest,
+        kvstore.admin.v1.admin_pb2.VerifyBackupFileResponse,
+    ]
+    """Makes a node verify an SSTable of a backup snapshot. If the file is corrupt, the node replaces
+    its replica, and later snapshots use another replica.
+    """
+
     EndBackup: grpc.aio.UnaryUnaryMultiCallable[
         kvstore.admin.v1.admin_pb2.EndBackupRequest,
         kvstore.admin.v1.admin_pb2.EndBackupResponse,
@@ -481,6 +505,14 @@ class AdminServiceAsyncStub:
         kvstore.admin.v1.admin_pb2.EndRestoreResponse,
     ]
     """Finishes a restore, after which the cluster serves requests again."""
+
+    RestoreMetadata: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.RestoreMetadataRequest,
+        kvstore.admin.v1.admin_pb2.RestoreMetadataResponse,
+    ]
+    """Restores the users and the backup schedule of a backup, and optionally finishes a restore.
+    Repeating the call has no further effect.
+    """
 
     ListSlow: grpc.aio.UnaryUnaryMultiCallable[
         kvstore.admin.v1.admin_pb2.ListSlowRequest,
@@ -758,6 +790,16 @@ class AdminServiceServicer(metaclass=abc.ABCMeta):
         """Streams a file of a backup snapshot, from an offset to its end. Any node serves this call."""
 
     @abc.abstractmethod
+    def VerifyBackupFile(
+        self,
+        request: kvstore.admin.v1.admin_pb2.VerifyBackupFileRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.VerifyBackupFileResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.VerifyBackupFileResponse]]:
+        """Makes a node verify an SSTable of a backup snapshot. If the file is corrupt, the node replaces
+        its replica, and later snapshots use another replica.
+        """
+
+    @abc.abstractmethod
     def EndBackup(
         self,
         request: kvstore.admin.v1.admin_pb2.EndBackupRequest,
@@ -801,6 +843,16 @@ class AdminServiceServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[kvstore.admin.v1.admin_pb2.EndRestoreResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.EndRestoreResponse]]:
         """Finishes a restore, after which the cluster serves requests again."""
+
+    @abc.abstractmethod
+    def RestoreMetadata(
+        self,
+        request: kvstore.admin.v1.admin_pb2.RestoreMetadataRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.RestoreMetadataResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.RestoreMetadataResponse]]:
+        """Restores the users and the backup schedule of a backup, and optionally finishes a restore.
+        Repeating the call has no further effect.
+        """
 
     @abc.abstractmethod
     def ListSlow(
