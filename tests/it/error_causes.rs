@@ -13,7 +13,7 @@ const REQUESTS: &[(&str, &str)] = &[
     ),
     (
         r#"POST txn {"otherwise":[{},{"put":{"value":{}}}]}"#,
-        "INVALID_JSON: otherwise[1].put.value is an object; it must be JSON text",
+        "INVALID_REQUEST: otherwise[1].put.value is an object; it must be JSON text",
     ),
     (
         r#"POST txn {"conditions":[{"exists":true,"version":1}]}"#,

@@ -120,7 +120,9 @@ impl Message {
         if seen.contains("value") && seen.contains("raw") {
             let message =
                 format!("{prefix}value and raw are both given; set only one of these fields");
-            return Err(Error::new(Reason::InvalidValue, message));
+            let reason =
+                if prefix.is_empty() { Reason::InvalidValue } else { Reason::InvalidRequest };
+            return Err(Error::new(reason, message));
         }
         Ok(())
     }
@@ -248,6 +250,8 @@ impl Field {
             _ => (Reason::InvalidRequest, self.allowed()),
         };
         let path = &self.path;
+        // Clients rely on INVALID_REQUEST for a nested field of the wrong type.
+        let reason = if path.contains('.') { Reason::InvalidRequest } else { reason };
         Error::new(reason, format!("{path} is {shown}; it must be {allowed}")).with("field", path)
     }
 
