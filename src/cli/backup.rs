@@ -343,7 +343,7 @@ async fn create(
     let contents = &added.contents;
     let keys = count(contents.keys(), "key", "keys");
     let (all, new) = (size(contents.bytes()), size(added.new_bytes));
-    let said = format!("{}: {keys}, {all}, of these {new} new", added.name);
+    let said = format!("{}: about {keys}, {all}, of which {new} are new", added.name);
     let mut object = listed(&added.name, contents);
     object["newBytes"] = added.new_bytes.into();
     object["newFiles"] = added.new_files.into();
@@ -364,7 +364,7 @@ async fn create_copy(
 ) -> Result<()> {
     let made = connection.client().create_backup(CreateBackupRequest { name }).await?;
     let (bytes, keys) = (to_count(made.bytes), to_count(made.keys));
-    let said = format!("{}: {keys} keys, {} files, {}", made.path, made.files, size(bytes));
+    let said = format!("{}: about {keys} keys, {} files, {}", made.path, made.files, size(bytes));
     let object = json!({ "path": made.path, "keys": keys, "files": made.files, "bytes": bytes });
     form.done(output, &said, &object)
 }
@@ -384,7 +384,7 @@ async fn list(place: &BackupTarget, form: &OutputArgs, output: &mut Output) -> R
                 rows.push(vec![
                     name.clone(),
                     passed,
-                    contents.keys().to_string(),
+                    format!("~{}", contents.keys()),
                     size(contents.bytes()),
                     cluster.split('-').next().unwrap_or_default().to_owned(),
                     if contents.consistent { "yes" } else { "no" }.to_owned(),
