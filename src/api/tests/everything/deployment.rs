@@ -31,6 +31,7 @@ pub(super) const COPIES: &str = "/node/copies";
 pub(super) struct Services {
     pub(super) node: Arc<Node>,
     pub(super) api: Api,
+    pub(super) router: Router,
     pub(super) member: Arc<Member>,
     pub(super) agent: Agent,
     /// The memory budget for clients, deliberately so small that reads have to wait for each other.
@@ -121,11 +122,13 @@ impl Deployment {
             slow: None,
         };
         let (limits, operate) = (RequestLimits::default(), Arc::clone(&member));
-        let api = Api::new(router, limits, Arc::default(), facts, operate, stopping.clone());
+        let api =
+            Api::new(router.clone(), limits, Arc::default(), facts, operate, stopping.clone());
         let services = Services {
             memory: Budget::new("memory", "bytes", 4 << 20).account(&ClientId::IN_PROCESS),
             node: Arc::clone(node),
             api,
+            router,
             member,
             agent,
             stopping,

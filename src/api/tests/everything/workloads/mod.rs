@@ -7,6 +7,7 @@ mod backups;
 mod bank;
 mod batches;
 mod consistency;
+mod counts;
 mod delete_range;
 mod expiry;
 mod lists;
@@ -71,6 +72,7 @@ pub(super) fn all() -> Vec<Box<dyn Workload>> {
         Box::new(expiry::Expiry::default()),
         Box::new(snapshots::Snapshots),
         Box::new(watch::Watch::default()),
+        Box::new(counts::Counts),
         Box::new(backups::Backups::default()),
         Box::new(consistency::ConsistencyChecks),
     ]
