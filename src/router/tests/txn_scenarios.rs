@@ -41,7 +41,11 @@ impl Scenario {
         let nodes = Nodes::start(shape, 0).await;
         let node = nodes.leader(HOME);
         let other = nodes.shards().find(|it| nodes.leader(*it) != node).expect("shards are spread");
-        let now = nodes.cluster.running(node).expect("up").replica(GroupId(HOME.0)).now();
+        let primary = nodes.cluster.running(node).expect("up").replica(GroupId(HOME.0));
+        // A new leader determines the shard's time before its first read.
+        primary.confirm().await.expect("it leads");
+        let now = primary.now();
+        assert_ne!(now, Timestamp::BEGINNING);
         Self {
             router: nodes.router(node),
             at_home: nodes.key_in(HOME, "a"),
