@@ -86,7 +86,8 @@ export async function fake(
 export async function deadUrl(): Promise<string> {
   const server = net.createServer((socket) => void socket.unref()).unref().listen(0, "127.0.0.1");
   await once(server, "listening");
-  const holder = net.connect((server.address() as AddressInfo).port, "127.0.0.1");
+  // Bind explicitly. Otherwise the kernel may give a client the same source port, and the client connects to itself.
+  const holder = net.connect({ port: (server.address() as AddressInfo).port, host: "127.0.0.1", localAddress: "127.0.0.1" });
   await once(holder, "connect");
   holder.unref();
   return `http://127.0.0.1:${holder.localPort}`;
