@@ -325,8 +325,8 @@ def bad_memory(stage: Stage) -> None:
 def blocked_backups(stage: Stage) -> None:
     """Puts a file where backups need a directory."""
     place = stage.home / "place" / "running"
-    place.parent.mkdir(mode=0o700)
     node = stage.one(KVSTORE_BACKUP_URL=str(place.parent))
+    place.parent.mkdir(mode=0o700, exist_ok=True)
     place.touch()
     node.run("backup", "schedule", "--every", "1h")
     node.raises("backup_failed")
