@@ -30,6 +30,7 @@ pub struct Key {
 
 /// The type of a setting: its allowed values, and the setter that stores a parsed value in the
 /// configuration. Bounds are inclusive, and the bounds of durations are in milliseconds.
+#[derive(Clone, Copy)]
 pub(super) enum Kind {
     Switch(fn(&mut Config, bool)),
     Count(u64, u64, fn(&mut Config, u64)),

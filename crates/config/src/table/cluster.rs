@@ -1,0 +1,166 @@
+//! Keys for Raft, sharding, the gRPC port and membership.
+
+use std::num::NonZeroU64;
+
+use super::{DAY, GB, KB, MB, MINUTE, REPLICATION_FACTOR_MAX, TB, above_zero, key, narrow, word};
+use crate::keys::{Key, Kind};
+use crate::settings::Renew;
+use crate::value;
+
+pub(super) const KEYS: &[Key] = &[
+    key(
+        "kvstore.raft.enabled",
+        "true",
+        "allow this node to be part of a cluster; false keeps it standalone",
+        Kind::Switch(|c, v| c.raft.enabled = v),
+    ),
+    key(
+        "kvstore.raft.election-timeout",
+        "1000ms",
+        "minimum time without contact from the leader before a follower starts an election; at least three times kvstore.raft.heartbeat-interval",
+        Kind::Duration(50, 5 * MINUTE, |c, v| c.raft.election_timeout = v),
+    ),
+    key(
+        "kvstore.raft.heartbeat-interval",
+        "150ms",
+        "time between a leader's heartbeats",
+        Kind::Duration(10, MINUTE, |c, v| c.raft.heartbeat_interval = v),
+    ),
+    key(
+        "kvstore.raft.leases",
+        "false",
+        "allow LEASE reads, which skip the quorum round trip but assume bounded clock drift",
+        Kind::Switch(|c, v| c.raft.leases = v),
+    ),
+    key(
+        "kvstore.raft.follower-reads",
+        "true",
+        "let followers serve linearizable reads using ReadIndex; false forwards these reads to the leader",
+        Kind::Switch(|c, v| c.raft.follower_reads = v),
+    ),
+    key(
+        "kvstore.raft.stale-max",
+        "10m",
+        "how long after its last contact with the leader a replica still serves STALE reads; 0 means no limit",
+        Kind::Duration(0, 7 * DAY, |c, v| c.raft.stale_max = (!v.is_zero()).then_some(v)),
+    ),
+    key(
+        "kvstore.raft.log-keep",
+        "10000",
+        "number of Raft log entries that a shard keeps after log compaction, so that a briefly unavailable follower can catch up without a snapshot; kvstore.raft.log-max-size takes precedence",
+        Kind::Count(0, 10_000_000, |c, v| c.raft.log_keep = v),
+    ),
+    key(
+        "kvstore.raft.snapshot-log-size",
+        "64MB",
+        "amount of Raft log that a shard writes before it takes a snapshot and compacts its log; the default shrinks on a small volume",
+        Kind::Size(KB, 64 * GB, |c, v| c.raft.snapshot_log_size = v),
+    ),
+    key(
+        "kvstore.raft.log-max-size",
+        "1GB",
+        "size of the shared write-ahead log above which its oldest entries are purged; entries that are a few minutes old are purged above an eighth of this size; the default shrinks on a small volume",
+        Kind::Size(MB, TB, |c, v| c.raft.log_max_size = v),
+    ),
+    key(
+        "kvstore.hash-ring.virtual-nodes-per-node",
+        "150",
+        "number of virtual nodes (points on the hash ring) per node",
+        Kind::Count(1, 10_000, |c, v| c.hash_ring.virtual_nodes_per_node = narrow(v)),
+    ),
+    key(
+        "kvstore.hash-ring.replication-factor",
+        "3",
+        "number of replicas of each shard",
+        Kind::Count(1, REPLICATION_FACTOR_MAX, |c, v| c.hash_ring.replication_factor = narrow(v)),
+    ),
+    key(
+        "kvstore.hash-ring.shards",
+        "16",
+        "number of shards that the data is split into once the cluster has more nodes than replicas; fixed when the cluster is created",
+        Kind::Count(1, 4_096, |c, v| c.hash_ring.shards = narrow(v)),
+    ),
+    key(
+        "kvstore.hash-ring.split-at-start",
+        "false",
+        "create all shards at bootstrap instead of starting with one shard, which is faster in a small cluster",
+        Kind::Switch(|c, v| c.hash_ring.split_at_start = v),
+    ),
+    key(
+        "kvstore.grpc.enabled",
+        "true",
+        "listen on the gRPC port; required in a cluster",
+        Kind::Switch(|c, v| c.grpc.enabled = v),
+    ),
+    key(
+        "kvstore.grpc.port",
+        "9090",
+        "gRPC port for clients and peer traffic; 0 picks a free port",
+        Kind::Count(0, 65_535, |c, v| c.grpc.port = narrow(v)),
+    ),
+    key(
+        "kvstore.cluster.members",
+        "",
+        "initial members that bootstrap a new cluster, including this node; cannot be combined with kvstore.cluster.join",
+        Kind::List(
+            "id=host:port",
+            |item| value::member(item).is_some(),
+            |c, v| c.cluster.members = v.iter().filter_map(|item| value::member(item)).collect(),
+        ),
+    ),
+    key(
+        "kvstore.cluster.join",
+        "",
+        "gRPC addresses of nodes in an existing cluster for this node to join",
+        Kind::List("host:port", value::endpoint, |c, v| c.cluster.join = v),
+    ),
+    key(
+        "kvstore.cluster.secret",
+        "",
+        "shared secret with which nodes authenticate each other; must be the same on all nodes; empty means no secret",
+        Kind::Text(
+            "text of at most 1024 bytes",
+            |v| v.len() <= 1_024,
+            |c, v| c.cluster.secret = v.into(),
+        ),
+    )
+    .secret(),
+    key(
+        "kvstore.cluster.secret-file",
+        "",
+        "file whose first line is the cluster secret; an alternative to kvstore.cluster.secret",
+        Kind::Path(false, |c, v| c.cluster.secret_file = v),
+    ),
+    key(
+        "kvstore.cluster.insecure",
+        "false",
+        "allow a cluster without a secret on a non-loopback address; use only on a trusted network",
+        Kind::Switch(|c, v| c.cluster.insecure = v),
+    ),
+    key(
+        "kvstore.cluster.replace-after",
+        "30m",
+        "how long a node may be down before its replicas are rebuilt on other nodes; 0 disables automatic replacement",
+        Kind::Duration(0, 365 * DAY, |c, v| c.cluster.replace_after = above_zero(v)),
+    ),
+    key(
+        "kvstore.cluster.renew",
+        "manual",
+        "how a node that lost its data directory rejoins under its old id: through `kvstore node renew` (manual), or automatically after 30 s (auto)",
+        Kind::Word(Renew::WORDS, |c, v| c.cluster.renew = word(Renew::from_word(v))),
+    ),
+    key(
+        "kvstore.cluster.move-rate",
+        "64MB",
+        "rate limit for each snapshot transfer to another node, in bytes per second; 0 means unlimited",
+        Kind::Size(0, TB, |c, v| c.cluster.move_rate = NonZeroU64::new(v)),
+    ),
+    key(
+        "kvstore.cluster.version-max",
+        "0",
+        "highest cluster version that this node advertises, to try a new release before enabling its features; 0 means the highest that the binary supports",
+        Kind::Count(0, 1_000_000, |c, v| {
+            c.cluster.version_max = Some(narrow(v)).filter(|version| *version > 0);
+        }),
+    ),
+];

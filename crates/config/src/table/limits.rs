@@ -1,0 +1,115 @@
+//! Keys for request limits, expiry and change log retention.
+
+use super::{DAY, GB, HOUR, KB, MB, TB, key, narrow};
+use crate::keys::{Key, Kind};
+
+pub(super) const KEYS: &[Key] = &[
+    key(
+        "kvstore.limits.key-size",
+        "4KiB",
+        "maximum key size",
+        Kind::Size(1, 4 * KB, |c, v| c.limits.key_size = narrow(v)),
+    ),
+    key(
+        "kvstore.limits.value-size",
+        "1MiB",
+        "maximum value size",
+        Kind::Size(1, 64 * MB, |c, v| c.limits.value_size = narrow(v)),
+    ),
+    key(
+        "kvstore.limits.batch-entries",
+        "10000",
+        "maximum number of entries in a batch",
+        Kind::Count(1, 1_000_000, |c, v| c.limits.batch_entries = narrow(v)),
+    ),
+    key(
+        "kvstore.limits.batch-size",
+        "8MiB",
+        "maximum total size of the keys and values in a batch",
+        Kind::Size(1, 256 * MB, |c, v| c.limits.batch_size = narrow(v)),
+    ),
+    key(
+        "kvstore.limits.page-items-default",
+        "1000",
+        "number of items per page of results if the request sets no limit",
+        Kind::Count(1, 1_000_000, |c, v| c.limits.page_items_default = narrow(v)),
+    ),
+    key(
+        "kvstore.limits.page-items",
+        "10000",
+        "maximum number of items in a page of results",
+        Kind::Count(1, 1_000_000, |c, v| c.limits.page_items = narrow(v)),
+    ),
+    key(
+        "kvstore.limits.page-size",
+        "4MiB",
+        "maximum total size of the keys and values in a page of results",
+        Kind::Size(KB, 256 * MB, |c, v| c.limits.page_size = narrow(v)),
+    ),
+    key(
+        "kvstore.limits.request-size",
+        "16MiB",
+        "maximum request size after decompression",
+        Kind::Size(KB, 512 * MB, |c, v| c.limits.request_size = narrow(v)),
+    ),
+    key(
+        "kvstore.limits.deadline-default",
+        "30s",
+        "deadline for requests that do not set one",
+        Kind::Duration(1, HOUR, |c, v| c.limits.deadline_default = v),
+    ),
+    key(
+        "kvstore.limits.deadline-max",
+        "60s",
+        "maximum request deadline; longer deadlines are capped to this value",
+        Kind::Duration(1, HOUR, |c, v| c.limits.deadline_max = v),
+    ),
+    key(
+        "kvstore.limits.in-flight-requests",
+        "16384",
+        "maximum number of requests that this node processes concurrently",
+        Kind::Count(1, 1_000_000, |c, v| c.limits.in_flight_requests = narrow(v)),
+    ),
+    key(
+        "kvstore.limits.in-flight-size",
+        "512MiB",
+        "memory for all clients' requests, unsent responses, sessions and watches; the default shrinks with kvstore.memory",
+        Kind::Size(KB, TB, |c, v| c.limits.in_flight_size = narrow(v)),
+    ),
+    key(
+        "kvstore.limits.session-operations",
+        "1024",
+        "maximum number of pending operations per session stream",
+        Kind::Count(1, 1_000_000, |c, v| c.limits.session_operations = narrow(v)),
+    ),
+    key(
+        "kvstore.limits.session-size",
+        "8MiB",
+        "maximum total size of the pending operations per session stream",
+        Kind::Size(KB, GB, |c, v| c.limits.session_size = narrow(v)),
+    ),
+    key(
+        "kvstore.limits.watchers",
+        "100000",
+        "maximum number of concurrent watchers on this node; they do not count as in-flight requests, but their memory counts against kvstore.limits.in-flight-size",
+        Kind::Count(1, 1_000_000, |c, v| c.limits.watchers = narrow(v)),
+    ),
+    key(
+        "kvstore.ttl.count-downtime",
+        "true",
+        "let TTLs count down, by the wall clock, while no replica of a shard runs; false pauses them; use the same value on all nodes",
+        Kind::Switch(|c, v| c.count_downtime = v),
+    ),
+    key(
+        "kvstore.watch.history-time",
+        "10m",
+        "how long each shard retains its change log so that watches can resume; slightly more may be kept; 0 disables watches",
+        Kind::Duration(0, DAY, |c, v| c.watch.history_time = v),
+    ),
+    key(
+        "kvstore.watch.history-size",
+        "64MiB",
+        "size limit of each shard's change log; may be exceeded slightly; an eighth of it applies while disk space is low; the default shrinks on a small volume",
+        Kind::Size(KB, TB, |c, v| c.watch.history_size = v),
+    ),
+];

@@ -1,0 +1,56 @@
+//! Keys for TLS and authentication.
+
+use super::key;
+use crate::keys::{Key, Kind};
+
+/// The allowed format of the JWT settings.
+const CLAIM: &str = "at most 512 characters without spaces";
+
+pub(super) const KEYS: &[Key] = &[
+    key(
+        "kvstore.security.dir",
+        "",
+        "directory with certificates and secrets; enables TLS and authentication on both ports; empty disables them",
+        Kind::Path(false, |c, v| c.security.dir = v),
+    ),
+    key(
+        "kvstore.security.required",
+        "true",
+        "reject clients and nodes without TLS or credentials if kvstore.security.dir is set; use false while enabling security on a running cluster",
+        Kind::Switch(|c, v| c.security.required = v),
+    ),
+    key(
+        "kvstore.security.peer-certificates",
+        "false",
+        "require mutual TLS between nodes, with certificates issued by a CA in kvstore.security.dir",
+        Kind::Switch(|c, v| c.security.peer_certificates = v),
+    ),
+    key(
+        "kvstore.security.jwt.issuer",
+        "",
+        "issuer (iss) whose JWTs are accepted, verified with the keys from kvstore.security.jwt.jwks-url or from jwks.json in kvstore.security.dir; empty disables JWT authentication",
+        Kind::Text(CLAIM, is_claim, |c, v| c.security.jwt.issuer = v.into()),
+    ),
+    key(
+        "kvstore.security.jwt.audience",
+        "",
+        "audience (aud) that JWTs must contain; required if kvstore.security.jwt.issuer is set",
+        Kind::Text(CLAIM, is_claim, |c, v| c.security.jwt.audience = v.into()),
+    ),
+    key(
+        "kvstore.security.jwt.jwks-url",
+        "",
+        "URL from which the issuer's public keys are fetched every 5 minutes; must be https://, or http:// on loopback; empty reads them from jwks.json",
+        Kind::Text(CLAIM, is_claim, |c, v| c.security.jwks_url = v.into()),
+    ),
+    key(
+        "kvstore.security.jwt.roles-claim",
+        "roles",
+        "JWT claim that lists the client's roles; use dots for nested claims, for example realm_access.roles",
+        Kind::Text(CLAIM, is_claim, |c, v| c.security.jwt.roles_claim = v.into()),
+    ),
+];
+
+fn is_claim(text: &str) -> bool {
+    text.len() <= 512 && text.bytes().all(|byte| byte.is_ascii_graphic())
+}

@@ -1,0 +1,77 @@
+//! Keys for the storage engine and compaction.
+
+use super::{DAY, GB, KB, MINUTE, SECOND, TB, key, narrow, word};
+use crate::keys::{Key, Kind};
+use crate::settings::{Engine, SyncMode};
+
+/// The default engine.
+const ENGINE_DEFAULT: Engine = Engine::Lsm;
+
+pub(super) const KEYS: &[Key] = &[
+    key(
+        "kvstore.storage.engine",
+        ENGINE_DEFAULT.as_str(),
+        "storage engine; the memory engine loses all data on restart",
+        Kind::Word(Engine::WORDS, |c, v| c.storage.engine = word(Engine::from_word(v))),
+    ),
+    key(
+        "kvstore.storage.data-dir",
+        "./data",
+        "directory in which this node stores its data",
+        Kind::Path(true, |c, v| c.storage.data_dir = v.unwrap_or_default()),
+    ),
+    key(
+        "kvstore.storage.sync",
+        "always",
+        "when writes are synced to disk: before they are acknowledged (always), periodically (interval) or by the operating system (never); only always guarantees that acknowledged writes survive a power failure",
+        Kind::Word(SyncMode::WORDS, |c, v| c.storage.sync = word(SyncMode::from_word(v))),
+    ),
+    key(
+        "kvstore.storage.sync-interval",
+        "100ms",
+        "time between syncs if kvstore.storage.sync is interval; a power failure can lose the writes of this period",
+        Kind::Duration(1, MINUTE, |c, v| c.storage.sync_interval = v),
+    ),
+    key(
+        "kvstore.storage.memtable.max-size",
+        "100MB",
+        "size at which a shard's memtable is flushed to an SSTable; all memtables together use up to four times this size; the default shrinks with kvstore.memory and on a small volume",
+        Kind::Size(64 * KB, 2 * GB, |c, v| c.storage.memtable_max_size = narrow(v)),
+    ),
+    key(
+        "kvstore.storage.sstable.max-size",
+        "100MB",
+        "maximum size of an SSTable file; the default shrinks on a small volume",
+        Kind::Size(64 * KB, 2 * GB, |c, v| c.storage.sstable_max_size = narrow(v)),
+    ),
+    key(
+        "kvstore.storage.block-cache.max-size",
+        "256MB",
+        "size of the SSTable block cache, shared by all shards; the default scales with kvstore.memory",
+        Kind::Size(0, TB, |c, v| c.storage.block_cache_max_size = narrow(v)),
+    ),
+    key(
+        "kvstore.storage.open-files-max",
+        "1000",
+        "maximum number of open SSTable files across all shards",
+        Kind::Count(16, 1_000_000, |c, v| c.storage.open_files_max = narrow(v)),
+    ),
+    key(
+        "kvstore.storage.disk-free-min",
+        "512MB",
+        "free disk space below which writes other than deletes are rejected; the default shrinks on a small volume",
+        Kind::Size(0, TB, |c, v| c.storage.disk_free_min = v),
+    ),
+    key(
+        "kvstore.compaction.enabled",
+        "true",
+        "compact SSTables in the background",
+        Kind::Switch(|c, v| c.compaction.enabled = v),
+    ),
+    key(
+        "kvstore.compaction.interval",
+        "300000ms",
+        "maximum time between checks for compaction work and for deleted data to reclaim",
+        Kind::Duration(SECOND, 7 * DAY, |c, v| c.compaction.interval = v),
+    ),
+];
