@@ -30,7 +30,8 @@ class Cache:
                     self.complete.set()
                 else:
                     change.apply_to(entries)
-        except KvError as error:  # The watch was rejected.
+            self.failure = RuntimeError("the client is closed")
+        except (KvError, RuntimeError) as error:  # The watch was rejected, or the client was already closed.
             self.failure = error
 
     def values(self) -> dict[str, Any]:

@@ -258,6 +258,20 @@ def test_closing_the_client_ends_a_watch_without_an_error(serve: Serve, when: st
     asyncio.run(with_asyncio())
 
 
+def test_closing_the_client_ends_a_watch_that_has_not_started(serve: Serve) -> None:
+    endpoint = serve(stream(message("a=1", "t0"))).endpoint
+    with Client(endpoint) as client:
+        watch = client.watch()
+    assert list(watch) == []
+
+    async def with_asyncio() -> None:
+        async with AsyncClient(endpoint) as client:
+            watch = client.watch()
+        assert [change async for change in watch] == []
+
+    asyncio.run(with_asyncio())
+
+
 def test_asyncio_cancelling_the_task_ends_a_watch(serve: Serve) -> None:
     began, ended = threading.Event(), threading.Event()
     server = serve(waiting(began, ended))

@@ -392,10 +392,10 @@ class AsyncClient:
         keys_only: omit the values.
         progress: also yield a "progress" change when the initial state is complete and for each new token.
         """
+        self._endpoints.check()
         return self._watch(Watching(keys, prefix, start, end, token, state, keys_only, progress))
 
     async def _watch(self, watching: Watching) -> AsyncGenerator[Change, None]:
-        self._endpoints.check()
         watching.begins(len(self._endpoints))
         while True:
             try:

@@ -381,10 +381,10 @@ class Client:
         keys_only: omit the values.
         progress: also yield a "progress" change when the initial state is complete and for each new token.
         """
+        self._endpoints.check()
         return self._watch(Watching(keys, prefix, start, end, token, state, keys_only, progress))
 
     def _watch(self, watching: Watching) -> Generator[Change, None, None]:
-        self._endpoints.check()
         watching.begins(len(self._endpoints))
         while True:
             with FORKS:
