@@ -41,6 +41,7 @@ INVALID_VALUES = {
     "backup.every=1h": "need a target",
     "backup.keep.daily=7": "needs backup.every",
     "config.kvstore.storage.dataDir=/tmp": "the chart manages",
+    "config.kvstore.security.peer-certificates=true": "share one certificate",
     "extraEnv[0].name=KVSTORE_SECURITY_DIR": "use the tls values",
     r"podLabels.app\.kubernetes\.io/name=a": "selects its pods",
 }
@@ -85,6 +86,14 @@ def invalid_values_are_rejected(plane: ControlPlane) -> None:
     for values, expected in INVALID_VALUES.items():
         error = plane.shell(f"! helm4 template kvstore '{CHART}' --set '{values}' 2>&1")
         assert expected in error, f"{values}: {error}"
+
+
+def schedule_job_follows_node_affinity(plane: ControlPlane) -> None:
+    term = {"matchExpressions": [{"key": "kubernetes.io/arch", "operator": "In", "values": ["arm64"]}]}
+    hosts = {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}}
+    affinity = json.dumps(hosts | yaml.safe_load(documented("yaml")[0])["affinity"])
+    rendered = render(plane, f"{BACKUP} --set backup.every=1h --set-json 'affinity={affinity}'")
+    assert specs(rendered)["Job/kvstore-backup-schedule"]["template"]["spec"]["affinity"] == hosts
 
 
 def examples_pass_validation(plane: ControlPlane) -> None:
@@ -220,6 +229,7 @@ def main() -> None:
     cases: list[tuple[Callable[..., None], tuple[str | Path, ...]]] = [
         (defaults_match_the_manifests, ()),
         (invalid_values_are_rejected, ()),
+        (schedule_job_follows_node_affinity, ()),
         (examples_pass_validation, ()),
         (releases_keep_pods_and_volumes, ("helm3",)),
         (releases_keep_pods_and_volumes, ("helm4",)),

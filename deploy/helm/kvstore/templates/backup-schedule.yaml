@@ -20,6 +20,10 @@ spec:
         app.kubernetes.io/instance: {{ .Release.Name | quote }}
     spec:
       {{- include "kvstore.pod" . | nindent 6 }}
+      {{- with (.Values.affinity | default dict).nodeAffinity }}
+      # Pod anti-affinity is left out, because it could exclude every host.
+      affinity: { nodeAffinity: {{ toJson . }} }
+      {{- end }}
       restartPolicy: Never
       containers:
         - name: schedule

@@ -55,6 +55,7 @@
   "kvstorecluster(members|join)|kvstorestoragedatadir" "remove it"
   "kvstoreclustersecret(file)?" "use clusterSecret"
   "kvstoresecurity(dir|required)" "use the tls values"
+  "kvstoresecuritypeercertificates" "remove it, because all pods share one certificate"
   "kvstorebackup(url|keyfile)" "use the backup values"
 }}
 {{- range $setting := $settings }}
