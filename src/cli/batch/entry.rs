@@ -10,7 +10,7 @@
 //! | `key`, a string `value`, a string `version` | the JSON text in `value` |
 //! | `key`, `value` and `text` | the JSON text in `text` if both are the same document; otherwise `value`, which the user has edited |
 //! | `key` and `text`, `key` and `raw` | the JSON text in `text`; the base64-decoded bytes of `raw` |
-//! | no `key`, but an array `items` | each of its objects (a range page or a batch-get response) |
+//! | only an array `items` and page tokens | each of its objects (a range page or a batch-get response) |
 //! | no `key`, only strings, and nothing else in the input | each key with its JSON text (the body of `POST /api/v1/kv/batch`) |
 
 use std::collections::BTreeMap;
@@ -27,7 +27,13 @@ use serde_json::{Error, Number};
 use super::event::{BadLine, Event, Sink};
 use super::hints;
 use super::objects::Objects;
+use crate::api::timestamp_hint;
 use crate::cli::document::compact;
+
+/// The fields of a range page. An object with other fields is a user's record, such as an order
+/// with its `items`.
+const PAGE_FIELDS: [&str; 5] =
+    ["items", "nextPageToken", "next_page_token", "watchToken", "watch_token"];
 
 /// A key with its value.
 #[derive(Debug, Clone, PartialEq)]
@@ -153,9 +159,12 @@ fn read(object: &str, in_array: bool) -> Result<EntryFormat, InvalidEntry> {
         }
         return Err(invalid);
     }
-    if let Some(items) = member("items").filter(|items| items.starts_with('[')) {
+    if let Some(items) = member("items").filter(|items| items.starts_with('['))
+        && members.keys().all(|name| PAGE_FIELDS.contains(&name.as_str()))
+    {
         let items: Vec<&RawValue> = serde_json::from_str(items)?;
         let more = member("nextPageToken")
+            .or_else(|| member("next_page_token"))
             .is_some_and(|token| token.len() > "\"\"".len() && token != "null");
         return Ok(EntryFormat::Page {
             items: items.into_iter().map(item).collect::<Result<_, _>>()?,
@@ -252,10 +261,12 @@ fn seconds(ttl: &Number) -> Result<u32, String> {
         let text = ttl.to_string();
         text.strip_suffix(".0").and_then(|whole| whole.parse().ok())
     });
-    whole
-        .and_then(|seconds| u32::try_from(seconds).ok())
-        .filter(|seconds| *seconds > 0)
-        .ok_or_else(|| format!("ttl is {ttl}; expected a whole number of seconds, at least 1"))
+    whole.and_then(|seconds| u32::try_from(seconds).ok()).filter(|seconds| *seconds > 0).ok_or_else(
+        || {
+            let (max, hint) = (u32::MAX, timestamp_hint(&ttl.to_string()));
+            format!("ttl is {ttl}; expected a whole number of seconds from 1 to {max}{hint}")
+        },
+    )
 }
 
 #[cfg(test)]
@@ -345,6 +356,9 @@ mod tests {
             (r#"{"key":"k","value":1,"ttl":0}"#, "ttl is 0"),
             (r#"{"key":"k","value":1,"ttl":-1}"#, "ttl is -1"),
             (r#"{"key":"k","value":1,"ttl":1.5}"#, "ttl is 1.5"),
+            (r#"{"key":"k","value":1,"ttl":1900000000000}"#, "Unix time in milliseconds"),
+            (r#"{"id":1,"items":[]}"#, "--key FIELD"),
+            (r#"{"id":1,"items":[{"key":"size","value":4}]}"#, "--key FIELD"),
         ] {
             let wrong = read(object, false).expect_err(object);
             assert!(wrong.message.contains(why), "{object}: {}", wrong.message);

@@ -91,6 +91,10 @@ impl Report {
 
     /// Returns the reason why the input must not be imported, if there is one.
     pub(super) fn rejection(&self, options: &InputOptions) -> Option<String> {
+        // A misspelled --key makes every record invalid, and --skip-invalid must not hide that.
+        if self.invalid > 0 && self.entries + self.expired == 0 && !options.is_native() {
+            return Some("no valid records (check --key and --from, or fix the input)".to_owned());
+        }
         let mut reasons = Vec::new();
         if self.invalid > 0 && !options.skip_invalid {
             let records = count(self.invalid, "invalid record", "invalid records");
@@ -107,6 +111,16 @@ impl Report {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn skipping_every_record_is_an_error() {
+        let from = Some(crate::cli::batch::options::Format::Consul);
+        let options = InputOptions { from, skip_invalid: true, ..InputOptions::default() };
+        for (entries, invalid, is_rejected) in [(0, 2, true), (1, 2, false), (0, 0, false)] {
+            let report = Report { entries, invalid, ..Report::default() };
+            assert_eq!(report.rejection(&options).is_some(), is_rejected, "{entries} {invalid}");
+        }
+    }
 
     #[test]
     fn incomplete_duplicate_check_is_reported() {

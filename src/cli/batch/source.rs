@@ -32,8 +32,10 @@ impl Source {
     /// without this step.
     pub(super) fn inspect(&mut self, input: &mut (impl Read + Seek)) -> Result<(), BadLine> {
         let start = head(&mut *input)?;
+        // Ignore white space, byte-order marks and the zero bytes of UTF-16.
+        let first = start.iter().find(|byte| !b" \t\r\n\0\xEF\xBB\xBF\xFE\xFF".contains(byte));
         // A failed export at the start of a pipeline must not look like a successful import.
-        if start.is_empty() && !self.options.is_native() {
+        if first.is_none() && (start.len() as u64) < HEAD_BYTES && !self.options.is_native() {
             return Err(BadLine { line: 1, message: "the input is empty".to_owned() });
         }
         let archives: [&[u8]; 3] = [b"PK\x03\x04", b"\xD0\xCF\x11\xE0", b"\x1F\x8B"];
@@ -43,8 +45,6 @@ impl Source {
             return Err(BadLine { line: 1, message: message.to_owned() });
         }
         if self.options.key.is_some() && self.options.from.is_none() {
-            // Ignore white space, byte-order marks and the zero bytes of UTF-16.
-            let first = start.iter().find(|byte| !b" \t\r\n\0\xEF\xBB\xBF\xFE\xFF".contains(byte));
             let is_json = matches!(first, None | Some(b'{' | b'['));
             self.options.from = Some(if is_json { Format::Json } else { Format::Csv });
         }

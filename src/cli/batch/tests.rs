@@ -91,6 +91,7 @@ fn csv_is_read_as_spreadsheets_save_it() {
         format!("sep=:\n{}", with(":")),
         format!("\"sep=;\"\n{}", with(";")),
         format!("Users, 2024;;;\n;;;\n{};;;\n", with(";")),
+        format!("ID;;;\n{}", with(";")),
         commas.replace('\n', ",\n \n"),
     ] {
         assert_reads_every_form("--key user/{id}", &text, &USERS);
@@ -112,6 +113,9 @@ fn csv_column_is_numeric_only_if_that_is_unambiguous() {
         ("", ["1,5", "2,5"], ["a  \"1,5\"", "b  \"2,5\""], "--numbers comma"),
         ("--numbers point", ["1.234", "5"], ["a  1.234", "b  5"], ""),
         ("--numbers comma", ["1.234", "5"], ["a  \"1.234\"", "b  \"5\""], "line 2"),
+        ("", ["12E3", "5"], ["a  \"12E3\"", "b  \"5\""], "--numbers point"),
+        ("", ["1E+3", "1.5e3"], ["a  1E+3", "b  1.5e3"], ""),
+        ("--numbers point", ["12E3", "5"], ["a  12E3", "b  5"], ""),
         ("--numbers none", ["1", ""], ["a  \"1\"", "b  \"\""], ""),
     ] {
         let messages = assert_reads(
@@ -186,6 +190,8 @@ fn extended_json_becomes_plain_json() {
         r#"00010203-0405-0607-0809-0a0b0c0d0e0f  {"_id":"00010203-0405-0607-0809-0a0b0c0d0e0f","name":"Zoë"}"#,
     ];
     assert_reads_every_form("--from mongoexport", &sample("mongoexport.ndjson"), &expected);
+    let never = r#"{"_id":1,"at":{"$date":{"$numberLong":"253402300799999"}}}"#;
+    assert_reads("--from mongoexport --value at", never, &[r#"1  "9999-12-31T23:59:59.999Z""#]);
     let deep = format!("{{\"_id\":1,\"a\":{}{}}}", "[".repeat(5_000), "]".repeat(5_000));
     assert!(assert_reads("--from mongoexport", deep, &[]).contains("nests deeper"));
 }
@@ -233,6 +239,15 @@ fn problems_are_reported_with_their_lines() {
         ("--key id --encoding utf-8", b"id\n\xe9x", "in:2: the text is not valid"),
         ("--key id", b"PK\x03\x04", "workbook"),
         ("--from consul", b"", "the input is empty"),
+        ("--from consul", b"\n", "the input is empty"),
+        ("--key id", b"\xff\xfe\r\0\n\0", "the input is empty"),
+        ("--key id", b"id,a\n9.0072e+15,x", "in:2: the key column"),
+        ("", br#"{"items":[],"next_page_token":"t"}"#, "more keys follow"),
+        ("--from wrangler", br#"{"a":{"value":null}}"#, "without --remote"),
+        ("--from wrangler", br#"{"a":"\ufffdPNG"}"#, "may be corrupt"),
+        ("--from wrangler", br#"[{"key":"a","value":"","expirationTtl":60}]"#, "expirationTtl"),
+        ("--from wrangler", br#"[{"key":"a","value":"","expiration":3600}]"#, "a Unix time"),
+        ("--from wrangler", br#"[{"key":"a","value":"","expiration_ttl":0}]"#, "at least 1"),
         ("--key id", b"{\"id\":1}\n{\"id\":null}", "in:2: missing key"),
         ("--key id", b"[{\"id\":1},{\"id\":\"1\"}]", "in:1: column 11: duplicate"),
         ("--key id", b"{\"data\":[{\"id\":1}]}", "--records \"data\""),

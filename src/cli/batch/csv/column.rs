@@ -60,6 +60,8 @@ impl Column {
         let (line, cell) = self.counterexample().filter(|_| self.has_numbers)?;
         let advice = if self.first_text.is_none() {
             "; if that is a decimal point, add --numbers point"
+        } else if self.numbers.is_none() && may_be_code(cell) {
+            "; if that is a number, add --numbers point"
         } else if with_decimal_point(cell).is_some() {
             "; if that is a decimal comma, add --numbers comma"
         } else {
@@ -83,11 +85,18 @@ impl Column {
 
     fn number(&self, cell: &str) -> Option<String> {
         match self.numbers {
+            None if may_be_code(cell) => None,
             None | Some(Numbers::Point) => is_number(cell).then(|| cell.to_owned()),
             Some(Numbers::Comma) => with_decimal_point(cell),
             Some(Numbers::None) => None,
         }
     }
+}
+
+/// True for a number such as `12E3`, which may be a product code or a hash. Spreadsheets write an
+/// exponent with a sign.
+fn may_be_code(cell: &str) -> bool {
+    cell.contains(['e', 'E']) && !cell.contains(['.', '+', '-']) && is_number(cell)
 }
 
 /// Converts a number with an optional decimal comma to JSON.

@@ -47,7 +47,12 @@ impl Table {
     ) -> Result<Self, BadLine> {
         let mut candidates = header_candidates(head);
         let missing = |row: &Row| key.fields().find(|name| index_of(&row.cells, name).is_err());
-        let found = candidates.iter().position(|(_, row)| missing(row).is_none());
+        let names = |row: &Row| row.cells.iter().filter(|cell| !cell.trim().is_empty()).count();
+        let find = |names_min: usize| {
+            candidates.iter().position(|(_, row)| missing(row).is_none() && names(row) >= names_min)
+        };
+        // Prefer a row with several names, because a title can equal the name of the key column.
+        let found = find(2).or_else(|| find(1));
         let Some(first_line) = candidates.first().map(|(_, row)| row.line) else {
             return Err(BadLine { line: 1, message: "there is no valid CSV header".to_owned() });
         };
@@ -138,7 +143,7 @@ impl Table {
         }
         self.key.render(|name| {
             let cell = cells.get(index_of(header, name)?).unwrap_or_default().trim();
-            if cell.contains("E+") && is_number(&cell.replace(',', ".")) {
+            if (cell.contains("E+") || cell.contains("e+")) && is_number(&cell.replace(',', ".")) {
                 return Err(format!(
                     "the key column {name:?} has {cell}, which is how spreadsheets round long numbers; format the column as text and export it again"
                 ));

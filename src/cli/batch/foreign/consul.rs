@@ -26,7 +26,10 @@ fn decode(record: &str) -> Result<ExportedKey, String> {
     // Consul writes the field even for an empty value.
     fields.text("value")?;
     let has_flags = fields.optional::<u64>("flags")?.is_some_and(|flags| flags != 0);
-    let warning = (has_flags || fields.get("session").is_some())
-        .then_some("some keys have Consul flags or sessions; only their values are imported");
-    Ok(ExportedKey { warning, ..ExportedKey::new(key, content(base64_field(&fields, "value")?)) })
+    let mut decoded = ExportedKey::new(key, content(base64_field(&fields, "value")?));
+    if has_flags || fields.get("session").is_some() {
+        let warning = "some keys have Consul flags or sessions; only their values are imported";
+        decoded.warnings.push(warning.to_owned());
+    }
+    Ok(decoded)
 }

@@ -24,12 +24,12 @@ struct ExportedKey {
     /// Seconds until the key expires. Zero or less means that it has expired.
     seconds_left: Option<i64>,
     /// Describes data of the key that kvstore cannot store.
-    warning: Option<&'static str>,
+    warnings: Vec<String>,
 }
 
 impl ExportedKey {
     fn new(key: String, content: Content) -> Self {
-        Self { key, content, seconds_left: None, warning: None }
+        Self { key, content, seconds_left: None, warnings: Vec::new() }
     }
 
     /// In a `--key` template, `{key}` is the decoded key, and other names are fields of `record`.
@@ -57,10 +57,14 @@ fn emit(
     options: &InputOptions,
     sink: &mut Sink<'_>,
 ) -> Result<(), BadLine> {
-    match decoded {
+    match &decoded {
         Ok(ExportedKey { seconds_left: Some(..=0), .. }) => return sink(Event::Expired),
-        Ok(ExportedKey { warning: Some(warning), .. }) => sink(Event::Warning(warning.to_owned()))?,
-        _ => {}
+        Ok(key) => {
+            for warning in &key.warnings {
+                sink(Event::Warning(warning.clone()))?;
+            }
+        }
+        Err(_) => {}
     }
     sink(Event::record(record.position(), decoded.and_then(|key| key.into_entry(record, options))))
 }

@@ -49,7 +49,10 @@ fn unwrapped(fields: &Fields<'_>) -> Option<String> {
         }
         "$date" => {
             let millis = string("$date.$numberLong")?.parse().ok()?;
-            Some(quoted(&jiff::Timestamp::from_millisecond(millis).ok()?.to_string()))
+            // `jiff::Timestamp` ends before 9999-12-31, which is a common value for "never".
+            let epoch = jiff::civil::date(1970, 1, 1).at(0, 0, 0, 0);
+            let time = epoch.checked_add(jiff::SignedDuration::from_millis(millis)).ok()?;
+            Some(quoted(&format!("{time}Z")))
         }
         "$binary" if matches!(string("$binary.subType")?.as_str(), "04" | "4") => {
             let bytes = base64_field(fields, "$binary.base64").ok()?;
