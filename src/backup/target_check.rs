@@ -17,7 +17,7 @@ use super::agent::Agent;
 use super::cipher::Key;
 use super::rpc::BackupRequest;
 use super::target::BackupTarget;
-use crate::cluster::{Feature, NodeName};
+use crate::cluster::{ClusterState, Feature, NodeName, RetentionPolicy};
 use crate::error::{Error, Reason, Result};
 
 /// Timeout of one step on one node.
@@ -100,6 +100,15 @@ impl Agent {
             join_all(nodes.iter().map(|node| self.probe_at(node, id, ProbeStep::Check))).await;
         let unmarked = self.probe_at(local.name(), id, ProbeStep::Unmark).await;
         checks.into_iter().chain([unmarked]).collect()
+    }
+
+    /// Returns the error with which a change of the schedule would reject this interval.
+    pub(crate) fn check_interval(&self, every_seconds: u32) -> Result<()> {
+        let state = self.node()?.meta().state();
+        let state = state.ok_or_else(|| Error::new(Reason::NotServing, "the node is starting"))?;
+        let scheduled =
+            ClusterState::clone(&state).schedule_backups(every_seconds, RetentionPolicy::default());
+        scheduled.map_err(|error| Error::new(Reason::FailedPrecondition, error.0))
     }
 
     async fn probe_at(&self, node: &NodeName, id: Uuid, step: ProbeStep) -> Result<()> {

@@ -169,12 +169,17 @@ pub(in crate::api) async fn load_request_ids(
 
 pub(in crate::api) async fn end_restore(agent: &Agent, request: EndRestoreRequest) -> Result<()> {
     let EndRestoreRequest { run, last_version, give_up } = request;
+    check_last_version(last_version)?;
+    agent.end_load(run, Version(last_version), give_up).await
+}
+
+fn check_last_version(last_version: u64) -> Result<()> {
     if last_version > RESTORED_VERSION_MAX {
         let message =
             format!("last_version is {last_version}; it must be at most {RESTORED_VERSION_MAX}");
         return Err(Error::new(Reason::InvalidRequest, message));
     }
-    agent.end_load(run, Version(last_version), give_up).await
+    Ok(())
 }
 
 impl AdminApi {
@@ -218,6 +223,13 @@ impl AdminApi {
         let users = access.map(|access| Document::from_backup(access.as_bytes())).transpose();
         let users =
             users.map_err(|why| Error::new(Reason::InvalidRequest, why).with("field", "access"))?;
+        // Validate every part before the users change, because the caller may lose its access.
+        if let Some(end) = &end {
+            check_last_version(end.last_version)?;
+        }
+        if let Some(schedule) = &schedule {
+            self.operations.agent.check_interval(schedule.every_seconds)?;
+        }
         self.check_schedule(caller, schedule).await?;
         let mut response = RestoreMetadataResponse::default();
         if validate_only {
