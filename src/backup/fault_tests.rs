@@ -3,15 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::create::create_from;
 use super::source::Source;
 use super::tests::Play;
-use super::{BackupTarget, Consistency, list};
-use crate::node::sim::{Shape, shape, simulate, wait};
+use super::{BackupTarget, Consistency, Progress, VerifiedBackup, list};
+use crate::node::sim::{Cluster, NodeIndex, Shape, shape, simulate, wait};
 use crate::raft::types::GroupId;
+use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END};
+use crate::storage::KeyRange;
 use crate::types::Version;
+use crate::util::fs::FileSystem as _;
 
 /// Long enough for elections and leader balancing to finish.
 const SETTLE: Duration = Duration::from_secs(10);
@@ -89,6 +93,96 @@ fn inconsistent_backup_is_stored_only_on_request() {
         assert!(list(&target).await.expect("readable").is_empty());
         let backup = create(Consistency::Preferred).await.expect("followers are reachable");
         assert!(!backup.contents.consistent);
+        cluster.end().await;
+    });
+}
+
+/// Stores one key in each shard, and returns the keys.
+async fn fill_shards(play: &Play) -> Vec<String> {
+    let mut keys = Vec::new();
+    for group in play.cluster.groups() {
+        let key = format!("k{}", group.0);
+        play.put_at(0, group, &key, 1).await.expect("no faults");
+        keys.push(key);
+    }
+    keys
+}
+
+/// Cuts a node's power when the first chunk of a backup arrives, and records the warnings.
+struct CrashDuringTransfer<'a> {
+    cluster: &'a Cluster,
+    victim: NodeIndex,
+    warnings: Mutex<Vec<String>>,
+}
+
+impl Progress for CrashDuringTransfer<'_> {
+    fn begin(&self, _: u64) {}
+
+    fn advance(&self, _: u64) {
+        self.cluster.crash(self.victim, false);
+    }
+
+    fn warn(&self, message: &str) {
+        self.warnings.lock().push(message.to_owned());
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn backup_restarts_when_a_node_dies_during_the_transfer() {
+    simulate(1, async || {
+        let play = five_nodes().await;
+        let (cluster, keys) = (&*play.cluster, fill_shards(&play).await);
+        // The files of the last shard are not among the first concurrent transfers.
+        let victim = cluster.leader(GroupId(5)).expect("it is led");
+        let agent = play.agents.lock()[&((victim + 1) % 5)].clone();
+        let source = Source::Node(&agent, "lsm");
+        let target = BackupTarget::in_memory(Arc::default(), None).await.expect("it is empty");
+        let crash = CrashDuringTransfer { cluster, victim, warnings: Mutex::default() };
+        let backup = Box::pin(create_from(&source, &target, None, Consistency::Required, &crash));
+        let backup = backup.await.expect("every shard has a quorum");
+
+        let warnings = crash.warnings.into_inner();
+        assert!(matches!(&warnings[..], [only] if only.contains("restarting")), "{warnings:?}");
+        assert!(backup.contents.consistent);
+        assert!(backup.contents.shards.iter().all(|shard| shard.node != cluster.name(victim).0));
+        assert_eq!(list(&target).await.expect("readable").len(), 1);
+        let verified = VerifiedBackup::open(&target, &backup.name, &()).await.expect("intact");
+        let mut saved = Vec::new();
+        let read = super::restore::read(
+            &verified,
+            KeyRange::new(&[DOCUMENT], Some(&DOCUMENTS_END)),
+            |row| {
+                saved.push(row.key.to_owned());
+                Ok(())
+            },
+        );
+        read.expect("readable");
+        assert_eq!(saved, keys);
+        for (node, running) in cluster.all_running() {
+            let left = running.fs.list("/node/copies".as_ref()).unwrap_or_default();
+            assert!(left.is_empty(), "node {node} still has the checkpoints {left:?}");
+        }
+        cluster.end().await;
+    });
+}
+
+#[test]
+#[ignore = "long"]
+fn peer_finds_a_flipped_bit_in_its_backup_file() {
+    simulate(1, async || {
+        let play = five_nodes().await;
+        fill_shards(&play).await;
+        let (cluster, owner) = (&play.cluster, play.cluster.leader(GroupId(0)).expect("it is led"));
+        let agent = play.agents.lock()[&((owner + 1) % 5)].clone();
+        let cut = agent.cut().await.expect("no faults");
+        let table = cut.shards[0].files.iter().find(|it| it.uid.is_some()).expect("an SSTable");
+        let verify = || agent.verify_file(cluster.name(owner), cut.run, 0, table.name.clone());
+        assert!(!verify().await.expect("a verdict").corrupt);
+        let path = format!("/node/copies/{}-0/{}", cut.run, table.name);
+        cluster.fs(owner).corrupt(path.as_ref(), 1, 1).expect("the file exists");
+        let verdict = verify().await.expect("a verdict");
+        assert!(verdict.corrupt && verdict.replicated, "{verdict:?}");
         cluster.end().await;
     });
 }

@@ -12,8 +12,8 @@ use super::manifest::{BackupManifest, ManifestShard};
 use super::parts::{PartRows, RestorePart, partition};
 use super::{Agent, ConsistentCut, LoadRow, ShardCheckpoint, VerifiedBackup};
 use crate::error::Result;
-use crate::proto::admin::LoadedRow;
 use crate::proto::admin::loaded_row::Value as LoadedValue;
+use crate::proto::admin::{EndRestoreRequest, LoadedRow};
 use crate::storage::Checkpoint;
 use crate::types::{Key, Value, Version};
 use crate::util::fs::FileSystem;
@@ -70,6 +70,12 @@ impl SimBackup {
 
     /// Restores the backup into the empty cluster of `agent`. Call it again after an error.
     pub(crate) async fn restore(&self, agent: &Agent) -> Result<()> {
+        let end = self.load(agent).await?;
+        agent.end_load(end.run, self.last_version, false).await
+    }
+
+    /// Loads all rows, and returns the request that ends the restore. Call it again after an error.
+    pub(crate) async fn load(&self, agent: &Agent) -> Result<EndRestoreRequest> {
         let loading = agent.begin_load(7).await?;
         assert_eq!(loading.parts.len(), self.slices, "the backup was read for another cluster");
         for RestorePart { slice, number, rows } in self.parts.iter().cloned() {
@@ -86,7 +92,11 @@ impl SimBackup {
                 }
             }
         }
-        agent.end_load(loading.run, self.last_version, false).await
+        Ok(EndRestoreRequest {
+            run: loading.run,
+            last_version: self.last_version.0,
+            give_up: false,
+        })
     }
 }
 

@@ -109,7 +109,13 @@ impl Play {
         put.await.is_some()
     }
 
-    async fn put_at(&self, node: usize, group: GroupId, name: &str, number: u64) -> Option<()> {
+    pub(super) async fn put_at(
+        &self,
+        node: usize,
+        group: GroupId,
+        name: &str,
+        number: u64,
+    ) -> Option<()> {
         let running = self.cluster.running(node)?;
         let change = Change::Put {
             key: Key::new(name.to_owned()).expect("a key"),

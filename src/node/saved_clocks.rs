@@ -165,3 +165,6 @@ impl Node {
         written.is_ok()
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -36,6 +36,9 @@ use crate::wal::{Background, Level};
 /// snapshot. The value is small enough that simulations exercise both paths.
 const LOG_SENT_BYTES: u64 = 2 << 10;
 
+/// The free space below which a node rejects puts. No simulation writes this much.
+const DISK_FREE_MIN: u64 = 1 << 30;
+
 /// The start time of a simulation, late enough that clocks can be set back.
 const NOON_MS: u64 = 1_000_000_000;
 
@@ -393,6 +396,11 @@ impl Cluster {
         self.members.lock()[node].fs.clone()
     }
 
+    /// Shrinks the node's disk to less than its reserve, or makes it unlimited again.
+    pub(crate) fn set_disk_full(&self, node: NodeIndex, is_full: bool) {
+        self.fs(node).set_capacity(if is_full { DISK_FREE_MIN - 1 } else { u64::MAX });
+    }
+
     /// Sets the maximum sync latency of the node's disk.
     pub(crate) fn set_sync_ms_max(&self, node: NodeIndex, most: u64) {
         self.members.lock()[node].sync_ms_max.store(most, Ordering::SeqCst);
@@ -455,7 +463,7 @@ impl Cluster {
             stale_max: Some(STALE_MAX),
             follower_reads: self.shape.follower_reads,
             budget: Budget::new(1 << 20),
-            room: Arc::new(DiskSpace::new(shared.clone(), "/node".into(), 0)),
+            room: Arc::new(DiskSpace::new(shared.clone(), "/node".into(), DISK_FREE_MIN)),
             safety: Level::Sync,
             committers: Arc::new(Committers::new(CommitterRuntime::Tasks)),
             transport: transport.clone(),

@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{self, Api, Member};
+use crate::api::{self, AdminApi, Api, Member, Observer, Operations};
 use crate::backup::{self, Agent};
 use crate::budget::{Account, Budget, ClientId};
 use crate::node::sim::{Cluster, NodeIndex, Shape};
@@ -21,6 +21,7 @@ use crate::router::maintenance::{
 use crate::router::{RemoteReadServer, Router};
 use crate::shard::{ChangeLogLimits, Shard};
 use crate::storage::memory::MemoryEnvironment;
+use crate::telemetry::Health;
 use crate::types::{RequestLimits, ShardId};
 
 /// The directory in which a node keeps its checkpoints for a backup.
@@ -31,6 +32,7 @@ pub(super) const COPIES: &str = "/node/copies";
 pub(super) struct Services {
     pub(super) node: Arc<Node>,
     pub(super) api: Api,
+    pub(super) admin: AdminApi,
     pub(super) router: Router,
     pub(super) member: Arc<Member>,
     pub(super) agent: Agent,
@@ -111,6 +113,7 @@ impl Deployment {
         spawn(advance_clocks(router.clone(), stopping.clone()));
         spawn(resolve_orphaned_transactions(router.clone(), stopping.clone()));
 
+        let observer = Observer::new(node.name().0.clone(), Arc::clone(&cell));
         let member = Arc::new(Member::new(node.name().clone(), cell, |_| true, |_| false));
         let facts = api::NodeContext {
             id: node.name().0.clone(),
@@ -124,7 +127,15 @@ impl Deployment {
         let (limits, operate) = (RequestLimits::default(), Arc::clone(&member));
         let api =
             Api::new(router.clone(), limits, Arc::default(), facts, operate, stopping.clone());
+        let operations = Operations {
+            health: Arc::new(Health::new()),
+            config: Vec::new(),
+            backups: None,
+            agent: agent.clone(),
+            observer,
+        };
         let services = Services {
+            admin: AdminApi::new(api.clone(), operations),
             memory: Budget::new("memory", "bytes", 4 << 20).account(&ClientId::IN_PROCESS),
             node: Arc::clone(node),
             api,

@@ -58,6 +58,7 @@ const RARE_EVENTS: &[&str] = &[
     "fault: crash",
     "fault: partition",
     "fault: pause",
+    "fault: full disk",
     "fault: during the split",
     "split: at version 2",
     "split: at version 3",
@@ -68,6 +69,9 @@ const RARE_EVENTS: &[&str] = &[
     "retry: at a restarted node",
     "retry: after a restore",
     "watch: reset",
+    "disk-full notice",
+    "restore metadata: under load",
+    "verify backup file: on a peer",
 ];
 const SEEDS_FOR_RARE_EVENTS: usize = 20;
 

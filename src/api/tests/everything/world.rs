@@ -98,7 +98,7 @@ impl World {
     pub(super) fn new(seed: u64) -> Self {
         Self {
             record: Arc::new(Record::new()),
-            workloads: workloads::all(),
+            workloads: workloads::all(seed),
             stopping: CancellationToken::new(),
             split: Cell::new(None),
             phase: Cell::new("start"),

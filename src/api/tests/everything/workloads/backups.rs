@@ -3,6 +3,7 @@
 //! At the end, one backup is restored into two new clusters. Each cluster must have the backup's
 //! keys and versions, and pass every workload's `check_restored`. Observed key versions are
 //! recorded across all clusters, so the test fails if a restored cluster reuses a version.
+//! The second restore ends with RestoreMetadata, which also restores users.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use super::super::Check;
 use super::super::client::Client;
 use super::super::deployment::{COPIES, Deployment};
 use super::super::world::{Entries, Snapshot, World};
-use super::{Profile, Step, Workload};
+use super::{Profile, Step, Workload, metadata};
 use crate::backup::LoadRow;
 use crate::backup::simulated::SimBackup;
 use crate::node::sim::Shape;
@@ -24,7 +25,7 @@ use crate::util::fs::FileSystem;
 
 /// Time after which the client abandons a backup. A node waits two minutes for a checkpoint, and
 /// the simulated network has no keepalives that would report a lost response sooner.
-const CREATE_MAX: Duration = Duration::from_secs(15);
+pub(super) const CREATE_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Default)]
 pub(super) struct Backups {
@@ -107,7 +108,7 @@ impl Workload for Backups {
             let (world, original) = (client.world, &client.deployment.cluster);
             let (backup, shards, snapshot) = self.kept.take().expect("every run has a backup");
             world.phase.set("restore");
-            for _ in 0..2 {
+            for with_users in [false, true] {
                 let shape = Shape {
                     founders: world.pick(&[1, 1, 3]),
                     spares: 0,
@@ -126,9 +127,16 @@ impl Workload for Backups {
                 }
                 deployment.cluster.start_all().await.expect("empty disks that work");
                 let client = Client::new(world, &deployment, 0);
-                let restore =
-                    async || client.call(async |at, _| backup.restore(&at.agent).await).await;
-                client.until_ok("the restore", restore).await?;
+                if with_users {
+                    let load =
+                        async || client.call(async |at, _| backup.load(&at.agent).await).await;
+                    let end = client.until_ok("the restore", load).await?;
+                    metadata::restore(&client, Some(end)).await?;
+                } else {
+                    let restore =
+                        async || client.call(async |at, _| backup.restore(&at.agent).await).await;
+                    client.until_ok("the restore", restore).await?;
+                }
                 let checked = check_restored(&client, &snapshot).await;
                 deployment.end().await;
                 checked?;

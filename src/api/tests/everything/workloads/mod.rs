@@ -3,6 +3,7 @@
 //! To cover a new operation, implement [`Workload`] in a new file and add it to [`all`]. A new
 //! unary request also needs one line in `client`.
 
+mod backup_files;
 mod backups;
 mod bank;
 mod batches;
@@ -10,7 +11,9 @@ mod consistency;
 mod counts;
 mod delete_range;
 mod expiry;
+mod full_disk;
 mod lists;
+mod metadata;
 mod registers;
 mod requests;
 mod retries;
@@ -61,7 +64,10 @@ pub(super) trait Workload {
 }
 
 /// Returns all workloads, in the order of their final checks.
-pub(super) fn all() -> Vec<Box<dyn Workload>> {
+pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
+    // Workloads that pause or reject writes, or only use the meta group, have a client in one of
+    // four runs, so that the other runs keep their write load. Their final checks always run.
+    let clients = u32::from(seed % 4 == 3);
     vec![
         Box::new(registers::Registers),
         Box::new(lists::ListAppend::default()),
@@ -75,5 +81,8 @@ pub(super) fn all() -> Vec<Box<dyn Workload>> {
         Box::new(counts::Counts),
         Box::new(backups::Backups::default()),
         Box::new(consistency::ConsistencyChecks),
+        Box::new(metadata::Metadata { clients }),
+        Box::new(backup_files::BackupFiles { clients }),
+        Box::new(full_disk::FullDisk::new(clients)),
     ]
 }

@@ -1,8 +1,8 @@
 //! Constructors for the protobuf requests that several workloads send.
 
 use crate::proto::v1::{
-    AddOperation, BatchPutRequest, Condition, GetOperation, Operation, PutOperation, PutRequest,
-    TxnRequest, condition, operation, put_operation, put_request,
+    AddOperation, BatchPutRequest, Condition, DeleteOperation, GetOperation, Operation,
+    PutOperation, PutRequest, TxnRequest, condition, operation, put_operation, put_request,
 };
 
 /// Returns `count` keys under `prefix`. After the split they usually fall into several shards.
@@ -31,6 +31,10 @@ pub(super) fn add(key: &str, by: i64) -> Operation {
 
 pub(super) fn get(key: &str) -> Operation {
     Operation { kind: Some(operation::Kind::Get(GetOperation { key: key.to_owned() })) }
+}
+
+pub(super) fn delete(key: &str) -> Operation {
+    Operation { kind: Some(operation::Kind::Delete(DeleteOperation { key: key.to_owned() })) }
 }
 
 pub(super) fn store(key: &str, value: String) -> Operation {

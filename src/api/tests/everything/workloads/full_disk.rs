@@ -1,0 +1,162 @@
+//! Full disks. A full follower notifies the leaders, which reject puts but accept deletes, including
+//! cross-shard deletes. Puts succeed again once there is free space.
+//!
+//! Under load, this workload only fills disks, and the other workloads check that rejected writes
+//! have no effect.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::super::Check;
+use super::super::client::{Client, TIMEOUT};
+use super::super::deployment::Deployment;
+use super::super::world::World;
+use super::requests::{batch, delete, keys, store, txn};
+use super::{Profile, Step, Workload};
+use crate::cluster::{Feature, key_hash, slice_of};
+use crate::error::{Error, Reason};
+use crate::node::sim::{Cluster, NodeIndex, Shape, shape, simulate, wait};
+use crate::proto::v1::{Consistency, DeleteRangeRequest};
+use crate::raft::types::GroupId;
+use crate::shard::ChangeLogLimits;
+
+pub(super) struct FullDisk {
+    clients: u32,
+    /// A disk fills only once under load, because that blocks most writes for seconds.
+    has_filled: Cell<bool>,
+}
+
+impl FullDisk {
+    pub(super) const fn new(clients: u32) -> Self {
+        Self { clients, has_filled: Cell::new(false) }
+    }
+}
+
+fn sends_notices(cluster: &Cluster) -> bool {
+    cluster.state().is_some_and(|state| state.allows(Feature::DiskFullNotices))
+}
+
+/// Returns a node that has a replica of the first shard and does not lead it.
+fn follower(cluster: &Cluster) -> NodeIndex {
+    let mut holders = cluster.holders(GroupId(0)).into_iter();
+    holders.find(|node| Some(*node) != cluster.leader(GroupId(0))).expect("three replicas")
+}
+
+/// Returns one key under `prefix` for each shard, in shard order.
+fn key_per_shard(cluster: &Cluster, prefix: &str) -> Vec<String> {
+    let (shards, candidates) = (cluster.shape.groups, keys(prefix, 100));
+    let find =
+        |shard| candidates.iter().find(|key| slice_of(key_hash(key.as_bytes()), shards) == shard);
+    (0..shards).map(|shard| find(shard).expect("enough candidates").clone()).collect()
+}
+
+/// Fills the disks of `nodes`, of which at least one has a replica of the first shard, and checks
+/// which writes succeed. Returns the error with which a put to that shard was rejected.
+async fn check_full(client: &Client<'_>, nodes: &[NodeIndex]) -> Check<Error> {
+    let (world, cluster) = (client.world, &client.deployment.cluster);
+    let [in_txn, in_range] = ["full/txn/", "full/range/"].map(|it| key_per_shard(cluster, it));
+    let (all, probe) = ([&in_txn[..], &in_range].concat(), key_per_shard(cluster, "full/probe/"));
+    let read = async || {
+        let attempt = async || client.get_many(&all, Consistency::Linearizable).await;
+        client.until_ok("a read on a full disk", attempt).await
+    };
+    client.send_until_ok(batch(&all, 1, Some(world.request_id()))).await?;
+    for &node in nodes {
+        cluster.set_disk_full(node, true);
+    }
+    let deadline = Instant::now() + TIMEOUT;
+    let rejection = loop {
+        match client.send(batch(&probe[..1], 1, None)).await {
+            Err(error) if error.reason() == Reason::DiskFull => break error,
+            other if Instant::now() > deadline => {
+                return Err(format!("nodes {nodes:?} are full, but a put returns {other:?}"));
+            }
+            _ => world.sleep_ms(100..200).await,
+        }
+    };
+
+    // The participants accept their deletes, and must abort when the primary rejects its put.
+    let deletes = in_txn[1..].iter().map(|key| delete(key));
+    let mixed = client.send(txn(deletes.chain([store(&in_txn[0], "2".to_owned())]))).await;
+    let found = read().await?;
+    if mixed.is_ok() || found.values().filter(|entry| entry.value == "1").count() != all.len() {
+        return Err(format!("on a full disk, a Txn with a put returned {mixed:?}: {found:?}"));
+    }
+
+    client.send_until_ok(txn(in_txn.iter().map(|key| delete(key)))).await?;
+    let (start_key, end_key) = ("full/range/".to_owned(), "full/range0".to_owned());
+    client.send_until_ok(DeleteRangeRequest { start_key, end_key, ..Default::default() }).await?;
+    let found = read().await?;
+    if !found.is_empty() {
+        return Err(format!("deletes on a full disk left {found:?}"));
+    }
+
+    for &node in nodes {
+        cluster.set_disk_full(node, false);
+    }
+    client.send_until_ok(batch(&all, 3, Some(world.request_id()))).await?;
+    Ok(rejection)
+}
+
+/// True if `rejection` was caused by a notice from `node`, and not by the leader's own disk.
+fn is_notice_of(cluster: &Cluster, node: NodeIndex, rejection: &Error) -> bool {
+    rejection.message().contains(&format!("node {} has a replica", cluster.name(node)))
+}
+
+impl Workload for FullDisk {
+    fn profile(&self) -> Profile {
+        Profile { clients: self.clients, think_ms: 4_000, required: &[] }
+    }
+
+    fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
+        Box::pin(async move {
+            let (world, cluster) = (client.world, &client.deployment.cluster);
+            if sends_notices(cluster) && world.one_in(3) && !self.has_filled.replace(true) {
+                let node = world.pick(&cluster.present());
+                world.count("fault: full disk");
+                cluster.set_disk_full(node, true);
+                world.sleep_ms(1_000..1_500).await;
+                cluster.set_disk_full(node, false);
+            }
+            Ok(())
+        })
+    }
+
+    fn finish<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
+        Box::pin(async move {
+            let (world, cluster) = (client.world, &client.deployment.cluster);
+            if sends_notices(cluster) {
+                world.phase.set("full disk");
+                let node = follower(cluster);
+                if is_notice_of(cluster, node, &check_full(client, &[node]).await?) {
+                    world.count("disk-full notice");
+                }
+            }
+            Ok(())
+        })
+    }
+}
+
+#[test]
+fn cross_shard_deletes_succeed_on_full_disks() {
+    for founders in [1, 3, 5] {
+        simulate(1, async || {
+            let history = ChangeLogLimits { time: Duration::from_mins(10), bytes: 1 << 20 };
+            let deployment = Deployment::new(Shape { founders, groups: 3, ..shape() }, history, 1);
+            let (world, cluster) = (World::new(1), &deployment.cluster);
+            cluster.start_all().await.expect("empty disks that work");
+            wait("the cluster has its version", || sends_notices(cluster)).await;
+            let client = Client::new(&world, &deployment, 0);
+            check_full(&client, &cluster.present()).await.expect("with all disks full");
+            if founders > 1 {
+                let node = follower(cluster);
+                let rejection = check_full(&client, &[node]).await.expect("with a full follower");
+                assert!(is_notice_of(cluster, node, &rejection), "{rejection}");
+            }
+            assert_eq!(world.record.violation(), None);
+            deployment.end().await;
+        });
+    }
+}
