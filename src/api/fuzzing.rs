@@ -13,6 +13,7 @@ use http::{HeaderMap, HeaderValue, header};
 use rustls::pki_types::CertificateDer;
 
 use super::middleware::auth::secret;
+pub use super::rest::fuzzing::rest_diagnosis;
 use crate::access::{
     ADMIN, Access, Connection, Document, Issuer, IssuerKeys, LastToken, Permission, Secrets, Token,
     TokenHash, allow, make_proof,
@@ -23,7 +24,7 @@ use crate::util::time::{Clock as _, SystemClock};
 /// A fuzz target.
 pub type Target = fn(&[u8]);
 
-/// All targets by name, as in `fuzz/`.
+/// The security targets by name, as in `fuzz/`.
 pub const TARGETS: [(&str, Target); 5] = [
     ("access_document", access_document),
     ("certificate", certificate),

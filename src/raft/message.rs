@@ -509,9 +509,12 @@ impl Rejection {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_storage::fuzzing::seeds::run_sample;
     use proptest::prelude::*;
 
     use super::*;
+    use crate::raft::fuzzing::{raft_reply, raft_request};
+    use crate::raft::log::tests::entry;
     use crate::raft::types::LeaderId;
     use crate::types::Version;
     use openraft::vote::RaftLeaderId as _;
@@ -532,6 +535,12 @@ mod tests {
                 entries: Vec::new(),
                 leader_commit: None,
             }),
+            Request::Append(AppendRequest {
+                vote: vote(),
+                prev_log_id: Some(entry(2, 8, 0).log_id),
+                entries: vec![entry(2, 9, 0), entry(2, 10, 20)],
+                leader_commit: Some(entry(2, 8, 0).log_id),
+            }),
             Request::Vote(VoteRequest::new(vote(), None)),
             Request::PreVote(VoteRequest::new(vote(), None)),
             Request::Transfer(TransferRequest::new(vote(), 2, None)),
@@ -541,14 +550,15 @@ mod tests {
             Request::Pulse(vec![QuiescedFollower {
                 group: GroupId(300),
                 replica: 7,
-                last: crate::raft::log::tests::entry(2, 9, 0).log_id,
+                last: entry(2, 9, 0).log_id,
             }]),
             Request::Together(vec![Bytes::from_static(b"a request")]),
             Request::Snapshot(vote()),
             Request::MoveLeader(NodeName("n2".to_owned())),
         ];
-        for request in requests {
+        for (number, request) in (1..).zip(requests) {
             let bytes = request.encode(&ENVELOPE);
+            run_sample(("raft_request", raft_request), number, &bytes);
             let (envelope, read) = Request::decode(&bytes).expect("just encoded");
             assert_eq!((envelope, read.encode(&envelope)), (ENVELOPE, bytes.clone()));
             for end in 0..bytes.len() {
@@ -582,8 +592,9 @@ mod tests {
             Reply::Refused(Rejection::Failed(text())),
             Reply::Refused(Rejection::Precondition(text())),
         ];
-        for reply in replies {
+        for (number, reply) in (1..).zip(replies) {
             let bytes = reply.encode();
+            run_sample(("raft_reply", raft_reply), number, &bytes);
             assert_eq!(Reply::decode(&bytes).as_ref(), Some(&reply));
             for end in 0..bytes.len() {
                 assert_ne!(Reply::decode(&bytes.slice(..end)), Some(reply.clone()));

@@ -16,6 +16,9 @@ mod committer;
 mod disk_space;
 mod encoding;
 pub(crate) mod files;
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub mod fuzzing;
 mod guards;
 pub(crate) mod lock_queue;
 pub mod log;

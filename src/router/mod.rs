@@ -18,6 +18,9 @@
 
 mod batch;
 mod delete_range;
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub mod fuzzing;
 mod gather;
 pub(crate) mod maintenance;
 mod merge;

@@ -93,6 +93,7 @@ pub(super) fn start(
         resource: resource(settings, &config.node.id),
         dropped,
         away: Episode::new(Duration::ZERO),
+        rejecting: Episode::new(Duration::from_mins(1)),
     };
     let task = tokio::spawn(collector.feed(queue, stopping.clone()));
     Ok((tracer, Some(Exporter { task, stopping })))
@@ -116,6 +117,8 @@ struct Collector {
     resource: Resource,
     dropped: IntCounter,
     away: Episode,
+    /// Limits how often partially successful exports are logged.
+    rejecting: Episode,
 }
 
 impl Collector {
@@ -179,7 +182,14 @@ impl Collector {
         loop {
             let error = match timeout(remaining(), self.transport.export(&request)).await {
                 Ok(Ok(response)) => {
-                    let rejected = response.partial_success.unwrap_or_default().rejected_spans;
+                    let partial = response.partial_success.unwrap_or_default();
+                    let (rejected, why) = (partial.rejected_spans, partial.error_message);
+                    if rejected == 0 && why.is_empty() {
+                        let _ = self.rejecting.unmet();
+                    } else if self.rejecting.met() {
+                        let endpoint = self.transport.describe();
+                        tracing::warn!(rejected, "the collector at {endpoint} reports: {why:.200}");
+                    }
                     return Ok(u64::try_from(rejected).unwrap_or(0));
                 }
                 Ok(Err(error)) => error,

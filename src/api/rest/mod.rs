@@ -20,6 +20,8 @@ pub(super) mod console;
 pub(super) mod diagnose;
 pub(super) mod documents;
 pub(super) mod fields;
+#[cfg(any(test, feature = "testing"))]
+pub(super) mod fuzzing;
 pub(super) mod paths;
 pub(super) mod schema;
 pub(super) mod sse;

@@ -1,8 +1,10 @@
 //! Wire format tests: messages round-trip, and arbitrary bytes never cause a panic.
 
+use kvstore_storage::fuzzing::seeds::run_sample;
 use proptest::prelude::*;
 
 use super::*;
+use crate::router::fuzzing::{read_request, read_response};
 use crate::util::time::Timestamp;
 
 fn keys() -> impl Strategy<Value = Key> {
@@ -113,6 +115,7 @@ proptest! {
             .collect();
         let answer = ReadResponse { result, missing, locks };
         let bytes = encode_response(&Ok(answer.clone()));
+        run_sample(("read_response", read_response), bytes[1].into(), &bytes);
         let read = decode_response(&bytes).and_then(Result::ok);
         prop_assert_eq!(read.as_ref(), Some(&answer));
         for end in 0..bytes.len() {
@@ -149,9 +152,10 @@ proptest! {
         let id = Uuid::from_u128(limits.1 as u128);
         let steps = steps.map(|step| (ReadRequest::Snapshot { id, step }, shards.clone()));
         let questions = questions.into_iter().chain(steps);
-        for (request, shards) in questions {
+        for (number, (request, shards)) in (1..).zip(questions) {
             let left = Duration::from_millis(millis);
             let bytes = RemoteRead { request: &request, shards: shards.clone(), freshness, left }.encode();
+            run_sample(("read_request", read_request), number, &bytes);
             let read = RemoteRead::decode(&bytes).expect("just encoded");
             prop_assert_eq!((&read.shards, read.freshness, read.left), (&shards, freshness, left));
             let again = RemoteRead { request: &read.request, shards, freshness, left }.encode();
@@ -180,6 +184,7 @@ fn errors_round_trip() {
     let reasons = [Reason::NoLeader, Reason::NoQuorum, Reason::Corruption, Reason::ReadOnly];
     for reason in reasons {
         let bytes = encode_response(&Err(Error::new(reason, "why")));
+        run_sample(("read_response", read_response), bytes[1].into(), &bytes);
         let read = decode_response(&bytes).expect("just encoded").expect_err("an error");
         assert_eq!((read.reason(), read.message()), (reason, "why"));
     }

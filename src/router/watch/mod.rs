@@ -25,6 +25,8 @@
 
 mod feed;
 mod filter;
+#[cfg(any(test, feature = "testing"))]
+pub(super) mod fuzzing;
 mod index;
 mod position;
 mod token;

@@ -1,6 +1,7 @@
 //! Tests trace export against an in-process collector.
 
 mod over_http;
+mod over_tls;
 
 use std::net::{Ipv4Addr, TcpListener as StdListener};
 use std::sync::Arc;

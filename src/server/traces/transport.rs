@@ -15,6 +15,7 @@ use http::{HeaderMap, Request, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use jiff::fmt::rfc2822::DateTimeParser;
 use prost::Message as _;
 use rustls::client::ResolvesClientCert;
 use rustls::pki_types::pem::PemObject as _;
@@ -199,12 +200,12 @@ impl Transport {
         }
         let detail = tonic_types::Status::decode(body).unwrap_or_default().message;
         let message = format!("{} {detail:.200}", head.status).trim_end().to_owned();
-        let seconds = head
+        let requested = head
             .headers
             .get(header::RETRY_AFTER)
-            .and_then(|value| value.to_str().ok()?.parse().ok());
+            .and_then(|value| retry_delay(value.to_str().ok()?, super::unix_nanos()));
         let is_retryable = matches!(head.status.as_u16(), 429 | 502..=504);
-        let retry_after = is_retryable.then_some(Duration::from_secs(seconds.unwrap_or(0)));
+        let retry_after = is_retryable.then_some(requested.unwrap_or_default());
         Err(ExportError { message, retry_after })
     }
 
@@ -226,6 +227,17 @@ impl Transport {
         request.headers_mut().extend(self.headers.clone());
         request
     }
+}
+
+/// Parses a `Retry-After` header, which is either a number of seconds or an HTTP date. Returns `None`
+/// if the header is invalid or the date has passed.
+pub(super) fn retry_delay(text: &str, now_unix_nanos: u64) -> Option<Duration> {
+    if let Ok(seconds) = text.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    let date = DateTimeParser::new().parse_timestamp(text).ok()?;
+    let date = Duration::try_from(date.as_duration()).ok()?;
+    date.checked_sub(Duration::from_nanos(now_unix_nanos))
 }
 
 fn broken(error: hyper::Error) -> ExportError {

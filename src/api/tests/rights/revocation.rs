@@ -8,6 +8,7 @@ use futures::future::BoxFuture;
 use http_body::Frame;
 use http_body_util::StreamBody;
 
+use super::matrix::METHODS;
 use super::*;
 
 const ADMIN_SERVICE: &str = "/kvstore.admin.v1.AdminService/";

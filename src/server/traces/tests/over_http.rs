@@ -81,3 +81,13 @@ async fn export_retries_only_transient_failures() {
     let dropped = dropped.expect("registered").get_metric()[0].get_counter().get_value();
     assert!(dropped >= 2.0, "both the partial success and the 400 are counted");
 }
+
+#[test]
+fn retry_after_is_seconds_or_a_date() {
+    let one_minute_after_epoch = 60_000_000_000;
+    let delay = |text| transport::retry_delay(text, one_minute_after_epoch);
+    assert_eq!(delay("7"), Some(Duration::from_secs(7)));
+    assert_eq!(delay("Thu, 01 Jan 1970 00:01:30 GMT"), Some(Duration::from_secs(30)));
+    assert_eq!(delay("Thu, 01 Jan 1970 00:00:30 GMT"), None);
+    assert_eq!(delay("soon"), None);
+}
