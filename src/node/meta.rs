@@ -339,9 +339,14 @@ impl Meta {
     /// After a split, redirects the parent shard's route to the child shards. This must happen
     /// before the new state becomes visible on this node.
     fn note_split(&self, state: &ClusterState) {
-        if state.whole.is_none()
-            && let Some((heirs, [whole, ..])) = self.shards.split_at_checked(state.shards.len())
-        {
+        if state.whole.is_some() {
+            return;
+        }
+        for route in &self.shards {
+            route.set_layout(state.layout());
+        }
+        // A split into fewer shards than configured leaves the routes before the last one unused.
+        if let Some((heirs, [.., whole])) = self.shards.split_at_checked(state.shards.len()) {
             whole.redirect_to_children(heirs);
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::ShardRoute;
-use crate::cluster::{key_hash, slice_of};
+use crate::cluster::{placement_hash, slice_of};
 use crate::command::Change;
 use crate::error::{Error, Reason};
 use crate::raft::queued::{Origin, QueuedCommands};
@@ -55,7 +55,7 @@ impl ChildRoutes {
 
     fn slice(&self, key: &Key) -> usize {
         let slices = u32::try_from(self.0.len()).expect("the shard count fits in a u32");
-        slice_of(key_hash(key.as_bytes()), slices) as usize
+        slice_of(placement_hash(key.as_bytes(), self.0[0].key_groups()), slices) as usize
     }
 }
 

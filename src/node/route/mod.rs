@@ -48,6 +48,7 @@ use self::child_routes::ChildRoutes;
 use self::leader_hint::LeaderHint;
 use self::queue::{CommandQueue, IN_FLIGHT_MAX};
 use super::shared_barrier::SharedBarrier;
+use crate::cluster::{KeyGroups, ShardLayout};
 use crate::command::Command;
 use crate::error::{Error, Reason, Result};
 use crate::peers::transport::Lane;
@@ -74,6 +75,8 @@ pub struct ShardRoute {
     damage: ArcSwapOption<Error>,
     /// True once the shard was split.
     was_split: AtomicBool,
+    /// How the cluster divides its keys. Set on all routes before `was_split` is set on any.
+    layout: OnceLock<ShardLayout>,
     barrier: SharedBarrier,
     token_checksums: AtomicBool,
 }
@@ -108,6 +111,7 @@ impl ShardRoute {
             active: OnceLock::new(),
             damage: ArcSwapOption::empty(),
             was_split: AtomicBool::new(false),
+            layout: OnceLock::new(),
             barrier: SharedBarrier::default(),
             token_checksums: AtomicBool::new(false),
         })
@@ -146,6 +150,22 @@ impl ShardRoute {
     /// Returns true once the shard was split and its child shards own all keys.
     pub fn was_split(&self) -> bool {
         self.was_split.load(Ordering::Acquire)
+    }
+
+    /// The cluster's shard count and key group rule. `None` until this node knows that the cluster
+    /// is split; final once [`Self::was_split`] is true for the unsplit shard.
+    pub(crate) fn layout(&self) -> Option<ShardLayout> {
+        self.layout.get().copied()
+    }
+
+    /// The key group rule of [`Self::layout`].
+    pub(crate) fn key_groups(&self) -> Option<KeyGroups> {
+        self.layout()?.key_groups
+    }
+
+    /// Records the layout of a split cluster, which never changes.
+    pub(crate) fn set_layout(&self, layout: ShardLayout) {
+        self.layout.get_or_init(|| layout);
     }
 
     /// Redirects all queued and future commands to the given child shards of a split.
