@@ -247,8 +247,9 @@ impl Node {
             is_alone: AtomicBool::new(options.is_alone),
             bootstrap: founding,
         });
+        let pacers = Arc::default();
         for route in node.all_routes() {
-            route.activate(&node.settings);
+            route.activate(&node.settings, Arc::clone(&pacers));
         }
         node.open_held(meta_replica).await?;
         Ok(node)

@@ -119,7 +119,7 @@ impl TestReplica {
             fs,
         };
         let route = ShardRoute::new(id);
-        route.activate(&settings);
+        route.activate(&settings, Arc::default());
         let group_log = log.group(id);
         let state = ReplicaState::open(environment, id, Arc::new(group_log.clone()));
         let state = state.expect("the engine opens");

@@ -75,7 +75,7 @@ pub(crate) fn wait_while(condition: impl Fn() -> bool, limit: Duration) {
     }
 }
 
-fn has_threads() -> bool {
+pub(super) fn has_threads() -> bool {
     let flavor = Handle::try_current().map(|runtime| runtime.runtime_flavor());
     flavor.is_ok_and(|flavor| flavor == RuntimeFlavor::MultiThread)
 }

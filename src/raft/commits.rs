@@ -4,26 +4,56 @@
 //! openraft notifies a follower of a new commit index immediately, with an empty request if it has
 //! no entries to send. Under load, entries follow soon afterwards, and half of all requests would
 //! carry only the commit index. Only follower reads depend on these requests, so they can be
-//! delayed by up to [`COMMIT_DELAY_MAX`].
+//! delayed by [`COMMIT_DELAY`], plus the expected time until the next entry.
 //!
 //! # Guarantees
 //!
 //! Requests with entries, and the first request of a stream, are sent immediately and in order. A
-//! commit-only request is sent after at most [`COMMIT_DELAY_MAX`], or as soon as a read needs it, and is
+//! commit-only request is sent after that delay, or as soon as a read needs it, and is
 //! dropped if a later request supersedes it. Dropping is safe because openraft tracks
 //! acknowledgements by log id and not by request.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _, stream};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
 use super::types::{AppendRequest, LogId};
 
-/// Maximum delay of an AppendEntries request that carries only a new commit index.
-pub(super) const COMMIT_DELAY_MAX: Duration = Duration::from_millis(5);
+/// The base delay of an AppendEntries request that carries only a new commit index.
+pub(super) const COMMIT_DELAY: Duration = Duration::from_millis(5);
+
+/// Determines how soon a leader's followers need the commit index.
+#[derive(Debug, Default)]
+pub(super) struct CommitDemand {
+    /// Counts the reads, so that a stream also notices a read that preceded its delay.
+    reads: AtomicU64,
+    read_arrived: Notify,
+    entry_interval: Mutex<Duration>,
+}
+
+impl CommitDemand {
+    /// Ends the delay on all streams, because a follower's read waits for the commit index.
+    pub(super) fn notify_waiters(&self) {
+        self.reads.fetch_add(1, Ordering::SeqCst);
+        self.read_arrived.notify_waiters();
+    }
+
+    pub(super) fn set_entry_interval(&self, interval: Duration) {
+        *self.entry_interval.lock() = interval;
+    }
+
+    async fn wait_for_read(&self, reads_served: u64) {
+        let arrived = self.read_arrived.notified();
+        if self.reads.load(Ordering::SeqCst) == reads_served {
+            arrived.await;
+        }
+    }
+}
 
 struct DelayedCommits<S> {
     /// The input stream. It is fused because it may be polled again after its end, which happens if
@@ -31,33 +61,36 @@ struct DelayedCommits<S> {
     requests: stream::Fuse<S>,
     /// The last log id sent on this stream.
     sent: Option<LogId>,
-    wanted: Arc<Notify>,
+    /// The number of reads that had arrived when the last request was sent.
+    reads_served: u64,
+    wanted: Arc<CommitDemand>,
 }
 
 /// Wraps the stream of `requests` to one follower, delaying and coalescing commit-only requests.
 /// `wanted` is notified when a read is waiting for the commit index.
 pub(super) fn delay_commit_only<S>(
     requests: S,
-    wanted: Arc<Notify>,
+    wanted: Arc<CommitDemand>,
 ) -> impl Stream<Item = AppendRequest> + Send + 'static
 where
     S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
 {
-    let held = DelayedCommits { requests: requests.fuse(), sent: None, wanted };
+    let held = DelayedCommits { requests: requests.fuse(), sent: None, reads_served: 0, wanted };
     stream::unfold(held, |mut held| async move {
         let mut request = held.requests.next().await?;
-        let deadline = Instant::now() + COMMIT_DELAY_MAX;
+        let deadline = Instant::now() + COMMIT_DELAY + *held.wanted.entry_interval.lock();
         while held.is_commit_only(&request) {
             let later = tokio::select! {
                 biased;
                 later = held.requests.next() => later,
-                () = held.wanted.notified() => None,
+                () = held.wanted.wait_for_read(held.reads_served) => None,
                 () = sleep_until(deadline) => None,
             };
             let Some(later) = later else { break };
             request = later;
         }
         held.sent = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        held.reads_served = held.wanted.reads.load(Ordering::SeqCst);
         Some((request, held))
     })
 }
@@ -78,10 +111,11 @@ mod tests {
     use crate::raft::types::Vote;
 
     /// Returns the sender for input requests, the read notifier, and the stream of output requests.
-    fn held() -> (mpsc::Sender<AppendRequest>, Arc<Notify>, impl Stream<Item = AppendRequest>) {
+    fn held() -> (mpsc::Sender<AppendRequest>, Arc<CommitDemand>, impl Stream<Item = AppendRequest>)
+    {
         let (sender, mut receiver) = mpsc::channel(16);
         let requests = stream::poll_fn(move |context| receiver.poll_recv(context));
-        let wanted = Arc::<Notify>::default();
+        let wanted = Arc::<CommitDemand>::default();
         (sender, Arc::clone(&wanted), delay_commit_only(requests, wanted).boxed())
     }
 
@@ -122,7 +156,7 @@ mod tests {
         let begun = Instant::now();
         sender.send(request(5, false, 5)).await.expect("the channel is open");
         assert_eq!(commit(&sent.next().await.expect("the commit index is sent")), 5);
-        assert_eq!(begun.elapsed(), COMMIT_DELAY_MAX);
+        assert_eq!(begun.elapsed(), COMMIT_DELAY);
         // A read is waiting for the commit index, so the request is sent immediately.
         sender.send(request(5, false, 6)).await.expect("the channel is open");
         let asks = async {
@@ -132,7 +166,7 @@ mod tests {
         let (told, ()) = tokio::join!(sent.next(), asks);
         assert_eq!(
             (commit(&told.expect("the commit index is sent")), begun.elapsed()),
-            (6, COMMIT_DELAY_MAX)
+            (6, COMMIT_DELAY)
         );
     }
 
@@ -153,8 +187,24 @@ mod tests {
             begun.elapsed()
         };
         tokio::select! {
-            elapsed = told => assert_eq!(elapsed, COMMIT_DELAY_MAX),
+            elapsed = told => assert_eq!(elapsed, COMMIT_DELAY),
             () = commits => panic!("the commit index was never sent"),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn earlier_read_cancels_only_the_next_delay() {
+        let (sender, wanted, mut sent) = held();
+        let interval = Duration::from_millis(20);
+        wanted.set_entry_interval(interval);
+        sender.send(request(5, true, 3)).await.expect("the channel is open");
+        sent.next().await.expect("the first");
+        wanted.notify_waiters();
+        let begun = Instant::now();
+        for (index, delay) in [(4, Duration::ZERO), (5, COMMIT_DELAY + interval)] {
+            sender.send(request(5, false, index)).await.expect("the channel is open");
+            assert_eq!(commit(&sent.next().await.expect("the commit index is sent")), index);
+            assert_eq!(begun.elapsed(), delay);
         }
     }
 

@@ -26,12 +26,11 @@ use openraft::raft::{
 };
 use parking_lot::Mutex;
 use prometheus::IntCounter;
-use tokio::sync::Notify;
 use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::blocking::blocking;
-use super::commits::delay_commit_only;
+use super::commits::{CommitDemand, delay_commit_only};
 use super::encoding::entry_bytes;
 use super::files::remove_files;
 use super::guards::{Acknowledgements, drop_later_commit};
@@ -71,7 +70,7 @@ pub(super) struct Network {
     /// `replica/heartbeat.rs`.
     pub(super) silent: Arc<AtomicBool>,
     /// Notified when a read on another node is waiting for the commit index.
-    pub(super) commit_wanted: Arc<Notify>,
+    pub(super) commit_wanted: Arc<CommitDemand>,
     /// The highest commit index sent to any follower.
     pub(super) announced: Arc<AnnouncedCommit>,
     /// The requests that followers have acknowledged, for lease reads.
@@ -123,7 +122,7 @@ pub(super) struct Peer {
     transport: Arc<dyn Transport>,
     append_timeout: Duration,
     silent: Arc<AtomicBool>,
-    commit_wanted: Arc<Notify>,
+    commit_wanted: Arc<CommitDemand>,
     announced: Arc<AnnouncedCommit>,
     acknowledgements: Arc<Acknowledgements>,
     copies: Arc<SnapshotTransfers>,

@@ -1,5 +1,8 @@
 //! Batches frames, so that queued messages share one write regardless of their Raft group.
 
+use std::pin::pin;
+use std::task::Context;
+
 use crate::proto::raft::Frame;
 
 /// Maximum number of frames in a batch.
@@ -10,6 +13,15 @@ const BATCH_BYTES_FULL: usize = 1 << 20;
 
 /// The overhead of a frame in addition to its message, on the wire and in memory.
 pub(super) const FRAME_OVERHEAD_BYTES: usize = 64;
+
+/// Wakes the current task after the runtime's other runnable tasks, and the tasks that they wake,
+/// have had the chance to add frames to its batch. Waking it directly would put it ahead of the latter.
+pub(super) fn wake_after_other_tasks(context: &mut Context<'_>) {
+    // The first poll of `yield_now` hands the waker to the scheduler.
+    if knob!("X_D", 1) == 0 || pin!(tokio::task::yield_now()).poll(context).is_ready() {
+        context.waker().wake_by_ref();
+    }
+}
 
 /// Frames that are sent together.
 #[derive(Debug, Default)]

@@ -25,7 +25,7 @@ use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt as _};
 use tonic::Status;
 
-use super::batch::{Batch, FRAME_OVERHEAD_BYTES};
+use super::batch::{Batch, FRAME_OVERHEAD_BYTES, wake_after_other_tasks};
 use super::rejection::PeerRejection;
 use super::traced::work_for;
 use crate::cluster::NodeName;
@@ -43,6 +43,8 @@ pub struct Exchange<M> {
     arrived: vec::IntoIter<Frame>,
     working: FuturesUnordered<PendingRequest>,
     working_bytes: usize,
+    /// True if the stream has already yielded once, so that more replies can join the next batch.
+    gathered: bool,
     /// Completes when this node must stop serving the peer, because this node is stopping or the
     /// peer is no longer a member.
     over: BoxFuture<'static, PeerRejection>,
@@ -88,6 +90,7 @@ impl<M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin> Exchange<M> {
             arrived: Vec::new().into_iter(),
             working: FuturesUnordered::new(),
             working_bytes: 0,
+            gathered: false,
             over,
             end: None,
         }
@@ -149,6 +152,12 @@ impl<M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin> Stream for Excha
         {
             replies.extend(this.begin(frame, context));
         }
+        if replies.is_empty() && this.working.len() > 1 && !this.gathered && knob!("X_R", 1) == 1 {
+            this.gathered = true;
+            wake_after_other_tasks(context);
+            return Poll::Pending;
+        }
+        this.gathered = false;
         while replies.has_room()
             && let Poll::Ready(Some(finished)) = this.working.poll_next_unpin(context)
         {

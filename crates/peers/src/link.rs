@@ -36,7 +36,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 
-use super::batch::{Batch, FRAME_OVERHEAD_BYTES};
+use super::batch::{Batch, FRAME_OVERHEAD_BYTES, wake_after_other_tasks};
 use super::dial::{DialError, DirectStream, dial, dial_direct, with_dial_timeout};
 use super::grpc::SentBytes;
 use super::local::LocalPeer;
@@ -448,7 +448,7 @@ impl Stream for Outgoing {
             }
             Phase::Open if !state.waiting.is_empty() && !this.gathered => {
                 this.gathered = true;
-                context.waker().wake_by_ref();
+                wake_after_other_tasks(context);
                 return Poll::Pending;
             }
             Phase::Open => {

@@ -27,6 +27,7 @@
 
 mod child_routes;
 mod leader_hint;
+mod pacer;
 mod queue;
 mod reads;
 mod steps;
@@ -46,6 +47,7 @@ use uuid::Uuid;
 
 use self::child_routes::ChildRoutes;
 use self::leader_hint::LeaderHint;
+pub(super) use self::pacer::Pacers;
 use self::queue::{CommandQueue, IN_FLIGHT_MAX};
 use super::shared_barrier::SharedBarrier;
 use crate::cluster::{KeyGroups, ShardLayout};
@@ -89,6 +91,7 @@ struct ActiveRoute {
     lock_waiters: LockWaitQueue,
     /// One permit for each entry that may be in flight.
     slots: Arc<Semaphore>,
+    pacers: Arc<Pacers>,
     leader_hint: Mutex<LeaderHint>,
     /// The end of the current backoff. No commands are sent before this time.
     backoff_until: Mutex<Option<Instant>>,
@@ -225,13 +228,15 @@ impl ShardRoute {
         self.replicas.store(Arc::new(replicas));
     }
 
-    /// Starts accepting commands, with or without a local replica.
-    pub(super) fn activate(self: &Arc<Self>, settings: &Settings) {
+    /// Starts accepting commands, with or without a local replica. Routes that share `pacers` batch
+    /// their writes together.
+    pub(super) fn activate(self: &Arc<Self>, settings: &Settings, pacers: Arc<Pacers>) {
         let active = Arc::new(ActiveRoute {
             queue: CommandQueue::new(settings.budget.clone(), settings.patience()),
             lock_waiters: LockWaitQueue::new(LOCK_WAIT_MAX),
             settings: settings.clone(),
             slots: Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize)),
+            pacers,
             leader_hint: Mutex::default(),
             backoff_until: Mutex::default(),
             task: Mutex::default(),

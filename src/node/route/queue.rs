@@ -184,6 +184,11 @@ impl CommandQueue {
         }
     }
 
+    /// True if no command is waiting to be proposed.
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.lock().queue.is_empty()
+    }
+
     /// Wakes [`Self::wait`] even if the queue is empty, so that commands that wait for a lock are
     /// rechecked.
     pub(super) fn wake(&self) {

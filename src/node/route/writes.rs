@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::pacer::Pacer;
 use super::queue::IN_FLIGHT_MAX;
 use super::{ActiveRoute, ShardRoute, Target};
 use crate::command::{Outcome, Proposal};
@@ -66,10 +67,17 @@ impl ShardRoute {
 
     /// Sends queued commands to the leader, one entry at a time, until the route is closed.
     pub(super) async fn serve_queue(self: Arc<Self>, active: Arc<ActiveRoute>) {
+        let mut has_backlog = false;
         while active.wait().await {
             let rest = active.backoff_until.lock().take();
             if let Some(until) = rest {
                 sleep_until(until).await;
+            }
+            if !has_backlog
+                && knob!("X_OLD", 0) == 0
+                && let Ok(leader) = self.target(&active)
+            {
+                active.pacer(&leader).next_round(matches!(leader, Target::Here(_))).await;
             }
             let slot = self.wait_slot(&active.slots).await;
             let leader = self.wait_leader(&active).await;
@@ -77,6 +85,9 @@ impl ShardRoute {
                 active.queue.put_back(active.lock_waiters.take_all(), &self.no_leader());
             }
             let commands = active.queue.take(matches!(leader, Target::Here(_)));
+            // Commands that did not fit into this batch belong to the same round.
+            has_backlog = !active.queue.is_empty();
+            let pacer = active.pacer(&leader);
             match leader {
                 Target::Here(replica) => {
                     let disk = &active.settings.room;
@@ -89,6 +100,8 @@ impl ShardRoute {
                     if commands.is_empty() {
                         continue;
                     }
+                    replica.expect_next_entry_within(pacer.interval() * knob!("X_CD", 1));
+                    let slot = (slot, pacer.track());
                     let outcome = replica.submit(&commands).await;
                     let active = Arc::clone(&active);
                     spawn(async move {
@@ -100,6 +113,7 @@ impl ShardRoute {
                     if commands.is_empty() {
                         continue;
                     }
+                    let slot = (slot, pacer.track());
                     let reply = self.forward(&active, &commands, &node);
                     let (route, active) = (Arc::clone(&self), Arc::clone(&active));
                     spawn(async move {
@@ -121,7 +135,8 @@ impl ShardRoute {
     /// A leader briefly waits for its in-flight entries, so that batches grow. If commits take
     /// longer than that, several entries are pipelined.
     async fn wait_slot(&self, slots: &Arc<Semaphore>) -> OwnedSemaphorePermit {
-        if self.local_replica().is_some_and(|replica| replica.is_leader()) {
+        if knob!("X_OLD", 0) == 1 && self.local_replica().is_some_and(|replica| replica.is_leader())
+        {
             let all = Arc::clone(slots).acquire_many_owned(IN_FLIGHT_MAX);
             if let Ok(Ok(mut all)) = timeout(GATHER_MAX, all).await
                 && let Some(slot) = all.split(1)
@@ -245,6 +260,16 @@ fn rejected_with_deletes(
 }
 
 impl ActiveRoute {
+    fn pacer(&self, leader: &Target) -> Arc<Pacer> {
+        if knob!("X_ONE", 0) == 1 && matches!(leader, Target::There(_)) {
+            return self.pacers.for_leader(&NodeName(String::new()));
+        }
+        self.pacers.for_leader(match leader {
+            Target::Here(_) => &self.settings.node,
+            Target::There(node) => node,
+        })
+    }
+
     /// Waits until there may be a command to propose. Returns false once the route is closed.
     async fn wait(&self) -> bool {
         if self.lock_waiters.is_empty() {

@@ -19,6 +19,7 @@ use super::group::GroupLog;
 use super::read::Limit;
 use super::{durable_level, io_error};
 use crate::injected_bugs::{self, Bug};
+use crate::raft::blocking::has_threads;
 use crate::raft::types::{Entry, LeaderId, LogId, TypeConfig, Vote};
 
 /// Converts any range bounds to a half-open range.
@@ -166,7 +167,26 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
             }
             callback.io_completed(outcome.map_err(io_error));
         };
-        self.shared.wal.on_level(last, durable_level(), flushed).map_err(io_error)
+        if !has_threads() || knob!("X_W", 1) == 0 {
+            return self.shared.wal.on_level(last, durable_level(), flushed).map_err(io_error);
+        }
+        self.shared.wal.on_level_deferred(last, durable_level(), flushed).map_err(io_error)?;
+        // Start the sync after the other runnable tasks, because one message or round usually has
+        // entries for several groups.
+        let shared = Arc::downgrade(&self.shared);
+        tokio::spawn(async move {
+            if knob!("X_W", 1) > 1 {
+                crate::raft::types::next_heartbeat(std::time::Duration::from_millis(
+                    knob!("X_W", 1).into(),
+                ))
+                .await;
+            }
+            tokio::task::yield_now().await;
+            if let Some(shared) = shared.upgrade() {
+                shared.wal.start_deferred();
+            }
+        });
+        Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {

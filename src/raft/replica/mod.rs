@@ -80,7 +80,6 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::RaftError;
 use openraft::{Raft, RaftMetrics, ServerState};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -101,6 +100,7 @@ use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::blocking::blocking;
 use crate::raft::clock::{LeaderClockState, is_due};
+use crate::raft::commits::CommitDemand;
 use crate::raft::guards::Acknowledgements;
 use crate::raft::log::GroupLog;
 use crate::raft::message::{Envelope, Rejection, Reply};
@@ -138,7 +138,7 @@ pub struct Replica {
     state: Arc<ReplicaState>,
     reads: Reads,
     /// Notified when a read on a follower is waiting for the commit index.
-    commit_wanted: Arc<Notify>,
+    commit_wanted: Arc<CommitDemand>,
     announced: Arc<AnnouncedCommit>,
     acknowledgements: Arc<Acknowledgements>,
     copies: Arc<SnapshotTransfers>,
@@ -232,7 +232,7 @@ impl Replica {
         // lease, so it skips this wait.
         let pristine = log.is_pristine() || mode == StartMode::LeadsOthers;
         let silent = Arc::<AtomicBool>::default();
-        let commit_wanted = Arc::<Notify>::default();
+        let commit_wanted = Arc::<CommitDemand>::default();
         let announced = Arc::<AnnouncedCommit>::default();
         let acknowledgements = Arc::<Acknowledgements>::default();
         let copies = Arc::new(SnapshotTransfers::counted(settings.metrics.snapshots_sent.clone()));

@@ -1,5 +1,7 @@
 //! The leader's write path, which proposes a batch of commands as one log entry.
 
+use std::time::Duration;
+
 use openraft::errors::ClientWriteError;
 use tokio::time::Instant;
 
@@ -19,6 +21,11 @@ pub(crate) enum AppendFailure {
 }
 
 impl Replica {
+    /// Lets a new commit index wait that much longer for an entry to carry it (`commits.rs`).
+    pub(crate) fn expect_next_entry_within(&self, interval: Duration) {
+        self.commit_wanted.set_entry_interval(interval);
+    }
+
     /// Proposes `commands` as one entry. Entries are appended in call order. The returned future
     /// resolves to the outcomes and the entry's stage timings.
     pub(crate) async fn submit(

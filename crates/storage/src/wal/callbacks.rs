@@ -71,7 +71,7 @@ impl State {
 }
 
 impl Shared {
-    pub(super) fn on_level(
+    pub(super) fn add_callback(
         &self,
         position: Position,
         level: Level,
@@ -92,13 +92,20 @@ impl Shared {
                 self.drive();
                 state = self.state.lock();
             } else {
+                self.callbacks_due.notify_one();
                 may_block(|| self.callbacks_called.wait(&mut state));
             }
         }
         state.count_request(position, level);
         state.callbacks.add(position, level, callback);
-        self.callbacks_due.notify_one();
         Ok(())
+    }
+
+    pub(super) fn start_deferred(&self) {
+        let mut state = self.state.lock();
+        // The caller has already gathered its records, so skip the commit delay.
+        state.expected_requests = 0;
+        self.wake_callbacks(&state);
     }
 
     /// Wakes the `wal-callbacks` thread after a write or sync has completed, if any callbacks are

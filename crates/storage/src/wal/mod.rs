@@ -385,8 +385,28 @@ impl Wal {
         level: Level,
         callback: impl FnOnce(Result<()>) + Send + 'static,
     ) -> Result<()> {
+        self.on_level_deferred(position, level, callback)?;
+        self.shared.callbacks_due.notify_one();
+        Ok(())
+    }
+
+    /// As [`Self::on_level`], but the commit may not start until [`Self::start_deferred`] is called.
+    /// This lets several owners add their records to one sync.
+    #[doc(hidden)]
+    pub fn on_level_deferred(
+        &self,
+        position: Position,
+        level: Level,
+        callback: impl FnOnce(Result<()>) + Send + 'static,
+    ) -> Result<()> {
         let callback: Callback = Box::new(callback);
-        self.shared.on_level(position, level, callback)
+        self.shared.add_callback(position, level, callback)
+    }
+
+    /// Starts to commit the records of all deferred callbacks.
+    #[doc(hidden)]
+    pub fn start_deferred(&self) {
+        self.shared.start_deferred();
     }
 
     /// Returns the end of the log. The next record gets this position, unless it does not fit into
