@@ -1,5 +1,5 @@
 //! The server side of a lane (an ordered peer channel): starts handling messages in order, runs the
-//! handlers concurrently, and sends each reply as soon as it is ready.
+//! handlers concurrently, and sends the replies that finish together as one batch.
 //!
 //! The connection drives this stream by polling it for replies. Each poll first starts new
 //! messages, then yields the finished replies.
@@ -33,6 +33,9 @@ use crate::proto::raft::{ExchangeRequest, ExchangeResponse, Frame};
 use crate::telemetry::Tracer;
 use crate::transport::{IN_FLIGHT_BYTES_MAX, Receiver};
 
+/// How often a batch of replies may yield to other tasks before it is sent.
+const YIELDS_MAX: u32 = 16;
+
 /// The stream of replies to one peer's message stream `M`.
 pub struct Exchange<M> {
     from: NodeName,
@@ -43,8 +46,8 @@ pub struct Exchange<M> {
     arrived: vec::IntoIter<Frame>,
     working: FuturesUnordered<PendingRequest>,
     working_bytes: usize,
-    /// True if the stream has already yielded once, so that more replies can join the next batch.
-    gathered: bool,
+    /// Finished replies that wait for further replies, and how often they have yielded for that.
+    gathered: (Batch, u32),
     /// Completes when this node must stop serving the peer, because this node is stopping or the
     /// peer is no longer a member.
     over: BoxFuture<'static, PeerRejection>,
@@ -90,7 +93,7 @@ impl<M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin> Exchange<M> {
             arrived: Vec::new().into_iter(),
             working: FuturesUnordered::new(),
             working_bytes: 0,
-            gathered: false,
+            gathered: (Batch::default(), 0),
             over,
             end: None,
         }
@@ -146,23 +149,26 @@ impl<M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin> Stream for Excha
             this.end = Some(Err(refusal.into()));
             this.arrived = Vec::new().into_iter();
         }
-        let mut replies = Batch::default();
+        let (mut replies, yields) = std::mem::take(&mut this.gathered);
+        let bytes_before = replies.bytes();
         while replies.has_room()
             && let Poll::Ready(Some(frame)) = this.poll_message(context)
         {
             replies.extend(this.begin(frame, context));
         }
-        if replies.is_empty() && this.working.len() > 1 && !this.gathered && knob!("X_R", 1) == 1 {
-            this.gathered = true;
-            wake_after_other_tasks(context);
-            return Poll::Pending;
-        }
-        this.gathered = false;
         while replies.has_room()
             && let Poll::Ready(Some(finished)) = this.working.poll_next_unpin(context)
         {
             this.working_bytes -= finished.bytes;
             replies.extend([finished.frame]);
+        }
+        // One sync or round trip completes many handlers in a row, so wait while the batch grows.
+        let may_grow =
+            replies.bytes() > bytes_before && replies.has_room() && !this.working.is_empty();
+        if may_grow && yields < YIELDS_MAX && knob!("X_R", 1) == 1 {
+            this.gathered = (replies, yields + 1);
+            wake_after_other_tasks(context);
+            return Poll::Pending;
         }
         if !replies.is_empty() {
             return Poll::Ready(Some(Ok(ExchangeResponse { frames: replies.into_frames() })));
