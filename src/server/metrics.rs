@@ -8,6 +8,7 @@ use prometheus::{Gauge, IntCounter, IntGauge, Opts};
 
 use super::storage::Storage;
 use crate::cluster::BackupPlan;
+use crate::peers::SentBytes;
 use crate::raft;
 use crate::telemetry::{ExternalCounters, ExternalGauges, Health, Metrics, Status};
 use crate::util::fs::{FileSystem as _, RealFileSystem};
@@ -84,6 +85,24 @@ pub(super) fn watch(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Stor
     watch_state(metrics, health, storage);
     watch_backups(metrics, storage);
     watch_checks(metrics, storage);
+    watch_peer_traffic(metrics, storage);
+}
+
+/// Exports the message counts of the connections that this node opened, so that the sum over all
+/// nodes counts each message once.
+fn watch_peer_traffic(metrics: &Metrics, storage: &Storage) {
+    let export = |name, help, read: fn(&SentBytes) -> [u64; 2]| {
+        let cluster = Arc::clone(&storage.cluster);
+        let counters = ExternalCounters::new((name, help), "kind", move || {
+            let [requests, responses] = read(cluster.sent());
+            vec![(Arc::from("request"), requests), (Arc::from("response"), responses)]
+        });
+        register(metrics, counters);
+    };
+    let help = "Requests sent to other nodes, and responses received from them";
+    export("kvstore_peer_messages_total", help, SentBytes::message_counts);
+    let help = "Batches of peer requests sent and responses received; a batch is one socket write";
+    export("kvstore_peer_batches_total", help, SentBytes::batch_counts);
 }
 
 /// Exports the time since which every Raft group has passed a consistency check.

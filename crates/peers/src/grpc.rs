@@ -40,9 +40,37 @@ pub struct PeerTransport {
 pub struct SentBytes {
     messages: AtomicU64,
     files: AtomicU64,
+    pub(super) requests: BatchCounts,
+    pub(super) responses: BatchCounts,
+}
+
+/// Counts messages, and the batches that carry them.
+#[derive(Debug, Default)]
+pub(super) struct BatchCounts {
+    messages: AtomicU64,
+    batches: AtomicU64,
+}
+
+impl BatchCounts {
+    pub(super) fn count_batch(&self, messages: usize) {
+        self.messages.fetch_add(messages as u64, Ordering::Relaxed);
+        self.batches.fetch_add(1, Ordering::Relaxed);
+    }
 }
 
 impl SentBytes {
+    /// The number of requests sent, and of responses received.
+    #[doc(hidden)]
+    pub fn message_counts(&self) -> [u64; 2] {
+        [&self.requests, &self.responses].map(|counts| counts.messages.load(Ordering::Relaxed))
+    }
+
+    /// The number of request batches sent, and of response batches received.
+    #[doc(hidden)]
+    pub fn batch_counts(&self) -> [u64; 2] {
+        [&self.requests, &self.responses].map(|counts| counts.batches.load(Ordering::Relaxed))
+    }
+
     /// Bytes of messages, including framing: log entries, heartbeats and forwarded requests.
     pub fn messages(&self) -> u64 {
         self.messages.load(Ordering::Relaxed)

@@ -456,7 +456,9 @@ impl Stream for Outgoing {
                 let batch = state.take_batch();
                 if !batch.is_empty() {
                     this.shared.sent.count_messages(batch.bytes());
-                    return Poll::Ready(Some(ExchangeRequest { frames: batch.into_frames() }));
+                    let frames = batch.into_frames();
+                    this.shared.sent.requests.count_batch(frames.len());
+                    return Poll::Ready(Some(ExchangeRequest { frames }));
                 }
             }
             Phase::Idle | Phase::Draining | Phase::Down(_) | Phase::Closed => {
@@ -576,6 +578,7 @@ async fn serve(shared: &Arc<Shared>, endpoint: &Endpoint, mut replies: Replies) 
             reply = replies.next() => match reply.transpose() {
                 Ok(Some(response)) => {
                     replied = true;
+                    shared.sent.responses.count_batch(response.frames.len());
                     shared.complete(response.frames);
                 }
                 Ok(None) if shared.drained() => return StreamEnd::Drained,
