@@ -31,6 +31,13 @@ pub enum Client {
     Kvstore(kvstore::kv_service_client::KvServiceClient<Channel>),
 }
 
+/// Which keys of a kvstore batch are written atomically. etcd's batches are always atomic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Atomicity {
+    Batch,
+    PerShard,
+}
+
 /// Summary of a range response: the key count, and the first and last key/value pairs.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Page {
@@ -63,7 +70,11 @@ impl Client {
     }
 
     /// Stores several values in one call. The keys must differ.
-    pub async fn batch_put(&mut self, pairs: Vec<(String, Bytes)>) -> Result<(), Status> {
+    pub async fn batch_put(
+        &mut self,
+        pairs: Vec<(String, Bytes)>,
+        atomicity: Atomicity,
+    ) -> Result<(), Status> {
         match self {
             Self::Etcd(client) => {
                 let operation = |(key, value): (String, Bytes)| {
@@ -79,7 +90,8 @@ impl Client {
                 let expected = pairs.len();
                 let entry = |(key, value): (String, Bytes)| Ok((key, text(value)?));
                 let entries = pairs.into_iter().map(entry).collect::<Result<_, Status>>()?;
-                let request = kvstore::BatchPutRequest { entries, ..Default::default() };
+                let per_shard = atomicity == Atomicity::PerShard;
+                let request = kvstore::BatchPutRequest { entries, per_shard, ..Default::default() };
                 match client.batch_put(request).await?.into_inner().count as usize {
                     count if count == expected => Ok(()),
                     count => Err(Status::aborted(format!("stored {count} of {expected} keys"))),
@@ -192,29 +204,33 @@ fn text(value: Bytes) -> Result<String, Status> {
 /// The connections that one benchmark worker uses.
 #[derive(Debug)]
 pub struct Choice {
-    /// The worker's connections, grouped into lists. Requests rotate round-robin within a list.
-    lists: Vec<Vec<Client>>,
-    /// Maps each shard to the index in `lists` of the connections to that shard's leader. Empty if
-    /// there is only one list.
-    leaders: Arc<[usize]>,
+    /// The connections to choose from, with one list for each shard, or a single list if the key
+    /// does not matter. Requests rotate round-robin within a list.
+    lists: Arc<[Vec<Client>]>,
     calls: usize,
 }
 
 impl Choice {
     /// Returns the connection for the next request on `key`.
-    pub fn next(&mut self, key: &str) -> &mut Client {
-        let list = if self.leaders.is_empty() {
-            0
-        } else {
-            let hash = u128::from(xxhash_rust::xxh64::xxh64(key.as_bytes(), 0));
-            let shard = (hash * self.leaders.len() as u128) >> 64;
-            self.leaders[usize::try_from(shard).expect("a slice is below the number of shards")]
-        };
+    pub fn next(&mut self, key: &str) -> Client {
+        let hash = u128::from(xxhash_rust::xxh64::xxh64(key.as_bytes(), 0));
+        let shard = (hash * self.lists.len() as u128) >> 64;
+        let list = &self.lists[usize::try_from(shard).expect("below the number of shards")];
         self.calls += 1;
-        let list = &mut self.lists[list];
-        let turn = self.calls % list.len();
-        &mut list[turn]
+        list[self.calls % list.len()].clone()
     }
+
+    /// Returns the same connections for another worker, which starts at a different connection.
+    pub fn for_caller(&self, caller: usize) -> Self {
+        Self { lists: Arc::clone(&self.lists), calls: caller }
+    }
+}
+
+/// The nodes that serve a kvstore shard, as indexes into the cluster's nodes.
+#[derive(Debug)]
+struct Placement {
+    leader: usize,
+    replicas: Vec<usize>,
 }
 
 /// Connections to all nodes of a cluster.
@@ -225,13 +241,22 @@ pub struct Connections {
     /// The index of the node that receives all requests in single-node workloads. For etcd this is
     /// the leader. For kvstore it can be any node, because every node leads some shards.
     one: usize,
-    /// For each kvstore shard, the index of the node that leads the shard.
-    leaders: Arc<[usize]>,
+    /// The placement of each kvstore shard.
+    shards: Vec<Placement>,
 }
 
 impl Connections {
     /// Connects, and waits until every node serves linearizable reads.
     pub async fn open(cluster: &mut Cluster, to_each: usize) -> Outcome<Self> {
+        Self::open_with_reads(cluster, to_each, HEALTHY_READS).await
+    }
+
+    /// Connects, and waits until every node has served `reads` linearizable reads.
+    pub async fn open_with_reads(
+        cluster: &mut Cluster,
+        to_each: usize,
+        reads: u64,
+    ) -> Outcome<Self> {
         let deadline = Instant::now() + PATIENCE;
         let mut nodes = Vec::new();
         for number in 0..cluster.nodes.len() {
@@ -246,7 +271,7 @@ impl Connections {
             nodes.push(connections);
         }
         for connections in &nodes {
-            for index in 0..HEALTHY_READS {
+            for index in 0..reads {
                 while let Err(status) = connections[0].clone().get(crate::keys::key(index)).await {
                     pause(cluster, deadline, &status).await?;
                 }
@@ -256,44 +281,58 @@ impl Connections {
             System::Etcd => leader(cluster).await?,
             System::Kvstore => 0,
         };
-        Ok(Self { nodes, one, leaders: Arc::default() })
+        Ok(Self { nodes, one, shards: Vec::new() })
     }
 
-    /// Fetches kvstore's current shard leaders.
+    /// Fetches kvstore's current shard leaders and replicas.
     pub async fn learn(&mut self, cluster: &mut Cluster) -> Outcome<()> {
         let Client::Kvstore(mut client) = self.nodes[0][0].clone() else { return Ok(()) };
         let deadline = Instant::now() + PATIENCE;
         loop {
             let ring = client.get_ring(kvstore::GetRingRequest {}).await?.into_inner();
-            let leader = |shard: &kvstore::RingShard| {
-                let node = ring.nodes.get(usize::try_from(shard.leader?).ok()?)?;
+            let position = |index: &u32| {
+                let node = ring.nodes.get(usize::try_from(*index).ok()?)?;
                 cluster.nodes.iter().position(|other| other.name == node.id)
             };
-            if let Some(leaders) = ring.placements.iter().map(leader).collect::<Option<Vec<_>>>() {
-                self.leaders = leaders.into();
+            let placement = |shard: &kvstore::RingShard| {
+                let replicas = shard.replicas.iter().map(position).collect::<Option<_>>()?;
+                Some(Placement { leader: position(&shard.leader?)?, replicas })
+            };
+            if let Some(shards) = ring.placements.iter().map(placement).collect() {
+                self.shards = shards;
                 return Ok(());
             }
             pause(cluster, deadline, &Status::unavailable("a shard has no leader")).await?;
         }
     }
 
+    /// Returns how many shards each node led at the last call of [`Self::learn`].
+    pub fn leader_counts(&self) -> Vec<usize> {
+        let count = |node| self.shards.iter().filter(|shard| shard.leader == node).count();
+        (0..self.nodes.len()).map(count).collect()
+    }
+
     /// Returns the connections that a worker uses round-robin, as etcd's own client does. Each
     /// worker starts at a different connection.
     pub fn of_caller(&self, caller: usize, spread: Spread) -> Choice {
-        let to_all = || {
+        let to = |nodes: &[usize]| -> Vec<Client> {
             // Interleave the connections, so that consecutive requests go to different nodes.
             let to_each = self.nodes.first().map_or(0, Vec::len);
-            let turns =
-                (0..to_each).flat_map(|turn| self.nodes.iter().map(move |node| &node[turn]));
-            vec![turns.cloned().collect()]
+            let turn = |turn: usize| nodes.iter().map(move |node| self.nodes[*node][turn].clone());
+            (0..to_each).flat_map(turn).collect()
         };
+        let shards = self.shards.iter();
         let lists = match spread {
-            Spread::All => to_all(),
-            Spread::Leader if !self.leaders.is_empty() => self.nodes.clone(),
-            Spread::One | Spread::Leader => vec![self.nodes[self.one].clone()],
+            Spread::Leader if !self.shards.is_empty() => {
+                shards.map(|shard| to(&[shard.leader])).collect()
+            }
+            Spread::Replica if !self.shards.is_empty() => {
+                shards.map(|shard| to(&shard.replicas)).collect()
+            }
+            Spread::All | Spread::Replica => vec![to(&(0..self.nodes.len()).collect::<Vec<_>>())],
+            Spread::One | Spread::Leader => vec![to(&[self.one])],
         };
-        let leaders = if lists.len() > 1 { Arc::clone(&self.leaders) } else { Arc::default() };
-        Choice { lists, leaders, calls: caller }
+        Choice { lists: lists.into(), calls: caller }
     }
 }
 

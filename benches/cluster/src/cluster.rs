@@ -1,8 +1,8 @@
 //! Runs one system's server processes on free loopback ports with empty data directories, and stops
 //! them on drop.
 //!
-//! Both systems use their default settings. The servers do not inherit the benchmark's environment
-//! or receive its Ctrl-C, so this module stops them explicitly.
+//! Both systems use their default settings. The servers do not receive the benchmark's Ctrl-C, so
+//! this module stops them explicitly.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -27,12 +27,19 @@ const PORT_MIN: u16 = 21_000;
 /// Number of trailing log bytes to show when a process fails.
 const LOG_TAIL_BYTES: usize = 2_000;
 
+/// Prefixes of the environment variables that configure a server. Servers inherit all other
+/// variables, such as the allocator's.
+const SETTING_PREFIXES: [&str; 8] =
+    ["KVSTORE_", "NODE_", "SERVER_", "SPRING_", "LOGGING_", "MANAGEMENT_", "OTEL_", "ETCD_"];
+
 /// One server process of the benchmarked cluster.
 #[derive(Debug)]
 pub struct Node {
     pub name: String,
     /// The node's gRPC address.
     pub address: String,
+    /// The peer port for etcd, or the HTTP port for kvstore.
+    pub other_port: u16,
     log: PathBuf,
     child: Child,
 }
@@ -76,8 +83,7 @@ impl Cluster {
         for member in &members {
             let directory = cluster.directory.join(&member.name);
             fs::create_dir_all(&directory)?;
-            let mut command = Command::new(options.program(system));
-            command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+            let mut command = server_command(options.program(system));
             match system {
                 System::Etcd => etcd(&mut command, member, &members, &directory),
                 System::Kvstore => kvstore(&mut command, member, &members, settings),
@@ -90,7 +96,13 @@ impl Cluster {
                 format!("cannot run {}: {error}", options.program(system).display())
             })?;
             let address = format!("http://127.0.0.1:{}", member.port);
-            cluster.nodes.push(Node { name: member.name.clone(), address, log, child });
+            cluster.nodes.push(Node {
+                name: member.name.clone(),
+                address,
+                other_port: member.other_port,
+                log,
+                child,
+            });
         }
         Ok(cluster)
     }
@@ -116,6 +128,16 @@ impl Cluster {
     /// Stops the processes and deletes their data.
     pub fn stop(mut self) -> Outcome<()> {
         self.check()?;
+        self.end();
+        erase(&self.directory)
+    }
+
+    /// Kills the processes, which is faster than stopping them, and deletes their data.
+    pub fn kill(mut self) -> Outcome<()> {
+        self.check()?;
+        for node in &mut self.nodes {
+            node.child.kill()?;
+        }
         self.end();
         erase(&self.directory)
     }
@@ -149,6 +171,16 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         self.end();
     }
+}
+
+/// Returns a command that runs `program` without any settings from the environment.
+pub fn server_command(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.env_clear().envs(std::env::vars_os().filter(|(name, _)| {
+        let name = name.to_string_lossy().to_uppercase();
+        !SETTING_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+    }));
+    command
 }
 
 fn etcd(command: &mut Command, member: &Member, members: &[Member], directory: &Path) {

@@ -14,6 +14,14 @@ pub fn key(index: u64) -> String {
     format!("user{:016x}", scramble(index))
 }
 
+/// Number of keys in a key group.
+pub const GROUP_KEYS: u64 = 20;
+
+/// A key whose first segment names its key group. Each run of [`GROUP_KEYS`] indexes is a group.
+pub fn grouped_key(index: u64) -> String {
+    format!("t{:016x}/{:02}", scramble(index / GROUP_KEYS), index % GROUP_KEYS)
+}
+
 /// An end key for range reads, which sorts after every generated key.
 pub const END: &str = "user~";
 
@@ -88,6 +96,7 @@ mod tests {
         let mut random = Random::new(7);
         for index in [0, 9, 99_999, 1_000_000_000] {
             assert_eq!(key(index).len(), KEY_BYTES);
+            assert_eq!(grouped_key(index).len(), KEY_BYTES);
             let value = value(index, &mut random);
             assert!(is_value(index, &value), "{value:?}");
             assert!(!is_value(index + 1, &value), "{value:?}");

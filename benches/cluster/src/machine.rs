@@ -94,15 +94,20 @@ pub fn print(options: &Options) -> Outcome<()> {
         options.directory.display(),
         sync_micros(&options.directory)?
     );
+    if let Some(plan) = &options.scaling {
+        for binary in &plan.binaries {
+            println!("{}: {}", binary.display(), version(System::Kvstore, binary)?);
+        }
+        return Ok(());
+    }
     for system in &options.systems {
-        println!("{}: {}", system.name(), version(*system, options)?);
+        println!("{}: {}", system.name(), version(*system, options.program(*system))?);
     }
     Ok(())
 }
 
 /// Returns the first line of the binary's `--version` output.
-fn version(system: System, options: &Options) -> Outcome<String> {
-    let program = options.program(system);
+fn version(system: System, program: &Path) -> Outcome<String> {
     let hint = match system {
         System::Etcd => "build it (build-etcd), and pass etcd=PATH",
         System::Kvstore => "build it (cargo build --profile dist) or pass kvstore=PATH",

@@ -26,6 +26,7 @@ mod proto {
 }
 mod report;
 mod rows;
+mod scaling;
 mod watch;
 
 use std::process::ExitCode;
@@ -100,6 +101,9 @@ fn runtime(threads: usize) -> Outcome<Runtime> {
 }
 
 async fn perform(options: &Options) -> Outcome<()> {
+    if let Some(plan) = &options.scaling {
+        return scaling::run(plan, options).await;
+    }
     if let Some(time) = options.idle {
         idle::print_head(time);
         for system in &options.systems {

@@ -4,7 +4,8 @@ use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::rows::ROWS;
+use crate::rows::{ROWS, Row, SCALING_ROWS};
+use crate::scaling::Plan;
 use crate::{Outcome, System};
 
 /// The help text, including the defaults.
@@ -27,7 +28,18 @@ cluster [quick] [name=value ...]
   set=KEY=VALUE      a setting of kvstore; may be repeated
   idle=SECONDS       measures idle nodes for this long instead of the rows
   watchers=NUMBER    measures watches with this many watchers instead of the rows
-  quick              n=2000 rounds=1 seconds=1, for a smoke test";
+  quick              n=2000 rounds=1 seconds=1, for a smoke test
+
+cluster scaling [quick] [name=value ...]
+  Measures kvstore clusters of several sizes, with a CPU quota for each node. Takes the options
+  above except systems, etcd, idle and watchers. The defaults are n=20000 rounds=3 seconds=3.
+  nodes=LIST         cluster sizes, 1 to 100; ratios need 3; default 3,4,6,9
+  clients=NUMBER     concurrent clients per node; default 128
+  quota=PERCENT      share of one core for each node, at least 5, or none; default 15
+  cgroup=PATH        parent of the nodes' cgroups; default: found in /sys/fs/cgroup
+  kvstore=LIST       server binaries to compare
+  svg=PATH           the chart; default scaling.svg in the data directory
+  profile=PATH       directory for a perf profile of each row; default: no profiles";
 
 /// Maximum value of `nodes=`.
 const NODES_MAX: u64 = 9;
@@ -35,7 +47,7 @@ const NODES_MAX: u64 = 9;
 #[derive(Debug, Clone)]
 pub struct Options {
     pub systems: Vec<System>,
-    patterns: Vec<String>,
+    pub patterns: Vec<String>,
     pub rounds: usize,
     pub time: Duration,
     pub warm_up: Duration,
@@ -51,6 +63,7 @@ pub struct Options {
     pub settings: Vec<String>,
     pub idle: Option<Duration>,
     pub watchers: Option<usize>,
+    pub scaling: Option<Plan>,
 }
 
 impl Options {
@@ -74,14 +87,22 @@ impl Options {
             settings: Vec::new(),
             idle: None,
             watchers: None,
+            scaling: None,
         };
+        let mut arguments = arguments.peekable();
+        if arguments.next_if_eq("scaling").is_some() {
+            options.scaling = Some(Plan::new(options.kvstore.clone()));
+            (options.keys, options.clients) = (20_000, 128);
+            (options.rounds, options.time) = (3, Duration::from_secs(3));
+        }
         for argument in arguments {
             options.take(&argument).map_err(|error| format!("{argument}: {error}\n{USAGE}"))?;
         }
         options.check_keys()?;
         // Make paths absolute, because each server runs in its own working directory.
         options.directory = std::path::absolute(&options.directory)?;
-        for program in [&mut options.kvstore, &mut options.etcd] {
+        let binaries = options.scaling.iter_mut().flat_map(|plan| &mut plan.binaries);
+        for program in binaries.chain([&mut options.kvstore, &mut options.etcd]) {
             if program.components().count() > 1 {
                 *program = std::path::absolute(&*program)?;
             }
@@ -95,13 +116,18 @@ impl Options {
             return Ok(());
         }
         let (name, value) = argument.split_once('=').ok_or("unknown argument")?;
+        if let Some(plan) = &mut self.scaling
+            && plan.take(name, value)?
+        {
+            return Ok(());
+        }
         let whole = |largest| whole(value, largest);
         let seconds = || -> Outcome<Duration> {
             Duration::try_from_secs_f64(value.parse()?).map_err(Into::into)
         };
         match name {
             "systems" => self.systems = value.split(',').map(system).collect::<Outcome<_>>()?,
-            "rows" => self.patterns = patterns(value)?,
+            "rows" => self.patterns = patterns(value, self.rows())?,
             "rounds" => self.rounds = whole(1_000)?,
             "seconds" => self.time = seconds()?.max(Duration::from_millis(100)),
             "warm-up" => self.warm_up = seconds()?,
@@ -124,7 +150,7 @@ impl Options {
 
     /// Fails if a selected workload needs more keys than the benchmark preloads.
     fn check_keys(&self) -> Outcome<()> {
-        let mut rows = ROWS.iter().filter(|row| self.idle.is_none() && self.wants(row.name));
+        let mut rows = self.rows().iter().filter(|row| self.idle.is_none() && self.wants(row.name));
         match rows.find(|row| row.keys_min() > self.keys) {
             Some(row) => {
                 let (name, needed, keys) = (row.name, row.keys_min(), self.keys);
@@ -132,6 +158,11 @@ impl Options {
             }
             None => Ok(()),
         }
+    }
+
+    /// Returns the workloads that `rows=` selects from.
+    fn rows(&self) -> &'static [Row] {
+        if self.scaling.is_some() { &SCALING_ROWS } else { &ROWS }
     }
 
     pub fn wants(&self, row: &str) -> bool {
@@ -147,7 +178,8 @@ impl Options {
     }
 }
 
-fn whole(value: &str, largest: u64) -> Outcome<usize> {
+/// Parses a number from 1 to `largest`.
+pub fn whole(value: &str, largest: u64) -> Outcome<usize> {
     let number: u64 = value.replace('_', "").parse()?;
     if !(1..=largest).contains(&number) {
         return Err(format!("must be between 1 and {largest}").into());
@@ -162,11 +194,11 @@ fn system(name: &str) -> Outcome<System> {
         .ok_or_else(|| format!("unknown system {name}; expected etcd or kvstore").into())
 }
 
-fn patterns(list: &str) -> Outcome<Vec<String>> {
+fn patterns(list: &str, rows: &[Row]) -> Outcome<Vec<String>> {
     let patterns: Vec<String> = list.split(',').map(str::to_owned).collect();
     for pattern in &patterns {
-        if !ROWS.iter().any(|row| matches(pattern, row.name)) {
-            let names: Vec<_> = ROWS.iter().map(|row| row.name).collect();
+        if !rows.iter().any(|row| matches(pattern, row.name)) {
+            let names: Vec<_> = rows.iter().map(|row| row.name).collect();
             return Err(format!("no row matches {pattern}; available: {}", names.join(", ")).into());
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::Outcome;
 
 /// The length of a clock tick in `/proc/PID/stat`. `USER_HZ` is fixed at 100 in the user-space ABI.
-const TICK: Duration = Duration::from_millis(10);
+pub const TICK: Duration = Duration::from_millis(10);
 
 /// A process's cumulative resource usage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -68,7 +68,7 @@ pub fn resident_bytes(pid: u32) -> Outcome<u64> {
     Ok(kibibytes << 10)
 }
 
-fn read(path: &str) -> Outcome<String> {
+pub fn read(path: &str) -> Outcome<String> {
     fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}").into())
 }
 
@@ -83,7 +83,7 @@ fn cpu(stat: &str) -> Option<Duration> {
 }
 
 /// Parses the number on the line that starts with `word`.
-fn number_after(word: &str, text: &str) -> Option<u64> {
+pub fn number_after(word: &str, text: &str) -> Option<u64> {
     let rest = text.lines().find_map(|line| line.strip_prefix(word))?;
     rest.split_ascii_whitespace().next()?.parse().ok()
 }

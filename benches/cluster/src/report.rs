@@ -41,7 +41,7 @@ const MEASURES: [Measure; 8] = [
     },
 ];
 
-fn rate(figures: &Figures) -> f64 {
+pub fn rate(figures: &Figures) -> f64 {
     figures.latencies.len() as f64 / figures.time.as_secs_f64()
 }
 
@@ -52,11 +52,11 @@ fn capacity(figures: &Figures) -> f64 {
     machine::processors() as f64 * figures.latencies.len() as f64 / busiest
 }
 
-fn millis(figures: &Figures, quantile: f64) -> f64 {
+pub fn millis(figures: &Figures, quantile: f64) -> f64 {
     figures.latencies.value_at_quantile(quantile) as f64 / 1e3
 }
 
-fn per_call(sum: f64, figures: &Figures) -> f64 {
+pub fn per_call(sum: f64, figures: &Figures) -> f64 {
     sum / (figures.latencies.len() as f64).max(1.0)
 }
 
@@ -201,20 +201,20 @@ struct Ratios {
     max: f64,
 }
 
-fn sorted(values: impl Iterator<Item = f64>) -> Vec<f64> {
+pub fn sorted(values: impl Iterator<Item = f64>) -> Vec<f64> {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
     values
 }
 
-fn median(sorted: &[f64]) -> f64 {
+pub fn median(sorted: &[f64]) -> f64 {
     let middle = |at: usize| sorted.get(at).copied().unwrap_or(f64::NAN);
     f64::midpoint(middle(sorted.len().saturating_sub(1) / 2), middle(sorted.len() / 2))
 }
 
 /// Formats a number with three or four significant digits, or as `-` if it is not finite (for
 /// example 0/0).
-fn number(figure: f64) -> String {
+pub fn number(figure: f64) -> String {
     match figure {
         _ if !figure.is_finite() => "-".to_owned(),
         0.0..10.0 => format!("{figure:.2}"),

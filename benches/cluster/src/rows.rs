@@ -11,9 +11,9 @@ use tokio::task::JoinSet;
 use tonic::Status;
 
 use crate::Outcome;
-use crate::client::{Choice, Connections};
+use crate::client::{Atomicity, Choice, Connections};
 use crate::cluster::Cluster;
-use crate::keys::{self, Random, is_value, key, value};
+use crate::keys::{self, GROUP_KEYS, Random, grouped_key, is_value, key, value};
 use crate::options::Options;
 use crate::process::Usage;
 
@@ -45,6 +45,8 @@ pub enum Spread {
     /// Each request goes to the leader for its key. etcd has only one leader. For kvstore, the
     /// benchmark looks up the leader of the key's shard, as the bundled clients do.
     Leader,
+    /// Requests are spread evenly across the replicas of the key's shard.
+    Replica,
 }
 
 /// The type of request that a workload sends.
@@ -75,6 +77,8 @@ pub struct Row {
     /// Number of workers. `None` uses the `clients=` option.
     callers: Option<usize>,
     spread: Spread,
+    /// True if all keys of a request belong to one key group.
+    pub is_grouped: bool,
     /// Target throughput, as a multiple of etcd's.
     pub bar: Option<f64>,
 }
@@ -83,6 +87,7 @@ impl Row {
     /// Returns the minimum number of preloaded keys that the workload needs.
     pub fn keys_min(&self) -> u64 {
         match self.calls {
+            _ if self.is_grouped => GROUP_KEYS,
             Calls::Single { .. } => 1,
             Calls::Txn => 2,
             Calls::BatchPut(count) | Calls::Range(count) => count.into(),
@@ -91,7 +96,7 @@ impl Row {
 }
 
 const fn row(name: &'static str, calls: Calls) -> Row {
-    Row { name, calls, callers: None, spread: Spread::All, bar: None }
+    Row { name, calls, callers: None, spread: Spread::All, is_grouped: false, bar: None }
 }
 
 /// All workloads, in the order in which they are measured.
@@ -113,11 +118,29 @@ pub const ROWS: [Row; 15] = [
     Row { callers: Some(1), ..row("get-one-caller", GET) },
 ];
 
+/// The workloads of the scaling benchmark.
+pub const SCALING_ROWS: [Row; 11] = [
+    row("put", PUT),
+    Row { spread: Spread::Replica, ..row("put-at-replica", PUT) },
+    Row { spread: Spread::Leader, ..row("put-at-leader", PUT) },
+    row("get", GET),
+    Row { spread: Spread::Replica, ..row("get-at-replica", GET) },
+    Row { spread: Spread::Leader, ..row("get-at-leader", GET) },
+    row("range-10", Calls::Range(10)),
+    Row { is_grouped: true, ..row("group-range-10", Calls::Range(10)) },
+    Row { is_grouped: true, ..row("group-txn", Calls::Txn) },
+    Row { is_grouped: true, ..row("group-batch-put-4", Calls::BatchPut(4)) },
+    // Last, because cross-shard transactions leave cleanup work that would slow the next row.
+    row("batch-put-4", Calls::BatchPut(4)),
+];
+
 /// The measurements of one workload.
 #[derive(Debug, Clone)]
 pub struct Figures {
     pub latencies: Histogram<u64>,
     pub time: Duration,
+    /// All calls, including those before and after the measurement window.
+    pub calls_sent: u64,
     /// Total CPU time and disk writes of all server processes.
     pub servers: Usage,
     /// CPU time of the busiest node.
@@ -153,14 +176,16 @@ struct Caller {
     /// All key indexes, sorted by key. Empty unless the workload reads ranges.
     order: Arc<[u64]>,
     calls: Calls,
+    is_grouped: bool,
     /// The measurement window. Only calls that complete within it are counted, and the worker stops
     /// at its end.
     counted: Range<Instant>,
 }
 
 impl Caller {
-    async fn run(mut self) -> (Histogram<u64>, Failures) {
-        let (mut latencies, mut failures) = (histogram(), Failures::default());
+    /// Returns the latencies within the window, the number of all calls, and the failures.
+    async fn run(mut self) -> (Vec<u64>, u64, Failures) {
+        let (mut latencies, mut calls, mut failures) = (Vec::new(), 0, Failures::default());
         let mut sent = Instant::now();
         while sent < self.counted.end && failures.count < FAILURES_MAX {
             let outcome = self.call().await;
@@ -168,13 +193,14 @@ impl Caller {
             match outcome {
                 Err(failure) => failures.note(failure),
                 Ok(()) if self.counted.contains(&returned) => {
-                    latencies.saturating_record(micros(returned - sent));
+                    latencies.push(micros(returned - sent));
                 }
                 Ok(()) => {}
             }
             sent = returned;
+            calls += 1;
         }
-        (latencies, failures)
+        (latencies, calls, failures)
     }
 
     async fn call(&mut self) -> Result<(), String> {
@@ -186,33 +212,49 @@ impl Caller {
         }
     }
 
+    /// Returns the function that maps an index to its key.
+    fn key_format(&self) -> fn(u64) -> String {
+        if self.is_grouped { grouped_key } else { key }
+    }
+
+    /// Picks the first of `count` consecutive indexes. Their keys are either in one key group, or
+    /// scattered over the key space, because `key` hashes each index.
+    fn first_index(&mut self, count: u32) -> u64 {
+        let span = if self.is_grouped { GROUP_KEYS } else { self.keys };
+        self.random.below(self.keys / span) * span + self.random.below(span - u64::from(count) + 1)
+    }
+
     async fn batch_put(&mut self, count: u32) -> Result<(), String> {
-        let first = self.random.below(self.keys);
-        // The batch's keys are scattered over the key space, because `key` hashes each index.
-        let indexes = (first..first + u64::from(count)).map(|index| index % self.keys);
+        let (first, key) = (self.first_index(count), self.key_format());
+        let indexes = first..first + u64::from(count);
         let pairs = indexes.map(|index| (key(index), value(index, &mut self.random))).collect();
-        let client = self.connections.next(&key(first));
-        client.batch_put(pairs).await.map_err(|status| status.to_string())
+        let mut client = self.connections.next(&key(first));
+        client.batch_put(pairs, Atomicity::Batch).await.map_err(|status| status.to_string())
     }
 
     async fn txn(&mut self) -> Result<(), String> {
-        let first = self.random.below(self.keys);
-        let indexes = [first, (first + 1) % self.keys];
-        let pairs = indexes.map(|index| (key(index), value(index, &mut self.random)));
-        let client = self.connections.next(&key(first));
+        let (first, key) = (self.first_index(2), self.key_format());
+        let pairs = [first, first + 1].map(|index| (key(index), value(index, &mut self.random)));
+        let mut client = self.connections.next(&key(first));
         client.txn(pairs).await.map_err(|status| status.to_string())
     }
 
     async fn range(&mut self, count: u32) -> Result<(), String> {
         let length = count as usize;
-        let first = self.random.below(self.keys - u64::from(count) + 1);
-        let first = usize::try_from(first).expect("an index of a slice");
-        let indexes = [self.order[first], self.order[first + length - 1]];
-        let start = key(indexes[0]);
+        let (first, key) = (self.first_index(count), self.key_format());
         // End the range right after the requested keys, because etcd counts all keys in the range,
         // even those beyond the limit.
-        let end = self.order.get(first + length).map_or_else(|| keys::END.to_owned(), |i| key(*i));
-        let client = self.connections.next(&start);
+        let (indexes, end) = if self.is_grouped {
+            let last = first + u64::from(count) - 1;
+            ([first, last], key(last) + "~")
+        } else {
+            let first = usize::try_from(first).expect("an index of a slice");
+            let next = self.order.get(first + length);
+            let end = next.map_or_else(|| keys::END.to_owned(), |index| key(*index));
+            ([self.order[first], self.order[first + length - 1]], end)
+        };
+        let start = key(indexes[0]);
+        let mut client = self.connections.next(&start);
         let page =
             client.range(start.clone(), end, count).await.map_err(|status| status.to_string())?;
         let is_pair = |(index, (name, value)): (u64, &(Bytes, Bytes))| {
@@ -229,7 +271,7 @@ impl Caller {
     async fn single(&mut self, reads_percent: u64) -> Result<(), String> {
         let index = self.random.below(self.keys);
         let name = key(index);
-        let client = self.connections.next(&name);
+        let mut client = self.connections.next(&name);
         if self.random.below(100) >= reads_percent {
             let value = value(index, &mut self.random);
             return client.put(name, value).await.map_err(|status| status.to_string());
@@ -261,26 +303,29 @@ pub async fn measure(
     let counted = from..from + options.time;
     let mut seeds = Random::new(seed);
     let mut callers = JoinSet::new();
+    let choice = connections.of_caller(0, row.spread);
     for number in 0..row.callers.unwrap_or(options.clients) {
         let caller = Caller {
-            connections: connections.of_caller(number, row.spread),
+            connections: choice.for_caller(number),
             random: Random::new(seeds.next()),
             keys: options.keys,
             order: Arc::clone(&order),
             calls: row.calls,
+            is_grouped: row.is_grouped,
             counted: counted.clone(),
         };
         callers.spawn(caller.run());
     }
     tokio::time::sleep_until(counted.start.into()).await;
-    let (started, servers, client) = (Instant::now(), cluster.usages()?, Usage::own()?);
+    let (servers, client) = (cluster.usages()?, Usage::own()?);
     tokio::time::sleep_until(counted.end.into()).await;
     let client = Usage::own()? - client;
     let pairs = cluster.usages()?.into_iter().zip(servers);
     let servers: Vec<Usage> = pairs.map(|(after, before)| after - before).collect();
     let mut figures = Figures {
         latencies: histogram(),
-        time: started.elapsed(),
+        time: options.time,
+        calls_sent: 0,
         busiest_cpu: servers.iter().map(|node| node.cpu).max().unwrap_or_default(),
         servers: servers.into_iter().sum(),
         client,
@@ -288,8 +333,11 @@ pub async fn measure(
     };
     let joined = async {
         while let Some(caller) = callers.join_next().await {
-            let (latencies, failures) = caller?;
-            figures.latencies.add(latencies)?;
+            let (latencies, calls, failures) = caller?;
+            for latency in latencies {
+                figures.latencies.saturating_record(latency);
+            }
+            figures.calls_sent += calls;
             figures.failures.merge(failures);
         }
         Outcome::Ok(())

@@ -182,7 +182,7 @@ async fn stall(cluster: &Cluster, connections: &Connections, count: usize) -> Ou
     }
     let (mut choice, key) = (connections.of_caller(0, Spread::All), "watched/filler");
     for _ in 0..100 {
-        choice.next(key).clone().put(key.to_owned(), format!("\"{:20000}\"", "").into()).await?;
+        choice.next(key).put(key.to_owned(), format!("\"{:20000}\"", "").into()).await?;
     }
     Ok(stalled)
 }
@@ -227,7 +227,7 @@ async fn put_all(
         sleep_until(due.into()).await;
         let key = key(load, number % watchers);
         let value = format!("\"{number:<99}\"");
-        let (mut client, times) = (choice.next(&key).clone(), Arc::clone(times));
+        let (mut client, times) = (choice.next(&key), Arc::clone(times));
         putting.spawn(async move {
             client.put(key, value.into()).await?;
             times.answered[number].store(times.now(), Ordering::Relaxed);

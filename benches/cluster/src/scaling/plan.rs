@@ -1,0 +1,88 @@
+//! The command-line options that only the scaling benchmark has.
+
+use std::path::PathBuf;
+
+use crate::Outcome;
+use crate::options::whole;
+
+/// The kernel rejects a quota below 1 ms, which is this share of the period.
+const QUOTA_PERCENT_MIN: usize = 5;
+
+/// The clusters to measure, and where the output goes.
+#[derive(Debug, Clone)]
+pub struct Plan {
+    pub binaries: Vec<PathBuf>,
+    /// Node counts, in ascending order.
+    pub sizes: Vec<usize>,
+    /// Each node's share of one core.
+    pub quota_percent: Option<usize>,
+    pub cgroup: Option<PathBuf>,
+    pub svg: Option<PathBuf>,
+    pub profiles: Option<PathBuf>,
+}
+
+impl Plan {
+    pub fn new(binary: PathBuf) -> Self {
+        Self {
+            binaries: vec![binary],
+            sizes: vec![3, 4, 6, 9],
+            quota_percent: Some(15),
+            cgroup: None,
+            svg: None,
+            profiles: None,
+        }
+    }
+
+    /// Applies an option. Returns false if it is not specific to the scaling benchmark.
+    pub fn take(&mut self, name: &str, value: &str) -> Outcome<bool> {
+        match name {
+            "kvstore" => self.binaries = value.split(',').map(PathBuf::from).collect(),
+            "nodes" => {
+                self.sizes =
+                    value.split(',').map(|size| whole(size, 100)).collect::<Outcome<_>>()?;
+                self.sizes.sort_unstable();
+                self.sizes.dedup();
+            }
+            "quota" if value == "none" => self.quota_percent = None,
+            "quota" => match whole(value, 100_000)? {
+                percent @ QUOTA_PERCENT_MIN.. => self.quota_percent = Some(percent),
+                _ => return Err(format!("must be at least {QUOTA_PERCENT_MIN}, or none").into()),
+            },
+            "cgroup" => self.cgroup = Some(value.into()),
+            "svg" => self.svg = Some(value.into()),
+            "profile" => self.profiles = Some(value.into()),
+            "systems" | "etcd" | "idle" | "watchers" => {
+                return Err("does not apply to the scaling benchmark".into());
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    /// Returns a binary's file name, with its position in the list if the name is ambiguous.
+    pub fn label(&self, binary: usize) -> String {
+        let name = self.binaries[binary].file_name();
+        let text = name.unwrap_or_default().to_string_lossy();
+        match self.binaries.iter().filter(|other| other.file_name() == name).count() {
+            1 => text.into_owned(),
+            _ => format!("{text}-{}", binary + 1),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::options::Options;
+
+    #[test]
+    fn options_of_the_other_mode_are_rejected() {
+        let parse = |line: &str| Options::parse(line.split(' ').map(str::to_owned));
+        for line in ["quota=15", "rows=group-*", "scaling idle=3", "scaling quota=4"] {
+            assert!(parse(line).is_err(), "{line}");
+        }
+        let options = parse("scaling nodes=9,3,9 quota=none kvstore=a/k,b/k").expect("valid");
+        let plan = options.scaling.expect("the scaling mode");
+        assert_eq!(plan.label(1), "k-2");
+        assert_eq!((plan.sizes, plan.quota_percent), (vec![3, 9], None));
+    }
+}
