@@ -36,6 +36,8 @@ pub(crate) enum Bug {
     ForgottenCommit,
     /// A read reuses a ReadIndex quorum check that started before the read arrived.
     LateRead,
+    /// As `LateRead`, in the checks that the groups of a node run together.
+    LateSharedRead,
     /// The log is purged up to the last applied entry, flushed or not.
     EarlyPurge,
     /// A restarted replica votes in elections immediately, without the usual waiting period.

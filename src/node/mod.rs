@@ -251,6 +251,7 @@ impl Node {
         for route in node.all_routes() {
             route.activate(&node.settings, Arc::clone(&pacers));
         }
+        ShardRoute::share_reads(&node.routes, &node.settings);
         node.open_held(meta_replica).await?;
         Ok(node)
     }

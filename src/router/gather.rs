@@ -1,6 +1,8 @@
 //! Scatter-gather reads. This node reads the shards that it hosts, and forwards the read to other
 //! nodes for the rest.
 //!
+//! Ranges, and all document reads of a busy node, first try a small set of nodes (`cover.rs`).
+//!
 //! Each round sends one request to each chosen node in parallel and waits for all responses. If a
 //! node does not serve a shard, the next round tries the shard's next replica, starting with the
 //! leader if a response named one. A node does not serve a shard if:
@@ -27,6 +29,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep_until};
 
 use super::Router;
+use super::cover::Cover;
 use super::query::PageLimits;
 use super::remote::{
     EncounteredLock, ReadRequest, ReadResponse, ReadResult, RemoteRead, Step, UnservedShard,
@@ -100,6 +103,8 @@ struct ScatterGather<'a> {
     /// if retrying is pointless, because the node cannot read its data or lacks the snapshot view.
     tried: BTreeMap<(ShardId, ReadTarget), bool>,
     round: u32,
+    /// The nodes to try first. Without a cover, a read tries the leaders first.
+    cover: Option<Cover>,
 }
 
 impl Router {
@@ -117,6 +122,7 @@ impl Router {
         freshness: Freshness,
         deadline: Instant,
     ) -> Result<GatherResult<T>> {
+        let cover = self.cover_for(&read.request(), slices, shards.len(), freshness);
         let found = GatherResult {
             result: Vec::new(),
             left: shards,
@@ -133,10 +139,38 @@ impl Router {
             found,
             tried,
             round: 0,
+            cover,
         };
         let GatherResult { result, left, locks, why } = search.run().await?;
         let result = result.into_iter().map(|it| read.response(it)).collect::<Result<_>>()?;
         Ok(GatherResult { result, left, locks, why })
+    }
+
+    /// Returns the cover if a read of that many `shards` should use it. A leader has the lowest
+    /// latency, because it need not wait for the commit index, but fewer peers mean fewer messages.
+    fn cover_for(
+        &self,
+        request: &ReadRequest,
+        slices: ShardMap,
+        shards: usize,
+        freshness: Freshness,
+    ) -> Option<Cover> {
+        let route = self.all[0].route();
+        let is_worthwhile = match request {
+            _ if slices.count == 1 => false,
+            ReadRequest::Page { .. } if shards > 1 => true,
+            ReadRequest::Page { .. } | ReadRequest::Documents(_) => {
+                route.has_many_reads() && knob!("X_QG", 1) == 1
+            }
+            _ => false,
+        };
+        let settings = route.node_settings()?;
+        let suits_followers = match freshness {
+            Freshness::Linearizable => settings.follower_reads,
+            Freshness::Lease => false,
+            Freshness::Stale => true,
+        };
+        (is_worthwhile && suits_followers).then(|| self.cover.get(&settings.node, self.shards()))
     }
 }
 
@@ -181,32 +215,52 @@ impl ScatterGather<'_> {
 
     /// Returns the nodes to contact next, each with the shards to read from it. The result is empty
     /// if every candidate node has already been tried.
-    fn plan(&self) -> Result<BTreeMap<ReadTarget, Vec<ShardId>>> {
-        let mut round = BTreeMap::<ReadTarget, Vec<ShardId>>::new();
+    fn plan(&self) -> Result<Vec<(ReadTarget, Vec<ShardId>)>> {
+        let mut round = Vec::<(ReadTarget, Vec<ShardId>)>::new();
         for id in &self.found.left {
             let shard = self.router.shard_of_id(*id)?;
-            let untried = |whom: &ReadTarget| !self.tried.contains_key(&(*id, whom.clone()));
-            if untried(&None)
+            let untried = |whom: Option<&NodeName>| {
+                self.tried.is_empty() || !self.tried.contains_key(&(*id, whom.cloned()))
+            };
+            let mut add = |whom: Option<&NodeName>| match round
+                .binary_search_by(|(other, _)| other.as_ref().cmp(&whom))
+            {
+                Ok(position) => round[position].1.push(*id),
+                Err(position) => {
+                    let mut shards = Vec::with_capacity(self.found.left.len());
+                    shards.push(*id);
+                    round.insert(position, (whom.cloned(), shards));
+                }
+            };
+            if untried(None)
                 && shard.read_handle(self.freshness).is_some()
                 && self.router.may_serve(&self.request, *id)
             {
-                round.entry(None).or_default().push(*id);
-                continue;
-            }
-            let next = shard.route().holders()?.into_iter().map(Some).find(untried);
-            if let Some(next) = next {
-                round.entry(next).or_default().push(*id);
+                add(None);
+            } else if let Some(node) = self.covering_node(*id).filter(|it| untried(Some(it))) {
+                add(Some(node));
+            } else if let Some(node) = shard.route().holders()?.iter().find(|it| untried(Some(it)))
+            {
+                add(Some(node));
             }
         }
         Ok(round)
     }
 
+    fn covering_node(&self, shard: ShardId) -> Option<&NodeName> {
+        self.cover.as_ref()?.get(shard.0 as usize)?.as_ref()
+    }
+
     async fn ask(&self, whom: Option<&NodeName>, shards: &[ShardId]) -> Result<ReadResponse> {
         let Some(node) = whom else {
-            return self
-                .router
-                .read_local(&self.request, shards, self.freshness, self.deadline)
-                .await;
+            // Boxed, so that the requests to other nodes do not pay for this large future.
+            return Box::pin(self.router.read_local(
+                &self.request,
+                shards,
+                self.freshness,
+                self.deadline,
+            ))
+            .await;
         };
         let silent = |why: &str| {
             let message = format!("{}: {node} does not answer: {why}", shards[0]);
@@ -217,7 +271,12 @@ impl ScatterGather<'_> {
         let left = self.deadline.saturating_duration_since(Instant::now());
         let limit = left.min(route.ask_timeout()? * self.round);
         let question = self.encode_request(shards, limit);
-        let answer = route.ask(node, question, limit)?.await;
+        let answer = match *self.request {
+            ReadRequest::Documents(_) | ReadRequest::Page { .. } => {
+                route.ask_batched(node, question, limit).await?
+            }
+            _ => route.ask(node, question, limit)?.await,
+        };
         let answer = answer.map_err(|failure| silent(&failure.to_string()))?;
         let answer =
             decode_response(&answer).ok_or_else(|| silent("its response is malformed"))??;
@@ -295,6 +354,9 @@ impl ScatterGather<'_> {
         damaged: bool,
     ) {
         self.tried.insert((shard, whom.clone()), damaged);
+        if let Some(node) = self.covering_node(shard).filter(|it| whom.as_ref() == Some(*it)) {
+            self.router.cover.avoid(node);
+        }
         if let (Some(node), Ok(shard)) = (whom, self.router.shard_of_id(shard)) {
             shard.route().is_not_served_by(node, leader);
         }

@@ -17,6 +17,7 @@
 //! Used by `api/`.
 
 mod batch;
+mod cover;
 mod delete_range;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
@@ -45,6 +46,7 @@ use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
 pub(crate) use self::batch::{Atomicity, Batch};
+use self::cover::CoverCache;
 pub(crate) use self::delete_range::DeleteCommands;
 pub use self::merge::{Item, Page};
 pub use self::query::{PageLimits, Query};
@@ -81,6 +83,7 @@ pub struct Router {
     txns: Arc<Transactions>,
     snapshots: Arc<Snapshots>,
     hub: Arc<Hub>,
+    cover: Arc<CoverCache>,
     scan_pacer: Arc<ScanPacer>,
     /// The client's memory budget account, for background work; see [`Self::charging`].
     account: Option<Arc<Account>>,
@@ -140,6 +143,7 @@ impl Router {
             txns: Arc::default(),
             snapshots: Arc::default(),
             hub: Arc::default(),
+            cover: Arc::default(),
             scan_pacer: Arc::default(),
             account: None,
         }

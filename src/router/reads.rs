@@ -232,7 +232,7 @@ impl Router {
         {
             return Box::pin(self.snapshot_step(*id, step, shards, deadline)).await;
         }
-        let (mut handles, mut missing) = (Vec::new(), Vec::new());
+        let (mut handles, mut missing) = (Vec::with_capacity(shards.len()), Vec::new());
         for id in shards {
             let handle = self.shard_of_id(*id)?.read_handle(freshness);
             match handle.filter(|_| self.may_serve(request, *id)) {
@@ -242,29 +242,10 @@ impl Router {
         }
         // Statistics are served even without a quorum.
         if !matches!(**request, ReadRequest::Figures | ReadRequest::Counts) {
-            let confirmed = if freshness == Freshness::Linearizable && handles.len() > 1 {
-                let handles: Vec<_> = handles.iter().map(|(_, handle)| handle).collect();
-                let confirmed = timeout_at(deadline, Shard::prepare_all(&handles)).await;
-                confirmed.unwrap_or_else(|_| vec![false; handles.len()])
-            } else {
-                vec![false; handles.len()]
-            };
-            let ready = handles.iter().zip(confirmed).map(async |((id, handle), confirmed)| {
-                if confirmed {
-                    return Ok(true);
-                }
-                match prepared(self.shard_of_id(*id)?, handle, freshness, deadline).await {
-                    // Report the shard as unserved instead of failing, because another node may
-                    // serve it.
-                    Err(error) if error.reason() == Reason::NotServing => Ok(false),
-                    other => other.map(|()| true),
-                }
-            });
-            let ready: Vec<bool> = try_join_all(ready).await?;
-            let (serving, gone): (Vec<_>, Vec<_>) =
-                handles.into_iter().zip(ready).partition(|(_, ready)| *ready);
-            missing.extend(gone.into_iter().map(|((id, _), _)| self.missing(id)));
-            handles = serving.into_iter().map(|(handle, _)| handle).collect();
+            for id in self.prepare_local(&handles, freshness, deadline).await? {
+                handles.retain(|(other, _)| *other != id);
+                missing.push(self.missing(id));
+            }
         }
         if let ReadRequest::Changes { from: Some(from), .. } = **request {
             // Long-poll for half of the remaining time, leaving the rest for the response.
@@ -309,6 +290,44 @@ impl Router {
             Ok(read) => read,
         };
         Ok(ReadResponse { result, missing, locks })
+    }
+
+    /// Runs the read barrier of all `handles`. Returns the shards that another node must serve.
+    async fn prepare_local(
+        &self,
+        handles: &[(ShardId, ReadHandle)],
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> Result<Vec<ShardId>> {
+        if let [only] = handles {
+            return Ok(self.prepare_one(only, freshness, deadline).await?.into_iter().collect());
+        }
+        let mut confirmed = Vec::new();
+        if freshness == Freshness::Linearizable {
+            let handles: Vec<_> = handles.iter().map(|(_, handle)| handle).collect();
+            confirmed =
+                timeout_at(deadline, Shard::prepare_all(&handles)).await.unwrap_or_default();
+        }
+        let mut remaining = Vec::new();
+        for (position, handle) in handles.iter().enumerate() {
+            if confirmed.get(position) != Some(&true) {
+                remaining.push(self.prepare_one(handle, freshness, deadline));
+            }
+        }
+        Ok(try_join_all(remaining).await?.into_iter().flatten().collect())
+    }
+
+    /// As [`Self::prepare_local`], for one shard.
+    async fn prepare_one(
+        &self,
+        (id, handle): &(ShardId, ReadHandle),
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> Result<Option<ShardId>> {
+        match prepared(self.shard_of_id(*id)?, handle, freshness, deadline).await {
+            Err(error) if error.reason() == Reason::NotServing => Ok(Some(*id)),
+            other => other.map(|()| None),
+        }
     }
 
     async fn read_counts(

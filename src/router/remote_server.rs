@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Router;
 use super::gather::RESPONSE_BYTES_MAX;
+use super::reads::SHORT_MAX;
 use super::remote::{ReadRequest, ReadResponse, RemoteRead, Step, encode_response};
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
@@ -114,6 +115,11 @@ fn size_bytes(request: &ReadRequest, shards: usize) -> usize {
     match request {
         ReadRequest::Documents(wanted) => {
             wanted.bytes_max.min(wanted.keys.len().saturating_mul(DOCUMENT_BYTES))
+        }
+        // A short page is read and encoded without yielding. Reserving its byte limit would only
+        // restrict how many pages can share a ReadIndex round.
+        ReadRequest::Page { limits, .. } if limits.items <= SHORT_MAX => {
+            limits.bytes.min(DOCUMENT_BYTES)
         }
         ReadRequest::Page { limits, .. }
         | ReadRequest::Snapshot { step: Step::Page { limits, .. }, .. } => limits.bytes,

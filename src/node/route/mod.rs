@@ -21,7 +21,7 @@
 //! # Tasks
 //!
 //! One task sends commands to the leader (`writes.rs`), and runs from [`ShardRoute::activate`] to
-//! [`ShardRoute::close`]. Reads (`reads.rs`) need no task.
+//! [`ShardRoute::close`]. Reads (`reads.rs`) share one task per node.
 //!
 //! `shard/` serves requests through a route, and `node/replicas.rs` sets the route's local replica.
 
@@ -58,7 +58,7 @@ use crate::raft::Committers;
 use crate::raft::lock_queue::LockWaitQueue;
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::queued::QueuedCommands;
-use crate::raft::replica::{Leader, RETRY_PAUSE, Replica, Settings};
+use crate::raft::replica::{Leader, RETRY_PAUSE, ReadScheduler, Replica, Settings};
 use crate::raft::types::{GroupId, NodeName, ReplicaId, spawn};
 use crate::telemetry::ReplicaMetrics;
 use crate::ticket::Ticket;
@@ -79,6 +79,7 @@ pub struct ShardRoute {
     was_split: AtomicBool,
     /// How the cluster divides its keys. Set on all routes before `was_split` is set on any.
     layout: OnceLock<ShardLayout>,
+    read_scheduler: OnceLock<Arc<ReadScheduler>>,
     barrier: SharedBarrier,
     token_checksums: AtomicBool,
 }
@@ -115,6 +116,7 @@ impl ShardRoute {
             damage: ArcSwapOption::empty(),
             was_split: AtomicBool::new(false),
             layout: OnceLock::new(),
+            read_scheduler: OnceLock::new(),
             barrier: SharedBarrier::default(),
             token_checksums: AtomicBool::new(false),
         })
@@ -132,6 +134,9 @@ impl ShardRoute {
 
     /// Sets or clears the local replica.
     pub(super) fn set_local_replica(&self, replica: Option<Arc<Replica>>) {
+        if let (Some(replica), Some(scheduler)) = (&replica, self.read_scheduler.get()) {
+            replica.set_read_scheduler(scheduler);
+        }
         let alone = replica.clone().filter(|replica| replica.is_alone());
         if alone.is_none() {
             self.divert(None);
@@ -169,6 +174,9 @@ impl ShardRoute {
     /// Records the layout of a split cluster, which never changes.
     pub(crate) fn set_layout(&self, layout: ShardLayout) {
         self.layout.get_or_init(|| layout);
+        if let Some(scheduler) = self.read_scheduler.get() {
+            scheduler.enable();
+        }
     }
 
     /// Redirects all queued and future commands to the given child shards of a split.

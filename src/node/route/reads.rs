@@ -10,7 +10,7 @@ use super::{ActiveRoute, ShardRoute};
 use crate::error::Result;
 use crate::peers::transport::Failure;
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
-use crate::raft::replica::{Leader, Replica};
+use crate::raft::replica::{Leader, ReadScheduler, Replica, Settings};
 use crate::raft::types::{GroupId, NodeName};
 use crate::storage::StorageEngine;
 use crate::telemetry::traces::{TraceContext, current};
@@ -20,6 +20,26 @@ use crate::telemetry::traces::{TraceContext, current};
 const ASK_TIMEOUTS: u32 = 2;
 
 impl ShardRoute {
+    /// Gives the shards of a node a common read scheduler, before any replica starts.
+    pub(in crate::node) fn share_reads(routes: &[Arc<Self>], settings: &Settings) {
+        if routes.len() > 1 && knob!("X_QS", 1) == 1 {
+            let scheduler = ReadScheduler::start(settings);
+            for route in routes {
+                route.read_scheduler.get_or_init(|| Arc::clone(&scheduler));
+            }
+        }
+    }
+
+    /// True if this node has recently had many concurrent reads, on any shards.
+    pub(crate) fn has_many_reads(&self) -> bool {
+        self.read_scheduler.get().is_some_and(|scheduler| scheduler.is_busy())
+    }
+
+    /// The settings of this node, once it has joined its cluster.
+    pub(crate) fn node_settings(&self) -> Option<&Settings> {
+        Some(&self.active.get()?.settings)
+    }
+
     /// Fast path: reads from the local replica if it is standalone, which needs no other node. The
     /// replica's `Arc` is not cloned, to avoid contention on its reference count.
     #[inline]
@@ -100,16 +120,40 @@ impl ShardRoute {
         limit: Duration,
     ) -> Result<impl Future<Output = Result<Bytes, Failure>> + Send + use<>> {
         let ActiveRoute { settings, .. } = &**self.active()?;
-        let envelope = Envelope::of_caller(settings.cluster, GroupId(0));
-        let message = Request::Ask(question).encode(&envelope);
-        let traced = TraceContext::write(current::traced().as_deref().into_iter());
+        let (message, traced) = encode_ask(settings, question);
         let reply = settings.transport.call_for(node, message, traced, limit);
-        Ok(async move {
-            match Reply::decode(&reply.await?) {
-                Some(Reply::Told(answer)) => Ok(answer),
-                Some(Reply::Refused(Rejection::NotHere(why))) => Err(Failure::Unreachable(why)),
-                other => Err(Failure::Lost(format!("unexpected reply {other:?}"))),
-            }
-        })
+        Ok(async move { decode_reply(&reply.await?) })
+    }
+
+    /// Like [`Self::ask`], but shares a socket write with this node's other reads. Not for long
+    /// polls, because the response times determine the interval between rounds.
+    pub(crate) async fn ask_batched(
+        &self,
+        node: &NodeName,
+        request: Bytes,
+        limit: Duration,
+    ) -> Result<Result<Bytes, Failure>> {
+        let Some(scheduler) =
+            self.read_scheduler.get().filter(|it| it.is_enabled() && knob!("X_QF", 1) == 1)
+        else {
+            return Ok(self.ask(node, request, limit)?.await);
+        };
+        let (message, traced) = encode_ask(&self.active()?.settings, request);
+        let reply = scheduler.forward(node, message, traced, limit).await;
+        Ok(reply.and_then(|reply| decode_reply(&reply)))
+    }
+}
+
+/// Returns the message for `request`, and the current trace context.
+fn encode_ask(settings: &Settings, request: Bytes) -> (Bytes, Bytes) {
+    let message = Request::Ask(request).encode(&Envelope::of_caller(settings.cluster, GroupId(0)));
+    (message, TraceContext::write(current::traced().as_deref().into_iter()))
+}
+
+fn decode_reply(reply: &Bytes) -> Result<Bytes, Failure> {
+    match Reply::decode(reply) {
+        Some(Reply::Told(answer)) => Ok(answer),
+        Some(Reply::Refused(Rejection::NotHere(why))) => Err(Failure::Unreachable(why)),
+        other => Err(Failure::Lost(format!("unexpected reply {other:?}"))),
     }
 }

@@ -1,10 +1,13 @@
-//! Tests that a read of many groups batches its ReadIndex messages, for any number of replicas.
+//! Tests that the reads of many groups share ReadIndex messages, for any number of replicas.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::future::{join, join_all};
 use tokio::time::{Instant, sleep};
 
 use super::cluster::{Cluster, Shape};
+use super::network::Weather;
 use super::run::simulate;
 use super::scenarios::{PATIENCE, shape};
 use crate::raft::confirm_all;
@@ -71,6 +74,61 @@ fn two_of_five_voters_cannot_confirm_a_read() {
         let cluster = at_rest(5).await;
         (2..5).for_each(|node| cluster.network.isolate(node));
         assert!(!confirm(&cluster, None).await.contains(&true));
+        cluster.end().await;
+    });
+}
+
+#[test]
+fn concurrent_gets_and_ranges_share_one_message_per_peer() {
+    simulate(0, async || {
+        let cluster = at_rest(3).await;
+        let running = cluster.running(0).expect("up");
+        let replicas: Vec<_> = cluster.groups().map(|group| running.replica(group)).collect();
+        let mut fewest = u64::MAX;
+        for _ in 0..10 {
+            let before = cluster.network.traffic().delivered;
+            let gets = join_all(replicas.iter().map(|replica| replica.confirm()));
+            let (gets, ranges) =
+                join(gets, join_all((0..10).map(|_| confirm_all(&replicas)))).await;
+            assert!(gets.iter().all(Result::is_ok) && !ranges.concat().contains(&false));
+            fewest = fewest.min(cluster.network.traffic().delivered - before);
+        }
+        assert_eq!(fewest, 2);
+        cluster.end().await;
+    });
+}
+
+#[test]
+fn silent_peer_delays_only_the_groups_that_it_leads() {
+    simulate(0, async || {
+        let cluster = at_rest(3).await;
+        // Requests arrive, but their replies are lost.
+        cluster.network.cut(1, 0);
+        let independent = async {
+            for _ in 0..20 {
+                let begun = Instant::now();
+                assert!(!confirm(&cluster, Some(1)).await.contains(&false));
+                assert!(begun.elapsed().as_millis() < 20, "{:?}", begun.elapsed());
+            }
+        };
+        let (all, ()) = join(confirm(&cluster, None), independent).await;
+        let expected: Vec<_> = cluster.groups().map(|it| cluster.leader(it) != Some(1)).collect();
+        assert_eq!(all, expected);
+        cluster.end().await;
+    });
+}
+
+#[test]
+fn reads_on_slow_links_take_one_round_trip() {
+    simulate(0, async || {
+        let cluster = at_rest(3).await;
+        cluster.network.set_weather(Weather { delay_ms: 60..=60, lost_of_1000: 0 });
+        // The first read measures the links.
+        confirm(&cluster, None).await;
+        sleep(Duration::from_millis(500)).await;
+        let begun = Instant::now();
+        assert!(!confirm(&cluster, None).await.contains(&false));
+        assert!(begun.elapsed().as_millis() < 130, "{:?}", begun.elapsed());
         cluster.end().await;
     });
 }

@@ -8,7 +8,8 @@
 //! |---|---|
 //! | start and stop, access to the log and state | this file |
 //! | proposing commands | `writes` |
-//! | linearizable reads | `reads`, `read_rounds`, `quorum`, `batched_reads` |
+//! | linearizable reads | `reads`, `read_rounds`, `quorum` |
+//! | batching reads across groups | `read_scheduler`, `peer_confirmations`, `batched_reads` |
 //! | leader tracking and leadership transfer | `leadership` |
 //! | agreeing on the group's time after a restart or an election | `clock_sync` |
 //! | withholding votes after a restart | `quarantine` |
@@ -58,10 +59,12 @@ mod inbound;
 mod leadership;
 mod log_compaction;
 mod membership;
+mod peer_confirmations;
 mod quarantine;
 mod quiescence;
 mod quorum;
 mod read_rounds;
+mod read_scheduler;
 mod reads;
 mod settings;
 mod standalone;
@@ -92,6 +95,7 @@ pub use self::leadership::Leadership;
 pub(crate) use self::membership::{Step, TargetMembership};
 use self::quiescence::Quiescence;
 use self::read_rounds::Reads;
+pub(crate) use self::read_scheduler::ReadScheduler;
 pub use self::settings::Settings;
 pub(crate) use self::standalone::{PendingEntry, StandaloneState, StandaloneWriter};
 pub use self::status::Status;

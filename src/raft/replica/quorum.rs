@@ -48,7 +48,7 @@ use crate::raft::types::{
 
 /// Hedging delay: the leader first contacts only enough voters for a quorum, and contacts the rest
 /// after this time. Most responses arrive sooner.
-const HEDGE_DELAY: Duration = Duration::from_millis(3);
+pub(super) const HEDGE_DELAY: Duration = Duration::from_millis(3);
 
 /// The state that a leader captures before it asks the voters to confirm its leadership for a read:
 /// its Raft vote, the membership and the read index.

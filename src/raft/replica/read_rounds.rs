@@ -6,9 +6,12 @@
 //! round's result is given only to reads that were queued **before the round started**, because it
 //! proves nothing about later reads.
 
+use std::sync::{Arc, OnceLock, Weak};
+
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
+use super::{ReadScheduler, Replica};
 use crate::error::{Error, Reason, Result};
 use crate::raft::types::LogId;
 
@@ -35,8 +38,10 @@ impl Round {
 }
 
 /// The reads of one Raft group that are waiting for the next ReadIndex round trip.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Reads {
+    /// The node's scheduler, which reads try before this queue, and the replica that owns the queue.
+    pub(super) scheduler: OnceLock<(Arc<ReadScheduler>, Weak<Replica>)>,
     waiting: Mutex<PendingReads>,
     arrived: Notify,
 }

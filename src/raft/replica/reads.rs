@@ -12,6 +12,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::RaftError;
 use openraft::raft::linearizable_read::LinearizerOption;
 use openraft::{ReadPolicy, ServerState};
+use smallvec::smallvec;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::leadership::Leader;
@@ -46,7 +47,13 @@ impl Replica {
             return Ok(());
         }
         self.check_alive()?;
-        let index = self.reads.confirm().await?;
+        let mut index = None;
+        if let Some((scheduler, this)) = self.read_scheduler() {
+            index = scheduler.read_indexes(smallvec![(self.group, this.clone())]).await[0];
+        }
+        if index.is_none() {
+            index = self.reads.confirm().await?;
+        }
         self.wait_applied(index).await
     }
 
@@ -216,7 +223,7 @@ impl Replica {
         // With an uncertain clock, a follower would report too long a TTL. The keys and values are
         // correct either way, so the read continues even if the synchronization fails.
         if self.state.clock().is_uncertain() && self.next_expiry().is_some() {
-            self.wait_for_clock().await;
+            Box::pin(self.wait_for_clock()).await;
         }
         Ok(())
     }

@@ -268,13 +268,13 @@ fn invalid_page_responses_are_rejected() {
         for reverse in [false, true] {
             for keys_only in [false, true] {
                 let asked = Asked { reverse, keys_only, ..Asked::prefix("k/") };
-                let router = nodes.router(1);
                 // Skip the last fault in `OF_PAGES` for a keys-only read, on which that fault has
                 // no effect.
                 let lies = &OF_PAGES[..OF_PAGES.len() - usize::from(keys_only)];
                 check_all(&nodes, lies, async |limit| {
                     let freshness = Freshness::Linearizable;
-                    router.page(asked.query(), limits, freshness, within(limit)).await
+                    // A new router, because a router avoids the nodes that have failed.
+                    nodes.router(1).page(asked.query(), limits, freshness, within(limit)).await
                 })
                 .await;
             }

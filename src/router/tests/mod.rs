@@ -6,7 +6,7 @@
 //!
 //! On several nodes (`nodes`):
 //!
-//! * reads of shards on other nodes (`remote_shards`)
+//! * reads of shards on other nodes (`remote_shards`), and the choice of nodes (`covering_reads`)
 //! * all reads against a model while shards move (`scatter_gather`)
 //! * partially failed batches (`torn`)
 //! * the split of a cluster's only shard while nodes crash, join and leave (`split`), and requests
@@ -21,6 +21,7 @@
 //! * groups that quiesce between calls, under the same faults (`quiescence`)
 
 mod corruption;
+mod covering_reads;
 mod delete_range;
 mod harness;
 mod invalid_responses;

@@ -29,6 +29,7 @@ fn plan(bug: Bug, random: &mut StdRng) -> Plan {
     match bug {
         Bug::SkippedSync => plan.appetite.network = false,
         Bug::UnconfirmedRead | Bug::CommitWithoutQuorum => plan.appetite.disks = false,
+        Bug::LateSharedRead => plan.shape.groups = 2,
         Bug::EarlyPurge => {
             plan.shape.log_keep = 0;
             plan.shape.limits.snapshot_bytes = 512;
@@ -110,6 +111,12 @@ fn read_before_an_announced_commit_is_caught() {
 #[ignore = "long"]
 fn read_confirmed_before_it_began_is_caught() {
     is_caught(Bug::LateRead, 6);
+}
+
+#[test]
+#[ignore = "long"]
+fn read_that_joins_a_running_shared_check_is_caught() {
+    is_caught(Bug::LateSharedRead, 1);
 }
 
 #[test]
