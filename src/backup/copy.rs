@@ -19,6 +19,7 @@
 //! | `magic`, `version` | `"kvstore-backup"`, `1` |
 //! | `node`, `engine`, `shards` | the source. The restoring node needs the same engine, and the same shard count unless it is 1 |
 //! | `users` | the access document, omitted if it is the default; releases without access control reject a backup that has it |
+//! | `key_groups` | the key group rule, omitted if there is none; releases without key groups reject a backup that has it |
 //! | `files` | array of `{"path", "bytes", "crc32c"}`, sorted by path; paths are relative and use `/` |
 //!
 //! The object is followed by a line feed, its CRC-32C as eight hexadecimal digits, and a line feed.
@@ -39,6 +40,7 @@ use serde::{Deserialize, Serialize};
 use super::manifest::{MAGIC, seal, unseal};
 use super::target::{check_name, free_name};
 use crate::access::Document;
+use crate::cluster::KeyGroups;
 pub use crate::compat::backup_copy::*;
 use crate::error::{Error, Reason, Result};
 use crate::shard::Shard;
@@ -87,6 +89,9 @@ pub struct Manifest {
     /// The cluster's roles, users and tokens, or `None` if they are the defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub users: Option<Document>,
+    /// The rule by which keys were assigned to the shards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) key_groups: Option<KeyGroups>,
     files: Vec<BackupFile>,
 }
 
@@ -234,6 +239,8 @@ fn write(
         engine: engine.to_owned(),
         shards: u32::try_from(shards.len()).expect("the configuration allows few shards"),
         users: Some(users).filter(|users| **users != Document::default()).cloned(),
+        // The rule does not apply to the unsplit shard, even if the split has ended meanwhile.
+        key_groups: shards.get(1).and_then(|shard| shard.route().key_groups()),
         files,
     };
     let text = serde_json::to_vec(&manifest)

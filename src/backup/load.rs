@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep};
 
 use super::agent::{Agent, RestoreState};
 use super::rpc::BackupRequest;
-use crate::cluster::ClusterState;
+use crate::cluster::{ClusterState, KeyGroups};
 use crate::command::{CopiedRow, Split};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
@@ -84,6 +84,11 @@ impl From<LoadRow> for CopiedRow {
 }
 
 impl Agent {
+    /// The cluster's key group rule, once this node knows that the cluster is split.
+    pub(crate) fn key_groups(&self) -> Option<KeyGroups> {
+        self.node().ok()?.key_groups()
+    }
+
     /// Puts every shard into loading mode, or resumes an interrupted restore of the same backup.
     ///
     /// # Errors
@@ -226,8 +231,10 @@ impl Agent {
     async fn wait_for_split(&self) -> Result<()> {
         let start = Instant::now();
         while let Some(state) = self.node()?.meta().state() {
-            let is_due = state.whole.is_some()
-                && state.members.len() > state.settings.replication_factor as usize;
+            let policy = self.node()?.split_policy();
+            let is_due = state.has_outgrown_one_shard()
+                && policy.delay(&state).is_zero()
+                && !policy.preference.manual;
             let may_begin = is_due && start.elapsed() < SPLIT_START_TIMEOUT;
             if !may_begin && !state.is_splitting() {
                 break;

@@ -5,12 +5,13 @@
 //!
 //! | field | contents |
 //! |---|---|
-//! | `magic`, `version` | `"kvstore-backup"`, `2` |
+//! | `magic`, `version` | `"kvstore-backup"`; `2`, or `3` with `keyGroups` |
 //! | `cluster`, `engine` | the source; the backup can be restored into any cluster with any engine |
 //! | `madeMs` | start time, in milliseconds since the Unix epoch |
 //! | `consistent` | true if the backup is consistent across shards |
 //! | `users` | roles, users and tokens; omitted if they are the defaults |
 //! | `settings` | the cluster settings and the backup schedule; release 0.2.0 neither writes nor reads this field |
+//! | `keyGroups` | the key group rule of the shards; omitted if there is none |
 //! | `shards` | array of `shard`, `node`, `keys`, `lastVersion`, `nowMs`, `files`; a file has `name`, `bytes` and, if it is an SSTable, `uid` |
 
 use serde::{Deserialize, Serialize};
@@ -19,11 +20,16 @@ use uuid::Uuid;
 use super::settings::SavedSettings;
 use super::target::is_name;
 use crate::access::Document;
+use crate::cluster::KeyGroups;
 
 pub(super) const MAGIC: &str = "kvstore-backup";
 
 /// The manifest format version. Version 1 is used by single-node backups (the `copy` module).
 const VERSION: u32 = 2;
+
+/// The version of a manifest with key groups. Older releases must reject such a backup, because they
+/// would restore its request ids into the wrong shards.
+const VERSION_KEY_GROUPS: u32 = 3;
 
 /// The contents of a backup.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -45,6 +51,9 @@ pub struct BackupManifest {
     /// The cluster's settings and backup schedule, or `None` if release 0.2.0 created the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) settings: Option<SavedSettings>,
+    /// The rule by which keys were assigned to the shards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) key_groups: Option<KeyGroups>,
     /// The shards that owned keys when the backup was created.
     pub shards: Vec<ManifestShard>,
 }
@@ -105,7 +114,26 @@ impl BackupManifest {
         shards: Vec<ManifestShard>,
     ) -> Self {
         let (magic, version) = (MAGIC.to_owned(), VERSION);
-        Self { magic, version, cluster, engine, made_ms, consistent, users, settings: None, shards }
+        Self {
+            magic,
+            version,
+            cluster,
+            engine,
+            made_ms,
+            consistent,
+            users,
+            settings: None,
+            key_groups: None,
+            shards,
+        }
+    }
+
+    /// Records the cluster's key group rule, unless the backup was taken before the split.
+    pub(super) fn with_key_groups(mut self, rule: Option<KeyGroups>) -> Self {
+        if rule.is_some() && self.shards.len() > 1 {
+            (self.version, self.key_groups) = (VERSION_KEY_GROUPS, rule);
+        }
+        self
     }
 
     /// Returns the number of keys.
@@ -138,10 +166,10 @@ impl BackupManifest {
         let read = serde_json::from_slice::<Self>(json);
         let listed =
             read.map_err(|error| format!("the manifest has an unsupported format: {error}"))?;
-        if listed.magic != MAGIC || listed.version != VERSION {
+        if listed.magic != MAGIC || !(VERSION..=VERSION_KEY_GROUPS).contains(&listed.version) {
             let version = listed.version;
             return Err(format!(
-                "the manifest has version {version}; this release reads version {VERSION}"
+                "the manifest has version {version}; this release reads versions {VERSION} to {VERSION_KEY_GROUPS}"
             ));
         }
         let names = listed.shards.iter().flat_map(|shard| &shard.files).map(|file| &file.name);
@@ -208,6 +236,19 @@ mod tests {
             "cluster":"00000000-0000-0000-0000-000000000000","consistent":true}"#;
         let manifest = BackupManifest::decode(&seal(json.into())).expect("format 2");
         assert_eq!((manifest.made_ms, manifest.settings), (5, None));
+    }
+
+    #[test]
+    fn manifest_with_key_groups_has_version_3() {
+        let json = r#"{"magic":"kvstore-backup","version":3,"engine":"lsm","madeMs":5,"shards":[],
+            "cluster":"00000000-0000-0000-0000-000000000000","consistent":true,
+            "keyGroups":{"delimiter":"/","segments":2}}"#;
+        let rule = BackupManifest::decode(&seal(json.into())).expect("format 3").key_groups;
+        assert_eq!(rule, Some(KeyGroups { delimiter: '/', segments: 2 }));
+        let mut manifest = listed("x").with_key_groups(rule);
+        assert_eq!(manifest.version, 2, "one shard has no rule");
+        manifest.shards.extend(listed("y").shards);
+        assert_eq!(manifest.with_key_groups(rule).version, 3);
     }
 
     #[test]

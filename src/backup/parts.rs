@@ -1,7 +1,7 @@
 //! Partitions a backup into the numbered parts that a restore sends to each slice of the target
 //! cluster. A slice is the range of key hashes that one shard owns.
 //!
-//! The same backup and slice count always give the same parts, so an interrupted restore can skip
+//! The same backup and layout always give the same parts, so an interrupted restore can skip
 //! the parts that the cluster already has. Request ids are sent after all documents of a slice.
 //! Document parts therefore have the same numbers as in releases that restored no request ids, and
 //! either release can resume a restore that the other started.
@@ -18,6 +18,10 @@
 //! shard. Otherwise the backup may contain only some shards' writes of a non-atomic (`per_shard`)
 //! batch, and a retry would be acknowledged without writing the rest. Slices with several source
 //! shards therefore keep the fingerprint, and reject a retry that differs.
+//!
+//! If the target has key groups, the id of a single-key write is routed like any other id, because
+//! its row does not identify the key's group. If the backup and the target have different rules,
+//! every slice takes over keys of every source shard.
 
 use std::ops::Range;
 
@@ -25,7 +29,7 @@ use bytes::Bytes;
 
 use super::prepared::VerifiedBackup;
 use super::restore::{Row, read};
-use crate::cluster::{key_hash, slice_of};
+use crate::cluster::{ShardLayout, slice_of};
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::loaded_row::Value as LoadedValue;
 use crate::proto::admin::{LoadedRequestId, LoadedRow};
@@ -66,30 +70,30 @@ pub(super) enum PartRows {
     RequestIds(Vec<LoadedRequestId>),
 }
 
-/// Divides the backup into batches of rows for a cluster with `slices` shards, and calls `emit`
+/// Divides the backup into batches of rows for a cluster with this `layout`, and calls `emit`
 /// with each batch. Returns the total number of documents in the batches.
 pub(super) fn partition(
     prepared: &VerifiedBackup,
-    slices: u32,
+    layout: ShardLayout,
     mut emit: impl FnMut(RestorePart) -> Result<()>,
 ) -> Result<u64> {
-    let mut next = vec![0; slices as usize];
+    let mut next = vec![0; layout.shards as usize];
     let mut emit = |slice: u32, rows: PartRows| {
         let number = next[slice as usize];
         next[slice as usize] += 1;
         emit(RestorePart { slice, number, rows })
     };
-    let keys = documents(prepared, slices, |slice, rows| emit(slice, PartRows::Documents(rows)))?;
-    request_ids(prepared, slices, |slice, ids| emit(slice, PartRows::RequestIds(ids)))?;
+    let keys = documents(prepared, layout, |slice, rows| emit(slice, PartRows::Documents(rows)))?;
+    request_ids(prepared, layout, |slice, ids| emit(slice, PartRows::RequestIds(ids)))?;
     Ok(keys)
 }
 
 fn documents(
     prepared: &VerifiedBackup,
-    slices: u32,
+    layout: ShardLayout,
     emit: impl FnMut(u32, Vec<LoadedRow>) -> Result<()>,
 ) -> Result<u64> {
-    let mut batcher = Batcher::new(slices, emit);
+    let mut batcher = Batcher::new(layout.shards, emit);
     let mut keys = 0;
     read(prepared, KeyRange::ALL, |Row { key, value, version, lives_ms }| {
         let bytes = key.len() + value.bytes().len();
@@ -99,7 +103,7 @@ fn documents(
         });
         keys += 1;
         let row = LoadedRow { key: key.to_owned(), value, version, lives_ms };
-        batcher.push(slice_of(key_hash(key.as_bytes()), slices), row, bytes)
+        batcher.push(layout.slice_of(key.as_bytes()), row, bytes)
     })?;
     batcher.finish()?;
     Ok(keys)
@@ -107,9 +111,10 @@ fn documents(
 
 fn request_ids(
     prepared: &VerifiedBackup,
-    slices: u32,
+    layout: ShardLayout,
     emit: impl FnMut(u32, Vec<LoadedRequestId>) -> Result<()>,
 ) -> Result<()> {
+    let slices = layout.shards;
     let mut batcher = Batcher::new(slices, emit);
     let count = u32::try_from(prepared.shards.len()).expect("a cluster has few shards");
     let shards = prepared.contents.shards.iter().zip(&prepared.shards);
@@ -129,11 +134,14 @@ fn request_ids(
                 let row = LoadedRequestId { id: id.to_owned(), result: result.clone(), lives_ms };
                 batcher.push(slice, row, id.len() + result.len())
             };
-            let (needed, split_result) = copied(entry.key, entry.value)?;
+            let (needed, split_result) = copied(entry.key, entry.value, layout.key_groups)?;
             if let RowDestination::At(hash) = needed {
                 return push(slice_of(hash, slices), &split_result);
             }
             let original = Bytes::copy_from_slice(entry.value);
+            if count > 1 && prepared.contents.key_groups != layout.key_groups {
+                return (0..slices).try_for_each(|index| push(index, &original));
+            }
             source.overlapping(slices).try_for_each(|index| {
                 let is_split = source.strictly_contains(HashSlice { index, count: slices });
                 push(index, if is_split { &split_result } else { &original })
@@ -205,6 +213,7 @@ impl<T, F: FnMut(u32, Vec<T>) -> Result<()>> Batcher<T, F> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::key_hash;
 
     #[test]
     fn every_key_moves_to_an_overlapping_slice() {

@@ -31,6 +31,7 @@ use super::in_doubt::Decisions;
 use super::parts::{PartRows, RestorePart, SCHEME, partition};
 use super::prepared::VerifiedBackup;
 use super::{BackupError, Progress};
+use crate::cluster::{KeyGroups, ShardLayout, describe_key_groups};
 use crate::error::{Error, Reason};
 use crate::net::Client;
 use crate::proto::admin::{
@@ -174,7 +175,7 @@ pub(crate) async fn load_all(
     progress.begin(prepared.contents.keys());
     let (senders, receivers): (Vec<_>, Vec<_>) =
         begun.slices.iter().map(|_| channel(WAITING_MAX)).unzip();
-    let queue = move || queue_parts(&prepared, &begun.slices, target, &senders, &*progress);
+    let queue = move || queue_parts(&prepared, &begun, target, &senders, &*progress);
     let queued = tokio::task::spawn_blocking(queue);
     let queued = async {
         queued.await.unwrap_or_else(|error| Err(Error::new(Reason::Internal, error.to_string())))
@@ -229,7 +230,9 @@ async fn begin(
     prepared: &VerifiedBackup,
 ) -> Result<(BeginRestoreResponse, TargetRelease), BackupError> {
     let fingerprint = prepared.checksum.wrapping_add(SCHEME);
-    let begun = client.begin_restore(BeginRestoreRequest { fingerprint }).await?;
+    let begun = client
+        .begin_restore(BeginRestoreRequest { fingerprint, supports_key_groups: true })
+        .await?;
     let probe = LoadRequestIdsRequest { run: begun.run, ..LoadRequestIdsRequest::default() };
     match client.load_request_ids(probe).await {
         Ok(_) => Ok((begun, TargetRelease::Current)),
@@ -243,15 +246,25 @@ async fn begin(
 /// including those already loaded. Performs blocking I/O, and waits while a queue is full.
 fn queue_parts(
     prepared: &VerifiedBackup,
-    slices: &[RestoredSlice],
+    begun: &BeginRestoreResponse,
     target: TargetRelease,
     senders: &[Sender<RestorePart>],
     progress: &dyn Progress,
 ) -> Result<u64, Error> {
-    let count = u32::try_from(slices.len()).expect("a cluster has few slices");
+    let layout = ShardLayout {
+        shards: u32::try_from(begun.slices.len()).expect("a cluster has few slices"),
+        key_groups: begun.key_groups.clone().map(KeyGroups::try_from).transpose()?,
+    };
+    let saved = prepared.contents.key_groups;
+    if saved.is_some() && saved != layout.key_groups {
+        progress.warn(&format!(
+            "the backup's cluster had {}, but this cluster has {layout}; a restore does not carry the rule over, so configure it before a cluster splits",
+            describe_key_groups(saved)
+        ));
+    }
     let (mut ids_skipped, mut ids_were_loaded) = (false, false);
-    let keys = partition(prepared, count, |part| {
-        let RestoredSlice { next, done } = slices[part.slice as usize];
+    let keys = partition(prepared, layout, |part| {
+        let RestoredSlice { next, done } = begun.slices[part.slice as usize];
         match &part.rows {
             PartRows::Documents(rows) => progress.advance(rows.len() as u64),
             PartRows::RequestIds(_) if done || target == TargetRelease::Earlier => {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use super::manifest::{BackupManifest, ManifestShard};
 use super::parts::{PartRows, RestorePart, partition};
 use super::{Agent, ConsistentCut, LoadRow, ShardCheckpoint, VerifiedBackup};
+use crate::cluster::{KeyGroups, ShardLayout};
 use crate::error::Result;
 use crate::proto::admin::loaded_row::Value as LoadedValue;
 use crate::proto::admin::{EndRestoreRequest, LoadedRow};
@@ -28,11 +29,13 @@ pub(crate) struct SimBackup {
 impl SimBackup {
     /// Reads the shard checkpoints that `cut` lists. `disk` maps a node's name to its file system,
     /// and `directory` is the checkpoint directory that was passed to [`Agent::new`].
+    /// `source` is the rule of the backup's cluster, and `target` the layout to restore into.
     pub(crate) fn read(
         cut: &ConsistentCut,
         disk: impl Fn(&str) -> Arc<dyn FileSystem>,
         directory: &Path,
-        slices: u32,
+        source: Option<KeyGroups>,
+        target: ShardLayout,
     ) -> Result<Self> {
         let (mut shards, mut checkpoints) = (Vec::new(), Vec::new());
         for taken in &cut.shards {
@@ -49,14 +52,15 @@ impl SimBackup {
             });
         }
         let listed =
-            BackupManifest::new((cut.cluster, "lsm".to_owned()), 0, cut.consistent, None, shards);
+            BackupManifest::new((cut.cluster, "lsm".to_owned()), 0, cut.consistent, None, shards)
+                .with_key_groups(source);
         let last_version = Version(listed.last_version());
         let mut parts = Vec::new();
-        partition(&VerifiedBackup::of_checkpoints(listed, checkpoints)?, slices, |part| {
+        partition(&VerifiedBackup::of_checkpoints(listed, checkpoints)?, target, |part| {
             parts.push(part);
             Ok(())
         })?;
-        Ok(Self { parts, slices: slices as usize, last_version })
+        Ok(Self { parts, slices: target.shards as usize, last_version })
     }
 
     /// Returns all documents of the backup.

@@ -9,7 +9,7 @@ use super::manifest::{BackupManifest, ManifestFile, ManifestShard};
 use super::settings::SavedSettings;
 use super::{BackupError, ConsistentCut};
 use crate::access::Document;
-use crate::cluster::NodeName;
+use crate::cluster::{KeyGroups, NodeName};
 use crate::error::{Error, Reason, Result};
 use crate::net::{BackupFile, Client};
 use crate::proto::admin::{
@@ -40,7 +40,8 @@ impl<'a> Source<'a> {
             Self::Client(client) => {
                 let settings =
                     client.get_cluster_settings(GetClusterSettingsRequest {}).await?.settings;
-                let begun = client.begin_backup(BeginBackupRequest {}).await?;
+                let begun =
+                    client.begin_backup(BeginBackupRequest { supports_key_groups: true }).await?;
                 let run = Uuid::try_parse(&begun.run)
                     .map_err(|_| invalid_response("without a valid run id"))?;
                 let mut contents = listed(&begun, made_ms)?;
@@ -55,7 +56,8 @@ impl<'a> Source<'a> {
                 let ConsistentCut { run, cluster, consistent, shards } = cut;
                 let shards = shards.into_iter().map(ManifestShard::from).collect();
                 let from = (cluster, (*engine).to_owned());
-                let mut contents = BackupManifest::new(from, made_ms, consistent, users, shards);
+                let mut contents = BackupManifest::new(from, made_ms, consistent, users, shards)
+                    .with_key_groups(agent.key_groups());
                 contents.settings =
                     agent.node()?.meta().state().as_deref().map(SavedSettings::from);
                 Ok(StartedBackup { run, contents })
@@ -198,7 +200,8 @@ fn listed(begun: &BeginBackupResponse, made_ms: u64) -> Result<BackupManifest> {
     };
     let shards = begun.shards.iter().map(shard).collect();
     let from = (cluster, begun.engine.clone());
-    Ok(BackupManifest::new(from, made_ms, begun.consistent, users, shards))
+    let rule = begun.key_groups.clone().map(KeyGroups::try_from).transpose()?;
+    Ok(BackupManifest::new(from, made_ms, begun.consistent, users, shards).with_key_groups(rule))
 }
 
 impl From<ShardCheckpoint> for ManifestShard {

@@ -7,7 +7,7 @@ use super::admin::{InspectArgs, mark_estimate, pair, row};
 use super::args::seconds;
 use super::error::Result;
 use super::output::{Output, age, size, to_count};
-use super::{check, recover};
+use super::{check, recover, split};
 use crate::api::SPLITTING;
 use crate::proto::admin::{
     AddNodeRequest, ClusterSettings, DrainNodeRequest, FinishUpgradeRequest,
@@ -313,6 +313,11 @@ pub(super) enum ClusterCommand {
         #[command(flatten)]
         look: InspectArgs,
     },
+    /// Split the initial shard to spread the data over all nodes
+    ///
+    /// A split cannot be undone. The cluster serves requests meanwhile. Waits until the split is
+    /// done; interrupting the command does not stop the split.
+    Split(split::SplitArgs),
     /// Check replicas for consistency and replace faulty ones
     ///
     /// Compares all replicas and verifies their checksums. Waits until the check is done, however
@@ -344,6 +349,7 @@ impl ClusterCommand {
                 super::block_on(settings(change, &look, output))
             }
             Self::Check { shard, look } => super::block_on(check::run(shard, &look, output)),
+            Self::Split(split) => super::block_on(split.run(output)),
             Self::Recover(recover) => recover.run(output),
         }
     }

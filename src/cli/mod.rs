@@ -31,6 +31,7 @@ mod range;
 mod recover;
 mod reference;
 mod serve;
+mod split;
 mod syntax;
 mod top;
 mod txn;

@@ -77,6 +77,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use self::check::Checks;
+pub(crate) use self::controller::SplitPolicy;
 use self::corruption::CorruptReplicas;
 pub use self::corruption::{RESTORE, check_meta, lose_log, lost_meta};
 pub use self::inbound::Inbound;
@@ -93,7 +94,7 @@ pub(crate) use self::shared_barrier::{Admission, GATE, PAUSE_MAX, pause_writes};
 pub use self::takeover::{is_empty, take_over};
 pub use self::write_barrier::{WriteBarrier, hold};
 use crate::access::{Access, Document};
-use crate::cluster::{ClusterState, Feature, Replicas};
+use crate::cluster::{ClusterState, Feature, KeyGroups, Replicas};
 pub use crate::compat::node::*;
 use crate::error::{Error, Reason, Result};
 use crate::peers::transport::RequestHandler;
@@ -186,6 +187,7 @@ pub struct Node {
     table: Mutex<ReplicaTable>,
     corrupt_replicas: Mutex<CorruptReplicas>,
     checks: Checks,
+    split_policy: OnceLock<SplitPolicy>,
     /// The shard clocks as they were last written to disk.
     saved_clocks: Mutex<ClockFile>,
     downtime: Downtime,
@@ -243,6 +245,7 @@ impl Node {
             table: Mutex::new(table),
             corrupt_replicas: Mutex::default(),
             checks: Checks::default(),
+            split_policy: OnceLock::new(),
             directory,
             is_alone: AtomicBool::new(options.is_alone),
             bootstrap: founding,
@@ -320,6 +323,21 @@ impl Node {
     /// Returns true if all nodes of the cluster support `feature`.
     pub fn allows(&self, feature: Feature) -> bool {
         self.meta.state().is_some_and(|state| state.allows(feature))
+    }
+
+    /// The cluster's key group rule, once this node knows that the cluster is split.
+    pub(crate) fn key_groups(&self) -> Option<KeyGroups> {
+        self.routes.first()?.key_groups()
+    }
+
+    /// Sets the node's split settings. Must be called at most once, before [`Self::start_tasks`].
+    pub(crate) fn set_split_policy(&self, policy: SplitPolicy) {
+        assert!(self.split_policy.set(policy).is_ok(), "the split policy is already set");
+    }
+
+    /// The node's split settings.
+    pub(crate) fn split_policy(&self) -> SplitPolicy {
+        self.split_policy.get().copied().unwrap_or_default()
     }
 
     /// The replica of a group, if this node has one.

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use super::held;
 use super::meta::documents;
 use crate::access::Document;
-use crate::cluster::{ClusterState, NodeName};
+use crate::cluster::{ClusterState, NodeName, ShardLayout};
 use crate::error::{Error, Reason, Result};
 use crate::raft::state::{StoredReplica, StoredReplicas};
 use crate::raft::types::GroupId;
@@ -108,6 +108,11 @@ impl Recovery {
     /// The users of the cluster, if there are any.
     pub const fn users(&self) -> Option<&Document> {
         self.users.as_ref()
+    }
+
+    /// The layout of the recovered shards, unless the configured shard count implies it.
+    pub(crate) fn custom_layout(&self) -> Option<ShardLayout> {
+        self.state.custom_layout()
     }
 
     /// The number of shards that serve clients.

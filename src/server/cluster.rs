@@ -25,6 +25,7 @@ use super::identity::{self, DataDirectory};
 use super::log;
 use super::membership::{Admission, Membership, first_state};
 use super::readiness;
+use super::sharding::{initial_layout, split_policy};
 use super::staging;
 use crate::access::Access;
 use crate::api::{Member, Observer};
@@ -285,9 +286,9 @@ impl Cluster {
         if has_others(&self.local.standing()) {
             self.check_meta().await?;
         }
-        let begins_whole = starts_unsplit(config, &*self.environment)?;
-        let membership = Membership::new(config, &self.fs, grpc_port, &self.local, begins_whole)?;
         let directory = self.directory.lock().take().expect("a node joins once");
+        let layout = initial_layout(config, &directory.identity, &*self.environment)?;
+        let membership = Membership::new(config, &self.fs, grpc_port, &self.local, layout)?;
         let (directory, formed, origin) = membership.bootstrap_or_join(directory).await?;
         let data = &config.storage.data_dir;
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
@@ -343,6 +344,7 @@ impl Cluster {
             Reason::Corruption => Error::Foreign(format!("{error}; {}", node::RESTORE)),
             _ => Error::Storage(error.to_string()),
         })?;
+        node.set_split_policy(split_policy(config));
         node.set_check_rate(config.check.rate);
         let others =
             RemoteReadServer::scaled(self.router(), |usual| self.config.memory.share(usual));
@@ -559,17 +561,6 @@ fn has_others(standing: &cluster::MembershipState) -> bool {
     matches!(standing, cluster::MembershipState::Formed(formed) if formed.members.len() > 1)
 }
 
-/// True if a cluster bootstrapped by this node starts with one unsplit shard for all keys. Data
-/// that is already sharded stays sharded.
-fn starts_unsplit(config: &Config, environment: &dyn Environment) -> Result<bool, Error> {
-    let slices = config.hash_ring.shards;
-    let engines = environment.list().map_err(|error| Error::Storage(error.to_string()))?;
-    let has_engine =
-        |shard: u32| engines.iter().any(|name| node::is_engine_of(GroupId(shard), name));
-    let is_split = config.hash_ring.split_at_start && !has_engine(slices);
-    Ok(slices > 1 && !is_split && !(0..slices).any(has_engine))
-}
-
 /// Converts restored data, or the data of a standalone node that predates Raft groups, into a
 /// single-node cluster. Crash-safe, because the next start repeats an interrupted conversion.
 fn convert_to_cluster(
@@ -583,7 +574,9 @@ fn convert_to_cluster(
     }
     let formed = directory.identity.single_node_cluster();
     let address = config.node.address(config.grpc.port);
-    let state = first_state(config, &formed, &address, starts_unsplit(config, environment)?);
+    let layout = initial_layout(config, &directory.identity, environment)?;
+    let state = first_state(config, &formed, &address, layout);
+    directory.set_layout(&**fs, state.custom_layout())?;
     let node = NodeName(config.node.id.clone());
     let data = config.storage.data_dir.clone();
     node::take_over(fs, data, environment, &state, &node)

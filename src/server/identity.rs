@@ -41,6 +41,7 @@
 //! | `members` | the last known members, name to incarnation; only when formed |
 //! | `secured` | `true`; only if authentication is required |
 //! | `cluster-version` | the last known cluster version (`cluster/state`); absent for 1 |
+//! | `layout` | the shard count and key group rule of the data; only with key groups or fewer shards than `shards`, and with `cluster-version` 3 or newer |
 //! | `revision` | the revision of the member list; absent for the initial list |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,7 +53,9 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{Error, unused};
-use crate::cluster::{ClusterIdentity, Incarnation, MembershipState, NodeName, Release, list};
+use crate::cluster::{
+    ClusterIdentity, Feature, Incarnation, MembershipState, NodeName, Release, ShardLayout, list,
+};
 use crate::config::Config;
 use crate::util::fs::{DirLock, FileSystem, LOCK_FILE, read_sealed, write_sealed};
 
@@ -81,6 +84,8 @@ pub(super) struct Identity {
     pub(super) is_secured: bool,
     /// The last known cluster version.
     pub(super) cluster_version: u32,
+    /// The layout of the data, if it has key groups or fewer shards than `shards`.
+    pub(super) layout: Option<ShardLayout>,
 }
 
 /// The relation of the node to a cluster.
@@ -117,6 +122,8 @@ struct Record {
     secured: bool,
     #[serde(default, rename = "cluster-version", skip_serializing_if = "Option::is_none")]
     cluster_version: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    layout: Option<ShardLayout>,
 }
 
 impl Record {
@@ -138,14 +145,31 @@ impl Record {
             }
             _ => return None,
         };
-        let Self { incarnation, node, engine, shards, secured: is_secured, .. } = self;
+        let Self { incarnation, node, engine, shards, secured: is_secured, layout, .. } = self;
         let cluster_version = self.cluster_version.unwrap_or(1);
-        Some(Identity { incarnation, node, engine, shards, place, is_secured, cluster_version })
+        Some(Identity {
+            incarnation,
+            node,
+            engine,
+            shards,
+            place,
+            is_secured,
+            cluster_version,
+            layout,
+        })
     }
 
     fn of(identity: &Identity) -> Self {
-        let Identity { incarnation, node, engine, shards, place, is_secured, cluster_version } =
-            identity.clone();
+        let Identity {
+            incarnation,
+            node,
+            engine,
+            shards,
+            place,
+            is_secured,
+            cluster_version,
+            layout,
+        } = identity.clone();
         let mut record = Self {
             magic: MAGIC.to_owned(),
             version: match cluster_version {
@@ -164,6 +188,7 @@ impl Record {
             revision: None,
             secured: is_secured,
             cluster_version: Some(cluster_version).filter(|version| *version > 1),
+            layout,
         };
         match place {
             ClusterRole::Alone(cluster) => record.cluster = Some(cluster),
@@ -247,6 +272,15 @@ impl DataDirectory {
         self.change(fs, Identity { cluster_version, ..self.identity.clone() })
     }
 
+    /// Persists the cluster's custom layout, if it has one.
+    pub(super) fn set_layout(
+        &mut self,
+        fs: &dyn FileSystem,
+        layout: Option<ShardLayout>,
+    ) -> Result<(), Error> {
+        self.change(fs, self.identity.clone().with_layout(layout.or(self.identity.layout)))
+    }
+
     fn change(&mut self, fs: &dyn FileSystem, identity: Identity) -> Result<(), Error> {
         if identity != self.identity {
             identity.write(fs, &self.path)?;
@@ -257,22 +291,35 @@ impl DataDirectory {
 }
 
 impl Identity {
+    /// Sets the layout. A custom layout raises the cluster version, so that older releases refuse
+    /// to open the directory.
+    fn with_layout(self, layout: Option<ShardLayout>) -> Self {
+        let needed = layout.map_or(1, |_| Feature::ShardLayouts.since());
+        Self { layout, cluster_version: self.cluster_version.max(needed), ..self }
+    }
+
     /// Gives `directory`, which holds restored data, a fresh identity.
     pub(super) fn restored(
         fs: &dyn FileSystem,
         directory: &Path,
         config: &Config,
+        layout: Option<ShardLayout>,
     ) -> Result<(), Error> {
         let place = ClusterRole::Alone(Uuid::new_v4());
-        Self { place, ..Self::fresh(config) }.write(fs, directory)
+        Self { place, ..Self::fresh(config) }.with_layout(layout).write(fs, directory)
     }
 
     /// Writes a new identity to `directory`, which holds data recovered from the directory of
     /// `self`.
-    pub(super) fn recovered(&self, fs: &dyn FileSystem, directory: &Path) -> Result<(), Error> {
+    pub(super) fn recovered(
+        &self,
+        fs: &dyn FileSystem,
+        directory: &Path,
+        layout: Option<ShardLayout>,
+    ) -> Result<(), Error> {
         let (incarnation, place) =
             (Incarnation(Uuid::new_v4()), ClusterRole::Alone(Uuid::new_v4()));
-        Self { incarnation, place, ..self.clone() }.write(fs, directory)
+        Self { incarnation, place, ..self.clone() }.with_layout(layout).write(fs, directory)
     }
 
     /// Gives `directory` a fresh identity.
@@ -301,6 +348,7 @@ impl Identity {
             place,
             is_secured: config.security.keeps_out(),
             cluster_version: 1,
+            layout: None,
         }
     }
 

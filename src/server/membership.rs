@@ -31,7 +31,7 @@ use super::identity::DataDirectory;
 use super::restore;
 use crate::cluster::{
     ClusterIdentity, ClusterState, Incarnation, JoiningNode, MembershipState, NodeName, Release,
-    Settings, Weight, Zone,
+    Settings, ShardLayout, Weight, Zone,
 };
 use crate::config::{Config, Renew};
 use crate::error::Reason;
@@ -56,13 +56,13 @@ pub(super) struct Membership {
     elsewhere: Vec<String>,
     seeds: Vec<Endpoint>,
     local: Arc<LocalPeer>,
-    /// True if a cluster bootstrapped by this node starts with one unsplit shard.
-    starts_unsplit: bool,
+    /// The layout of a cluster that this node bootstraps, or `None` for one unsplit shard.
+    initial_layout: Option<ShardLayout>,
 }
 
 impl Membership {
-    /// Creates the membership manager for this node. If `begins_whole` is set, a cluster that this
-    /// node bootstraps starts with one unsplit shard.
+    /// Creates the membership manager for this node. A cluster that this node bootstraps starts with
+    /// `initial_layout`, or else with one unsplit shard.
     ///
     /// # Errors
     ///
@@ -72,7 +72,7 @@ impl Membership {
         fs: &Arc<dyn FileSystem>,
         grpc_port: u16,
         local: &Arc<LocalPeer>,
-        begins_whole: bool,
+        initial_layout: Option<ShardLayout>,
     ) -> Result<Self, Error> {
         let mut about = about(config, grpc_port);
         let members = &config.cluster.members;
@@ -85,7 +85,7 @@ impl Membership {
         }
         let (config, local, seeds) = (config.clone(), Arc::clone(local), seeds(config)?);
         let fs = Arc::clone(fs);
-        Ok(Self { config, fs, about, elsewhere, seeds, local, starts_unsplit: begins_whole })
+        Ok(Self { config, fs, about, elsewhere, seeds, local, initial_layout })
     }
 
     /// Bootstraps the cluster with the other initial members, or requests admission. This happens
@@ -141,7 +141,7 @@ impl Membership {
                 &self.config,
                 formed,
                 &self.about.address,
-                self.starts_unsplit,
+                self.initial_layout,
             )),
             users,
         }))
@@ -206,11 +206,14 @@ impl Membership {
             MembershipState::Formed(known) => known.revision < formed.revision,
             MembershipState::Forming(_) | MembershipState::Joining => true,
         };
-        if is_newer || state.version > directory.identity.cluster_version {
+        let layout = state.custom_layout();
+        let is_new_layout = layout.is_some() && layout != directory.identity.layout;
+        if is_newer || is_new_layout || state.version > directory.identity.cluster_version {
             let (durable, fs) = (is_newer.then(|| formed.clone()), Arc::clone(&self.fs));
             let version = state.version;
             let stored = tokio::task::spawn_blocking(move || {
                 let stored = directory.set_version(&*fs, version);
+                let stored = stored.and_then(|()| directory.set_layout(&*fs, layout));
                 let members = || durable.map_or(Ok(()), |it| directory.set_formed(&*fs, it));
                 let stored = stored.and_then(|()| members());
                 (directory, stored)
@@ -321,13 +324,13 @@ impl Membership {
     }
 }
 
-/// Returns the initial state of a newly formed cluster, with one unsplit shard if the `whole` flag
-/// is set. This node's address is `address`, unless `kvstore.cluster.members` specifies another.
+/// Returns the initial state of a newly formed cluster, with one unsplit shard if `layout` is
+/// `None`. This node's address is `address`, unless `kvstore.cluster.members` specifies another.
 pub(super) fn first_state(
     config: &Config,
     formed: &ClusterIdentity,
     address: &str,
-    whole: bool,
+    layout: Option<ShardLayout>,
 ) -> ClusterState {
     let address_of = |name: &NodeName| {
         let member = config.cluster.members.iter().find(|member| member.node == name.0);
@@ -352,8 +355,10 @@ pub(super) fn first_state(
         ..Settings::default()
     };
     let founders = formed.members.iter().map(founder).collect();
-    let found = if whole { ClusterState::found_whole } else { ClusterState::found };
-    found(founders, ring.shards, settings)
+    match layout {
+        Some(layout) => ClusterState::found_split(founders, ring.shards, layout, settings),
+        None => ClusterState::found_whole(founders, ring.shards, settings),
+    }
 }
 
 /// Returns the addresses of the nodes in `state`.

@@ -24,6 +24,7 @@ mod readiness;
 mod recover;
 mod relay;
 mod restore;
+mod sharding;
 mod shutdown;
 mod staging;
 mod storage;

@@ -132,5 +132,5 @@ fn fill(recovery: &Recovery, identity: &Identity, config: &Config) -> Result<(),
     populate::fill(&config, recovery.users(), |environment, scratch| {
         recovery.fill(environment, scratch).map_err(|error| error.to_string())
     })?;
-    identity.recovered(&RealFileSystem, &config.storage.data_dir)
+    identity.recovered(&RealFileSystem, &config.storage.data_dir, recovery.custom_layout())
 }

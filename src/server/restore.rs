@@ -8,6 +8,7 @@ use super::identity::Identity;
 use super::populate::{self, DirectoryState};
 use crate::access::{DOCUMENT_BYTES_MAX, Document};
 use crate::backup::{self, Manifest, shard_directory};
+use crate::cluster::ShardLayout;
 use crate::config::{Config, Engine};
 use crate::util::fs::{FileSystem, RealFileSystem, read_file, replace_file};
 
@@ -73,7 +74,9 @@ pub fn restore(path: &Path, config: &Config) -> Result<Manifest, Error> {
         };
         (0..manifest.shards).try_for_each(install).map_err(|error| error.to_string())
     })?;
-    Identity::restored(&RealFileSystem, directory, config)?;
+    let layout =
+        manifest.key_groups.map(|rule| ShardLayout { shards: slices, key_groups: Some(rule) });
+    Identity::restored(&RealFileSystem, directory, config, layout)?;
     populate::finish(directory)?;
     Ok(manifest)
 }

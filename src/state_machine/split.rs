@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::change_log::ChangeLogBounds;
 use super::locks::UnresolvedCounts;
 use super::record::{DOCUMENT, REQUEST, RecordedOutcome, SPLIT, StoredDocument};
-use crate::cluster::key_hash;
+use crate::cluster::{KeyGroups, placement_hash};
 use crate::command::{Outcome, Split};
 use crate::error::{Error, Reason, Result};
 use crate::storage::{Reader, WriteBatch};
@@ -158,15 +158,20 @@ pub(crate) enum RowDestination {
 }
 
 /// Returns the child shards to which a split copies a row, and the value to store in them.
+/// `key_groups` is the child shards' rule.
 ///
 /// # Errors
 ///
 /// CORRUPTION if the row is malformed.
-pub(crate) fn copied(key: &[u8], value: &[u8]) -> Result<(RowDestination, Bytes)> {
+pub(crate) fn copied(
+    key: &[u8],
+    value: &[u8],
+    key_groups: Option<KeyGroups>,
+) -> Result<(RowDestination, Bytes)> {
     let malformed =
         || Error::new(Reason::Corruption, "a record to be copied in a shard split is malformed");
     let mut value = Bytes::copy_from_slice(value);
-    let needed = match needed_by_key(key) {
+    let needed = match needed_by_key(key, key_groups) {
         RowDestination::At(hash) => {
             StoredDocument::decode(&value).ok_or_else(malformed)?;
             RowDestination::At(hash)
@@ -174,7 +179,13 @@ pub(crate) fn copied(key: &[u8], value: &[u8]) -> Result<(RowDestination, Bytes)
         _ if key.starts_with(&REQUEST) => {
             let answered = RecordedOutcome::decode(&value).ok_or_else(malformed)?;
             if let Some(hash) = answered.key_hash {
-                RowDestination::At(hash)
+                // The row stores only the hash of the whole key, which does not identify the key's
+                // group. The surplus copies expire with the request id.
+                if key_groups.is_some() {
+                    RowDestination::Everywhere
+                } else {
+                    RowDestination::At(hash)
+                }
             } else if matches!(answered.outcome, Outcome::Txn(_)) {
                 RowDestination::Everywhere
             } else {
@@ -192,9 +203,9 @@ pub(crate) fn copied(key: &[u8], value: &[u8]) -> Result<(RowDestination, Bytes)
 
 /// Returns a row's destination based only on its `key`. This is needed to copy a deletion, which
 /// has no value.
-pub(crate) fn needed_by_key(key: &[u8]) -> RowDestination {
+pub(crate) fn needed_by_key(key: &[u8], key_groups: Option<KeyGroups>) -> RowDestination {
     match key.split_first() {
-        Some((&DOCUMENT, name)) => RowDestination::At(key_hash(name)),
+        Some((&DOCUMENT, name)) => RowDestination::At(placement_hash(name, key_groups)),
         _ => RowDestination::Nowhere,
     }
 }

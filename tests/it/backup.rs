@@ -195,7 +195,7 @@ async fn node_is_not_ready_during_a_restore_which_can_be_aborted() {
     fill(&node).await;
     kvstore(&node, &["backup", "create", &directory], b"").done();
     let target = TestNode::start().await;
-    let begin = BeginRestoreRequest { fingerprint: 3 };
+    let begin = BeginRestoreRequest { fingerprint: 3, ..Default::default() };
     target.admin().await.begin_restore(begin).await.expect("it is empty");
     let health = kvstore(&target, &["health"], b"").failed(1);
     assert!(health.contains("backup is being restored"), "{health}");

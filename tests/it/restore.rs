@@ -172,7 +172,10 @@ async fn resumed_restore_of_an_earlier_release_gets_the_request_ids() {
     let target = TestNode::start().await;
     let mut admin = target.admin().await;
     let manifest = fs::read(root.path().join("backups/one.json")).expect("readable");
-    let begin = BeginRestoreRequest { fingerprint: crc32c::crc32c(&manifest).wrapping_add(1) };
+    let begin = BeginRestoreRequest {
+        fingerprint: crc32c::crc32c(&manifest).wrapping_add(1),
+        ..Default::default()
+    };
     let run = admin.begin_restore(begin).await.expect("it is empty").into_inner().run;
     // Load a value that differs from the backup, to show that the resumed restore does not send
     // this chunk again.

@@ -56,6 +56,16 @@ const RULES: &[Rule] = &[
         "is more than kvstore.limits.in-flight-size",
     ),
     (
+        &["kvstore.hash-ring.key-group-delimiter", "kvstore.hash-ring.key-group-segments"],
+        |c| c.hash_ring.key_group_delimiter != '/' && c.hash_ring.key_group_segments == 0,
+        "has no effect without kvstore.hash-ring.key-group-segments",
+    ),
+    (
+        &["kvstore.hash-ring.key-group-segments", "kvstore.cluster.version-max"],
+        |c| c.hash_ring.key_group_segments > 0 && c.cluster.version_max.is_some_and(|it| it < 3),
+        "needs cluster version 3, but kvstore.cluster.version-max is lower",
+    ),
+    (
         &["kvstore.cluster.join", "kvstore.cluster.members"],
         |c| !c.cluster.join.is_empty() && !c.cluster.members.is_empty(),
         "is set together with kvstore.cluster.members: a node either creates a cluster or joins one",

@@ -52,8 +52,8 @@ pub use names::environment_name;
 pub use problem::{ConfigError, Origin, Problem};
 pub use settings::{
     Backup, Check, Cluster, Compaction, Config, Cors, Engine, Grpc, HashRing, Http2, Jwt, Limits,
-    LogFormat, LogLevel, Logging, Member, Node, Raft, Renew, Sampler, Server, Shutdown, Storage,
-    SyncMode, TraceProtocol, Traces,
+    LogFormat, LogLevel, Logging, Member, Node, Raft, Renew, Sampler, Server, Shutdown, SplitMode,
+    Storage, SyncMode, TraceProtocol, Traces,
 };
 pub use table::{KEYS, REPLICATION_FACTOR_MAX};
 pub use value::{duration, endpoint, size};

@@ -14,6 +14,8 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kvstore_core::cluster::KeyGroups;
+
 use super::memory::Memory;
 
 /// Defines an enum for a setting with a fixed set of values, with conversions to and from strings.
@@ -81,6 +83,17 @@ words! {
         Manual = "manual",
         /// The cluster member that the wiped node contacts lets it rejoin automatically.
         Auto = "auto",
+    }
+}
+
+words! {
+    /// What starts the split of a cluster's initial shard.
+    SplitMode {
+        /// The cluster, once it has had more nodes than replicas for `kvstore.hash-ring.split-after`.
+        #[default]
+        Auto = "auto",
+        /// Only `kvstore cluster split`.
+        Manual = "manual",
     }
 }
 
@@ -315,11 +328,27 @@ pub struct HashRing {
     pub virtual_nodes_per_node: u32,
     /// `replication-factor`: the number of replicas of each shard.
     pub replication_factor: u32,
-    /// `shards`: the number of shards, which is fixed when the cluster is created.
+    /// `shards`: the default and maximum shard count, which is fixed when the cluster is created.
     pub shards: u32,
     /// `split-at-start`: if false, a cluster starts with one shard, and splits that shard once the
     /// number of nodes exceeds the replication factor.
     pub split_at_start: bool,
+    /// `split`: what starts the split.
+    pub split: SplitMode,
+    /// `split-after`: the grace period before an automatic split.
+    pub split_after: Duration,
+    /// `key-group-segments`: the number of leading key segments that are hashed; 0 for whole keys.
+    pub key_group_segments: u8,
+    /// `key-group-delimiter`: the character that separates key segments.
+    pub key_group_delimiter: char,
+}
+
+impl HashRing {
+    /// Returns the configured key group rule, if there is one.
+    pub fn key_groups(&self) -> Option<KeyGroups> {
+        let (delimiter, segments) = (self.key_group_delimiter, self.key_group_segments);
+        (segments > 0).then_some(KeyGroups { delimiter, segments })
+    }
 }
 
 /// `kvstore.grpc.*`.

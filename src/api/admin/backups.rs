@@ -12,15 +12,16 @@ use super::{AdminApi, changes};
 use crate::access::{Caller, ChangeRecord, Document, Permission};
 use crate::api::kv::validate;
 use crate::api::status;
-use crate::backup::{Agent, FilePart, LoadRow, PART_BYTES, RestoreProgress, ShardCheckpoint};
+use crate::backup::{Agent, FilePart, LoadRow, PART_BYTES, ShardCheckpoint};
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::loaded_row::Value as LoadedValue;
 use crate::proto::admin::{
-    BackupFile, BackupSchedule, BackupShard, BeginBackupResponse, BeginRestoreResponse,
-    EndBackupRequest, EndRestoreRequest, LoadRequestIdsRequest, LoadRowsRequest, LoadedRow,
-    ReadBackupRequest, ReadBackupResponse, RestoreMetadataRequest, RestoreMetadataResponse,
-    RestoredSlice, UpdateClusterSettingsRequest, VerifyBackupFileRequest, VerifyBackupFileResponse,
+    BackupFile, BackupSchedule, BackupShard, BeginBackupRequest, BeginBackupResponse,
+    BeginRestoreRequest, BeginRestoreResponse, EndBackupRequest, EndRestoreRequest, KeyGroupRule,
+    LoadRequestIdsRequest, LoadRowsRequest, LoadedRow, ReadBackupRequest, ReadBackupResponse,
+    RestoreMetadataRequest, RestoreMetadataResponse, RestoredSlice, UpdateClusterSettingsRequest,
+    VerifyBackupFileRequest, VerifyBackupFileResponse,
 };
 use crate::types::{Key, Value, Version};
 use crate::util::time::Timestamp;
@@ -35,18 +36,34 @@ const RESTORED_VERSION_MAX: u64 = 1 << 63;
 pub(in crate::api) type FileStream =
     Pin<Box<dyn Stream<Item = Result<ReadBackupResponse, Status>> + Send>>;
 
+/// Returns the cluster's key group rule, or an error if the client would ignore the rule.
+fn key_groups(agent: &Agent, is_supported: bool) -> Result<Option<KeyGroupRule>> {
+    let rule = agent.key_groups();
+    if rule.is_some() && !is_supported {
+        let message = "the cluster has key groups, which this client does not support; back up and restore with the kvstore binary that the nodes run";
+        return Err(Error::new(Reason::FailedPrecondition, message));
+    }
+    Ok(rule.map(Into::into))
+}
+
 pub(in crate::api) async fn begin(
     agent: &Agent,
+    request: BeginBackupRequest,
     engine: &str,
     users: &Document,
 ) -> Result<BeginBackupResponse> {
+    // Check before and after, because the split may end in between.
+    key_groups(agent, request.supports_key_groups)?;
     let cut = agent.cut().await?;
+    let key_groups =
+        key_groups(agent, request.supports_key_groups)?.filter(|_| cut.shards.len() > 1);
     let access = Some(users).filter(|users| **users != Document::default());
     Ok(BeginBackupResponse {
         run: cut.run.to_string(),
         cluster: cut.cluster.to_string(),
         engine: engine.to_owned(),
         consistent: cut.consistent,
+        key_groups,
         access: access.map(Document::to_json).unwrap_or_default(),
         shards: cut.shards.into_iter().map(shard).collect(),
     })
@@ -116,13 +133,20 @@ pub(in crate::api) async fn end(agent: &Agent, request: EndBackupRequest) -> Res
     Ok(())
 }
 
-pub(in crate::api) fn begun(loading: RestoreProgress) -> BeginRestoreResponse {
+pub(in crate::api) async fn begin_restore(
+    agent: &Agent,
+    request: BeginRestoreRequest,
+) -> Result<BeginRestoreResponse> {
+    // Check before and after, because the split may end in between.
+    key_groups(agent, request.supports_key_groups)?;
+    let loading = agent.begin_load(request.fingerprint).await?;
+    let key_groups = key_groups(agent, request.supports_key_groups)?;
     let slice = |parts: Option<u64>| RestoredSlice {
         next: parts.unwrap_or_default(),
         done: parts.is_none(),
     };
     let slices = loading.parts.into_iter().map(slice).collect();
-    BeginRestoreResponse { run: loading.run, slices }
+    Ok(BeginRestoreResponse { run: loading.run, slices, key_groups })
 }
 
 pub(in crate::api) async fn load(agent: &Agent, request: LoadRowsRequest) -> Result<()> {

@@ -12,8 +12,8 @@ use crate::access::Document;
 use crate::cluster::{BackupPlan, Feature, TransitionError};
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::{
-    ClusterSettings, GetCheckResponse, ListNodesResponse, Shard, StartCheckResponse,
-    UpdateClusterSettingsRequest,
+    ClusterSettings, GetCheckResponse, ListNodesResponse, Shard, SplitClusterRequest,
+    SplitClusterResponse, StartCheckResponse, UpdateClusterSettingsRequest,
 };
 use crate::proto::v1::GetRingResponse;
 use crate::raft::types::NodeName;
@@ -137,6 +137,18 @@ pub trait ClusterAdmin: Send + Sync + 'static {
 
     /// Raises the cluster version to the newest version that all nodes support, and returns it.
     fn finish_upgrade(&self) -> ClusterFuture<u32>;
+
+    /// Starts the split of the initial shard.
+    #[doc(hidden)]
+    fn split(&self, _request: SplitClusterRequest) -> ClusterFuture<SplitClusterResponse> {
+        refused("this server does not support splits")
+    }
+
+    /// Estimates how many keys a running split has copied.
+    #[doc(hidden)]
+    fn split_keys_copied(&self) -> Option<u64> {
+        None
+    }
 
     /// Starts a consistency check of one shard, or of all groups.
     fn start_check(&self, _shard: Option<ShardId>) -> ClusterFuture<StartCheckResponse> {

@@ -4,7 +4,7 @@
 //! Each request becomes a state transition, which takes effect when the meta group commits it. The
 //! controller (`node/controller`) then reconciles the cluster with the new state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,7 @@ use crate::access::Document;
 use crate::api::admin::cluster::{
     ClusterAdmin, ClusterFuture, UserChangeResult, UserMutation, refused,
 };
+use crate::api::admin::split;
 use crate::api::middleware::admin_call::change_committed;
 use crate::cluster::{
     BackupPlan, ClusterState, Feature, NodeLifecycle, ReplicaChange, RetentionPolicy, Shard,
@@ -450,6 +451,25 @@ impl ClusterAdmin for Member {
             Err(error) => return ready(Err(error)).boxed(),
         };
         async move { meta.change(ClusterState::upgrade).await }.boxed()
+    }
+
+    fn split(
+        &self,
+        request: admin::SplitClusterRequest,
+    ) -> ClusterFuture<admin::SplitClusterResponse> {
+        let node = self.node().cloned();
+        let reached = self.state().map(|state| {
+            state.members.keys().filter(|name| self.is_up(name)).cloned().collect::<BTreeSet<_>>()
+        });
+        async move {
+            let (node, reached) = (node?, reached?);
+            split::start(&node, request, &reached).await
+        }
+        .boxed()
+    }
+
+    fn split_keys_copied(&self) -> Option<u64> {
+        split::keys_copied(self.node.get()?)
     }
 
     fn start_check(&self, shard: Option<ShardId>) -> ClusterFuture<admin::StartCheckResponse> {

@@ -11,6 +11,7 @@
 //! * `backups`: cluster-wide backup and restore.
 //! * `observe`: alarms and metrics collected from all nodes.
 //! * `slow`: the slow request log.
+//! * `split`: the split of the initial shard.
 //! * `users`: users, roles and tokens.
 
 mod authorize;
@@ -20,6 +21,7 @@ pub(super) mod cluster;
 pub(super) mod member;
 pub(super) mod observe;
 pub(super) mod slow;
+mod split;
 pub(super) mod users;
 
 use std::collections::HashMap;
@@ -56,10 +58,10 @@ use crate::proto::admin::{
     LoadRowsResponse, MoveLeaderRequest, MoveLeaderResponse, ObserveRequest, ObserveResponse,
     ReadBackupRequest, RemoveNodeRequest, RemoveNodeResponse, RenewNodeRequest, RenewNodeResponse,
     ReplaceNodeRequest, ReplaceNodeResponse, RestoreMetadataRequest, RestoreMetadataResponse,
-    SetRoleRequest, SetRoleResponse, SetUserRequest, SetUserResponse, StartCheckRequest,
-    StartCheckResponse, StatusRequest, StatusResponse, UpdateClusterSettingsRequest,
-    UpdateClusterSettingsResponse, VerifyBackupFileRequest, VerifyBackupFileResponse,
-    WhoAmIRequest, WhoAmIResponse,
+    SetRoleRequest, SetRoleResponse, SetUserRequest, SetUserResponse, SplitClusterRequest,
+    SplitClusterResponse, StartCheckRequest, StartCheckResponse, StatusRequest, StatusResponse,
+    UpdateClusterSettingsRequest, UpdateClusterSettingsResponse, VerifyBackupFileRequest,
+    VerifyBackupFileResponse, WhoAmIRequest, WhoAmIResponse,
 };
 use crate::telemetry::Health;
 use crate::telemetry::Status::Up;
@@ -162,6 +164,11 @@ impl AdminApi {
         for shard in &mut shards {
             if let Some(figures) = figures.get(&shard.id) {
                 (shard.keys, shard.bytes) = (figures.keys as f64, figures.bytes as f64);
+                if let Some(change) = shard.change.as_mut().filter(|it| it.step == super::SPLITTING)
+                    && let Some(copied) = self.cluster().split_keys_copied()
+                {
+                    change.progress = (copied as f64 / shard.keys.max(1.0)).min(1.0);
+                }
                 if let Some(leader) = &figures.leader {
                     shard.leader.clone_from(&leader.0);
                 }
@@ -340,6 +347,19 @@ impl AdminService for AdminApi {
         answer(done.await)
     }
 
+    async fn split_cluster(
+        &self,
+        request: Request<SplitClusterRequest>,
+    ) -> Result<Response<SplitClusterResponse>, Status> {
+        let (request, caller) = split_caller(request);
+        let done = async {
+            self.begin_cluster_change(&caller, CLUSTER, &changes::of_fields(None, &request))
+                .await?;
+            self.cluster().split(request).await
+        };
+        answer(done.await)
+    }
+
     async fn finish_upgrade(
         &self,
         request: Request<FinishUpgradeRequest>,
@@ -446,13 +466,13 @@ impl AdminService for AdminApi {
         &self,
         request: Request<BeginBackupRequest>,
     ) -> Result<Response<BeginBackupResponse>, Status> {
-        let (_, caller) = split_caller(request);
+        let (request, caller) = split_caller(request);
         let done = async {
             self.begin(&caller, CLUSTER, "").map(drop)?;
             self.api.check_serving()?;
             let engine = self.api.0.node.environment.kind();
             let users = self.cluster().users()?;
-            backups::begin(&self.operations.agent, engine, &users).await
+            backups::begin(&self.operations.agent, request, engine, &users).await
         };
         answer(done.await)
     }
@@ -490,11 +510,12 @@ impl AdminService for AdminApi {
         &self,
         request: Request<BeginRestoreRequest>,
     ) -> Result<Response<BeginRestoreResponse>, Status> {
-        let (BeginRestoreRequest { fingerprint }, caller) = split_caller(request);
+        let (request, caller) = split_caller(request);
         let done = async {
-            self.begin(&caller, CLUSTER, &format!("fingerprint {fingerprint}")).map(drop)?;
+            self.begin(&caller, CLUSTER, &format!("fingerprint {}", request.fingerprint))
+                .map(drop)?;
             self.cluster().check_feature(Feature::Restores)?;
-            self.operations.agent.begin_load(fingerprint).await.map(backups::begun)
+            backups::begin_restore(&self.operations.agent, request).await
         };
         answer(done.await)
     }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::backup::tests::Play;
-use crate::cluster::{key_hash, slice_of};
+use crate::cluster::{KeyGroups, ShardLayout};
 use crate::command::{Change, Command, Operation, Outcome, Txn};
 use crate::injected_bugs::{self, Bug};
 use crate::node::sim::seeds::{replay_command, selected};
@@ -19,25 +19,30 @@ use crate::types::RequestId;
 const KEYS: u32 = 8;
 
 fn key(number: u32) -> Key {
-    Key::new(format!("k{number}")).expect("a key")
+    Key::new(format!("k{number}/a:b")).expect("a key")
 }
 
 /// A simulated cluster with a known number of shards.
 struct TestCluster {
     play: Arc<Play>,
-    shards: u32,
+    layout: ShardLayout,
 }
 
 impl TestCluster {
     /// Starts a cluster with its wall clocks advanced by the time elapsed since `epoch`, so that
     /// wall time continues from that of the test's earlier clusters.
     async fn start(shards: u32, seed: u64, epoch: Instant) -> Self {
+        Self::with_layout(ShardLayout::ungrouped(shards), seed, epoch).await
+    }
+
+    async fn with_layout(layout: ShardLayout, seed: u64, epoch: Instant) -> Self {
+        let ShardLayout { shards, key_groups } = layout;
         let offset = i64::try_from(epoch.elapsed().as_millis()).expect("a short time");
-        let play = Play::start(Shape { groups: shards, ..shape() }, seed).await;
+        let play = Play::start(Shape { groups: shards, key_groups, ..shape() }, seed).await;
         let cluster = &play.cluster;
         (0..cluster.shape.nodes()).for_each(|node| cluster.clock(node).turn(offset));
         wait("all are led", || cluster.groups().all(|it| cluster.leader(it).is_some())).await;
-        Self { play, shards }
+        Self { play, layout }
     }
 
     fn agent(&self) -> Agent {
@@ -45,7 +50,7 @@ impl TestCluster {
     }
 
     fn shard_of(&self, key: &Key) -> u32 {
-        slice_of(key_hash(key.as_bytes()), self.shards)
+        self.layout.slice_of(key.as_bytes())
     }
 
     async fn propose(&self, shard: u32, change: Change, id: Option<&str>) -> Outcome {
@@ -88,13 +93,18 @@ impl TestCluster {
     }
 
     async fn back_up(&self, slices: u32) -> SimBackup {
+        self.back_up_for(ShardLayout::ungrouped(slices)).await
+    }
+
+    async fn back_up_for(&self, target: ShardLayout) -> SimBackup {
         let cut = self.agent().cut().await.expect("no faults");
         let cluster = &self.play.cluster;
         let disk = |name: &str| -> Arc<dyn FileSystem> {
             let node = (0..cluster.shape.nodes()).find(|node| cluster.name(*node).0 == name);
             Arc::new(cluster.fs(node.expect("a member")))
         };
-        SimBackup::read(&cut, disk, Path::new("/node/copies"), slices).expect("readable")
+        SimBackup::read(&cut, disk, Path::new("/node/copies"), self.layout.key_groups, target)
+            .expect("readable")
     }
 }
 
@@ -138,6 +148,37 @@ fn restores_keep_request_ids_and_never_reuse_versions() {
         let replay = replay_command("restores_keep_request_ids", seed);
         assert_eq!(restore_repeatedly(seed), Ok(()), "replay with {replay}");
     }
+}
+
+#[test]
+fn request_ids_follow_their_keys_when_the_key_groups_change() {
+    simulate(1, async || {
+        let write = async |cluster: &TestCluster| {
+            let mut outcomes = cluster.add_all().await;
+            for number in 0..KEYS {
+                let (key, value) = (key(number), Value::Json("0".into()));
+                let (shard, id) = (cluster.shard_of(&key), format!("put-{number}"));
+                let put = Change::Put { key, value, ttl: None, if_version: None };
+                outcomes.push(cluster.propose(shard, put, Some(&id)).await);
+            }
+            outcomes
+        };
+        let layout = |shards, delimiter: Option<char>| ShardLayout {
+            shards,
+            key_groups: delimiter.map(|delimiter| KeyGroups { delimiter, segments: 1 }),
+        };
+        let (epoch, slash) = (Instant::now(), Some('/'));
+        for (from, to) in [(None, slash), (slash, slash), (slash, Some(':')), (slash, None)] {
+            let source = TestCluster::with_layout(layout(3, from), 1, epoch).await;
+            let first_outcomes = write(&source).await;
+            let backup = source.back_up_for(layout(4, to)).await;
+            source.play.cluster.end().await;
+            let target = TestCluster::with_layout(layout(4, to), 1, epoch).await;
+            backup.restore(&target.agent()).await.expect("no faults");
+            assert_eq!(write(&target).await, first_outcomes, "{from:?} to {to:?}");
+            target.play.cluster.end().await;
+        }
+    });
 }
 
 #[test]

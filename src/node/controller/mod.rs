@@ -10,7 +10,7 @@
 //!   leader is authoritative.
 //! * [`reconcile_cluster`] acts while this node leads the **meta group**. It starts membership
 //!   changes, maintains the meta group's membership, declares nodes lost that have been unreachable
-//!   for too long, and removes nodes that have left.
+//!   for too long, removes nodes that have left, and starts the automatic split (`split_policy`).
 //! * [`split`] acts while this node leads the **unsplit shard**, which holds all keys. It copies
 //!   the keys to the child shards.
 //!
@@ -28,8 +28,10 @@
 
 mod reconcile;
 mod replica_moves;
+mod split_policy;
 mod splitting;
 
 pub(super) use self::reconcile::reconcile_cluster;
 pub(super) use self::replica_moves::move_replicas;
+pub(crate) use self::split_policy::SplitPolicy;
 pub(super) use self::splitting::split;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
+use super::split_policy::{SplitAnnouncer, SplitTimer};
 use crate::cluster::{ClusterState, NodeLifecycle, NodeName};
 use crate::error::Result;
 use crate::node::Node;
@@ -39,8 +40,10 @@ const UPGRADE_AFTER: Duration = Duration::from_hours(1);
 /// Runs the reconciliation loop while this node leads the meta group.
 pub(crate) async fn reconcile_cluster(node: Arc<Node>) {
     let mut watch = FailureDetector::default();
+    let mut announcer = SplitAnnouncer::default();
     loop {
         let version = node.meta().version();
+        announcer.update(&node).await;
         let replica = node.meta().route().local_replica().filter(|replica| replica.is_leader());
         let mut pause = POLL_INTERVAL;
         match (replica, node.meta().state()) {
@@ -69,6 +72,7 @@ struct FailureDetector {
     /// The newer cluster version that all nodes support, and the time since which all nodes have
     /// been up and have supported that version.
     upgrade: Option<(u32, Instant)>,
+    split: SplitTimer,
 }
 
 impl FailureDetector {
@@ -147,8 +151,17 @@ async fn reconcile_once(
     }
 
     let gone = watch.silent_for(election_timeout * GONE_TIMEOUTS);
-    if state.clone().plan(&reached, &gone) {
-        node.meta().change(|state| Ok(state.plan(&reached, &gone))).await?;
+    let (policy, epoch) = (node.split_policy(), state.placement.epoch);
+    let is_split_due = watch.split.is_due(policy, state, &reached);
+    let plan = |state: &mut ClusterState| {
+        // The grace period is void if the members have changed since this pass read the state.
+        let has_begun = is_split_due
+            && state.placement.epoch == epoch
+            && state.split_automatically(policy.preference, &reached);
+        state.plan_moves(&reached, &gone) || has_begun
+    };
+    if plan(&mut state.clone()) {
+        node.meta().change(|state| Ok(plan(state))).await?;
     }
 
     let Some(membership) = replica.committed_membership() else { return replica.end_joint().await };

@@ -38,7 +38,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{ClusterState, Feature, slice_of};
+use crate::cluster::{ClusterState, Feature, KeyGroups, slice_of};
 use crate::command::{CopiedRow, Split};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
@@ -81,7 +81,7 @@ pub(crate) async fn split(node: Arc<Node>) {
             if state.whole.is_none() {
                 return;
             }
-            let source = node.routes().get(state.shards.len());
+            let source = node.routes().get(state.unsplit_id().0 as usize);
             let replica = source.and_then(|source| source.local_replica());
             if let (Some(source), Some(replica)) = (source, replica)
                 && state.is_splitting()
@@ -90,8 +90,12 @@ pub(crate) async fn split(node: Arc<Node>) {
                 && !replica.state().is_receiving()
             {
                 let shards = &node.routes()[..state.shards.len()];
-                tracing::info!("splitting the only shard into {} shards", shards.len());
-                if let Err(error) = Attempt::run(&node, &replica, source, shards).await {
+                let layout = state.layout();
+                let effects = layout.split_effects().join("; ");
+                tracing::info!("splitting the only shard into {layout}: {effects}");
+                if let Err(error) =
+                    Attempt::run(&node, &replica, source, shards, layout.key_groups).await
+                {
                     tracing::info!(%error, "shard split failed; retrying");
                     // Retry quickly if the source shard is closed to writes, because clients are
                     // blocked until the next split attempt reopens the shard.
@@ -120,6 +124,7 @@ struct Attempt<'a> {
     replica: &'a Replica,
     source: &'a ShardRoute,
     shards: &'a [Arc<ShardRoute>],
+    key_groups: Option<KeyGroups>,
     /// The number of `Split::Rows` steps sent to each child shard.
     parts: Vec<u64>,
     /// The time on the source shard's clock from which the TTLs of copied keys are measured; `None`
@@ -135,12 +140,21 @@ impl<'a> Attempt<'a> {
         replica: &'a Replica,
         source: &'a ShardRoute,
         shards: &'a [Arc<ShardRoute>],
+        key_groups: Option<KeyGroups>,
     ) -> Result<()> {
         let number = node.meta().change(ClusterState::claim_split).await?;
         let patience = node.settings().patience();
         let parts = vec![0; shards.len()];
-        let mut attempt =
-            Self { number, replica, source, shards, parts, origin: None, step_timeout: patience };
+        let mut attempt = Self {
+            number,
+            replica,
+            source,
+            shards,
+            key_groups,
+            parts,
+            origin: None,
+            step_timeout: patience,
+        };
         // Start tracking changes before the first row is read.
         let notes = replica.state().track_changes();
         attempt.step(source, Split::Begin { attempt: number }).await?;
@@ -261,7 +275,10 @@ impl<'a> Attempt<'a> {
             return self.row(key, &entry.value, entry.expires_at);
         }
         let key = Bytes::copy_from_slice(key);
-        Ok(Some((needed_by_key(&key), CopiedRow { key, value: None, lives_ms: None })))
+        Ok(Some((
+            needed_by_key(&key, self.key_groups),
+            CopiedRow { key, value: None, lives_ms: None },
+        )))
     }
 
     fn row(
@@ -270,7 +287,7 @@ impl<'a> Attempt<'a> {
         value: &[u8],
         expires_at: Option<Timestamp>,
     ) -> Result<Option<NeededRow>> {
-        let (needed, value) = copied(key, value)?;
+        let (needed, value) = copied(key, value, self.key_groups)?;
         if needed == RowDestination::Nowhere {
             return Ok(None);
         }

@@ -15,7 +15,9 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::network::{NodeIndex, SimNetwork, SimTransport};
-use crate::cluster::{ClusterState, JoiningNode, Release, Settings, Weight};
+use crate::cluster::{
+    ClusterState, JoiningNode, KeyGroups, Release, Settings, ShardLayout, Weight,
+};
 use crate::error::Result;
 use crate::node::route::ShardRoute;
 use crate::node::{Downtime, Inbound, LogLimits, Node, NodeOptions, Origin};
@@ -72,6 +74,8 @@ pub(crate) struct Shape {
     pub(crate) follower_reads: bool,
     /// The newest cluster version that nodes support until they are upgraded; `None`: no limit.
     pub(crate) version_max: Option<u32>,
+    /// The key group rule of a cluster that is split from the start.
+    pub(crate) key_groups: Option<KeyGroups>,
 }
 
 impl Shape {
@@ -581,10 +585,14 @@ fn names(shape: &Shape) -> Vec<NodeName> {
 fn first_state(shape: &Shape, founders: &[NodeName]) -> ClusterState {
     let Shape { groups, replication_factor, .. } = *shape;
     let settings = Settings { replication_factor, replace_after_seconds: 0, ..Settings::default() };
-    let found = if shape.whole { ClusterState::found_whole } else { ClusterState::found };
     let program = Some(Release::this(shape.version_max));
     let founder = |name| JoiningNode { program: program.clone(), ..newcomer(name) };
-    found(founders.iter().map(founder).collect(), groups, settings)
+    let founders = founders.iter().map(founder).collect();
+    if shape.whole {
+        return ClusterState::found_whole(founders, groups, settings);
+    }
+    let layout = ShardLayout { shards: groups, key_groups: shape.key_groups };
+    ClusterState::found_split(founders, groups, layout, settings)
 }
 
 /// Returns the default join request of the node `name`.

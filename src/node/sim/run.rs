@@ -74,6 +74,7 @@ impl Plan {
             large_memtables: random.random(),
             follower_reads: true,
             version_max: None,
+            key_groups: None,
         };
         let load = Load {
             plain: random.random_range(2..5),

@@ -44,6 +44,7 @@ pub(crate) fn shape() -> Shape {
         large_memtables: false,
         follower_reads: true,
         version_max: None,
+        key_groups: None,
     }
 }
 

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 
 use super::{DAY, GB, KB, MB, MINUTE, REPLICATION_FACTOR_MAX, TB, above_zero, key, narrow, word};
 use crate::keys::{Key, Kind};
-use crate::settings::Renew;
+use crate::settings::{Renew, SplitMode};
 use crate::value;
 
 pub(super) const KEYS: &[Key] = &[
@@ -77,7 +77,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "kvstore.hash-ring.shards",
         "16",
-        "number of shards that the data is split into once the cluster has more nodes than replicas; fixed when the cluster is created",
+        "number of shards that the data is split into, and the maximum for `kvstore cluster split --shards`; fixed when the cluster is created",
         Kind::Count(1, 4_096, |c, v| c.hash_ring.shards = narrow(v)),
     ),
     key(
@@ -85,6 +85,34 @@ pub(super) const KEYS: &[Key] = &[
         "false",
         "create all shards at bootstrap instead of starting with one shard, which is faster in a small cluster",
         Kind::Switch(|c, v| c.hash_ring.split_at_start = v),
+    ),
+    key(
+        "kvstore.hash-ring.split",
+        "auto",
+        "what starts the irreversible split into shards: having more nodes than replicas for kvstore.hash-ring.split-after (auto), or only `kvstore cluster split` (manual)",
+        Kind::Word(SplitMode::WORDS, |c, v| c.hash_ring.split = word(SplitMode::from_word(v))),
+    ),
+    key(
+        "kvstore.hash-ring.split-after",
+        "30m",
+        "how long a cluster must have more nodes than replicas, with all nodes up and no replica moving, before it splits automatically; leaves time to remove a replaced node",
+        Kind::Duration(0, 365 * DAY, |c, v| c.hash_ring.split_after = v),
+    ),
+    key(
+        "kvstore.hash-ring.key-group-segments",
+        "0",
+        "hash only this many leading segments of a key, so that keys which share them are in one shard; 0 sets no rule; fixed at the split",
+        Kind::Count(0, 16, |c, v| c.hash_ring.key_group_segments = narrow(v)),
+    ),
+    key(
+        "kvstore.hash-ring.key-group-delimiter",
+        "/",
+        "character that separates the segments of a key for kvstore.hash-ring.key-group-segments; fixed at the split",
+        Kind::Text(
+            "one ASCII punctuation character",
+            |v| matches!(v.as_bytes(), [byte] if byte.is_ascii_punctuation()),
+            |c, v| c.hash_ring.key_group_delimiter = v.chars().next().unwrap_or_default(),
+        ),
     ),
     key(
         "kvstore.grpc.enabled",

@@ -51,6 +51,8 @@ pub enum Feature {
     TokenChecksums,
     /// Requests for the exact key counts of shards on other nodes.
     ExactCounts,
+    /// Key groups, a split into fewer shards than configured, and published split settings.
+    ShardLayouts,
 }
 
 impl Feature {
@@ -69,6 +71,7 @@ impl Feature {
             | Self::TokenChecksums
             | Self::ClockSync
             | Self::ExactCounts
+            | Self::ShardLayouts
             | Self::BackupChecks
             | Self::SharedBarriers => 3,
         }
@@ -91,6 +94,7 @@ impl Feature {
             Self::BackupChecks => "backup checks",
             Self::TokenChecksums => "watch tokens with checksums",
             Self::ExactCounts => "exact key counts",
+            Self::ShardLayouts => "key groups and custom shard counts",
         }
     }
 }

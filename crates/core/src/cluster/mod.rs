@@ -26,6 +26,7 @@
 //! identity of a data directory).
 
 mod features;
+mod layout;
 mod members;
 mod placement;
 mod ring;
@@ -39,16 +40,18 @@ use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
 pub use self::features::{Feature, Release};
+#[doc(hidden)]
+pub use self::layout::{ShardLayout, describe_key_groups};
 pub use self::members::{Member, Members, Weight, Zone};
 pub use self::placement::{Epoch, Placement, Topology};
 pub use self::ring::{key_hash, slice_of};
-#[doc(hidden)]
-pub use self::state::CheckOutcome;
 pub use self::state::{
     BackupPlan, ClusterState, CompletedBackup, JoiningNode, NODES_MAX, NodeLifecycle, NodeRecord,
     ReplicaChange, ReplicaNumber, Replicas, RetentionPolicy, Settings, Shard, TransitionError,
     UnsplitShard,
 };
+#[doc(hidden)]
+pub use self::state::{CheckOutcome, SplitPreference, SplitRequest};
 pub use crate::compat::cluster::*;
 use crate::util::coding::put_slice;
 

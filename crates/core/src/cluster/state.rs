@@ -31,8 +31,9 @@
 //!
 //! # Encoding
 //!
-//! The state is JSON with `format` 1, or 2 while the cluster is unsplit. Unknown fields are
-//! preserved, because a node with a newer release may have written them.
+//! The state is JSON with `format` 1, 2 while the cluster is unsplit, or 3 once it has a custom
+//! shard layout (`split_plan`). Unknown fields are preserved, because a node with a newer release
+//! may have written them.
 //!
 //! Used by `node/meta` (stores the document), `node` (which replicas are local), `node/controller`
 //! (plans and reports) and `api`.
@@ -44,13 +45,14 @@ use serde::{Deserialize, Serialize};
 
 use super::members::{Member, Weight, Zone};
 use super::placement::{Epoch, Placement, Topology};
-use super::{Incarnation, NodeName, Release};
+use super::{Incarnation, KeyGroups, NodeName, Release};
 use crate::types::ShardId;
 
 mod backups;
 mod checks;
 mod meta_voters;
 mod renewed;
+mod split_plan;
 mod transitions;
 mod unsplit;
 mod version;
@@ -60,6 +62,7 @@ pub use self::backups::{BackupPlan, CompletedBackup, RetentionPolicy};
 #[doc(hidden)]
 pub use self::checks::CheckOutcome;
 use self::checks::CheckRecord;
+pub use self::split_plan::{SplitPreference, SplitRequest};
 pub use self::unsplit::UnsplitShard;
 use self::wiped::Absence;
 
@@ -69,6 +72,10 @@ const FORMAT: u32 = 1;
 /// The format version of the cluster state while the initial shard has not been split
 /// ([`ClusterState::whole`] is set). It keeps older releases from modifying the cluster state.
 const FORMAT_WHOLE: u32 = 2;
+
+/// The format version of a state with key groups, or with fewer shards than configured. It keeps
+/// older releases from reading the state, because they would send keys to the wrong shards.
+const FORMAT_CUSTOM_LAYOUT: u32 = 3;
 
 /// Maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 1_024;
@@ -118,6 +125,15 @@ pub struct ClusterState {
     /// The last consistency check of each group. Empty below cluster version 3.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     checks: BTreeMap<u32, CheckRecord>,
+    /// The key group rule, which is set when the shards are created.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    key_groups: Option<KeyGroups>,
+    /// The value of `kvstore.hash-ring.shards`, if the cluster has fewer shards than that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    configured_shards: Option<u32>,
+    /// The nodes' split settings, unless they are the defaults. Empty once the split has begun.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    split_preferences: BTreeMap<NodeName, SplitPreference>,
     last_replica: ReplicaNumber,
     /// See [`UnknownFields`].
     #[serde(flatten)]
@@ -301,6 +317,9 @@ impl ClusterState {
             backups: None,
             replacements: BTreeMap::new(),
             checks: BTreeMap::new(),
+            key_groups: None,
+            configured_shards: None,
+            split_preferences: BTreeMap::new(),
             last_replica: 0,
             unknown: UnknownFields::new(),
         };
@@ -330,11 +349,11 @@ impl ClusterState {
     /// Returns a message if the JSON is invalid or its format version is unsupported.
     pub fn from_json(text: &[u8]) -> Result<Self, String> {
         let state: Self = serde_json::from_slice(text).map_err(|error| error.to_string())?;
-        if (FORMAT..=FORMAT_WHOLE).contains(&state.format) {
+        if (FORMAT..=FORMAT_CUSTOM_LAYOUT).contains(&state.format) {
             Ok(state)
         } else {
             Err(format!(
-                "the cluster state has format {}, but this binary supports {FORMAT} to {FORMAT_WHOLE}",
+                "the cluster state has format {}, but this binary supports {FORMAT} to {FORMAT_CUSTOM_LAYOUT}",
                 state.format
             ))
         }
@@ -364,8 +383,8 @@ impl ClusterState {
 
     /// Returns all shards with their ids, including the unsplit shard.
     pub fn numbered(&self) -> impl Iterator<Item = (ShardId, &Shard)> {
-        let whole = self.whole.iter().map(|whole| &whole.shard);
-        (0..).map(ShardId).zip(self.shards.iter().chain(whole))
+        let whole = self.whole.iter().map(|whole| (self.unsplit_id(), &whole.shard));
+        (0..).map(ShardId).zip(&self.shards).chain(whole)
     }
 
     /// Returns the shards that serve clients, with their ids.
@@ -377,14 +396,14 @@ impl ClusterState {
     /// Returns the shard, if there is one with this number.
     pub fn shard(&self, id: ShardId) -> Option<&Shard> {
         let number = id.0 as usize;
-        let whole = || self.whole.as_ref().filter(|_| number == self.shards.len());
+        let whole = || self.whole.as_ref().filter(|_| id == self.unsplit_id());
         self.shards.get(number).or_else(|| Some(&whole()?.shard))
     }
 
     /// Returns the planned nodes of a shard, in order of leader preference.
     pub fn planned(&self, id: ShardId) -> &[NodeName] {
         match &self.whole {
-            Some(whole) if id.0 as usize == self.shards.len() => whole.placement.nodes(ShardId(0)),
+            Some(whole) if id == self.unsplit_id() => whole.placement.nodes(ShardId(0)),
             Some(whole) if !whole.is_splitting => &[],
             _ => self.placement.nodes(id),
         }
@@ -392,7 +411,7 @@ impl ClusterState {
 
     fn shard_mut(&mut self, id: ShardId) -> Option<&mut Shard> {
         let number = id.0 as usize;
-        if number == self.shards.len() {
+        if id == self.unsplit_id() {
             return self.whole.as_mut().map(|whole| &mut whole.shard);
         }
         self.shards.get_mut(number)
@@ -446,12 +465,21 @@ impl ClusterState {
         self.members.iter().filter(holds).map(|(name, _)| name)
     }
 
+    /// Begins the split if the cluster has outgrown its initial shard, without a grace period, and
+    /// then plans replica moves. `reached` lists the reachable nodes, and moves to the nodes in
+    /// `gone` are cancelled. Returns true if the state changed.
+    pub fn plan(&mut self, reached: &BTreeSet<NodeName>, gone: &BTreeSet<NodeName>) -> bool {
+        let has_begun = self.split_automatically(SplitPreference::default(), reached);
+        self.plan_moves(reached, gone) || has_begun
+    }
+
     /// Starts the membership changes that move shards toward their planned placement, within the
     /// limits on concurrent moves, and cancels obsolete changes. The set `reached` lists the
     /// reachable nodes. The set `gone` lists the nodes that have been unreachable for so long that
     /// moves to them are cancelled. Returns true if the state changed.
-    pub fn plan(&mut self, reached: &BTreeSet<NodeName>, gone: &BTreeSet<NodeName>) -> bool {
-        let mut changed = self.begin_split(reached);
+    #[doc(hidden)]
+    pub fn plan_moves(&mut self, reached: &BTreeSet<NodeName>, gone: &BTreeSet<NodeName>) -> bool {
+        let mut changed = false;
         let mut arriving: BTreeMap<NodeName, usize> = BTreeMap::new();
         let mut moving = 0;
         let shards: Vec<ShardId> = self.numbered().map(|(id, _)| id).collect();
@@ -587,6 +615,7 @@ impl ClusterState {
         for name in &gone {
             self.revision += 1;
             self.members.remove(name);
+            self.split_preferences.remove(name);
             self.replacements.retain(|_, old| old != name);
         }
         self.update_placement();

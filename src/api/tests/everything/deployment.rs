@@ -12,8 +12,9 @@ use tokio_util::sync::CancellationToken;
 use crate::api::{self, AdminApi, Api, Member, Observer, Operations};
 use crate::backup::{self, Agent};
 use crate::budget::{Account, Budget, ClientId};
+use crate::cluster::{ShardLayout, SplitPreference};
 use crate::node::sim::{Cluster, NodeIndex, Shape};
-use crate::node::{Node, ShardRoute};
+use crate::node::{Node, ShardRoute, SplitPolicy};
 use crate::raft::types::{GroupId, spawn};
 use crate::router::maintenance::{
     advance_clocks, maintain_change_logs, resolve_orphaned_transactions,
@@ -44,6 +45,8 @@ pub(super) struct Services {
 /// A simulated cluster together with the services of each running node.
 pub(super) struct Deployment {
     pub(super) cluster: Arc<Cluster>,
+    /// The layout that the operator requests. If it is set, the cluster does not split by itself.
+    pub(super) manual_split: OnceLock<ShardLayout>,
     history: ChangeLogLimits,
     services: Mutex<BTreeMap<NodeIndex, Services>>,
     last_started: Mutex<NodeIndex>,
@@ -55,6 +58,7 @@ impl Deployment {
     pub(super) fn new(shape: Shape, history: ChangeLogLimits, seed: u64) -> Arc<Self> {
         let deployment = Arc::new(Self {
             cluster: Cluster::new(shape, seed),
+            manual_split: OnceLock::new(),
             history,
             services: Mutex::default(),
             last_started: Mutex::default(),
@@ -95,6 +99,9 @@ impl Deployment {
     }
 
     fn start_services(&self, index: NodeIndex, node: &Arc<Node>) {
+        let preference =
+            SplitPreference { manual: self.manual_split.get().is_some(), key_groups: None };
+        node.set_split_policy(SplitPolicy { preference, ..SplitPolicy::default() });
         let shard = |route: &Arc<ShardRoute>| Shard::new(ShardId(route.id().0), Arc::clone(route));
         let shards = node.routes().iter().map(shard).collect();
         let router = Router::with_slices(shards, self.cluster.shape.groups);

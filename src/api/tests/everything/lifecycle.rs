@@ -70,8 +70,9 @@ impl<'a> Operator<'a> {
     pub(super) async fn run(mut self, extent: Extent) -> Check {
         use Phase::{GrowToFive, GrowToThree, Renew, Shrink, Split, Standalone, Upgrade};
         let mut phases = vec![Standalone, GrowToThree, Split, GrowToFive, Shrink, Renew];
-        // Two of three runs upgrade before the split.
-        let position = if self.world.one_in(3) { self.world.random(3..=6) } else { 2 };
+        // Two of three runs upgrade before the split. A split with key groups requires that.
+        let is_late = self.client.deployment.manual_split.get().is_none() && self.world.one_in(3);
+        let position = if is_late { self.world.random(3..=6) } else { 2 };
         phases.insert(position, Upgrade);
         for phase in phases {
             self.world.phase.set(phase.name());

@@ -62,6 +62,7 @@ const RARE_EVENTS: &[&str] = &[
     "fault: during the split",
     "split: at version 2",
     "split: at version 3",
+    "split: manual, with key groups",
     "error: not applied",
     "error: outcome unknown",
     "retry: resolved an unknown outcome",

@@ -6,17 +6,19 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join;
 use futures::stream::{FuturesUnordered, TryStreamExt as _};
 use tokio::time::{Instant, sleep};
 
-use super::Check;
 use super::client::{Client, TIMEOUT};
 use super::deployment::Deployment;
 use super::lifecycle::{Extent, Operator};
 use super::world::World;
+use super::{Check, REGRESSIONS};
+use crate::cluster::{KeyGroups, ShardLayout};
 use crate::node::LogLimits;
 use crate::node::sim::{Invariants, Shape, panics, shape, simulate};
 use crate::shard::ChangeLogLimits;
@@ -48,7 +50,7 @@ pub(super) fn run(seed: u64, extent: Extent) -> Report {
             time: Duration::from_secs(world.pick(&[2, 600, 600])),
             bytes: 1 << 20,
         };
-        let deployment = Deployment::new(random_shape(&world), history, seed);
+        let deployment = deploy(&world, history, seed);
         deployment.cluster.start_all().await.expect("empty disks that work");
         let invariants = RefCell::new(Invariants::new(&deployment.cluster, &world.record));
         let client = Client::new(&world, &deployment, 0);
@@ -72,6 +74,20 @@ pub(super) fn run(seed: u64, extent: Extent) -> Report {
             trace: (world.record.trace_hash(), deployment.cluster.network.trace_hash()),
         }
     })
+}
+
+/// Creates the cluster. In every third seed, the operator splits it with key groups, and into fewer
+/// shards than configured.
+fn deploy(world: &World, history: ChangeLogLimits, seed: u64) -> Arc<Deployment> {
+    let shape = random_shape(world);
+    if !seed.is_multiple_of(3) || REGRESSIONS.contains(&seed) {
+        return Deployment::new(shape, history, seed);
+    }
+    let key_groups = Some(KeyGroups { delimiter: '/', segments: 2 });
+    let layout = ShardLayout { shards: shape.groups, key_groups };
+    let deployment = Deployment::new(Shape { groups: layout.shards + 2, ..shape }, history, seed);
+    deployment.manual_split.get_or_init(|| layout);
+    deployment
 }
 
 fn random_shape(world: &World) -> Shape {

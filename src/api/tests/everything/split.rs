@@ -12,7 +12,10 @@ use super::client::TIMEOUT;
 use super::deployment::Deployment;
 use super::lifecycle::Operator;
 use super::world::{SplitSpan, World};
+use crate::api::ClusterAdmin as _;
+use crate::cluster::ShardLayout;
 use crate::node::sim::{Cluster, NodeIndex, Weather};
+use crate::proto::admin::SplitClusterRequest;
 use crate::raft::Replica;
 use crate::raft::types::GroupId;
 
@@ -37,6 +40,10 @@ const fn source(cluster: &Cluster) -> GroupId {
     GroupId(cluster.shape.groups)
 }
 
+fn children(cluster: &Cluster) -> u32 {
+    cluster.state().map_or(cluster.shape.groups, |state| state.layout().shards)
+}
+
 fn stage(cluster: &Cluster) -> Stage {
     let at_leader = |group, holds: fn(&Replica) -> bool| {
         let leader = cluster.leader(group).and_then(|node| cluster.running(node));
@@ -48,7 +55,7 @@ fn stage(cluster: &Cluster) -> Stage {
         Some(state) if state.is_splitting() => {
             if at_leader(source(cluster), |it| it.state().is_closed()) {
                 Stage::Closed
-            } else if (0..cluster.shape.groups).all(is_receiving) {
+            } else if (0..children(cluster)).all(is_receiving) {
                 Stage::Copying
             } else {
                 Stage::Planned
@@ -77,7 +84,7 @@ async fn burst_at_each_step(world: &World, deployment: &Deployment) -> Check {
 }
 
 impl Operator<'_> {
-    /// Adds the fourth node, which triggers the split.
+    /// Adds the fourth node, which triggers the split unless the operator has to request it.
     pub(super) async fn split(&mut self) -> Check {
         let (world, cluster, cluster_version) = (self.world, self.cluster, self.cluster_version());
         world.count(if cluster_version < 3 {
@@ -88,6 +95,9 @@ impl Operator<'_> {
         let span = SplitSpan { started: world.now(), ended: None, cluster_version };
         world.split.set(Some(span));
         self.admit(3).await?;
+        if let Some(layout) = self.client.deployment.manual_split.get() {
+            self.request_split(*layout).await?;
+        }
         if !world.one_in(4) {
             // A slower network widens the races between nodes.
             let delay_ms = 1..=world.random(3..20);
@@ -99,6 +109,21 @@ impl Operator<'_> {
         world.sleep_ms(100..300).await;
         self.nemesis.heal().await;
         ended
+    }
+
+    async fn request_split(&self, layout: ShardLayout) -> Check {
+        self.world.sleep_ms(500..2_000).await;
+        if stage(self.cluster) != Stage::NotStarted {
+            return Err("a cluster that is set to manual has split by itself".to_owned());
+        }
+        self.world.count("split: manual, with key groups");
+        let (client, key_groups) = (self.client, layout.key_groups.map(Into::into));
+        let request =
+            &SplitClusterRequest { shards: Some(layout.shards), key_groups, dry_run: false };
+        let started = client.until_ok(request, async || {
+            client.call(async |at, _| at.member.split(request.clone()).await).await
+        });
+        started.await.map(drop)
     }
 
     async fn disturb_split(&mut self) {
@@ -128,7 +153,7 @@ impl Operator<'_> {
     /// Returns the nodes that lead a child shard, except for the node that leads the source shard.
     fn child_leaders(&self) -> Vec<NodeIndex> {
         let cluster = self.cluster;
-        let leaders = (0..cluster.shape.groups).filter_map(|child| cluster.leader(GroupId(child)));
+        let leaders = (0..children(cluster)).filter_map(|child| cluster.leader(GroupId(child)));
         leaders.filter(|node| Some(*node) != cluster.leader(source(cluster))).collect()
     }
 
@@ -162,7 +187,7 @@ impl Operator<'_> {
         let (world, cluster) = (self.world, self.cluster);
         let stages = [Stage::Planned, Stage::Copying, Stage::Closed, Stage::Ended];
         self.wait_for(world.pick(&stages)).await;
-        let child = GroupId(world.random(0..cluster.shape.groups));
+        let child = GroupId(world.random(0..children(cluster)));
         let leader = cluster.leader(world.pick(&[source(cluster), child, GroupId::META]));
         let node = leader.unwrap_or_else(|| self.nemesis.some_node());
         match world.random(0..4) {

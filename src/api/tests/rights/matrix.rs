@@ -44,6 +44,7 @@ pub(super) const METHODS: [(&str, &str); 61] = [
     ("/kvstore.admin.v1.AdminService/MoveLeader", "A"),
     ("/kvstore.admin.v1.AdminService/UpdateClusterSettings", "A"),
     ("/kvstore.admin.v1.AdminService/FinishUpgrade", "A"),
+    ("/kvstore.admin.v1.AdminService/SplitCluster", "A"),
     ("/kvstore.admin.v1.AdminService/StartCheck", "A"),
     ("/kvstore.admin.v1.AdminService/GetCheck", "OA"),
     ("/kvstore.admin.v1.AdminService/Compact", "A"),

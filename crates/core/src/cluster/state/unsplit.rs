@@ -2,11 +2,11 @@
 //!
 //! While a cluster has no more nodes than the replication factor, every node holds every key, so
 //! more shards would only add messages. A new cluster therefore has one shard for all keys, which
-//! is split once the number of nodes exceeds the replication factor. Shards are never merged.
+//! is split when the cluster has grown (`split_plan` decides when and how). Shards are never merged.
 //!
 //! | step | done by |
 //! |---|---|
-//! | [`ClusterState::plan`] creates the initial replicas of the child shards | the leader of the meta group |
+//! | `split_plan` creates the initial replicas of the child shards | the leader of the meta group, or an operator |
 //! | [`ClusterState::claim_split`] assigns a number to an attempt to copy all rows | the leader of the unsplit shard |
 //! | [`ClusterState::end_split`] removes the unsplit shard once the children have all rows | the leader of the unsplit shard |
 //!
@@ -15,13 +15,9 @@
 //! writes again, because no outdated copy can complete the split. `node/controller/splitting`
 //! performs the copy.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 
-use super::{
-    ClusterState, FORMAT, FORMAT_WHOLE, NodeName, Settings, Shard, TransitionError, refuse,
-};
+use super::{ClusterState, FORMAT, FORMAT_WHOLE, Settings, Shard, TransitionError, refuse};
 use crate::cluster::JoiningNode;
 use crate::cluster::placement::Placement;
 
@@ -58,21 +54,6 @@ impl ClusterState {
     /// True if the unsplit shard's rows are being copied to the child shards.
     pub fn is_splitting(&self) -> bool {
         self.whole.as_ref().is_some_and(|whole| whole.is_splitting)
-    }
-
-    /// Creates the initial replicas of the child shards if a split is due and all nodes that may
-    /// hold replicas are reachable. Returns true if the state changed.
-    pub(super) fn begin_split(&mut self, reached: &BTreeSet<NodeName>) -> bool {
-        let replicas = self.settings.replication_factor as usize;
-        let is_due = self.whole.is_some()
-            && !self.is_splitting()
-            && self.usable().count() > replicas
-            && self.usable().all(|node| reached.contains(node));
-        if let Some(whole) = self.whole.as_mut().filter(|_| is_due) {
-            whole.is_splitting = true;
-            self.create_initial_replicas();
-        }
-        is_due
     }
 
     /// Starts a new attempt to copy the unsplit shard's rows, and returns its number.
@@ -122,7 +103,9 @@ impl ClusterState {
             return refuse(format!("split attempt {attempt} is not the current attempt"));
         }
         self.whole = None;
-        self.format = FORMAT;
+        if self.format == FORMAT_WHOLE {
+            self.format = FORMAT;
+        }
         Ok(())
     }
 }

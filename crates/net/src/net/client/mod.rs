@@ -15,6 +15,7 @@ mod backup;
 mod call;
 mod delete_range;
 mod failure;
+mod key_group_rule;
 mod scan;
 mod watch;
 
@@ -51,9 +52,9 @@ use crate::proto::admin::{
     ObserveResponse, ReadBackupRequest, RemoveNodeRequest, RemoveNodeResponse, RenewNodeRequest,
     RenewNodeResponse, ReplaceNodeRequest, ReplaceNodeResponse, RestoreMetadataRequest,
     RestoreMetadataResponse, SetRoleRequest, SetRoleResponse, SetUserRequest, SetUserResponse,
-    StartCheckRequest, StartCheckResponse, StatusRequest, StatusResponse,
-    UpdateClusterSettingsRequest, UpdateClusterSettingsResponse, VerifyBackupFileRequest,
-    VerifyBackupFileResponse, WhoAmIRequest, WhoAmIResponse,
+    SplitClusterRequest, SplitClusterResponse, StartCheckRequest, StartCheckResponse,
+    StatusRequest, StatusResponse, UpdateClusterSettingsRequest, UpdateClusterSettingsResponse,
+    VerifyBackupFileRequest, VerifyBackupFileResponse, WhoAmIRequest, WhoAmIResponse,
 };
 use crate::proto::v1::kv_service_client::KvServiceClient;
 use crate::proto::v1::{
@@ -250,6 +251,8 @@ impl Client {
         update_cluster_settings: admin(UpdateClusterSettingsRequest) -> UpdateClusterSettingsResponse, mutation;
         /// Raises the cluster version to the newest version that all nodes support.
         finish_upgrade: admin(FinishUpgradeRequest) -> FinishUpgradeResponse, mutation;
+        /// Starts the split of the cluster's initial shard.
+        split_cluster: admin(SplitClusterRequest) -> SplitClusterResponse, mutation;
         /// Starts a consistency check.
         start_check: admin(StartCheckRequest) -> StartCheckResponse, mutation;
         /// Returns the results of a consistency check so far.

@@ -18,6 +18,7 @@ use super::super::world::{Entries, Snapshot, World};
 use super::{Profile, Step, Workload, metadata};
 use crate::backup::LoadRow;
 use crate::backup::simulated::SimBackup;
+use crate::cluster::ShardLayout;
 use crate::node::sim::Shape;
 use crate::proto::v1::{Item, item};
 use crate::shard::ChangeLogLimits;
@@ -29,14 +30,14 @@ pub(super) const CREATE_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Default)]
 pub(super) struct Backups {
-    /// The backup to restore, the shard count of the cluster to restore it into, and the backup's
+    /// The backup to restore, the layout of the cluster to restore it into, and the backup's
     /// contents.
-    kept: RefCell<Option<(SimBackup, u32, Snapshot)>>,
+    kept: RefCell<Option<(SimBackup, ShardLayout, Snapshot)>>,
 }
 
-/// Creates a backup, partitioned for a restore into a cluster with `shards` shards. Returns `None`
+/// Creates a backup, partitioned for a restore into a cluster with this `layout`. Returns `None`
 /// if that fails, or if the backup is not marked as consistent.
-async fn create(client: &Client<'_>, shards: u32) -> Option<SimBackup> {
+async fn create(client: &Client<'_>, layout: ShardLayout) -> Option<SimBackup> {
     let cluster = &client.deployment.cluster;
     let disk = |name: &str| -> Arc<dyn FileSystem> {
         let node = (0..cluster.shape.nodes()).find(|node| cluster.name(*node).0 == name);
@@ -45,7 +46,8 @@ async fn create(client: &Client<'_>, shards: u32) -> Option<SimBackup> {
     let created = client.call(async |node, _| {
         let cut = node.agent.cut().await?;
         // A node that has crashed since the backup was taken may have lost its checkpoints.
-        let backup = SimBackup::read(&cut, disk, COPIES.as_ref(), shards).ok();
+        let backup =
+            SimBackup::read(&cut, disk, COPIES.as_ref(), node.agent.key_groups(), layout).ok();
         node.agent.end(cut.run, cut.nodes()).await;
         Ok(backup.filter(|_| cut.consistent))
     });
@@ -91,13 +93,16 @@ impl Workload for Backups {
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
         Box::pin(async move {
             let (world, started) = (client.world, client.world.now());
-            let shards = world.random(1..=4);
-            let Some(backup) = create(client, shards).await else { return Ok(()) };
+            // Keep a layout with key groups, because another rule would scatter most batches, whose
+            // retries are then rejected (`backup/parts`).
+            let layout = client.deployment.manual_split.get().copied();
+            let layout = layout.unwrap_or_else(|| ShardLayout::ungrouped(world.random(1..=4)));
+            let Some(backup) = create(client, layout).await else { return Ok(()) };
             world.count("backup");
             let snapshot = Snapshot { started, entries: contents(world, &backup), is_backup: true };
             world.check_snapshot(&snapshot)?;
             if self.kept.borrow().is_none() || world.one_in(2) {
-                self.kept.replace(Some((backup, shards, snapshot)));
+                self.kept.replace(Some((backup, layout, snapshot)));
             }
             Ok(())
         })
@@ -106,13 +111,14 @@ impl Workload for Backups {
     fn finish<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
         Box::pin(async move {
             let (world, original) = (client.world, &client.deployment.cluster);
-            let (backup, shards, snapshot) = self.kept.take().expect("every run has a backup");
+            let (backup, layout, snapshot) = self.kept.take().expect("every run has a backup");
             world.phase.set("restore");
             for with_users in [false, true] {
                 let shape = Shape {
                     founders: world.pick(&[1, 1, 3]),
                     spares: 0,
-                    groups: shards,
+                    groups: layout.shards,
+                    key_groups: layout.key_groups,
                     whole: false,
                     version_max: None,
                     ..original.shape.clone()

@@ -15,7 +15,7 @@ use super::super::deployment::Deployment;
 use super::super::world::World;
 use super::requests::{batch, delete, keys, store, txn};
 use super::{Profile, Step, Workload};
-use crate::cluster::{Feature, key_hash, slice_of};
+use crate::cluster::Feature;
 use crate::error::{Error, Reason};
 use crate::node::sim::{Cluster, NodeIndex, Shape, shape, simulate, wait};
 use crate::proto::v1::{Consistency, DeleteRangeRequest};
@@ -46,18 +46,18 @@ fn follower(cluster: &Cluster) -> NodeIndex {
 
 /// Returns one key under `prefix` for each shard, in shard order.
 fn key_per_shard(cluster: &Cluster, prefix: &str) -> Vec<String> {
-    let (shards, candidates) = (cluster.shape.groups, keys(prefix, 100));
-    let find =
-        |shard| candidates.iter().find(|key| slice_of(key_hash(key.as_bytes()), shards) == shard);
-    (0..shards).map(|shard| find(shard).expect("enough candidates").clone()).collect()
+    let layout = cluster.state().expect("a node is running").layout();
+    let candidates = keys(prefix, 100);
+    let find = |shard| candidates.iter().find(|key| layout.slice_of(key.as_bytes()) == shard);
+    (0..layout.shards).map(|shard| find(shard).expect("enough candidates").clone()).collect()
 }
 
 /// Fills the disks of `nodes`, of which at least one has a replica of the first shard, and checks
 /// which writes succeed. Returns the error with which a put to that shard was rejected.
 async fn check_full(client: &Client<'_>, nodes: &[NodeIndex]) -> Check<Error> {
     let (world, cluster) = (client.world, &client.deployment.cluster);
-    let [in_txn, in_range] = ["full/txn/", "full/range/"].map(|it| key_per_shard(cluster, it));
-    let (all, probe) = ([&in_txn[..], &in_range].concat(), key_per_shard(cluster, "full/probe/"));
+    let [in_txn, in_range] = ["full-txn/", "full-range/"].map(|it| key_per_shard(cluster, it));
+    let (all, probe) = ([&in_txn[..], &in_range].concat(), key_per_shard(cluster, "full-probe/"));
     let read = async || {
         let attempt = async || client.get_many(&all, Consistency::Linearizable).await;
         client.until_ok("a read on a full disk", attempt).await
@@ -86,7 +86,7 @@ async fn check_full(client: &Client<'_>, nodes: &[NodeIndex]) -> Check<Error> {
     }
 
     client.send_until_ok(txn(in_txn.iter().map(|key| delete(key)))).await?;
-    let (start_key, end_key) = ("full/range/".to_owned(), "full/range0".to_owned());
+    let (start_key, end_key) = ("full-range/".to_owned(), "full-range0".to_owned());
     client.send_until_ok(DeleteRangeRequest { start_key, end_key, ..Default::default() }).await?;
     let found = read().await?;
     if !found.is_empty() {

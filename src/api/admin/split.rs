@@ -1,0 +1,44 @@
+//! Starts the split of the initial shard at an operator's request, and estimates its progress.
+
+use std::collections::BTreeSet;
+
+use crate::cluster::{ClusterState, KeyGroups, NodeName, SplitRequest};
+use crate::error::Result;
+use crate::node::Node;
+use crate::proto::admin::{SplitClusterRequest, SplitClusterResponse};
+use crate::raft::types::GroupId;
+
+/// Validates `request` against the current cluster state and, unless it is a dry run, begins the
+/// split. `reached` lists the reachable nodes.
+pub(super) async fn start(
+    node: &Node,
+    request: SplitClusterRequest,
+    reached: &BTreeSet<NodeName>,
+) -> Result<SplitClusterResponse> {
+    let SplitClusterRequest { shards, key_groups, dry_run } = request;
+    let key_groups = key_groups.map(KeyGroups::try_from).transpose()?;
+    let (request, own) = (SplitRequest { shards, key_groups }, node.split_policy().preference);
+    let changed = node.meta().change(|state: &mut ClusterState| {
+        let layout = if dry_run {
+            state.clone().split_on_request(request, own, reached)?
+        } else {
+            state.split_on_request(request, own, reached)?
+        };
+        Ok(SplitClusterResponse {
+            shards: layout.shards,
+            key_groups: layout.key_groups.map(Into::into),
+            started: !state.awaits_split(),
+            done: state.whole.is_none(),
+        })
+    });
+    changed.await
+}
+
+/// Estimates how many keys a running split has copied, by extrapolating from this node's replicas
+/// of the child shards.
+pub(super) fn keys_copied(node: &Node) -> Option<u64> {
+    let shards = node.meta().state()?.layout().shards;
+    let local: Vec<_> = (0..shards).filter_map(|id| node.replica(GroupId(id))).collect();
+    let keys: u64 = local.iter().map(|replica| replica.state().engine().status().keys).sum();
+    keys.saturating_mul(shards.into()).checked_div(local.len() as u64)
+}
