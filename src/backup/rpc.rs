@@ -20,8 +20,9 @@ use uuid::Uuid;
 
 use super::target_check::ProbeStep;
 use crate::error::{Error, Reason, Result};
+use crate::raft::ask::AskKind;
 
-const KIND: u8 = 3;
+const KIND: u8 = AskKind::Backup as u8;
 const FAILED: u8 = 0;
 const DONE: u8 = 1;
 

@@ -15,11 +15,12 @@ use super::Node;
 use crate::cluster::Feature;
 use crate::peers::transport::Lane;
 use crate::raft::DiskPressure;
+use crate::raft::ask::AskKind;
 use crate::raft::message::{Envelope, Request};
 use crate::raft::types::{GroupId, spawn};
 
 /// The entire content of the `Request::Ask` with which a node reports that its disk is full.
-pub(super) const DISK_FULL_NOTICE: &[u8] = &[16];
+pub(super) const DISK_FULL_NOTICE: &[u8] = &[AskKind::DiskFull as u8];
 
 /// How often garbage collection and the notice are repeated while the pressure does not rise.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(500);

@@ -23,12 +23,13 @@ use super::{Meta, Node};
 use crate::access::Document;
 use crate::cluster::{NodeName, TransitionError, list};
 use crate::error::{Error, Reason, Result};
+use crate::raft::ask::AskKind;
 use crate::raft::types::GroupId;
 use crate::util::coding::{Cursor, put_varint};
 
 /// The first byte of a request to acknowledge a change to the users. It distinguishes these
 /// requests from the router's read requests, which begin with 1.
-const QUESTION: u8 = 2;
+const QUESTION: u8 = AskKind::Users as u8;
 
 /// How long to wait for peers to apply a change. Shorter than the clients' timeout of 5 seconds.
 const FOLLOWED_WITHIN: Duration = Duration::from_secs(3);

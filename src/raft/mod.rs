@@ -9,6 +9,7 @@
 //! This module is the only boundary between async code and blocking storage. `node/` manages a
 //! node's replicas and routes commands to the leader.
 
+pub(crate) mod ask;
 pub(crate) mod blocking;
 pub(crate) mod clock;
 mod commits;

@@ -54,13 +54,14 @@ use super::query::{PageLimits, Query};
 use crate::cluster::NodeName;
 use crate::command::TxnId;
 use crate::error::{Error, Reason, Result};
+use crate::raft::ask::AskKind;
 use crate::shard::{Document, Freshness, ViewInfo};
 use crate::state_machine::Changes;
 use crate::storage::Direction;
 use crate::types::{Key, ShardId, Value, Version};
 use crate::util::coding::{Cursor, put_slice, put_varint};
 
-const VERSION: u8 = 1;
+const VERSION: u8 = AskKind::Read as u8;
 
 const ERROR: u8 = 0;
 const DOCUMENTS: u8 = 1;

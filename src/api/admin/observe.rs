@@ -25,10 +25,11 @@ use crate::cluster::NodeName;
 use crate::node::Node;
 use crate::peers::RequestHandler;
 use crate::proto::admin::{Alarm, NodeFigures, ObserveResponse, SilentNode};
+use crate::raft::ask::AskKind;
 use crate::telemetry::{self, Observation};
 
 /// First byte of peer requests and responses.
-const KIND: u8 = 4;
+const KIND: u8 = AskKind::Observe as u8;
 
 /// How long to wait for peers, so that the whole call takes at most a second.
 const COLLECT_WITHIN: Duration = Duration::from_millis(900);

@@ -9,10 +9,11 @@ use crate::node::Node;
 use crate::proto::raft::check_request::Action;
 use crate::proto::raft::check_response::Outcome;
 use crate::proto::raft::{CheckRequest, CheckResponse};
+use crate::raft::ask::AskKind;
 use crate::raft::types::GroupId;
 
-/// First byte of requests and responses. Other protocols over `Request::Ask` use the values 1 to 4.
-const KIND: u8 = 5;
+/// First byte of requests and responses.
+const KIND: u8 = AskKind::ConsistencyCheck as u8;
 
 /// Time to wait for a response, in election timeouts.
 const RESPONSE_TIMEOUTS: u32 = 2;

@@ -34,6 +34,7 @@ use super::{Leader, Replica, StandaloneWriter};
 use crate::command::{Change, Command};
 use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::Lane;
+use crate::raft::ask::AskKind;
 use crate::raft::clock::ClockReading;
 use crate::raft::message::{Reply, Request};
 use crate::raft::queued::{Origin, QueuedCommands};
@@ -44,7 +45,7 @@ use crate::util::coding::{Cursor, put_varint};
 use crate::util::time::Timestamp;
 
 /// First byte of a request, which distinguishes it from the other protocols over `Request::Ask`.
-const KIND: u8 = 16;
+const KIND: u8 = AskKind::Clock as u8;
 
 /// Once a quorum has responded, a leader waits this long for each further reading.
 const STRAGGLER_WAIT: Duration = Duration::from_millis(50);

@@ -41,7 +41,10 @@ impl Column {
         }
         self.has_numbers = true;
         if let Some((integer, fraction)) = cell.trim_start_matches('-').split_once('.') {
-            self.point_may_group &= integer.len() <= 3 && integer != "0" && fraction.len() == 3;
+            self.point_may_group &= integer.len() <= 3
+                && integer != "0"
+                && fraction.len() == 3
+                && !fraction.contains(['e', 'E']);
             self.first_grouped.get_or_insert_with(|| (line, excerpt(cell)));
         }
     }
