@@ -37,6 +37,7 @@ mod create;
 #[cfg(test)]
 mod fault_tests;
 mod in_doubt;
+pub(crate) mod key_group_rule;
 mod load;
 mod manifest;
 mod ownership;

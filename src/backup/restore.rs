@@ -30,8 +30,8 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use super::in_doubt::Decisions;
 use super::parts::{PartRows, RestorePart, SCHEME, partition};
 use super::prepared::VerifiedBackup;
-use super::{BackupError, Progress};
-use crate::cluster::{KeyGroups, ShardLayout, describe_key_groups};
+use super::{BackupError, Progress, key_group_rule};
+use crate::cluster::{ShardLayout, describe_key_groups};
 use crate::error::{Error, Reason};
 use crate::net::Client;
 use crate::proto::admin::{
@@ -253,7 +253,7 @@ fn queue_parts(
 ) -> Result<u64, Error> {
     let layout = ShardLayout {
         shards: u32::try_from(begun.slices.len()).expect("a cluster has few slices"),
-        key_groups: begun.key_groups.clone().map(KeyGroups::try_from).transpose()?,
+        key_groups: key_group_rule::decode(begun.key_groups.as_ref())?,
     };
     let saved = prepared.contents.key_groups;
     if saved.is_some() && saved != layout.key_groups {

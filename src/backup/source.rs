@@ -7,9 +7,9 @@ use uuid::Uuid;
 use super::agent::{Agent, FilePart, FileVerdict, PART_BYTES, ShardCheckpoint};
 use super::manifest::{BackupManifest, ManifestFile, ManifestShard};
 use super::settings::SavedSettings;
-use super::{BackupError, ConsistentCut};
+use super::{BackupError, ConsistentCut, key_group_rule};
 use crate::access::Document;
-use crate::cluster::{KeyGroups, NodeName};
+use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::net::{BackupFile, Client};
 use crate::proto::admin::{
@@ -200,7 +200,7 @@ fn listed(begun: &BeginBackupResponse, made_ms: u64) -> Result<BackupManifest> {
     };
     let shards = begun.shards.iter().map(shard).collect();
     let from = (cluster, begun.engine.clone());
-    let rule = begun.key_groups.clone().map(KeyGroups::try_from).transpose()?;
+    let rule = key_group_rule::decode(begun.key_groups.as_ref())?;
     Ok(BackupManifest::new(from, made_ms, begun.consistent, users, shards).with_key_groups(rule))
 }
 

@@ -11,6 +11,7 @@ use super::admin::InspectArgs;
 use super::error::{Error, Result};
 use super::output::{Output, to_count};
 use crate::api::SPLITTING;
+use crate::backup::key_group_rule;
 use crate::cluster::{KeyGroups, ShardLayout};
 use crate::net::Client;
 use crate::proto::admin::{ListShardsRequest, SplitClusterRequest, SplitClusterResponse};
@@ -37,7 +38,7 @@ pub(super) struct SplitArgs {
     #[arg(long)]
     dry_run: bool,
     /// Do not ask for confirmation
-    #[arg(long, conflicts_with = "dry_run")]
+    #[arg(long, short, conflicts_with = "dry_run")]
     yes: bool,
     #[command(flatten)]
     look: InspectArgs,
@@ -52,8 +53,9 @@ impl SplitArgs {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         let (client, form) = (self.look.connection.client(), &self.look.form);
         let delimiter = self.key_group_delimiter.unwrap_or('/');
-        let key_groups =
-            self.key_group_segments.map(|segments| KeyGroups { delimiter, segments }.into());
+        let key_groups = self
+            .key_group_segments
+            .map(|segments| key_group_rule::encode(KeyGroups { delimiter, segments }));
         let request = SplitClusterRequest { shards: self.shards, key_groups, dry_run: true };
         let mut split = client.split_cluster(request).await?;
         if !self.dry_run && !split.started {
@@ -89,7 +91,7 @@ impl SplitArgs {
 }
 
 fn layout(split: &SplitClusterResponse) -> Result<ShardLayout> {
-    let rule = split.key_groups.clone().map(KeyGroups::try_from).transpose();
+    let rule = key_group_rule::decode(split.key_groups.as_ref());
     let key_groups = rule.map_err(|error| Error::Failed(error.to_string()))?;
     Ok(ShardLayout { shards: split.shards, key_groups })
 }

@@ -22,8 +22,7 @@ use crate::{Void, WAIT_TIMEOUT};
 pub(crate) struct Setup {
     pub(crate) nodes: usize,
     pub(crate) shards: u32,
-    /// True if the cluster starts with one unsplit shard, which splits once there are more nodes
-    /// than the replication factor.
+    /// True if the cluster starts with one unsplit shard.
     pub(crate) whole: bool,
     /// True if the traffic between nodes goes through proxies.
     pub(crate) proxied: bool,

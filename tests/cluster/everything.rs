@@ -18,7 +18,11 @@ const SHARDS: u32 = 4;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn all_features_work_through_the_life_of_a_cluster() {
-    let setup = Setup::of(1).shards(SHARDS).whole().with(&QUICK).with(&[(VERSION_MAX, "2")]);
+    let setup = Setup::of(1)
+        .shards(SHARDS)
+        .whole()
+        .with(&QUICK)
+        .with(&[(VERSION_MAX, "2"), ("KVSTORE_HASHRING_SPLITAFTER", "0")]);
     let mut is_done = false;
     run("everything", setup, async |scene: &mut Scene<'_>| {
         if !std::mem::replace(&mut is_done, true) {

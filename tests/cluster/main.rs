@@ -46,6 +46,7 @@ mod replicas;
 mod revocation;
 mod scenario;
 mod shutdown;
+mod split;
 mod standalone;
 mod transfers;
 mod upgrade;

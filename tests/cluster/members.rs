@@ -67,7 +67,8 @@ async fn cluster_grows_from_three_to_five_nodes_and_shrinks_back() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn one_shard_is_split_when_a_fourth_node_joins() {
-    let setup = Setup::of(3).shards(SHARDS).whole();
+    let setup =
+        Setup::of(3).shards(SHARDS).whole().with(&[("KVSTORE_HASHRING_SPLITAFTER", "500ms")]);
     let shared = run("one shard becomes many", setup, outgrow_one_shard).await;
     assert_no_repeated_operation_failed(&shared);
 }

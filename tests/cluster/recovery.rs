@@ -45,7 +45,7 @@ fn recovery(from: &[PathBuf], to: &Path, more: &[&str]) -> Command {
 }
 
 /// Runs a recovery to its end. Returns its output, or its error.
-fn recover(from: &[PathBuf], to: &Path, more: &[&str]) -> Result<String, String> {
+pub(crate) fn recover(from: &[PathBuf], to: &Path, more: &[&str]) -> Result<String, String> {
     let output = recovery(from, to, more).output().expect("the program is built");
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("text");
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }

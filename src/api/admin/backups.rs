@@ -12,7 +12,7 @@ use super::{AdminApi, changes};
 use crate::access::{Caller, ChangeRecord, Document, Permission};
 use crate::api::kv::validate;
 use crate::api::status;
-use crate::backup::{Agent, FilePart, LoadRow, PART_BYTES, ShardCheckpoint};
+use crate::backup::{Agent, FilePart, LoadRow, PART_BYTES, ShardCheckpoint, key_group_rule};
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::loaded_row::Value as LoadedValue;
@@ -43,7 +43,7 @@ fn key_groups(agent: &Agent, is_supported: bool) -> Result<Option<KeyGroupRule>>
         let message = "the cluster has key groups, which this client does not support; back up and restore with the kvstore binary that the nodes run";
         return Err(Error::new(Reason::FailedPrecondition, message));
     }
-    Ok(rule.map(Into::into))
+    Ok(rule.map(key_group_rule::encode))
 }
 
 pub(in crate::api) async fn begin(

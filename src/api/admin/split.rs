@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::{ClusterState, KeyGroups, NodeName, SplitRequest};
+use crate::backup::key_group_rule;
+use crate::cluster::{ClusterState, NodeName, SplitRequest};
 use crate::error::Result;
 use crate::node::Node;
 use crate::proto::admin::{SplitClusterRequest, SplitClusterResponse};
@@ -16,7 +17,7 @@ pub(super) async fn start(
     reached: &BTreeSet<NodeName>,
 ) -> Result<SplitClusterResponse> {
     let SplitClusterRequest { shards, key_groups, dry_run } = request;
-    let key_groups = key_groups.map(KeyGroups::try_from).transpose()?;
+    let key_groups = key_group_rule::decode(key_groups.as_ref())?;
     let (request, own) = (SplitRequest { shards, key_groups }, node.split_policy().preference);
     let changed = node.meta().change(|state: &mut ClusterState| {
         let layout = if dry_run {
@@ -26,7 +27,7 @@ pub(super) async fn start(
         };
         Ok(SplitClusterResponse {
             shards: layout.shards,
-            key_groups: layout.key_groups.map(Into::into),
+            key_groups: layout.key_groups.map(key_group_rule::encode),
             started: !state.awaits_split(),
             done: state.whole.is_none(),
         })

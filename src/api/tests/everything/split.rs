@@ -13,6 +13,7 @@ use super::deployment::Deployment;
 use super::lifecycle::Operator;
 use super::world::{SplitSpan, World};
 use crate::api::ClusterAdmin as _;
+use crate::backup::key_group_rule;
 use crate::cluster::ShardLayout;
 use crate::node::sim::{Cluster, NodeIndex, Weather};
 use crate::proto::admin::SplitClusterRequest;
@@ -117,7 +118,7 @@ impl Operator<'_> {
             return Err("a cluster that is set to manual has split by itself".to_owned());
         }
         self.world.count("split: manual, with key groups");
-        let (client, key_groups) = (self.client, layout.key_groups.map(Into::into));
+        let (client, key_groups) = (self.client, layout.key_groups.map(key_group_rule::encode));
         let request =
             &SplitClusterRequest { shards: Some(layout.shards), key_groups, dry_run: false };
         let started = client.until_ok(request, async || {

@@ -15,7 +15,6 @@ mod backup;
 mod call;
 mod delete_range;
 mod failure;
-mod key_group_rule;
 mod scan;
 mod watch;
 
