@@ -32,8 +32,8 @@ async fn put_all(cluster: &Cluster) -> Vec<u64> {
 async fn assert_intact(cluster: &Cluster, versions: &[u64]) {
     let client = cluster.client(0);
     for (key, version) in keys().zip(versions) {
-        let found = client.get(GetRequest { key, ..Default::default() }).await.expect("it exists");
-        assert_eq!(found.version, *version);
+        let found = client.get(GetRequest { key, ..Default::default() }).await.expect("a response");
+        assert_eq!(found.map(|found| found.version), Some(*version));
     }
     assert_eq!(put_all(cluster).await, versions, "a retry was applied again");
 }

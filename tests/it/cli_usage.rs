@@ -38,6 +38,8 @@ const REJECTED: &[(&str, &str)] = &[
     ("config --endpoint GRPC --address ::1", "--address would"),
     ("config --endpoint GRPC --data-dir elsewhere", "--data-dir would"),
     ("config --set server.port=1 --security security/admin", "--security would"),
+    ("cluster split --key-group-delimiter :", "--key-group-segments"),
+    ("cluster split --dry-run --yes", "cannot be used with"),
     ("cert create --renew --name balancer", "--name would"),
     ("cert create --user ada --name balancer", "--name would"),
     ("cert create n2=one n2=two", "listed twice"),
