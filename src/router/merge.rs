@@ -8,7 +8,10 @@ use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
+use smallvec::SmallVec;
+
 use super::query::{PageLimits, Query};
+use super::reads::SHORT_MAX;
 use crate::command::FoundValue;
 use crate::error::{Error, Reason, Result};
 use crate::shard::{Document, DocumentScan, ShardReader, key_text};
@@ -48,7 +51,7 @@ pub struct Page {
 
 /// The first page of `query`.
 pub(super) fn page(readers: &[ShardReader], query: &Query, limits: PageLimits) -> Result<Page> {
-    let mut page = Page { items: Vec::new(), more: false };
+    let mut page = Page { items: Vec::with_capacity(limits.items.min(SHORT_MAX)), more: false };
     if query.range().is_empty() {
         return Ok(page);
     }
@@ -91,24 +94,31 @@ pub(super) fn join(mut pages: Vec<Page>, direction: Direction, limits: PageLimit
         Direction::Forward => a.cmp(b),
         Direction::Reverse => b.cmp(a),
     };
-    let ends = pages.iter().filter(|page| page.more).filter_map(|page| page.items.last());
-    let end = ends.map(|item| item.key.clone()).min_by(order);
-    // Each page is already sorted, and a stable sort exploits sorted runs.
-    let mut items: Vec<_> = pages.into_iter().flat_map(|page| page.items).collect();
-    items.sort_by(|a, b| order(&a.key, &b.key));
-    let known = end.as_ref().map_or(items.len(), |end| {
-        items.partition_point(|item| order(&item.key, end) != Ordering::Greater)
-    });
+    let available: usize = pages.iter().map(|page| page.items.len()).sum();
+    let mut items = Vec::with_capacity(available.min(limits.items));
+    let mut inputs: Vec<_> =
+        pages.into_iter().map(|page| (page.items.into_iter(), page.more)).collect();
     let mut bytes = 0;
-    let fit = items.iter().take(limits.items).take_while(|item| {
+    // There is one input per node, so a linear search is cheaper than a heap.
+    loop {
+        let heads = inputs
+            .iter()
+            .enumerate()
+            .filter_map(|(position, (rest, _))| Some((position, rest.as_slice().first()?)));
+        let Some((position, item)) = heads.min_by(|(_, a), (_, b)| order(&a.key, &b.key)) else {
+            return Page { items, more: false };
+        };
         bytes += item.key.as_bytes().len();
         bytes += item.value.as_ref().map_or(0, |value| value.bytes().len());
-        bytes <= limits.bytes
-    });
-    let fit = fit.count().max(1).min(known);
-    let more = end.is_some() || fit < items.len();
-    items.truncate(fit);
-    Page { items, more }
+        if !items.is_empty() && (items.len() >= limits.items || bytes > limits.bytes) {
+            return Page { items, more: true };
+        }
+        let (rest, more) = &mut inputs[position];
+        items.extend(rest.next());
+        if *more && rest.as_slice().is_empty() {
+            return Page { items, more: true };
+        }
+    }
 }
 
 /// A source of documents for the merge, in scan order.
@@ -124,7 +134,7 @@ struct Source<'a> {
     rows: Rows<'a>,
     direction: Direction,
     keys_only: bool,
-    key: Vec<u8>,
+    key: SmallVec<[u8; 32]>,
     value: Option<Value>,
     value_bytes: usize,
     version: Version,
@@ -138,7 +148,7 @@ impl<'a> Source<'a> {
             rows,
             direction: query.direction(),
             keys_only: query.keys_only(),
-            key: Vec::new(),
+            key: SmallVec::new(),
             value: None,
             value_bytes: 0,
             version: Version::ABSENT,
@@ -152,7 +162,7 @@ impl<'a> Source<'a> {
             Rows::Scanned(scan) => scan,
             Rows::Written(documents) => {
                 let Some((key, document)) = documents.next() else { return Ok(false) };
-                self.key = key.into_string().into_bytes();
+                self.key = key.into_string().into_bytes().into();
                 self.value = Some(document.value).filter(|_| !self.keys_only);
                 self.value_bytes = self.value.as_ref().map_or(0, |value| value.bytes().len());
                 (self.version, self.ttl_seconds) = (document.version, document.ttl_seconds);

@@ -372,9 +372,10 @@ impl Router {
                 self.read_documents(wanted, handles).map(ReadResult::Documents)
             }
             ReadRequest::Page { query, limits } => {
-                let readers =
-                    handles.iter().map(|(id, handle)| Ok(self.shard_of_id(*id)?.reader(handle)));
-                let readers = readers.collect::<Result<Vec<_>>>()?;
+                let mut readers = Vec::with_capacity(handles.len());
+                for (id, handle) in handles {
+                    readers.push(self.shard_of_id(*id)?.reader(handle));
+                }
                 merge::page(&readers, query, *limits).map(ReadResult::Page)
             }
             ReadRequest::Figures => {

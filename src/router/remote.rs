@@ -35,7 +35,7 @@
 //! | value | kind (1): `0` omitted, `1` JSON text, `2` raw; bytes (slice), unless omitted |
 //!
 //! Varints are LEB128. Only ids have a fixed width. Tags and versions are never reused. Decoding
-//! rejects malformed input without panicking, and never preallocates from an untrusted count.
+//! rejects malformed input without panicking, and limits what it preallocates from a count.
 
 mod locks;
 mod snapshots;
@@ -82,6 +82,9 @@ const BOUNDED: u8 = 4;
 const NO_VALUE: u8 = 0;
 const JSON: u8 = 1;
 const RAW: u8 = 2;
+
+/// Maximum number of items to allocate before they are decoded.
+const PREALLOCATED_MAX: usize = 16;
 
 /// The error metadata keys that are forwarded. Other keys are dropped.
 const METADATA_KEYS: [&str; 4] = ["limit", "max", "got", "unit"];
@@ -345,7 +348,8 @@ impl RemoteRead<ReadRequest> {
 
 /// Encodes a response.
 pub(super) fn encode_response(answer: &Result<ReadResponse>) -> Bytes {
-    let mut buffer = vec![VERSION];
+    let mut buffer = Vec::with_capacity(answer.as_ref().map_or(0, |it| estimate_bytes(&it.result)));
+    buffer.push(VERSION);
     match answer {
         Err(error) => {
             buffer.push(ERROR);
@@ -374,6 +378,20 @@ pub(super) fn encode_response(answer: &Result<ReadResponse>) -> Bytes {
         }
     }
     buffer.into()
+}
+
+/// Estimates the size of a response, so that its buffer is usually allocated once.
+fn estimate_bytes(result: &ReadResult) -> usize {
+    const FRAMING_BYTES: usize = 24;
+    let framed = |value: Option<&Value>| FRAMING_BYTES + value.map_or(0, |it| it.bytes().len());
+    let contents: usize = match result {
+        ReadResult::Documents(all) => all.iter().map(|(_, it)| framed(Some(&it.value))).sum(),
+        ReadResult::Page(page) => {
+            page.items.iter().map(|it| it.key.as_bytes().len() + framed(it.value.as_ref())).sum()
+        }
+        _ => 0,
+    };
+    FRAMING_BYTES + contents
 }
 
 /// Decodes a response without copying values. Returns `None` if it is malformed or has another
@@ -624,8 +642,9 @@ fn read_many<T>(
     cursor: &mut Cursor<'_>,
     mut read: impl FnMut(&mut Cursor<'_>) -> Option<T>,
 ) -> Option<Vec<T>> {
-    let mut all = Vec::new();
-    for _ in 0..cursor.varint()? {
+    let count = read_count(cursor)?;
+    let mut all = Vec::with_capacity(count.min(PREALLOCATED_MAX));
+    for _ in 0..count {
         all.push(read(cursor)?);
     }
     Some(all)

@@ -33,7 +33,8 @@ pub(super) fn validate_response(
     shards: &[ShardId],
     slices: ShardMap,
 ) -> Result<ReadResponse, &'static str> {
-    let mut served: BTreeSet<ShardId> = shards.iter().copied().collect();
+    let mut served = BTreeSet::<ShardId>::new();
+    served.extend(shards);
     for missing in &answer.missing {
         if !served.remove(&missing.shard) {
             return Err(
