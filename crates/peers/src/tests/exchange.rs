@@ -32,6 +32,9 @@ async fn lane_keeps_order_and_replies_find_their_call() {
         assert_eq!(reply.expect("a reply"), format!("re: {message}"));
     }
     assert_eq!(receiver.received(), messages);
+    let sent = sender.transport.sent();
+    assert_eq!(sent.message_counts(), [3_000, 3_000]);
+    assert!(sent.batch_counts().iter().all(|batches| (1..3_000).contains(batches)), "{sent:?}");
 }
 
 #[tokio::test]
