@@ -109,6 +109,7 @@ struct Inner {
     stopping: CancellationToken,
     /// Limits concurrent Watch and Poll calls.
     watchers: Arc<Budget>,
+    watch_cache: kv::watch::WatchCache,
     snapshots: OpenSnapshots,
 }
 
@@ -137,6 +138,7 @@ impl Api {
             serving,
             stopping,
             watchers,
+            watch_cache: kv::watch::WatchCache::default(),
             snapshots: OpenSnapshots::default(),
         }))
     }

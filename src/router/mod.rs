@@ -59,6 +59,7 @@ use self::snapshot::Snapshots;
 pub(crate) use self::statistics::ClusterCounts;
 use self::txn::Transactions;
 use self::watch::Hub;
+pub(crate) use self::watch::{BatchKey, ChangeBatch, WatchUpdate};
 pub use self::watch::{Filter, Message, Start, Watcher};
 use crate::budget::Account;
 use crate::cluster::{key_hash, slice_of};

@@ -1,7 +1,7 @@
 //! Frees the buffers of long-lived gRPC streams after large messages.
 //!
 //! tonic keeps one buffer for each direction of a stream, which grows to the largest message and
-//! never shrinks. Ten thousand idle watchers would keep 10 GB after one change of 1 MiB. The types
+//! never shrinks. A thousand idle sessions would keep 1 GB after one value of 1 MiB each. The types
 //! here share a stream's source, so that its encoder or decoder can be replaced by a new one
 //! between two messages.
 
@@ -27,6 +27,12 @@ use crate::proto::codec::PublicCodec;
 pub struct ResponseStream<T>(Arc<Mutex<Option<Messages<T>>>>);
 
 type Messages<T> = BoxStream<'static, Result<T, Status>>;
+
+impl<T> ResponseStream<T> {
+    pub(super) fn new(messages: Messages<T>) -> Self {
+        Self(Arc::new(Mutex::new(Some(messages))))
+    }
+}
 
 impl<T> Stream for ResponseStream<T> {
     type Item = Result<T, Status>;
@@ -57,9 +63,8 @@ pub(in crate::api) fn streaming<T: Message + Default + 'static>(
     messages: impl Stream<Item = Result<T, Status>> + Send + 'static,
     kept_bytes: usize,
 ) -> tonic::Response<ResponseStream<T>> {
-    let source = Arc::new(Mutex::new(Some(messages.boxed())));
-    let mut response = tonic::Response::new(ResponseStream(Arc::clone(&source)));
-    let source = Arc::downgrade(&source);
+    let mut response = tonic::Response::new(ResponseStream::new(messages.boxed()));
+    let source = Arc::downgrade(&response.get_ref().0);
     let create = Arc::new(move |max| {
         let stream = ResponseStream(source.upgrade().filter(|source| source.lock().is_some())?);
         let encoder = PublicCodec::<T, T>::default().encoder();

@@ -2,9 +2,11 @@
 //!
 //! This file implements `KvService` as a thin adapter over [`Api`]. `routes` assembles the services
 //! of the gRPC port, `session` multiplexes requests over a bidirectional stream, and `health`
-//! implements `grpc.health.v1`. `messages` and `buffers` bound the memory that tonic uses.
+//! implements `grpc.health.v1`. `messages` and `buffers` bound the memory that tonic uses, and
+//! `encoded` sends responses that are already encoded.
 
 pub(super) mod buffers;
+pub(super) mod encoded;
 pub(super) mod health;
 mod messages;
 pub(super) mod routes;
@@ -14,6 +16,7 @@ use futures::TryStreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::buffers::{RequestStream, ResponseStream, streaming};
+use self::encoded::streaming_encoded;
 use self::session::Session;
 use super::call::{self, Call};
 use super::memory::CallMemory;
@@ -27,10 +30,6 @@ use crate::proto::v1::{
     RangeResponse, ScanRequest, ScanResponse, SessionRequest, SessionResponse, StatsRequest,
     StatsResponse, TxnRequest, TxnResponse, WatchRequest, WatchResponse,
 };
-
-/// The largest buffer that a watch keeps between messages. It is small, because there may be very
-/// many idle watches.
-const WATCH_BUFFER_BYTES: usize = 2 << 10;
 
 /// The largest buffer that a scan or a session keeps between messages. It is large enough for a
 /// full frame of small messages.
@@ -132,8 +131,8 @@ impl KvService for Api {
         request: Request<WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let (message, call) = self.call(request)?;
-        let messages = Api::watch(self, message, call).await.map_err(to_status)?;
-        Ok(streaming(self.counted("grpc", messages).map_err(to_status), WATCH_BUFFER_BYTES))
+        let messages = self.watch_as::<bytes::Bytes>(message, call).await.map_err(to_status)?;
+        Ok(streaming_encoded(self.counted("grpc", messages).map_err(to_status)))
     }
 
     async fn poll(&self, request: Request<PollRequest>) -> Result<Response<PollResponse>, Status> {

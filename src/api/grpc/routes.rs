@@ -15,6 +15,7 @@ use tonic::service::Routes;
 use tower::Service;
 
 use super::buffers::{RenewedEncoder, SharedRequests};
+use super::encoded::EncodedResponse;
 use super::messages::RequestMessages;
 use crate::api::grpc::health::HealthService;
 use crate::api::middleware::admission::streams_requests;
@@ -136,6 +137,9 @@ where
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let Ok(mut response) = ready!(Pin::new(&mut self.inner).poll(context));
+        if let Some(encoded) = response.extensions_mut().remove::<EncodedResponse>() {
+            return Poll::Ready(Ok(response.map(|_| encoded.into_body())));
+        }
         let max = self.response_bytes;
         Poll::Ready(Ok(match response.extensions_mut().remove() {
             Some(factory) => {

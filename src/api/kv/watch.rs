@@ -4,17 +4,25 @@
 //! A watch has no deadline unless the client sets one, and ends with a final token when the node
 //! stops. Permissions are rechecked before each message, and periodically while the watch is idle.
 
+mod cache;
+
 use std::collections::VecDeque;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::{Poll, ready};
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::future::{Either, select};
 use futures::{Stream, StreamExt as _, stream};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, Sleep, sleep};
+use tokio_util::sync::WaitForCancellationFutureOwned;
 
+pub(in crate::api) use self::cache::WatchCache;
 use crate::access::{Caller, Grant, Permission, allow};
 use crate::api::Api;
 use crate::api::call::Call;
+use crate::api::grpc::encoded::append_message;
 use crate::api::kv::RunningCall;
 use crate::api::kv::validate;
 use crate::api::memory::{CallMemory, ELEMENT_BYTES};
@@ -24,7 +32,7 @@ use crate::error::{Error, Reason, Result};
 use crate::proto::v1::{
     self, Event, EventKind, PollRequest, PollResponse, WatchRequest, WatchResponse,
 };
-use crate::router::{Filter, Item, Message, Start, Watcher};
+use crate::router::{ChangeBatch, Filter, Item, Message, Start, WatchUpdate, Watcher};
 use crate::state_machine::{Event as Change, EventKind as ChangeKind};
 use crate::telemetry::{Op, OpenResourceGuard, Subject};
 
@@ -55,19 +63,60 @@ struct WatchedKeys {
     end_key: String,
 }
 
-struct State {
-    api: Api,
+/// The form in which a transport takes the responses of a watch.
+pub(in crate::api) trait WatchOutput: Sized + Send + 'static {
+    fn from_response(response: WatchResponse) -> Self;
+
+    /// Returns the response for `batch`, if watchers can share responses in this form.
+    fn shared(_cache: &WatchCache, _batch: &ChangeBatch, _keys_only: bool) -> Option<Self> {
+        None
+    }
+}
+
+impl WatchOutput for WatchResponse {
+    fn from_response(response: WatchResponse) -> Self {
+        response
+    }
+}
+
+/// Encoded gRPC messages.
+impl WatchOutput for Bytes {
+    fn from_response(response: WatchResponse) -> Self {
+        let mut bytes = Vec::new();
+        append_message(&mut bytes, &response);
+        bytes.into()
+    }
+
+    fn shared(cache: &WatchCache, batch: &ChangeBatch, keys_only: bool) -> Option<Self> {
+        // A batch that may need several responses is not shared, so that its memory is released
+        // gradually as the client reads.
+        (batch.events == 1 || batch.bytes <= MESSAGE_BYTES).then(|| cache.encode(batch, keys_only))
+    }
+}
+
+/// The watcher of a Watch or Poll call. The futures that interrupt its waits last for the whole
+/// call, because registering them for each event would cost more than reading the event.
+struct Subscription {
+    watcher: Watcher,
     caller: Caller,
     filter: Arc<Filter>,
+    stopped: Pin<Box<WaitForCancellationFutureOwned>>,
+    /// Fires when the next permission check is due. Without authentication there is no timer,
+    /// because no permission can be revoked.
+    recheck: Option<Pin<Box<Sleep>>>,
+    _permit: WatchPermit,
+}
+
+struct State {
+    api: Api,
+    subscription: Subscription,
     keys_only: bool,
-    watcher: Watcher,
     until: Option<Instant>,
     ready: VecDeque<WatchResponse>,
     /// Counts the responses in `ready` against the client's memory budget.
     queued: Option<Charge>,
     /// True if the stream ends after the responses in `ready`, because the node is stopping.
     is_ending: bool,
-    _place: WatchPermit,
 }
 
 /// Counts one Watch or Poll call against the limit on concurrent watchers, and its key filter
@@ -85,6 +134,15 @@ impl Api {
         request: WatchRequest,
         call: Call,
     ) -> Result<impl Stream<Item = Result<WatchResponse>> + Send + use<>> {
+        self.watch_as::<WatchResponse>(request, call).await
+    }
+
+    /// Like [`Self::watch`], but returns the responses as `T`.
+    pub(in crate::api) async fn watch_as<T: WatchOutput>(
+        &self,
+        request: WatchRequest,
+        call: Call,
+    ) -> Result<impl Stream<Item = Result<T>> + Send + use<T>> {
         let names = request.keys.iter().chain(&request.prefixes).chain([&request.start_key]);
         let first = names.clone().next().map(String::as_str);
         let started = RunningCall::now(Op::Watch, Subject::first_of(first, names.count() - 1));
@@ -93,7 +151,7 @@ impl Api {
         self.record(&started, None, state.as_ref().err());
         let messages = stream::unfold(Some(Box::new(state?)), |state| async {
             let mut state = state?;
-            match state.next().await {
+            match state.next::<T>().await {
                 Ok(message) => Some((Ok(message), Some(state))),
                 Err(error) => Some((Err(error), None)),
             }
@@ -115,19 +173,16 @@ impl Api {
             }
         };
         let filter = self.filter(WatchedKeys { keys, prefixes, start_key, end_key })?;
-        let (place, watcher) =
-            self.watcher(&filter, keys_only, start, &call.caller, &call.memory).await?;
+        let subscription =
+            self.subscribe(filter, keys_only, start, call.caller, &call.memory).await?;
         Ok(State {
             api: self.clone(),
             until: call.has_client_deadline.then_some(call.deadline),
-            caller: call.caller,
-            filter,
+            subscription,
             keys_only,
-            watcher,
             ready: VecDeque::new(),
             queued: call.memory.account().map(|account| account.force(0)),
             is_ending: false,
-            _place: place,
         })
     }
 
@@ -144,10 +199,10 @@ impl Api {
             let until = if call.has_client_deadline { until.min(call.deadline) } else { until };
             let start = if token.is_empty() { Start::Now } else { Start::Token(&token) };
             let filter = self.filter(WatchedKeys { keys, prefixes, start_key, end_key })?;
-            let mut caller = call.caller;
-            let (_place, mut watcher) = self.watcher(&filter, keys_only, start, &caller, &call.memory).await?;
+            let mut subscription =
+                self.subscribe(filter, keys_only, start, call.caller, &call.memory).await?;
             loop {
-                let message = self.next(&mut watcher, Some(until), &mut caller, &filter).await?;
+                let message = subscription.next(self, Some(until)).await?.into_message();
                 if message.reset {
                     let message = "the changes after the token are no longer retained, or the data was restored; get a new token, then read the keys again";
                     return Err(Error::new(Reason::TokenExpired, message));
@@ -177,77 +232,91 @@ impl Api {
             validate::bound(text, name, limits)?;
         }
         let keys = keys.into_iter().map(|key| validate::key(key, limits)).collect::<Result<_>>()?;
-        Ok(Arc::new(Filter::new(keys, &prefixes, &start_key, &end_key)?))
+        Ok(self.0.watch_cache.intern(Filter::new(keys, &prefixes, &start_key, &end_key)?))
     }
 
     /// Acquires a permit and creates a watcher at its start position.
-    async fn watcher(
+    async fn subscribe(
         &self,
-        filter: &Arc<Filter>,
+        filter: Arc<Filter>,
         keys_only: bool,
         start: Start<'_>,
-        caller: &Caller,
+        caller: Caller,
         memory: &CallMemory,
-    ) -> Result<(WatchPermit, Watcher)> {
-        let router = self.router(allowed(caller, filter)?);
+    ) -> Result<Subscription> {
+        let router = self.router(allowed(&caller, &filter)?);
         if self.0.stopping.is_cancelled() {
             return Err(stopping());
         }
         self.0.cluster.check_feature(Feature::Watch)?;
         let client = memory.account().map_or(&ClientId::IN_PROCESS, |account| account.client());
-        let ranges = filter.ranges().map(|range| 3 * range.start.len() + RANGE_BYTES);
+        let bytes = filter.ranges().map(|range| 3 * range.start.len() + RANGE_BYTES).sum();
         // The request has been consumed, so release its memory before accounting for the filter.
         memory.release_request();
-        let place = WatchPermit {
+        let permit = WatchPermit {
             _slot: self.0.watchers.account(client).charge(1, Share::SevenEighths)?,
-            _filter: memory.charge_stream(ranges.sum())?,
+            _filter: memory.charge_stream(bytes)?,
             _counted: self.0.metrics.held.watcher(),
         };
         let (router, deadline) = (router.charging(memory.account()), Instant::now() + BEGIN_WITHIN);
-        Ok((place, router.watch(Arc::clone(filter), keys_only, start, deadline).await?))
+        Ok(Subscription {
+            watcher: router.watch(Arc::clone(&filter), keys_only, start, deadline).await?,
+            stopped: Box::pin(self.0.stopping.clone().cancelled_owned()),
+            recheck: caller.name().map(|_| Box::pin(sleep(PERMISSION_RECHECK_INTERVAL))),
+            caller,
+            filter,
+            _permit: permit,
+        })
     }
+}
 
-    /// Waits for a watcher's next message. Fails if `caller` loses its permission in the meantime.
+impl Subscription {
+    /// Waits for the next update. Fails if the caller loses its permission in the meantime.
     /// If the node is stopping, returns the current token, because the change log may no longer
     /// reach back to the previous token of a quiet watch.
-    async fn next(
-        &self,
-        watcher: &mut Watcher,
-        until: Option<Instant>,
-        caller: &mut Caller,
-        filter: &Filter,
-    ) -> Result<Message> {
-        let router = self.router(allowed(caller, filter)?);
-        let received = {
-            let next = self.0.stopping.run_until_cancelled(watcher.next(router, until));
-            let mut next = pin!(next);
-            loop {
-                if caller.name().is_none() {
-                    // Without authentication no permission can be revoked, so an idle watcher need not
-                    // wake up.
-                    break next.await;
+    async fn next(&mut self, api: &Api, until: Option<Instant>) -> Result<WatchUpdate> {
+        let Self { watcher, caller, filter, stopped, recheck, .. } = self;
+        let router = api.router(allowed(caller, filter)?);
+        let mut reauthorize = || -> Result<()> {
+            api.renew(caller)?;
+            allowed(caller, filter).map(drop)
+        };
+        let received = if api.0.stopping.is_cancelled() {
+            None
+        } else {
+            let update = pin!(watcher.next_update(router, until));
+            let mut next = select(update, stopped.as_mut());
+            let first = loop {
+                let Some(timer) = recheck.as_mut() else { break next.await };
+                if let Either::Left((first, _)) = select(&mut next, timer.as_mut()).await {
+                    break first;
                 }
-                let received = timeout(PERMISSION_RECHECK_INTERVAL, next.as_mut()).await;
-                self.renew(caller)?;
-                allowed(caller, filter).map(drop)?;
-                if let Ok(received) = received {
-                    break received;
-                }
+                reauthorize()?;
+                timer.as_mut().reset(Instant::now() + PERMISSION_RECHECK_INTERVAL);
+            };
+            match first {
+                Either::Left((update, _)) => Some(update),
+                Either::Right(_) => None,
             }
         };
-        let Some(message) = received.transpose()? else {
+        if recheck.is_some() {
+            reauthorize()?;
+        }
+        let Some(update) = received.transpose()? else {
             let token = watcher.current_token(router).ok_or_else(stopping)?;
-            return Ok(Message { token: Some(token), ..Message::default() });
+            return Ok(WatchUpdate::Message(Message { token: Some(token), ..Message::default() }));
         };
-        let held = &self.0.metrics.held;
-        held.watch_events.inc_by(message.events.len() as u64);
-        held.watch_resets.inc_by(message.reset.into());
-        Ok(message)
+        let held = &api.0.metrics.held;
+        match &update {
+            WatchUpdate::Changes(batch) => held.watch_events.inc_by(batch.events as u64),
+            WatchUpdate::Message(message) => held.watch_resets.inc_by(message.reset.into()),
+        }
+        Ok(update)
     }
 }
 
 impl State {
-    async fn next(&mut self) -> Result<WatchResponse> {
+    async fn next<T: WatchOutput>(&mut self) -> Result<T> {
         loop {
             if let Some(response) = self.ready.pop_front() {
                 // Stop counting this response's memory here, because the transport counts it from
@@ -255,7 +324,7 @@ impl State {
                 if let Some(queued) = &mut self.queued {
                     queued.set(self.ready.iter().map(prost::Message::encoded_len).sum());
                 }
-                return Ok(response);
+                return Ok(T::from_response(response));
             }
             if self.is_ending {
                 return Err(stopping());
@@ -264,24 +333,34 @@ impl State {
                 let message = "the deadline of the watch has passed; resume from the last token";
                 return Err(Error::new(Reason::DeadlineExceeded, message));
             }
-            let Self { api, watcher, until, caller, filter, .. } = self;
-            let message = api.next(watcher, *until, caller, filter).await?;
+            let update = self.subscription.next(&self.api, self.until).await?;
             self.is_ending = self.api.0.stopping.is_cancelled();
-            self.ready = responses(message, self.keys_only);
+            if let WatchUpdate::Changes(batch) = &update
+                && let Some(shared) = T::shared(&self.api.0.watch_cache, batch, self.keys_only)
+            {
+                return Ok(shared);
+            }
+            self.ready = responses(update.into_message(), self.keys_only);
         }
     }
 }
 
 /// Inserts an empty response at the start of `messages`, and whenever the stream is idle.
-fn with_heartbeats(
-    messages: impl Stream<Item = Result<WatchResponse>> + Send + 'static,
-) -> impl Stream<Item = Result<WatchResponse>> + Send {
-    let rest = stream::unfold(Box::pin(messages), |mut messages| async move {
-        // A timeout does not cancel the watcher's read, because `messages` owns that future.
-        let next = timeout(HEARTBEAT_INTERVAL, messages.next()).await;
-        Some((next.unwrap_or_else(|_| Some(Ok(WatchResponse::default())))?, messages))
+fn with_heartbeats<T: WatchOutput>(
+    messages: impl Stream<Item = Result<T>> + Send + 'static,
+) -> impl Stream<Item = Result<T>> + Send {
+    let heartbeat = || Ok(T::from_response(WatchResponse::default()));
+    let (mut messages, mut timer) = (Box::pin(messages), Box::pin(sleep(HEARTBEAT_INTERVAL)));
+    let rest = stream::poll_fn(move |context| {
+        let mut next = messages.poll_next_unpin(context);
+        if next.is_pending() {
+            ready!(timer.as_mut().poll(context));
+            next = Poll::Ready(Some(heartbeat()));
+        }
+        timer.as_mut().reset(Instant::now() + HEARTBEAT_INTERVAL);
+        next
     });
-    stream::iter([Ok(WatchResponse::default())]).chain(rest)
+    stream::iter([heartbeat()]).chain(rest)
 }
 
 /// Checks that the caller may read every range in the filter.

@@ -1,5 +1,7 @@
 //! Tests the timing of watches and polls, with a paused clock.
 
+mod encoding;
+
 use tokio::time::{Instant, pause};
 
 use super::*;

@@ -17,6 +17,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use smallvec::SmallVec;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
@@ -86,12 +87,17 @@ struct RecentChanges {
 
 /// One change log record, decoded once for all watchers.
 pub(super) struct Change {
+    /// Unique within this process, unlike the sequence number, which each shard assigns separately.
+    pub(super) id: u64,
     /// The events in order. If there are none, watchers must reset, that is, scan the current state
     /// again.
     pub(super) events: Vec<Event>,
     pub(super) bytes: usize,
     pub(super) checksum: NonZeroU32,
 }
+
+/// A list of changes. A watcher that keeps up usually reads a single change, without allocating.
+pub(super) type ChangeList = SmallVec<[Arc<Change>; 2]>;
 
 impl Default for Hub {
     fn default() -> Self {
@@ -212,7 +218,7 @@ impl Feed {
 
     /// Returns the changes starting at `from`. Returns `None` if that change is older than the
     /// buffer, and an empty list if it has not arrived yet.
-    pub(super) fn read(&self, from: u64, bytes_max: usize) -> Option<Vec<Arc<Change>>> {
+    pub(super) fn read(&self, from: u64, bytes_max: usize) -> Option<ChangeList> {
         let recent = self.recent.read();
         let position = from.checked_sub(recent.first)?;
         let position = usize::try_from(position).unwrap_or(usize::MAX);
@@ -259,12 +265,14 @@ impl RecentChanges {
 
 /// Decodes change log rows. A corrupt row makes watchers reset and rescan the state.
 pub(super) fn decode(changes: &Changes) -> Vec<Change> {
+    static NEXT_ID: AtomicU64 = AtomicU64::new(0);
     let decode = |row: &bytes::Bytes| {
         let events = decode_events(row).unwrap_or_else(|| {
             tracing::error!("corrupt change log record; watchers must read their keys again");
             Vec::new()
         });
-        Change { events, bytes: row.len(), checksum: checksum(row) }
+        let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+        Change { id, events, bytes: row.len(), checksum: checksum(row) }
     };
     changes.rows.iter().map(decode).collect()
 }

@@ -61,7 +61,7 @@ impl Filter {
     }
 
     /// A hash of the set of matching keys.
-    pub(super) fn fingerprint(&self) -> u64 {
+    pub(crate) fn fingerprint(&self) -> u64 {
         let mut hash = Xxh64::new(0);
         for (start, end) in &self.ranges {
             for part in [Some(start), end.as_ref()] {

@@ -13,9 +13,11 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
+use futures::task::AtomicWaker;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use smallvec::SmallVec;
 use xxhash_rust::xxh64::{Xxh64, xxh64};
 
 use super::feed::{Change, Hub};
@@ -43,9 +45,10 @@ pub(super) struct Index {
 /// The shards in which a watcher has something to read.
 #[derive(Default)]
 pub(super) struct PendingShards {
-    /// Per shard, the first sequence number to read. The watcher may skip all earlier changes.
-    pub(super) from: Mutex<BTreeMap<ShardId, u64>>,
-    told: Notify,
+    /// The first sequence number to read in each shard, sorted by shard. The watcher may skip all
+    /// earlier changes.
+    pub(super) from: Mutex<SmallVec<[(ShardId, u64); 1]>>,
+    watcher: AtomicWaker,
 }
 
 /// A watcher's entry in the index. Dropping it removes the entry.
@@ -65,15 +68,23 @@ struct IndexKey {
 
 impl PendingShards {
     fn notify(&self, shard: ShardId, from: u64) {
-        if let Entry::Vacant(entry) = self.from.lock().entry(shard) {
-            entry.insert(from);
-            self.told.notify_one();
+        let mut pending = self.from.lock();
+        if let Err(index) = pending.binary_search_by_key(&shard, |entry| entry.0) {
+            pending.insert(index, (shard, from));
+            drop(pending);
+            self.watcher.wake();
         }
     }
 
-    /// Waits until a notification has arrived since the last call.
-    pub(super) async fn wait(&self) {
-        self.told.notified().await;
+    /// Ready while there are uncollected notifications.
+    pub(super) fn poll(&self, context: &Context<'_>) -> Poll<()> {
+        // Register under the lock, so that no notification arrives between the check and the wait.
+        let pending = self.from.lock();
+        if pending.is_empty() {
+            self.watcher.register(context.waker());
+            return Poll::Pending;
+        }
+        Poll::Ready(())
     }
 }
 
@@ -209,6 +220,7 @@ mod tests {
         let event =
             |text: &&str| Event { key: key(text), version: Version(1), kind: EventKind::Deleted };
         Arc::new(Change {
+            id: 0,
             events: keys.iter().map(event).collect(),
             bytes: 1,
             checksum: std::num::NonZeroU32::MIN,
@@ -219,7 +231,7 @@ mod tests {
     /// which the watcher must read.
     fn told(watchers: &[Registration]) -> Vec<Option<u64>> {
         let look = |watcher: &Registration| std::mem::take(&mut *watcher.news.from.lock());
-        watchers.iter().map(|watcher| look(watcher).remove(&SHARD)).collect()
+        watchers.iter().map(|watcher| look(watcher).pop().map(|(_, from)| from)).collect()
     }
 
     #[test]

@@ -8,6 +8,7 @@
 //! | which watchers a change wakes | `index` |
 //! | positions in a change log, and rollback detection | `position` |
 //! | resume tokens | `token` |
+//! | messages that several watchers can share | `update` |
 //!
 //! # Rules
 //!
@@ -30,21 +31,25 @@ pub(super) mod fuzzing;
 mod index;
 mod position;
 mod token;
+mod update;
 
 use std::collections::{BTreeSet, VecDeque};
-use std::pin::{Pin, pin};
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{select, try_join_all};
+use smallvec::SmallVec;
 use tokio::time::{Instant, Sleep, sleep};
 
 pub(super) use self::feed::Hub;
-use self::feed::{Change, Feed, decode};
+use self::feed::{ChangeList, Feed, decode};
 pub use self::filter::Filter;
 use self::index::Registration;
 pub(super) use self::position::Position;
 use self::token::{Format, Token};
+pub(crate) use self::update::{BatchKey, ChangeBatch, WatchUpdate};
 use super::merge::{Item, Page};
 use super::query::{PageLimits, Query};
 use super::remote::ShardChanges;
@@ -100,9 +105,11 @@ pub struct Message {
 /// A pull-based watch: a key filter, and a change log cursor for each watched shard.
 pub struct Watcher {
     filter: Arc<Filter>,
+    /// The fingerprint of `filter`, which every token contains.
+    fingerprint: u64,
     keys_only: bool,
     slices: ShardMap,
-    cursors: Vec<Cursor>,
+    cursors: SmallVec<[Cursor; 1]>,
     /// The shard to read first. It rotates so that a busy shard cannot starve the others.
     turn: usize,
     /// The key ranges whose current values have yet to be scanned.
@@ -152,16 +159,18 @@ impl Router {
         start: Start<'_>,
         deadline: Instant,
     ) -> Result<Watcher> {
+        let fingerprint = filter.fingerprint();
         let token = match start {
-            Start::Token(text) => Some(Token::decode(text, filter.fingerprint())?),
+            Start::Token(text) => Some(Token::decode(text, fingerprint)?),
             Start::Now | Start::State => None,
         };
         let mut watcher = Watcher {
             listed: Registration::new(&self.hub, &filter),
             filter,
+            fingerprint,
             keys_only,
             slices: self.slices(),
-            cursors: Vec::new(),
+            cursors: SmallVec::new(),
             turn: 0,
             state: VecDeque::new(),
             token_due: Instant::now(),
@@ -187,42 +196,53 @@ impl Watcher {
     ///
     /// Any read error. The watcher remains usable.
     pub async fn next(&mut self, router: &Router, until: Option<Instant>) -> Result<Message> {
+        self.next_update(router, until).await.map(WatchUpdate::into_message)
+    }
+
+    /// Like [`Self::next`], but neither copies the events nor encodes the token.
+    pub(crate) async fn next_update(
+        &mut self,
+        router: &Router,
+        until: Option<Instant>,
+    ) -> Result<WatchUpdate> {
         loop {
             // Collect notifications first, because the index does not wake the watcher again for a
             // shard whose notification is still uncollected.
             self.collect_notifications();
-            // The next two futures are boxed, because they are large and rarely needed. Without
-            // boxing, they would enlarge this function's future, which is created for every event.
+            // Large and rarely needed futures are boxed, because they would otherwise enlarge this
+            // function's future, which is created for every event.
             if self.slices != router.slices() {
-                return Box::pin(self.reset(router)).await;
+                return Box::pin(self.reset(router)).await.map(WatchUpdate::Message);
             }
             if let Some(query) = self.state.front().cloned() {
-                return Box::pin(self.read_state(router, query)).await;
+                return Box::pin(self.read_state(router, query)).await.map(WatchUpdate::Message);
             }
             if let Some(account) = &self.account
                 && self.cursors.iter().any(|cursor| cursor.is_unread)
                 && !account.can_reserve(MESSAGE_BYTES)
             {
                 // Wait until memory is available, because one change can wake thousands of
-                // watchers, each of which copies the change. The reservation is dropped
+                // watchers, each of which may copy the change. The reservation is dropped
                 // immediately, because the transport counts the copy against the memory budget
                 // itself.
                 let deadline = until.unwrap_or_else(|| Instant::now() + READ_WITHIN);
-                drop(account.reserve(MESSAGE_BYTES, deadline).await?);
+                drop(Box::pin(account.reserve(MESSAGE_BYTES, deadline)).await?);
             }
             self.is_reading = true;
-            let Some(events) = self.read_changes(router).await? else {
-                return Box::pin(self.reset(router)).await;
+            let Some(mut batch) = self.read_changes(router).await? else {
+                return Box::pin(self.reset(router)).await.map(WatchUpdate::Message);
             };
             self.is_reading = false;
             let now = Instant::now();
             let is_over = until.is_some_and(|until| now >= until);
             let is_due = is_over || now >= self.token_due;
-            if !events.is_empty()
+            if batch.events > 0
                 || (is_due && self.can_issue_token() && (is_over || self.has_caught_up()))
             {
-                let token = if self.can_issue_token() { Some(self.token(router)?) } else { None };
-                return Ok(Message { events, token, ..Message::default() });
+                if self.can_issue_token() {
+                    batch.token = Some(self.token(router, now)?);
+                }
+                return Ok(WatchUpdate::Changes(batch));
             }
             let due = until.map_or(self.token_due, |until| until.min(self.token_due));
             // If a resume token is due but cannot be issued yet, poll until the changes made before
@@ -230,7 +250,7 @@ impl Watcher {
             let due = if is_due { now + BEGIN_POLL } else { due };
             // Wake up to send a token even if nothing changes.
             self.timer.as_mut().reset(due);
-            select(pin!(self.listed.news.wait()), self.timer.as_mut()).await;
+            select(poll_fn(|context| self.listed.news.poll(context)), self.timer.as_mut()).await;
         }
     }
 
@@ -239,7 +259,7 @@ impl Watcher {
         if self.is_reading || !self.can_issue_token() {
             return None;
         }
-        self.token(router).ok()
+        Some(self.token(router, Instant::now()).ok()?.encode())
     }
 
     /// Moves each cursor to the end of its shard's change log. Waits for shards whose change log
@@ -372,28 +392,30 @@ impl Watcher {
         // notifications, so no matching change can be skipped.
         let news = self.listed.news.from.lock();
         for stand in self.cursors.iter_mut().filter(|stand| !stand.is_unread) {
-            let from =
-                news.get(&stand.shard).copied().unwrap_or_else(|| stand.feed.notified_up_to());
+            let from = match news.binary_search_by_key(&stand.shard, |entry| entry.0) {
+                Ok(index) => news[index].1,
+                Err(_) => stand.feed.notified_up_to(),
+            };
             stand.next = stand.next.max(from);
         }
     }
 
     /// Returns the next events and advances past them, or `None` if some are no longer retained.
-    async fn read_changes(&mut self, router: &Router) -> Result<Option<Vec<Event>>> {
-        let (mut events, mut bytes) = (Vec::new(), 0);
+    async fn read_changes(&mut self, router: &Router) -> Result<Option<ChangeBatch>> {
+        let mut batch = ChangeBatch::new(Arc::clone(&self.filter));
         let count = self.cursors.len();
         self.turn = (self.turn + 1) % count.max(1);
         for position in 0..count {
             let stand = &mut self.cursors[(self.turn + position) % count];
-            while stand.is_unread && bytes < MESSAGE_BYTES {
+            while stand.is_unread && batch.bytes < MESSAGE_BYTES {
                 let read = stand
-                    .read(router, self.account.as_ref(), self.slices, MESSAGE_BYTES - bytes)
+                    .read(router, self.account.as_ref(), self.slices, MESSAGE_BYTES - batch.bytes)
                     .await;
                 let changes = match read {
                     Ok(Some(changes)) => changes,
                     Ok(None) => return Ok(None),
                     // Deliver these events first. The next call will hit the error again.
-                    Err(_) if !events.is_empty() => return Ok(Some(events)),
+                    Err(_) if batch.events > 0 => return Ok(Some(batch)),
                     Err(error) => return Err(error),
                 };
                 stand.is_unread = !changes.is_empty();
@@ -404,17 +426,11 @@ impl Watcher {
                     stand.next += 1;
                     stand.resume_at =
                         Position { next: stand.next, checksum: Some(change.checksum) };
-                    let wanted =
-                        change.events.iter().filter(|event| self.filter.contains(&event.key));
-                    let before = events.len();
-                    events.extend(wanted.cloned());
-                    if events.len() > before {
-                        bytes += change.bytes;
-                    }
+                    batch.push(change);
                 }
             }
         }
-        Ok(Some(events))
+        Ok(Some(batch))
     }
 
     /// True if a resume token is safe: the state scan is done, and every cursor has passed the
@@ -431,10 +447,10 @@ impl Watcher {
         self.cursors.iter().all(|cursor| cursor.next >= cursor.initial_end)
     }
 
-    fn token(&mut self, router: &Router) -> Result<String> {
-        self.token_due = Instant::now() + TOKEN_EVERY;
+    fn token(&mut self, router: &Router, now: Instant) -> Result<Token> {
+        self.token_due = now + TOKEN_EVERY;
         let positions = self.cursors.iter_mut().map(Cursor::resume_position).collect();
-        token_before(router, &self.filter, self.slices, positions)
+        token_at(router, self.fingerprint, self.slices, positions)
     }
 }
 
@@ -445,10 +461,19 @@ pub(super) fn token_before(
     slices: ShardMap,
     positions: Vec<Position>,
 ) -> Result<String> {
+    Ok(token_at(router, filter.fingerprint(), slices, positions.into())?.encode())
+}
+
+/// Builds a token in the newest format that all nodes can read.
+fn token_at(
+    router: &Router,
+    fingerprint: u64,
+    slices: ShardMap,
+    positions: SmallVec<[Position; 1]>,
+) -> Result<Token> {
     let route = router.shards()[0].route();
     let format = if route.allows_token_checksums() { Format::WithChecksums } else { Format::Plain };
-    let (cluster, fingerprint) = (route.cluster()?, filter.fingerprint());
-    Ok(Token { format, cluster, fingerprint, slices, positions }.encode())
+    Ok(Token { format, cluster: route.cluster()?, fingerprint, slices, positions })
 }
 
 impl Cursor {
@@ -469,7 +494,7 @@ impl Cursor {
         account: Option<&Arc<Account>>,
         slices: ShardMap,
         bytes_max: usize,
-    ) -> Result<Option<Vec<Arc<Change>>>> {
+    ) -> Result<Option<ChangeList>> {
         if self.next == 0 {
             return Ok(None);
         }
@@ -480,9 +505,9 @@ impl Cursor {
             return Ok(Some(changes));
         }
         let (shard, next) = (self.shard, self.next);
-        let told = router.with_read_permit(account, move |router| async move {
+        let told = Box::pin(router.with_read_permit(account, move |router| async move {
             router.changes_of(slices, shard, next, READ_WITHIN).await
-        });
+        }));
         let ShardChanges { changes, .. } = told.await?;
         Ok(changes.map(|changes| decode(&changes).into_iter().map(Arc::new).collect()))
     }

@@ -18,6 +18,7 @@ use std::num::NonZeroU32;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use smallvec::SmallVec;
 use uuid::Uuid;
 
 use super::position::Position;
@@ -43,7 +44,7 @@ pub(super) struct Token {
     pub(super) fingerprint: u64,
     pub(super) slices: ShardMap,
     /// The position in each watched shard, in shard order.
-    pub(super) positions: Vec<Position>,
+    pub(super) positions: SmallVec<[Position; 1]>,
 }
 
 impl Token {
@@ -105,7 +106,7 @@ impl Token {
         let fingerprint = cursor.u64()?;
         let mut number = || u32::try_from(cursor.varint()?).ok();
         let slices = ShardMap { first: number()?, count: number()? };
-        let mut positions = Vec::new();
+        let mut positions = SmallVec::<[Position; 1]>::new();
         for _ in 0..cursor.varint()? {
             positions.push(Position { next: cursor.varint()?, checksum: None });
         }
