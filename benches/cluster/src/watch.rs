@@ -1,5 +1,8 @@
-//! Benchmarks watches: the delay from a write's response until watchers receive its event, and the
-//! server CPU time per event.
+//! Benchmarks watches: the delay until watchers receive a write's event, and the server CPU time
+//! per event.
+//!
+//! The delay is measured both from sending the write and from its response, because the second
+//! measure alone favors a server that responds late.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -48,6 +51,7 @@ const LOADS: [Load; 3] = [
 /// Per-put timestamps, in microseconds since `start`.
 struct Times {
     start: Instant,
+    sent: Vec<AtomicU64>,
     answered: Vec<AtomicU64>,
     /// When the last watcher received each put's event.
     received: Vec<AtomicU64>,
@@ -57,8 +61,8 @@ struct Times {
 impl Times {
     fn new(puts: usize) -> Self {
         let zeros = || (0..puts).map(|_| AtomicU64::new(0)).collect();
-        let (answered, received) = (zeros(), zeros());
-        Self { start: Instant::now(), answered, received, events: AtomicU64::new(0) }
+        let (sent, answered, received) = (zeros(), zeros(), zeros());
+        Self { start: Instant::now(), sent, answered, received, events: AtomicU64::new(0) }
     }
 
     fn now(&self) -> u64 {
@@ -229,6 +233,7 @@ async fn put_all(
         let value = format!("\"{number:<99}\"");
         let (mut client, times) = (choice.next(&key), Arc::clone(times));
         putting.spawn(async move {
+            times.sent[number].store(times.now(), Ordering::Relaxed);
             client.put(key, value.into()).await?;
             times.answered[number].store(times.now(), Ordering::Relaxed);
             Ok::<_, Status>(())
@@ -248,30 +253,35 @@ fn key(load: &Load, number: usize) -> String {
 /// Prints the table's caption and header.
 pub fn print_head(watchers: usize) {
     println!(
-        "\n{watchers} watchers; each delay is the time from a write's response until the last watcher receives its event\n"
+        "\n{watchers} watchers; each delay ends when the last watcher receives the put's event\n"
     );
-    println!("| system | load | puts/s | events/s | p50 ms | p99 ms | server CPU us/event |");
+    println!(
+        "| system | load | puts/s | events/s | from sending: p50, p99 ms | from the response: p50, p99 ms | server CPU us/event |"
+    );
     println!("|{}", "---|".repeat(7));
 }
 
-fn print(system: System, load: &Load, times: &Times, took: Duration, cpu: Duration) {
-    let pairs = times.answered.iter().zip(&times.received);
-    let mut delays: Vec<u64> = pairs
-        .map(|(answered, received)| {
-            received.load(Ordering::Relaxed).saturating_sub(answered.load(Ordering::Relaxed))
-        })
-        .collect();
+/// Formats the median and 99th percentile of the delays from `starts` to `ends`, in milliseconds.
+fn percentiles(starts: &[AtomicU64], ends: &[AtomicU64]) -> String {
+    let delay = |(start, end): (&AtomicU64, &AtomicU64)| {
+        end.load(Ordering::Relaxed).saturating_sub(start.load(Ordering::Relaxed))
+    };
+    let mut delays: Vec<u64> = starts.iter().zip(ends).map(delay).collect();
     delays.sort_unstable();
     let at = |percent: usize| delays[delays.len() * percent / 100] as f64 / 1e3;
+    format!("{:.2}, {:.2}", at(50), at(99))
+}
+
+fn print(system: System, load: &Load, times: &Times, took: Duration, cpu: Duration) {
     let (seconds, events) = (took.as_secs_f64(), times.events.load(Ordering::Relaxed) as f64);
     println!(
-        "| {} | {} | {:.0} | {:.0} | {:.2} | {:.2} | {:.1} |",
+        "| {} | {} | {:.0} | {:.0} | {} | {} | {:.1} |",
         system.name(),
         load.name,
-        delays.len() as f64 / seconds,
+        times.sent.len() as f64 / seconds,
         events / seconds,
-        at(50),
-        at(99),
+        percentiles(&times.sent, &times.received),
+        percentiles(&times.answered, &times.received),
         cpu.as_secs_f64() * 1e6 / events,
     );
 }
