@@ -29,6 +29,7 @@ mod features;
 mod layout;
 mod members;
 mod placement;
+mod provisional;
 mod ring;
 mod state;
 
@@ -44,6 +45,7 @@ pub use self::features::{Feature, Release};
 pub use self::layout::{ShardLayout, describe_key_groups};
 pub use self::members::{Member, Members, Weight, Zone};
 pub use self::placement::{Epoch, Placement, Topology};
+pub use self::provisional::*;
 pub use self::ring::{key_hash, slice_of};
 pub use self::state::{
     BackupPlan, ClusterState, CompletedBackup, JoiningNode, NODES_MAX, NodeLifecycle, NodeRecord,
