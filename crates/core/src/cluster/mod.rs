@@ -26,6 +26,7 @@
 //! identity of a data directory).
 
 mod features;
+mod key_groups;
 mod layout;
 mod members;
 mod placement;
@@ -41,6 +42,7 @@ use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
 pub use self::features::{Feature, Release};
+pub use self::key_groups::{KeyGroups, placement_hash};
 #[doc(hidden)]
 pub use self::layout::{ShardLayout, describe_key_groups};
 pub use self::members::{Member, Members, Weight, Zone};
