@@ -30,7 +30,6 @@ mod key_groups;
 mod layout;
 mod members;
 mod placement;
-mod provisional;
 mod ring;
 mod state;
 
@@ -47,7 +46,6 @@ pub use self::key_groups::{KeyGroups, placement_hash};
 pub use self::layout::{ShardLayout, describe_key_groups};
 pub use self::members::{Member, Members, Weight, Zone};
 pub use self::placement::{Epoch, Placement, Topology};
-pub use self::provisional::*;
 pub use self::ring::{key_hash, slice_of};
 pub use self::state::{
     BackupPlan, ClusterState, CompletedBackup, JoiningNode, NODES_MAX, NodeLifecycle, NodeRecord,
