@@ -16,7 +16,7 @@ const OPEN: &str = "ncPROWA";
 const KNOWN: &str = "PROWA";
 
 /// The callers allowed to use each gRPC method. Key operations use a key in the prefix.
-pub(super) const METHODS: [(&str, &str); 61] = [
+pub(super) const METHODS: [(&str, &str); 62] = [
     ("/kvstore.v1.KvService/Get", "RA"),
     ("/kvstore.v1.KvService/BatchGet", "RA"),
     ("/kvstore.v1.KvService/Range", "RA"),
