@@ -60,8 +60,8 @@ type Config struct {
 	// DialOptions are applied to every connection after the client's own options, for example to add credentials
 	// or interceptors. Interceptors see every attempt of a call.
 	DialOptions []grpc.DialOption
-	// WithoutRouting sends every call to an endpoint. By default, single-key operations go directly to the
-	// shard's leader if its advertised address is reachable, with the same TLS settings as the endpoints.
+	// WithoutRouting sends every call to an endpoint. By default, calls go directly to the replicas of their
+	// shard if the advertised addresses are reachable, with the same TLS settings as the endpoints.
 	WithoutRouting bool
 }
 

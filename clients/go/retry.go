@@ -37,7 +37,13 @@ func invoke[Q, A any](
 	defer cancel()
 	until, _ := ctx.Deadline()
 	var answer A
-	err := c.retry(ctx, until, kind, c.router.route(request), func(service pb.KvServiceClient, sent *sent) (err error) {
+	policy := policyOf(request)
+	if c.router != nil && policy == toLeaderUnlessBusy {
+		c.router.writes.Add(1)
+		defer c.router.writes.Add(-1)
+	}
+	route := c.router.route(request, policy)
+	err := c.retry(ctx, until, kind, route, func(ctx context.Context, service pb.KvServiceClient, sent *sent) (err error) {
 		var head, trailer metadata.MD
 		answer, err = method(service, sent.note(c.router.outgoing(ctx)), request, grpc.Header(&head), grpc.Trailer(&trailer))
 		c.router.heard(head, trailer)
@@ -58,9 +64,9 @@ func deadline(ctx context.Context, timeout time.Duration) (context.Context, cont
 	return context.WithTimeout(ctx, timeout)
 }
 
-// place is the target of an attempt: a shard's leader, or else an endpoint identified by its index.
+// place is the target of an attempt: a shard's replica, or else an endpoint identified by its index.
 type place struct {
-	leader   *leader
+	member   *member
 	endpoint uint32
 	service  pb.KvServiceClient
 }
@@ -71,25 +77,34 @@ func (c *Client) endpoint() place {
 	return place{endpoint: index, service: c.endpoints[index].service}
 }
 
-// retry makes attempts until one succeeds, the error is not retryable, or time runs out. The first attempt
-// goes to the leader, if there is one, and later attempts go to the endpoints. The error is an *Error.
+// retry makes attempts until one succeeds, the error is not retryable, or time runs out. The first attempts
+// follow the route, and later attempts go to the endpoints. The error is an *Error.
 func (c *Client) retry(
-	ctx context.Context, until time.Time, kind kind, leader *leader, attempt func(pb.KvServiceClient, *sent) error,
+	ctx context.Context, until time.Time, kind kind, route route, attempt func(context.Context, pb.KvServiceClient, *sent) error,
 ) error {
 	if err := c.mayBegin(ctx); err != nil {
 		return err
 	}
 	for attempts := c.attempts(until); ; {
-		at := c.endpoint()
-		if leader != nil {
-			at, leader = place{leader: leader, service: leader.service}, nil
+		at, limited, cancel := c.endpoint(), ctx, func() {}
+		follower := route.follower
+		if follower != nil {
+			at, route.follower = place{member: follower, service: follower.service}, nil
+			// Keep half of the time for the leader, so that a frozen or lagging follower fails no call.
+			limited, cancel = context.WithTimeout(ctx, time.Until(until)/2)
+		} else if leader := route.leader; leader != nil {
+			at, route.leader = place{member: leader, service: leader.service}, nil
 		}
 		var sent sent
-		err := attempt(at.service, &sent)
+		err := attempt(limited, at.service, &sent)
+		cancel()
 		if err == nil {
 			return nil
 		}
-		if err := attempts.failed(ctx, at, c.failureAt(ctx, err, kind, &sent)); err != nil {
+		failure := c.failureAt(ctx, err, kind, &sent)
+		if follower != nil && failure.Code == codes.DeadlineExceeded && !failure.unknown && failure.cause == nil {
+			c.failedAt(at, failure)
+		} else if err := attempts.failed(ctx, at, failure); err != nil {
 			return err
 		}
 	}
@@ -128,10 +143,10 @@ func (c *Client) failedAt(at place, failure *Error) {
 	if !failure.retryable() && failure.Code != codes.DeadlineExceeded {
 		return
 	}
-	if at.leader == nil {
+	if at.member == nil {
 		c.preferred.CompareAndSwap(at.endpoint, (at.endpoint+1)%uint32(len(c.endpoints)))
 	}
-	c.router.failed(at.leader, failure)
+	c.router.failed(at.member, failure)
 }
 
 // failed records a failed attempt and waits until the next one is due. If there will be no further attempt,
@@ -145,7 +160,7 @@ func (a *attempts) failed(ctx context.Context, at place, failure *Error) error {
 		a.unknown = failure
 	}
 	a.sent = a.sent || !failure.unsent
-	if failure.unsent && at.leader == nil {
+	if failure.unsent && at.member == nil {
 		if a.unreachable == nil {
 			a.unreachable = make(map[uint32]bool)
 		}

@@ -2,15 +2,14 @@ package kvstore
 
 import (
 	"context"
-	"math/bits"
+	"math/rand/v2"
+	"reflect"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/cespare/xxhash/v2"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
@@ -23,41 +22,42 @@ const (
 	// The header that carries the client's ring epoch in requests, and the server's epoch in responses if it
 	// differs.
 	epochKey = "kvstore-epoch"
-	// The maximum number of leader connections besides the endpoints. Further leaders are reached through
+	// The maximum number of node connections besides the endpoints. Further nodes are reached through
 	// forwarding.
-	leadersMax = 64
+	membersMax = 64
 	// The minimum interval between ring refreshes. It doubles, up to the maximum, while the ring is unchanged.
 	ringPauseFirst = time.Second
 	ringPauseMax   = 15 * time.Second
 	ringTimeout    = 5 * time.Second
 	// The age at which the ring is refreshed.
 	ringKept = 15 * time.Second
-	// How long to keep a connection to a node that no longer leads a shard, because calls may be in flight.
-	leaderKept = time.Minute
+	// How long to keep a connection to a node that no longer has a replica, because calls may be in flight.
+	memberKept = time.Minute
 )
 
-// router sends single-key operations directly to the shard's leader, which saves a forwarding hop.
+// router sends calls directly to the replicas of their shard, as their routePolicy specifies.
 //
-// It fetches the ring (the leader of each shard) in the background: on first use, when a response carries a
+// It fetches the ring (the replicas of each shard) in the background: on first use, when a response carries a
 // different epoch, when a node fails to serve a call, and periodically, because leaders can change without a
-// new epoch. It refreshes at most once a second, and less often while the ring is unchanged. A leader is used
+// new epoch. It refreshes at most once a second, and less often while the ring is unchanged. A node is used
 // only after a background health check has succeeded. Calls never wait for any of this: without a usable
-// leader, they go to the endpoints. A leader that fails a call is not used again until the ring has been
-// refreshed, and the call's retries go to the endpoints.
+// node, they go to the endpoints. A node that fails a call is not used again until the ring has been
+// refreshed.
 //
 // A nil router disables routing.
 type router struct {
 	client  *Client
-	scheme  string // of all endpoints, and so of the leaders
+	scheme  string // of all endpoints, and so of the nodes
 	options []grpc.DialOption
 	ctx     context.Context // ends with the client
 	stop    context.CancelFunc
 
 	ring   atomic.Pointer[ring]
-	wanted atomic.Bool // refresh the ring as soon as allowed
+	wanted atomic.Bool  // refresh the ring as soon as allowed
+	writes atomic.Int32 // calls in flight with the policy toLeaderUnlessBusy
 
 	mutex     sync.Mutex // guards what follows
-	leaders   map[string]*leader
+	members   map[string]*member
 	learning  bool
 	pause     time.Duration
 	notBefore time.Time
@@ -68,25 +68,17 @@ type router struct {
 	pauseFirst time.Duration
 }
 
-// ring maps each shard to its leader.
-type ring struct {
-	epoch   string
-	leaders []*leader // by shard; nil if the leader is unknown or not connected
-	names   []string  // their addresses
-	learned time.Time
-}
-
-// leader is a node that leads, or led, a shard.
-type leader struct {
+// member is a connected node that has, or had, a replica.
+type member struct {
 	connection *grpc.ClientConn
 	service    pb.KvServiceClient
 	shared     bool        // the connection is shared with an endpoint
 	ready      atomic.Bool // connected, and the last health check passed
-	unused     time.Time   // when it stopped leading; zero while it leads a shard
+	unused     time.Time   // when it was last in use; zero while the ring lists it as a replica
 }
 
 // newRouter creates the router for a client whose endpoints are set up. The ring's addresses have no scheme,
-// so leaders use TLS if all endpoints do. It returns nil if only some endpoints use TLS.
+// so nodes use TLS if all endpoints do. It returns nil if only some endpoints use TLS.
 func newRouter(c *Client, config Config, endpoints []string) *router {
 	wantsTLS := func(address string) bool { return strings.HasPrefix(address, secureScheme) }
 	scheme := plainScheme
@@ -98,7 +90,7 @@ func newRouter(c *Client, config Config, endpoints []string) *router {
 		return nil
 	}
 	r := &router{
-		client: c, scheme: scheme, options: config.DialOptions, leaders: make(map[string]*leader),
+		client: c, scheme: scheme, options: config.DialOptions, members: make(map[string]*member),
 		pause: ringPauseFirst, pauseFirst: ringPauseFirst, now: time.Now,
 	}
 	r.ctx, r.stop = context.WithCancel(context.Background())
@@ -106,32 +98,42 @@ func newRouter(c *Client, config Config, endpoints []string) *router {
 	return r
 }
 
-// shardOf returns the key's shard. Shards are equal slices of the hash space.
-func shardOf(key string, shards int) int {
-	shard, _ := bits.Mul64(xxhash.Sum64String(key), uint64(shards))
-	return int(shard)
+// route lists the nodes that a call tries, in this order, before the endpoints. Either may be nil.
+type route struct {
+	follower, leader *member
 }
 
-// route returns the leader for a request, or nil if any node will do, as for a stale read.
-func (r *router) route(request any) *leader {
+// route chooses the nodes for a request.
+func (r *router) route(request any, policy routePolicy) route {
 	if r == nil {
-		return nil
+		return route{}
 	}
 	ring := r.ring.Load()
 	if (r.wanted.Load() || ring != nil && r.now().Sub(ring.learned) >= ringKept) && r.mayLearn() {
 		go r.learn()
 	}
 	key, ok := routingKey(request)
-	if !ok || ring == nil {
-		return nil
+	if !ok || ring == nil || policy == toEndpoint {
+		return route{}
 	}
-	if get, ok := request.(*pb.GetRequest); ok && get.GetConsistency() == Stale {
-		return nil
+	shard := ring.shards[shardOf(keyGroup(key, ring.groups), len(ring.shards))]
+	chosen := route{leader: ring.healthy(shard.leader)}
+	busy := policy == toLeaderUnlessBusy && len(ring.shards) == 1 && r.writes.Load() > leaderWritesMax
+	if policy != toAnyReplica && !busy {
+		return chosen
 	}
-	if leader := ring.leaders[shardOf(key, len(ring.leaders))]; leader != nil && leader.ready.Load() {
-		return leader
+	healthy := make([]*member, 0, 8)
+	for _, address := range shard.replicas {
+		if replica := ring.healthy(address); replica != nil {
+			healthy = append(healthy, replica)
+		}
 	}
-	return nil
+	if len(healthy) > 0 {
+		if replica := healthy[rand.N(len(healthy))]; replica != chosen.leader {
+			chosen.follower = replica
+		}
+	}
+	return chosen
 }
 
 // outgoing adds the known ring epoch to the call's metadata.
@@ -159,13 +161,13 @@ func (r *router) heard(parts ...metadata.MD) {
 	}
 }
 
-// failed records an error that another node might not return. leader is nil for an endpoint.
-func (r *router) failed(leader *leader, failure *Error) {
+// failed records an error that another node might not return. member is nil for an endpoint.
+func (r *router) failed(member *member, failure *Error) {
 	if r == nil || r.ring.Load() == nil || failure.Code == codes.ResourceExhausted {
 		return
 	}
-	if leader != nil {
-		leader.ready.Store(false)
+	if member != nil {
+		member.ready.Store(false)
 	}
 	r.wanted.Store(true)
 }
@@ -184,11 +186,11 @@ func (r *router) mayLearn() bool {
 
 func (r *router) learn() {
 	var checks sync.WaitGroup
-	for _, leader := range r.learned(r.ask()) {
+	for _, member := range r.learned(r.ask()) {
 		checks.Add(1)
 		go func() {
 			defer checks.Done()
-			r.check(leader)
+			r.check(member)
 		}()
 	}
 	checks.Wait()
@@ -210,49 +212,47 @@ func (r *router) ask() *pb.GetRingResponse {
 	return answer
 }
 
-// check runs a health check against a leader.
-func (r *router) check(leader *leader) {
+// check runs a health check against a node.
+func (r *router) check(member *member) {
 	ctx, cancel := context.WithTimeout(r.ctx, connectTimeout)
 	defer cancel()
-	health, err := healthpb.NewHealthClient(leader.connection).Check(ctx, &healthpb.HealthCheckRequest{})
+	health, err := healthpb.NewHealthClient(member.connection).Check(ctx, &healthpb.HealthCheckRequest{})
 	serves := err == nil && health.GetStatus() == healthpb.HealthCheckResponse_SERVING
-	leader.ready.Store(serves)
+	member.ready.Store(serves)
 	if !serves {
 		r.wanted.Store(true)
 	}
 }
 
-// learned installs a ring and returns the leaders that need a health check before use.
-func (r *router) learned(answer *pb.GetRingResponse) []*leader {
-	names := addressesOf(answer)
+// learned installs a ring and returns the nodes that need a health check before use.
+func (r *router) learned(answer *pb.GetRingResponse) []*member {
+	next := parseRing(answer)
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
 	last := r.ring.Load()
-	if names == nil || last != nil && slices.Equal(names, last.names) {
+	if next == nil || last != nil && reflect.DeepEqual(next.shards, last.shards) {
 		r.pause = min(2*r.pause, ringPauseMax)
 	} else {
 		r.pause = r.pauseFirst
 	}
 	now := r.now()
 	r.notBefore = now.Add(r.pause)
-	if names == nil || r.closed {
+	if next == nil || r.closed {
 		return nil
 	}
-	next := &ring{epoch: strconv.FormatUint(answer.GetEpoch(), 10), leaders: make([]*leader, len(names)), names: names, learned: now}
-	leading := make(map[string]*leader)
-	for shard, name := range names {
-		if _, known := leading[name]; !known && name != "" && len(leading) < leadersMax {
-			leading[name] = r.open(name)
+	next.learned, next.members = now, make(map[string]*member)
+	for _, address := range next.addresses() {
+		if _, known := next.members[address]; !known && address != "" && len(next.members) < membersMax {
+			next.members[address] = r.open(address)
 		}
-		next.leaders[shard] = leading[name]
 	}
 	r.wanted.Store(false)
 	r.ring.Store(next)
-	r.closeUnused(leading)
-	var unready []*leader
-	for _, leader := range leading {
-		if leader != nil && !leader.ready.Load() {
-			unready = append(unready, leader)
+	r.closeUnused(next.members)
+	var unready []*member
+	for _, member := range next.members {
+		if member != nil && !member.ready.Load() {
+			unready = append(unready, member)
 		}
 	}
 	return unready
@@ -260,15 +260,15 @@ func (r *router) learned(answer *pb.GetRingResponse) []*leader {
 
 // open returns the node at an address, sharing an endpoint's connection if possible. It returns nil if the
 // address is invalid or the token would be sent unencrypted.
-func (r *router) open(address string) *leader {
-	if known := r.leaders[address]; known != nil {
+func (r *router) open(address string) *member {
+	if known := r.members[address]; known != nil {
 		known.unused = time.Time{}
 		return known
 	}
 	if r.client.security.currentToken() != "" && !isPrivate(r.scheme+address) {
 		return nil
 	}
-	opened := &leader{}
+	opened := &member{}
 	for _, endpoint := range r.client.endpoints {
 		if endpoint.connections.unary.Target() == targetOf(address) {
 			opened.connection, opened.shared = endpoint.connections.unary, true
@@ -282,20 +282,20 @@ func (r *router) open(address string) *leader {
 		opened.connection = connection
 	}
 	opened.service = pb.NewKvServiceClient(opened.connection)
-	r.leaders[address] = opened
+	r.members[address] = opened
 	return opened
 }
 
-// closeUnused closes the connections to nodes that have not led a shard for a while.
-func (r *router) closeUnused(leading map[string]*leader) {
-	for address, leader := range r.leaders {
+// closeUnused closes the connections to nodes that have had no replica for a while.
+func (r *router) closeUnused(used map[string]*member) {
+	for address, member := range r.members {
 		switch {
-		case leading[address] != nil:
-		case leader.unused.IsZero():
-			leader.unused = r.now()
-		case r.now().Sub(leader.unused) > leaderKept:
-			delete(r.leaders, address)
-			leader.close()
+		case used[address] != nil:
+		case member.unused.IsZero():
+			member.unused = r.now()
+		case r.now().Sub(member.unused) > memberKept:
+			delete(r.members, address)
+			member.close()
 		}
 	}
 }
@@ -309,34 +309,13 @@ func (r *router) close() {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
 	r.closed = true
-	for _, leader := range r.leaders {
-		leader.close()
+	for _, member := range r.members {
+		member.close()
 	}
 }
 
-func (l *leader) close() {
-	if !l.shared {
-		_ = l.connection.Close()
+func (m *member) close() {
+	if !m.shared {
+		_ = m.connection.Close()
 	}
-}
-
-// addressesOf returns each shard's leader address, which is empty if unknown. It returns nil if the response
-// is not a valid ring.
-func addressesOf(answer *pb.GetRingResponse) []string {
-	nodes, placements := answer.GetNodes(), answer.GetPlacements()
-	if len(placements) == 0 || uint64(len(placements)) != uint64(answer.GetShards()) {
-		return nil
-	}
-	addresses := make([]string, len(placements))
-	for _, placement := range placements {
-		shard, leader := placement.GetShard(), placement.GetLeader()
-		if placement.Leader == nil {
-			continue
-		}
-		if uint64(shard) >= uint64(len(addresses)) || uint64(leader) >= uint64(len(nodes)) {
-			return nil
-		}
-		addresses[shard] = nodes[leader].GetAddress()
-	}
-	return addresses
 }

@@ -317,11 +317,13 @@ func TestWithoutARingEverythingIsAsItWas(t *testing.T) {
 	}
 	far := uint32(1 << 31)
 	for name, broken := range map[string]func(context.Context) (*pb.GetRingResponse, error){
-		"an older server":  nil,
-		"a refusal":        none(nil, refusal(codes.Unavailable, "NOT_SERVING")),
-		"no placements":    none(&pb.GetRingResponse{Epoch: 1, Shards: 9}, nil),
-		"no shards":        none(&pb.GetRingResponse{Epoch: 1}, nil),
-		"a foreign leader": none(&pb.GetRingResponse{Shards: 1, Placements: []*pb.RingShard{{Leader: &far}}}, nil),
+		"an older server":   nil,
+		"a refusal":         none(nil, refusal(codes.Unavailable, "NOT_SERVING")),
+		"no placements":     none(&pb.GetRingResponse{Epoch: 1, Shards: 9}, nil),
+		"no shards":         none(&pb.GetRingResponse{Epoch: 1}, nil),
+		"a foreign leader":  none(&pb.GetRingResponse{Shards: 1, Placements: []*pb.RingShard{{Leader: &far}}}, nil),
+		"a foreign replica": none(&pb.GetRingResponse{Shards: 1, Placements: []*pb.RingShard{{Replicas: []uint32{far}}}}, nil),
+		"no delimiter":      none(&pb.GetRingResponse{Shards: 1, Placements: []*pb.RingShard{{}}, KeyGroups: &pb.KeyGroups{Segments: 1}}, nil),
 		"a foreign shard": none(&pb.GetRingResponse{
 			Shards: 1, Nodes: []*pb.RingNode{{}}, Placements: []*pb.RingShard{{Shard: far, Leader: new(uint32)}},
 		}, nil),
@@ -444,21 +446,21 @@ func TestNoMoreLeadersAreConnectedThanAllowedAndOldOnesAreClosed(t *testing.T) {
 		many.Nodes = append(many.Nodes, &pb.RingNode{Address: fmt.Sprintf("n%d:1", n)})
 		many.Placements = append(many.Placements, &pb.RingShard{Shard: n, Leader: &n})
 	}
-	if checked := r.learned(many); len(checked) != leadersMax {
-		t.Fatalf("%d leaders, want %d", len(checked), leadersMax)
+	if checked := r.learned(many); len(checked) != membersMax {
+		t.Fatalf("%d leaders, want %d", len(checked), membersMax)
 	}
 	for _, placement := range many.Placements[:10] {
 		placement.Leader = nil
 	}
 	r.learned(many)
-	if len(r.leaders) != leadersMax+10 {
-		t.Fatalf("%d leaders; those that lead nothing any more are kept while calls may be under way", len(r.leaders))
+	if len(r.members) != membersMax+10 {
+		t.Fatalf("%d leaders; those that lead nothing any more are kept while calls may be under way", len(r.members))
 	}
-	old := r.leaders["n0:1"].connection
-	now = now.Add(leaderKept + time.Second)
+	old := r.members["n0:1"].connection
+	now = now.Add(memberKept + time.Second)
 	r.learned(many)
-	if len(r.leaders) != leadersMax || r.leaders["n0:1"] != nil {
-		t.Fatalf("%d leaders, want %d", len(r.leaders), leadersMax)
+	if len(r.members) != membersMax || r.members["n0:1"] != nil {
+		t.Fatalf("%d leaders, want %d", len(r.members), membersMax)
 	}
 	if state := old.GetState(); state != connectivity.Shutdown {
 		t.Fatalf("an old connection is %v", state)

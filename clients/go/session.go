@@ -65,7 +65,7 @@ func (c *Client) Session(ctx context.Context, given ...Option) (*Session, error)
 	until := watchdog.start()
 	defer watchdog.stop()
 	var stream sessionStream
-	err = c.retry(ctx, until, read, nil, func(service pb.KvServiceClient, sent *sent) (err error) {
+	err = c.retry(ctx, until, read, route{}, func(ctx context.Context, service pb.KvServiceClient, sent *sent) (err error) {
 		if stream, err = service.Session(ctx, sent.option()); err != nil {
 			return err
 		}

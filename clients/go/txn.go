@@ -202,40 +202,6 @@ func operationResultOf(message *pb.OperationResult) OperationResult {
 	return OperationResult{}
 }
 
-// routingKey returns the key by which a request is routed, or false if any node will do. A transaction is
-// routed by one of its keys.
-func routingKey(request any) (string, bool) {
-	switch request := request.(type) {
-	case *pb.TxnRequest:
-		if conditions := request.GetConditions(); len(conditions) > 0 {
-			return conditions[0].GetKey(), true
-		}
-		operations := request.GetOperations()
-		if len(operations) == 0 {
-			operations = request.GetOtherwise()
-		}
-		if len(operations) == 0 {
-			return "", false
-		}
-		return keyOfOperation(operations[0]), true
-	case interface{ GetKey() string }:
-		return request.GetKey(), true
-	}
-	return "", false
-}
-
-func keyOfOperation(operation *pb.Operation) string {
-	switch kind := operation.GetKind().(type) {
-	case *pb.Operation_Put:
-		return kind.Put.GetKey()
-	case *pb.Operation_Delete:
-		return kind.Delete.GetKey()
-	case *pb.Operation_Add:
-		return kind.Add.GetKey()
-	}
-	return operation.GetGet().GetKey()
-}
-
 // copied returns a non-nil copy of raw.
 func copied(raw []byte) []byte {
 	return append([]byte{}, raw...)

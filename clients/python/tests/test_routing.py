@@ -1,4 +1,4 @@
-"""Single-key operations are routed to the shard leader. Calls never wait for routing or depend on it."""
+"""Writes are routed to the shard leader. Calls never wait for routing or depend on it."""
 
 import json
 import socket
@@ -14,7 +14,7 @@ from fake import Fake, answer, refuse
 
 import kvstore
 from kvstore._routing import (
-    LEADERS_MAX,
+    NODES_MAX,
     PAUSE_MAX_SECONDS,
     RING_KEPT_SECONDS,
     SERVING,
@@ -66,9 +66,7 @@ def ring(epoch: int, addresses: list[str]) -> kv_pb2.GetRingResponse:
         epoch=epoch,
         shards=SHARDS,
         nodes=[kv_pb2.RingNode(id=f"n{n}", address=address, up=True) for n, address in enumerate(addresses)],
-        placements=[
-            kv_pb2.RingShard(shard=shard, leader=shard % len(addresses), replicas=[0, 1]) for shard in range(SHARDS)
-        ],
+        placements=[kv_pb2.RingShard(shard=shard, leader=shard % len(addresses)) for shard in range(SHARDS)],
     )
 
 
@@ -100,7 +98,7 @@ def test_vectors() -> None:
             assert shard_of(vector["key"], int(shards)) == shard, vector["key"]
 
 
-def test_a_key_goes_to_its_leader_and_the_rest_to_the_endpoint(open_client: Open, serve: Serve) -> None:
+def test_a_write_goes_to_its_leader(open_client: Open, serve: Serve) -> None:
     first, second = serve(STORED), serve(STORED)
     Cluster(first, second)
     client = open_client(first)
@@ -110,7 +108,7 @@ def test_a_key_goes_to_its_leader_and_the_rest_to_the_endpoint(open_client: Open
         client.put(key_of(0), 1)
         client.put(key_of(1), 1)
         client.batch_put({key_of(1): 1})
-    assert (len(first.requests), len(second.requests)) == (counts[0] + 10, counts[1] + 5)
+    assert (len(first.requests), len(second.requests)) == (counts[0] + 5, counts[1] + 10)
     assert second.epochs[-1] == "1"
 
 
@@ -243,6 +241,11 @@ def test_a_leader_that_cannot_be_reached_costs_no_call_anything(open_client: Ope
         refuse("UNAVAILABLE", "NOT_SERVING"),
         answer(kv_pb2.GetRingResponse(epoch=1, shards=9)),
         answer(kv_pb2.GetRingResponse(epoch=1, shards=1, placements=[kv_pb2.RingShard(shard=0, leader=4)])),
+        answer(kv_pb2.GetRingResponse(epoch=1)),
+        answer(kv_pb2.GetRingResponse(shards=1, placements=[kv_pb2.RingShard(replicas=[4])])),
+        answer(
+            kv_pb2.GetRingResponse(shards=1, placements=[kv_pb2.RingShard()], key_groups=kv_pb2.KeyGroups(segments=1))
+        ),
     ],
 )
 def test_without_a_ring_everything_is_as_it_was(open_client: Open, serve: Serve, broken: Any) -> None:
@@ -313,7 +316,7 @@ def test_no_more_leaders_are_connected_than_allowed() -> None:
     nodes = [kv_pb2.RingNode(address=f"n{n}:1") for n in range(200)]
     answered = kv_pb2.GetRingResponse(epoch=1, shards=200, nodes=nodes, placements=placements)
     connecting, _ = many._learned(Ring(answered))
-    assert len(connecting) == LEADERS_MAX
+    assert len(connecting) == NODES_MAX
     for address in connecting:
         many._connected(address, SERVING)
     assert many._learned(Ring(answered)) == ({}, [])

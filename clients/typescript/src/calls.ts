@@ -33,10 +33,24 @@ export interface Channel {
 /** The generated client of one endpoint. */
 export type Stub = Client<typeof KvService>;
 
-/** The target of an attempt: an endpoint, by index, or a shard's leader, by URL. */
+/** The target of an attempt: an endpoint, by index, or a shard's replica, by URL. */
 export interface Place {
   readonly endpoint: number | string;
   readonly stub: Stub;
+  readonly follower?: boolean;
+}
+
+/** The replicas of a shard that may receive a call's first attempt. See `Router.target`. */
+export type RoutePolicy = "leader" | "any-replica" | "leader-unless-busy";
+
+/** How a call is routed. */
+export interface Route {
+  /**
+   * Any of the call's keys, or the lower bound of its range, so that a call within one key group reaches that group's
+   * shard. With `undefined`, the call goes to an endpoint.
+   */
+  readonly key: string | undefined;
+  readonly policy: RoutePolicy;
 }
 
 /** The source of time and randomness for retries. Tests replace it. */
@@ -98,8 +112,10 @@ export class Calls {
   #closed = false;
   /** Callbacks that cancel waits and streams when the client is closed. */
   readonly #endings = new Set<() => void>();
-  /** Routes keys to their leaders. If `undefined`, every call goes to an endpoint. */
+  /** Routes keys to their replicas. If `undefined`, every call goes to an endpoint. */
   router: Router | undefined;
+  /** The number of calls in flight with the policy `leader-unless-busy`. */
+  writes = 0;
 
   constructor(endpoints: readonly string[], open: (endpoint: string) => Channel, timeoutMs: number, clock: Clock) {
     this.#endpoints = endpoints;
@@ -166,28 +182,37 @@ export class Calls {
 
   /**
    * Runs `attempt` until it succeeds, the error is not retryable, or time runs out. If `write` is true, every attempt
-   * must carry the same request id. The first attempt goes to the leader of `key`, and later attempts go to the
-   * endpoints.
+   * must carry the same request id. The first attempt follows `route`. After a follower, the call retries at the leader,
+   * and after the leader at the endpoints.
    */
   async run<T>(
     write: boolean,
     options: CallOptions,
     attempt: (stub: Stub, options: AttemptOptions) => Promise<T>,
-    key?: string,
+    route?: Route,
   ): Promise<T> {
     const { signal } = options;
     const attempts = new Attempts(this, write, signal, this.deadline(options));
-    for (let to = key; ; to = undefined) {
-      const { endpoint, stub } = attempts.next(to);
-      const { router } = this;
-      const routed = router && { onHeader: router.heard, onTrailer: router.heard };
-      const headers = { ...options.headers, ...router?.headers() };
-      try {
-        return await attempt(stub, { ...routed, headers, ...(signal && { signal }), timeoutMs: attempts.leftMs() });
-      } catch (thrown) {
-        router?.heard(ConnectError.from(thrown).metadata); // An error's metadata is not passed to the header callbacks.
-        await attempts.failed(endpoint, thrown);
+    const counted = route?.policy === "leader-unless-busy" ? 1 : 0;
+    this.writes += counted;
+    try {
+      for (let to = route; ; ) {
+        const { endpoint, stub, follower } = attempts.next(to);
+        to = follower ? { key: route?.key, policy: "leader" } : undefined;
+        const { router } = this;
+        const routed = router && { onHeader: router.heard, onTrailer: router.heard };
+        const headers = { ...options.headers, ...router?.headers() };
+        // Keep half of the time for the leader, so that a frozen or lagging follower fails no call.
+        const timeoutMs = Math.ceil(attempts.leftMs() / (follower ? 2 : 1));
+        try {
+          return await attempt(stub, { ...routed, headers, ...(signal && { signal }), timeoutMs });
+        } catch (thrown) {
+          router?.heard(ConnectError.from(thrown).metadata); // An error's metadata is not passed to the header callbacks.
+          await attempts.failed(endpoint, thrown, follower);
+        }
       }
+    } finally {
+      this.writes -= counted;
     }
   }
 
@@ -262,22 +287,22 @@ export class Attempts {
   }
 
   /**
-   * Returns the target of the next attempt: the leader of `key` if it is known, else an endpoint.
+   * Returns the target of the next attempt: a replica for `route` if one is usable, else an endpoint.
    */
-  next(key?: string): Place {
+  next(route?: Route): Place {
     try {
       this.calls.check(this.signal);
     } catch (ended) {
       throw this.#end(ended as KvError);
     }
-    return this.calls.router?.target(key) ?? this.calls.current();
+    return this.calls.router?.target(route?.key, route?.policy) ?? this.calls.current();
   }
 
   /**
    * Handles the error of an attempt at an endpoint. Waits until the next attempt, or throws the
    * outcome of the call.
    */
-  async failed(endpoint: number | string, thrown: unknown): Promise<void> {
+  async failed(endpoint: number | string, thrown: unknown, follower = false): Promise<void> {
     const { calls, signal, deadline } = this;
     if (signal?.aborted) {
       throw this.#end(cancelled(signal, this.write));
@@ -288,6 +313,9 @@ export class Attempts {
       this.#unknown = error;
     }
     calls.failed(endpoint, error);
+    if (follower && error.kind === "deadline-exceeded" && now < deadline) {
+      return; // Only the follower's share of the time has expired.
+    }
     const patienceMs = this.#patienceMs(endpoint, unsent, now);
     const waitMs = Math.min(Math.max(backoffMs(this.#retries + 1, calls.clock.random()), retryAfterMs), patienceMs);
     if (!retryable(error) || this.#retries === RETRIES_MAX || patienceMs <= 0 || now + waitMs >= deadline) {

@@ -18,7 +18,7 @@ import {
   type TxnRequest,
 } from "../gen/kvstore/v1/kv_pb.js";
 import { expiry, idOf, keyText, rawBytes, text, uint, valueText, version } from "./arguments.js";
-import { Calls, SYSTEM_CLOCK, type CallOptions, type Channel, type Clock } from "./calls.js";
+import { Calls, SYSTEM_CLOCK, type CallOptions, type Channel, type Clock, type Route } from "./calls.js";
 import { Entry } from "./entry.js";
 import { invalid, KvError } from "./errors.js";
 import { jsonText } from "./json.js";
@@ -52,7 +52,7 @@ export interface ClientOptions {
   /** The time limit in milliseconds for a call, including its retries. Defaults to 5000. */
   timeoutMs?: number | undefined;
   /**
-   * Node with `grpc` only: send single-key operations directly to the shard's leader, if its advertised address is
+   * Node with `grpc` only: send calls directly to the replicas of their shard, if the advertised addresses are
    * reachable. Defaults to true. Routing is disabled with a custom `connect`, or if only some endpoints use `https`.
    */
   routing?: boolean | undefined;
@@ -199,7 +199,7 @@ export abstract class BaseClient {
     options: PutOptions,
   ): Promise<bigint> {
     const request = create(PutRequestSchema, { key: keyText(key), content, ...conditions(options), ...expiry(options) });
-    const answer = await this.#calls.run(true, options, (stub, call) => stub.put(request, call), key);
+    const answer = await this.#calls.run(true, options, (stub, call) => stub.put(request, call), writeRoute(key));
     return answer.version;
   }
 
@@ -207,10 +207,8 @@ export abstract class BaseClient {
   async get(key: string, options: ReadOptions = {}): Promise<Entry | undefined> {
     checkOptions("get", options, SCHEMAS.read);
     const request = create(GetRequestSchema, { key: keyText(key), ...freshness(options) });
-    // Any replica can serve a stale read.
-    const routed = options.consistency === "stale" ? undefined : key;
     try {
-      return new Entry(await this.#calls.run(false, options, (stub, call) => stub.get(request, call), routed));
+      return new Entry(await this.#calls.run(false, options, (stub, call) => stub.get(request, call), readRoute(key, options)));
     } catch (error) {
       if (error instanceof KvError && error.reason === "KEY_NOT_FOUND") {
         return undefined;
@@ -223,7 +221,7 @@ export abstract class BaseClient {
   async delete(key: string, options: DeleteOptions = {}): Promise<boolean> {
     checkOptions("delete", options, SCHEMAS.delete);
     const request = create(DeleteRequestSchema, { key: keyText(key), ...conditions(options) });
-    const answer = await this.#calls.run(true, options, (stub, call) => stub.delete(request, call), key);
+    const answer = await this.#calls.run(true, options, (stub, call) => stub.delete(request, call), writeRoute(key));
     return answer.deleted;
   }
 
@@ -238,7 +236,9 @@ export abstract class BaseClient {
     checkOptions("deleteRange", options, SCHEMAS.deleteRange);
     const { startKey, endKey, prefix } = bounds(options);
     const request = create(DeleteRangeRequestSchema, { startKey, endKey, ...(prefix !== undefined && { prefix }), all: options.all === true });
-    const answer = await this.#calls.run(true, options, (stub, call) => stub.deleteRange(request, call));
+    // The call may need its whole deadline, of which a follower would get only half.
+    const route: Route = { key: lowerBound(options), policy: "leader" };
+    const answer = await this.#calls.run(true, options, (stub, call) => stub.deleteRange(request, call), route);
     return Number(answer.deleted);
   }
 
@@ -263,7 +263,7 @@ export abstract class BaseClient {
     const request = create(BatchPutRequestSchema, { ...conditions(options), ...expiry(options), perShard });
     // Use `fromEntries`, because an assignment would treat the key `__proto__` specially.
     request.entries = Object.fromEntries(pairs.map(([key, value]) => [keyText(key), encode(value, `entries[${JSON.stringify(key)}]`)]));
-    const answer = await this.#calls.run(true, options, (stub, call) => stub.batchPut(request, call));
+    const answer = await this.#calls.run(true, options, (stub, call) => stub.batchPut(request, call), writeRoute(pairs[0]?.[0]));
     return answer.count;
   }
 
@@ -274,7 +274,7 @@ export abstract class BaseClient {
       throw invalid("INVALID_REQUEST", "keys must be a list of strings; use get for a single key");
     }
     const request = create(BatchGetRequestSchema, { keys: Array.from(keys, keyText), ...freshness(options) });
-    const answer = await this.#calls.run(false, options, (stub, call) => stub.batchGet(request, call));
+    const answer = await this.#calls.run(false, options, (stub, call) => stub.batchGet(request, call), readRoute(request.keys[0], options));
     return answer.items.map((item) => new Entry(item));
   }
 
@@ -285,7 +285,7 @@ export abstract class BaseClient {
   }
 
   async #txn(request: TxnRequest, options: CallOptions): Promise<TxnResult> {
-    return txnResult(await this.#calls.run(true, options, (stub, call) => stub.txn(request, call), someKey(request)));
+    return txnResult(await this.#calls.run(true, options, (stub, call) => stub.txn(request, call), writeRoute(someKey(request))));
   }
 
   /**
@@ -327,6 +327,7 @@ export abstract class BaseClient {
   async *range(options: RangeOptions = {}): AsyncGenerator<Entry, void, undefined> {
     checkOptions("range", options, SCHEMAS.range);
     const request = create(RangeRequestSchema, { ...bounds(options), ...freshness(options) });
+    const route = readRoute(lowerBound(options), options);
     const { pageSize } = options;
     const pageMax = pageSize === undefined ? PAGE_SIZE : uint("pageSize", pageSize, "INVALID_LIMIT");
     let left = limitOf(options) ?? Infinity;
@@ -335,7 +336,7 @@ export abstract class BaseClient {
       if (pageSize !== undefined || left < PAGE_SIZE) {
         request.limit = Math.min(left, pageMax);
       }
-      const page = await this.#calls.run(false, options, (stub, call) => stub.range(request, call));
+      const page = await this.#calls.run(false, options, (stub, call) => stub.range(request, call), route);
       const items = page.items.slice(0, left);
       for (const item of items) {
         this.#calls.check(options.signal);
@@ -411,6 +412,21 @@ function endpointUrl(endpoint: string): string {
     // Fall through to the error below.
   }
   throw invalid("INVALID_ENDPOINT", `endpoint ${JSON.stringify(endpoint)} is not http://host:port, https://host:port or host:port`);
+}
+
+function writeRoute(key: string | undefined): Route {
+  return { key, policy: "leader-unless-busy" };
+}
+
+function readRoute(key: string | undefined, { consistency }: ReadOptions): Route {
+  // The leader holds the lease, and one node holds a snapshot's view for all pages.
+  const pinned = consistency === "lease" || consistency === "snapshot";
+  return { key: consistency === "stale" ? undefined : key, policy: pinned ? "leader" : "any-replica" };
+}
+
+/** Returns the first possible key of a non-empty range. */
+function lowerBound({ prefix = "", start = "" }: ScanOptions): string {
+  return start.startsWith(prefix) ? start : prefix;
 }
 
 function limitOf({ limit }: ScanOptions): number | undefined {

@@ -1,28 +1,32 @@
-// Sends single-key operations directly to the shard's leader, which saves a forwarding hop. Node only, because the ring
-// lists gRPC ports, which browsers cannot use.
+// Sends calls directly to the replicas of their shard: reads to any replica, and writes normally to the leader. Node
+// only, because the ring lists gRPC ports, which browsers cannot use.
 //
-// The ring lists the leader of each shard. The router fetches it in the background:
+// The ring lists the replicas of each shard. The router fetches it in the background:
 //
 // - on first use;
 // - when a response carries a different epoch;
 // - when a node fails to serve a call;
 // - periodically, because leaders can change without a new epoch.
 //
-// It refreshes at most once a second, and less often while the ring is unchanged. A leader is used only after a
-// background health check has succeeded. Calls never wait for any of this: without a usable leader, they go to the
-// endpoints. A leader that fails a call is not used again until the ring has been refreshed, and the call's retries go
-// to the endpoints.
+// It refreshes at most once a second, and less often while the ring is unchanged. A node is used only after a
+// background health check has succeeded. Calls never wait for any of this: without a usable node, they go to the
+// endpoints. A node that fails a call is not used again until the ring has been refreshed.
 
 import xxhash from "xxhash-wasm";
 
-import type { GetRingResponse } from "../gen/kvstore/v1/kv_pb.js";
-import type { Calls, Place } from "./calls.js";
+import type { GetRingResponse, KeyGroups } from "../gen/kvstore/v1/kv_pb.js";
+import type { Calls, Place, RoutePolicy } from "./calls.js";
 import { failureOf, type KvError } from "./errors.js";
 
 /** The header that carries the client's ring epoch in requests, and the server's epoch in responses if it differs. */
 const EPOCH_HEADER = "kvstore-epoch";
-/** The maximum number of leader connections besides the endpoints. Further leaders are reached through forwarding. */
-export const LEADERS_MAX = 64;
+/** The maximum number of node connections besides the endpoints. Further nodes are reached through forwarding. */
+export const NODES_MAX = 64;
+/**
+ * With one shard, writes are spread while more than this many are in flight. Forwarding through followers relieves the
+ * leader only if the followers can form large batches.
+ */
+export const LEADER_WRITES_MAX = 128;
 /** The minimum interval between ring refreshes. It doubles, up to `PAUSE_MAX_MS`, while the ring is unchanged. */
 const PAUSE_FIRST_MS = 1_000;
 const PAUSE_MAX_MS = 15_000;
@@ -30,7 +34,7 @@ const PAUSE_MAX_MS = 15_000;
 export const RING_KEPT_MS = 15_000;
 /** The timeout for fetching the ring. */
 const RING_TIMEOUT_MS = 5_000;
-/** How long to keep a connection to a node that no longer leads a shard, because calls may be in flight. */
+/** How long to keep a connection to a node that no longer has a replica, because calls may be in flight. */
 export const UNUSED_KEPT_MS = 60_000;
 
 /** The part of xxhash that is used. */
@@ -43,35 +47,53 @@ export function shardOf({ h64 }: Hashes, key: string, shards: number): number {
   return Number((h64(key) * BigInt(shards)) >> 64n);
 }
 
-/** The leader of each shard. */
+/** Returns the part of a key that is hashed: its leading segments, or the whole key if it has no more. */
+export function keyGroup(key: string, rule: Pick<KeyGroups, "delimiter" | "segments"> | undefined): string {
+  return rule === undefined ? key : key.split(rule.delimiter, rule.segments).join(rule.delimiter);
+}
+
+/** Maps keys to shards, and shards to nodes. */
 interface Ring {
   readonly epoch: string;
+  readonly keyGroups: KeyGroups | undefined;
   /** The leader's url for each shard; empty where none is known. */
   readonly leaders: readonly string[];
+  /** The urls of each shard's replicas that are up, including the leader. */
+  readonly replicas: readonly (readonly string[])[];
 }
 
 /** Parses a GetRing response. Returns `undefined` if it is not a valid ring. */
-function ringOf({ epoch, shards, nodes, placements }: GetRingResponse, scheme: string): Ring | undefined {
+function ringOf({ epoch, shards, nodes, placements, keyGroups }: GetRingResponse, scheme: string): Ring | undefined {
   if (shards === 0 || shards !== placements.length) {
     return undefined;
   }
+  if (keyGroups !== undefined && (keyGroups.delimiter.length !== 1 || keyGroups.segments === 0)) {
+    return undefined;
+  }
+  const urlOf = (index: number): string => (nodes[index]?.address ? `${scheme}//${nodes[index].address}` : "");
   const leaders = new Array<string>(shards).fill("");
-  for (const { shard, leader } of placements) {
-    const node = leader === undefined ? undefined : nodes[leader];
-    if (shard >= shards || (leader !== undefined && node === undefined)) {
+  const replicas = new Array<readonly string[]>(shards).fill([]);
+  for (const { shard, leader, replicas: indexes } of placements) {
+    if (shard >= shards || [leader, ...indexes].some((index) => index !== undefined && index >= nodes.length)) {
       return undefined;
     }
-    leaders[shard] = node?.address ? `${scheme}//${node.address}` : "";
+    leaders[shard] = leader === undefined ? "" : urlOf(leader);
+    replicas[shard] = indexes.filter((index) => nodes[index]?.up).map(urlOf);
   }
-  return { epoch: epoch.toString(), leaders };
+  return { epoch: epoch.toString(), keyGroups, leaders, replicas };
+}
+
+/** Returns the nodes of all shards, with duplicates. Leaders come first, because connections are limited. */
+function urlsOf({ leaders, replicas }: Ring): string[] {
+  return [...leaders, ...replicas.flat()];
 }
 
 export class Router {
   #hashes: Hashes | undefined;
   #ring: Ring | undefined;
-  /** The leaders that are connected and passed their last health check. */
+  /** The nodes that are connected and passed their last health check. */
   readonly #ready = new Set<string>();
-  /** For each connected node that leads no shard, the time when it stopped leading. */
+  /** For each connected node without a replica, the time when it became unused. */
   #unused = new Map<string, number>();
   /** True if the ring should be refreshed as soon as possible. */
   #wanted = true;
@@ -88,8 +110,8 @@ export class Router {
     this.#pauseMs = pauseFirstMs;
   }
 
-  /** Returns the leader of a key. `undefined`: use an endpoint. */
-  target(key: string | undefined): Place | undefined {
+  /** Returns a healthy replica of a key's shard, as `policy` specifies. `undefined`: use an endpoint. */
+  target(key: string | undefined, policy: RoutePolicy = "leader"): Place | undefined {
     if (this.#mayLearn()) {
       this.#learning = true;
       void this.#learn();
@@ -97,9 +119,13 @@ export class Router {
     if (key === undefined || this.#ring === undefined || this.#hashes === undefined) {
       return undefined;
     }
-    const { leaders } = this.#ring;
-    const url = leaders[shardOf(this.#hashes, key, leaders.length)] ?? "";
-    return this.#ready.has(url) ? { endpoint: url, stub: this.calls.open(url).stub } : undefined;
+    const { leaders, replicas, keyGroups } = this.#ring;
+    const shard = shardOf(this.#hashes, keyGroup(key, keyGroups), leaders.length);
+    const leader = leaders[shard] ?? "";
+    const busy = policy === "leader-unless-busy" && leaders.length === 1 && this.calls.writes > LEADER_WRITES_MAX;
+    const healthy = policy === "any-replica" || busy ? (replicas[shard] ?? []).filter((url) => this.#ready.has(url)) : [];
+    const url = healthy[Math.floor(this.calls.clock.random() * healthy.length)] ?? leader;
+    return this.#ready.has(url) ? { endpoint: url, stub: this.calls.open(url).stub, follower: url !== leader } : undefined;
   }
 
   /** Returns the headers of a call. */
@@ -113,7 +139,7 @@ export class Router {
     this.#wanted ||= epoch !== null && this.#ring !== undefined && epoch !== this.#ring.epoch;
   };
 
-  /** Records an error that another node might not return. `endpoint` is a leader's URL or an endpoint's index. */
+  /** Records an error that another node might not return. `endpoint` is a replica's URL or an endpoint's index. */
   failed(endpoint: string | number, { kind }: KvError): void {
     if (this.#ring === undefined || kind === "overloaded") {
       return;
@@ -149,7 +175,7 @@ export class Router {
     }
   }
 
-  /** Marks a leader as usable once it passes a health check. */
+  /** Marks a node as usable once it passes a health check. */
   async #check(url: string): Promise<void> {
     let serves = false;
     try {
@@ -164,11 +190,11 @@ export class Router {
     }
   }
 
-  /** Installs a fetched ring. Returns the leaders to connect to. */
+  /** Installs a fetched ring. Returns the nodes to connect to. */
   #learned(answer: GetRingResponse | undefined): string[] {
     const ring = answer && ringOf(answer, this.calls.scheme);
     const now = this.calls.clock.now();
-    const same = ring === undefined || String(ring.leaders) === String(this.#ring?.leaders);
+    const same = ring === undefined || (this.#ring !== undefined && String(urlsOf(ring)) === String(urlsOf(this.#ring)));
     this.#pauseMs = same ? Math.min(2 * this.#pauseMs, PAUSE_MAX_MS) : this.pauseFirstMs;
     this.#notBefore = now + this.#pauseMs;
     if (ring === undefined || this.calls.closed) {
@@ -177,10 +203,10 @@ export class Router {
     this.#ring = ring;
     this.#wanted = false;
     this.#old = now + RING_KEPT_MS;
-    const leading = new Set(ring.leaders.filter((url) => url !== ""));
-    [...this.#ready].filter((url) => !leading.has(url)).forEach((url) => this.#ready.delete(url));
+    const used = new Set([...new Set(urlsOf(ring))].filter((url) => url !== "").slice(0, NODES_MAX));
+    [...this.#ready].filter((url) => !used.has(url)).forEach((url) => this.#ready.delete(url));
     const unused = new Map<string, number>();
-    for (const url of this.calls.others().filter((other) => !leading.has(other))) {
+    for (const url of this.calls.others().filter((other) => !used.has(other))) {
       const since = this.#unused.get(url) ?? now;
       if (now - since > UNUSED_KEPT_MS) {
         this.calls.drop(url);
@@ -189,6 +215,6 @@ export class Router {
       }
     }
     this.#unused = unused;
-    return [...leading].filter((url) => !this.#ready.has(url)).slice(0, LEADERS_MAX - this.#ready.size);
+    return [...used].filter((url) => !this.#ready.has(url));
   }
 }

@@ -1,5 +1,4 @@
-// Tests that single-key operations are routed to the shard leader, and that calls never wait for routing or depend on
-// it.
+// Tests that writes are routed to the shard leader, and that calls never wait for routing or depend on it.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -16,7 +15,7 @@ import { Calls, SYSTEM_CLOCK, type Channel } from "../src/calls.js";
 import { grpc } from "../src/channels.js";
 import type { ClientOptions } from "../src/client.js";
 import { Client } from "../src/node.js";
-import { LEADERS_MAX, RING_KEPT_MS, Router, shardOf, UNUSED_KEPT_MS } from "../src/routing.js";
+import { NODES_MAX, RING_KEPT_MS, Router, shardOf, UNUSED_KEPT_MS } from "../src/routing.js";
 import { fake, refusal, TestClient, TestClock, type Fake } from "./fake.js";
 
 const SHARDS = 4;
@@ -146,7 +145,7 @@ test("shards of keys are those of the vectors that all share", async () => {
   }
 });
 
-test("a key goes to its leader, and the rest to the endpoint", async () => {
+test("a key goes to its leader, and a stale read to the endpoint", async () => {
   await using cluster = await Cluster.start();
   const { first, second } = cluster;
   using client = routed(first);
@@ -159,7 +158,7 @@ test("a key goes to its leader, and the rest to the endpoint", async () => {
     await client.get(keyOf(1), { consistency: "stale" });
     await client.batchPut({ [keyOf(1)]: 1 });
   }
-  assert.deepEqual([first.calls - before[0], second.calls - before[1]], [15, 10]);
+  assert.deepEqual([first.calls - before[0], second.calls - before[1]], [10, 15]);
   assert.equal(second.epochs.at(-1), "1");
 });
 
@@ -277,6 +276,8 @@ const broken: Record<string, () => GetRingResponse> = {
   "has no shards": () => create(GetRingResponseSchema, { epoch: 1n }),
   "has no placements": () => create(GetRingResponseSchema, { epoch: 1n, shards: 9 }),
   "names a node that is none": () => create(GetRingResponseSchema, { shards: 1, placements: [{ shard: 0, leader: 4 }] }),
+  "names an unknown replica": () => create(GetRingResponseSchema, { shards: 1, placements: [{ replicas: [4] }] }),
+  "has no delimiter": () => create(GetRingResponseSchema, { shards: 1, placements: [{}], keyGroups: { segments: 1 } }),
   "names a shard that is none": () => create(GetRingResponseSchema, { shards: 1, placements: [{ shard: 4 }] }),
 };
 
@@ -427,15 +428,15 @@ test("no more leaders are connected than allowed, and those that lead nothing an
   });
   tell(ring);
   await learn();
-  assert.equal(calls.others().length, LEADERS_MAX);
+  assert.equal(calls.others().length, NODES_MAX);
   await learn();
-  assert.equal(calls.others().length, LEADERS_MAX);
+  assert.equal(calls.others().length, NODES_MAX);
   ring.placements.slice(0, 10).forEach((placement) => delete placement.leader);
   await learn();
-  assert.deepEqual([calls.others().length, closed.length], [LEADERS_MAX + 10, 0]);
+  assert.deepEqual([calls.others().length, closed.length], [NODES_MAX + 10, 0]);
   await clock.sleep(UNUSED_KEPT_MS + 1);
   await learn();
-  assert.equal(calls.others().length, LEADERS_MAX);
+  assert.equal(calls.others().length, NODES_MAX);
   assert.deepEqual(closed, Array.from({ length: 10 }, (_, n) => `http://n${n}:1`));
 });
 

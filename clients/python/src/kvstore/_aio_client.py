@@ -27,7 +27,7 @@ from kvstore._transact import AsyncTransaction, Runs
 from kvstore._txn import TxnResult, txn
 from kvstore._watch import SILENCE_SECONDS, Change, Watching
 from kvstore._watchdog import LoopWatchdog
-from kvstore.errors import from_rpc, from_transport, metadata_of
+from kvstore.errors import DeadlineExceeded, from_rpc, from_transport, metadata_of
 from kvstore.v1.kv_pb2 import Condition, ScanRequest
 from kvstore.v1.kv_pb2 import Operation as TxnOperation
 from kvstore.v1.kv_pb2_grpc import KvServiceStub
@@ -60,7 +60,7 @@ class AsyncClient:
         endpoints: one or more of `host:port`, `http://host:port` or `https://host:port`. Defaults to
         KVSTORE_ENDPOINTS, or else http://127.0.0.1:9090 (https://127.0.0.1:9090 with a security directory).
         timeout: the time limit in seconds for each call, including its retries.
-        route: whether to send single-key operations directly to the shard's leader.
+        route: whether to send calls directly to the replicas of their shard.
         security: the directory that contains `ca.crt` and the client's credential: either `token`, or `tls.crt` and
         `tls.key`. Defaults to KVSTORE_SECURITY_DIR, if set.
         root_certificates: the CA certificates, in PEM, that verify `https` endpoints. Defaults to those in
@@ -465,13 +465,20 @@ class AsyncClient:
         return number, self._streams.acquire(address)
 
     async def _run(self, operation: Operation[T], timeout: float | None) -> T:
+        with self._endpoints.spreading(operation) as spread:
+            return await self._retry(operation, timeout, spread)
+
+    async def _retry(self, operation: Operation[T], timeout: float | None, spread: bool) -> T:
         attempts = Attempts(self._timeout if timeout is None else timeout, endpoints=len(self._endpoints))
         key = operation.key
         while True:
-            asked, stub = self._endpoints.target(key)
-            key = None  # After the leader fails, retry at the endpoints.
+            asked, stub, follower = self._endpoints.target(key, spread)
+            # After a follower, retry at the leader, and after the leader at the endpoints.
+            key, spread = key if follower else None, False
+            # Keep half of the time for the leader, so that a frozen or lagging follower fails no call.
+            limit = attempts.time_left() / (2 if follower else 1)
             try:
-                sent = {"timeout": attempts.time_left(), "metadata": self._endpoints.metadata()}
+                sent = {"timeout": limit, "metadata": self._endpoints.metadata()}
                 call = getattr(stub, operation.method)(operation.request, **sent)
                 answer = await call
                 self._endpoints.heard(await call.initial_metadata())
@@ -489,7 +496,8 @@ class AsyncClient:
             self._endpoints.failed(asked, error)
             if self._endpoints.closed:
                 raise error
-            await asyncio.sleep(attempts.wait_after(error, asked))
+            if not (follower and isinstance(error, DeadlineExceeded)):
+                await asyncio.sleep(attempts.wait_after(error, asked))
 
 
 class Turn:

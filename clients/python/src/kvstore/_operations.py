@@ -31,6 +31,9 @@ _CONSISTENCY = {
     "lease": kv_pb2.CONSISTENCY_LEASE,
 }
 
+#: The replicas of a shard that may receive a call's first attempt. See `Router.spreading`.
+RoutePolicy = Literal["leader", "any-replica", "leader-unless-busy"]
+
 #: The server's default page size, unless its operator has changed it.
 PAGE_SIZE_USUAL = 1_000
 
@@ -95,8 +98,10 @@ class Operation(Generic[T]):
     #: Decodes a response. It receives `None` if the key does not exist.
     decode: Callable[[Any], T]
     write: bool = False
-    #: The key by which the call is routed to a leader. `None` if any node will do.
+    #: The key by which the call is routed: any of its keys, or the lower bound of its range, so that a call within
+    #: one key group reaches that group's shard. With `None`, the call goes to an endpoint.
     key: str | None = None
+    policy: RoutePolicy = "leader-unless-busy"
 
     @property
     def method(self) -> str:
@@ -141,9 +146,26 @@ def _put(
 def get(key: str, consistency: Consistency) -> Operation[Entry | None]:
     """Reads one key."""
     request = kv_pb2.GetRequest(key=arguments.text("key", key), consistency=_consistency(consistency))
-    # Any replica can serve a stale read.
-    routed = None if consistency == "stale" else key
-    return Operation("get", request, lambda answer: None if answer is None else entry(answer), key=routed)
+    return _read("get", request, lambda answer: None if answer is None else entry(answer), key)
+
+
+def _read(
+    name: str,
+    request: kv_pb2.GetRequest | kv_pb2.BatchGetRequest | kv_pb2.RangeRequest,
+    decode: Callable[[Any], T],
+    key: str | None,
+) -> Operation[T]:
+    """Returns a read that is routed according to its consistency level."""
+    if request.consistency == kv_pb2.CONSISTENCY_STALE:
+        key = None
+    # The leader holds the lease, and one node holds a snapshot's view for all pages.
+    pinned = request.consistency in (kv_pb2.CONSISTENCY_LEASE, kv_pb2.CONSISTENCY_SNAPSHOT)
+    return Operation(name, request, decode, key=key, policy="leader" if pinned else "any-replica")
+
+
+def _lower_bound(request: kv_pb2.RangeRequest | kv_pb2.DeleteRangeRequest) -> str:
+    """Returns the first possible key of a non-empty range."""
+    return request.start_key if request.start_key.startswith(request.prefix) else request.prefix
 
 
 def delete(key: str, *, if_version: int | None = None, request_id: str | None = None) -> Operation[bool]:
@@ -166,8 +188,10 @@ def delete_range(
         prefix=arguments.optional_text("prefix", prefix),
         all=arguments.flag("all", all),
     )
-    # No request id is needed, because a retry only deletes the remaining keys.
-    return Operation("delete_range", request, lambda answer: int(answer.deleted), write=True)
+    key = _lower_bound(request)
+    # No request id is needed, because a retry only deletes the remaining keys. The call may need its whole deadline,
+    # of which a follower would get only half.
+    return Operation("delete_range", request, lambda answer: int(answer.deleted), write=True, key=key, policy="leader")
 
 
 def batch_put(
@@ -195,13 +219,14 @@ def _batch_put(entries: dict[str, str], ttl: Ttl | None, request_id: str | None,
         request_id=new_request_id(request_id),
         per_shard=arguments.flag("per_shard", per_shard),
     )
-    return Operation("batch_put", request, lambda answer: int(answer.count), write=True)
+    return Operation("batch_put", request, lambda answer: int(answer.count), write=True, key=next(iter(entries), None))
 
 
 def batch_get(keys: Iterable[str], consistency: Consistency) -> Operation[list[Entry]]:
     """Reads many keys."""
     request = kv_pb2.BatchGetRequest(keys=arguments.texts("keys", keys), consistency=_consistency(consistency))
-    return Operation("batch_get", request, lambda answer: [entry(item) for item in answer.items])
+    key = next(iter(request.keys), None)
+    return _read("batch_get", request, lambda answer: [entry(item) for item in answer.items], key)
 
 
 def stats() -> Operation[Stats]:
@@ -244,7 +269,7 @@ class Walk:
         if self._left is not None and self._left < (PAGE_SIZE_USUAL if size is None else size):
             size = self._left
         request = kv_pb2.RangeRequest(**self._query, limit=size, page_token=self._token)
-        return Operation("range", request, self._paged)
+        return _read("range", request, self._paged, _lower_bound(request))
 
     def _paged(self, answer: kv_pb2.RangeResponse) -> list[Entry]:
         self._token = answer.next_page_token

@@ -1,19 +1,18 @@
-"""Sends single-key operations directly to the shard's leader, which saves a forwarding hop.
+"""Sends calls directly to the replicas of their shard: reads to any replica, and writes normally to the leader.
 
-A router extends `Endpoints` with the ring (GetRing), which lists the leader of each shard. It fetches the ring in the
-background:
+A router extends `Endpoints` with the ring (GetRing), which lists the replicas of each shard. It fetches the ring in
+the background:
 
 - on first use;
 - when a response carries a different epoch;
 - when a node fails to serve a call;
 - periodically, because leaders can change without a new epoch.
 
-It refreshes at most once a second, and less often while the ring is unchanged. A leader is used only after a
-background health check has succeeded. Calls never wait for any of this: without a usable leader, they go to the
-endpoints. A leader that fails a call is not used again until the ring has been refreshed, and the call's retries go
-to the endpoints.
+It refreshes at most once a second, and less often while the ring is unchanged. A node is used only after a
+background health check has succeeded. Calls never wait for any of this: without a usable node, they go to the
+endpoints. A node that fails a call is not used again until the ring has been refreshed.
 
-Leaders are reached at the ring's addresses, with TLS if all endpoints use TLS. If only some endpoints do, routing is
+Nodes are reached at the ring's addresses, with TLS if all endpoints use TLS. If only some endpoints do, routing is
 disabled.
 """
 
@@ -21,9 +20,11 @@ from __future__ import annotations
 
 import asyncio
 import math
+import random
 import threading
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any, TypeVar, cast
 
 import grpc
@@ -32,24 +33,28 @@ import xxhash
 
 from kvstore._endpoints import Endpoints, Headers
 from kvstore._fork import FORKS
+from kvstore._operations import Operation
 from kvstore._retry import may_be_retried
 from kvstore._security import Security, is_private
 from kvstore.errors import DeadlineExceeded, KvError, Overloaded, from_rpc
-from kvstore.v1.kv_pb2 import GetRingRequest, GetRingResponse
+from kvstore.v1.kv_pb2 import GetRingRequest, GetRingResponse, KeyGroups
 from kvstore.v1.kv_pb2_grpc import KvServiceStub
 
 #: The header with an epoch. Requests carry the client's epoch, and responses the server's if it differs.
 EPOCH_KEY = "kvstore-epoch"
-#: The maximum number of leader connections besides the endpoints. Further leaders are reached through forwarding.
-LEADERS_MAX = 64
+#: The maximum number of node connections besides the endpoints. Further nodes are reached through forwarding.
+NODES_MAX = 64
+#: With one shard, writes are spread while more than this many are in flight. Forwarding through followers relieves
+#: the leader only if the followers can form large batches.
+LEADER_WRITES_MAX = 128
 #: The minimum seconds between ring refreshes. It doubles, up to the second number, while the ring
 #: stays the same.
 PAUSE_FIRST_SECONDS, PAUSE_MAX_SECONDS = 1.0, 15.0
 #: The age in seconds at which the ring is refreshed.
 RING_KEPT_SECONDS = 15.0
-#: Time limits, in seconds, for the ring and for connecting to its leaders.
+#: Time limits, in seconds, for the ring and for connecting to its nodes.
 RING_SECONDS, CONNECT_SECONDS = 5.0, 2.0
-#: Seconds for which the connection to a node without leadership is kept.
+#: Seconds for which the connection to a node without replicas is kept.
 UNUSED_SECONDS = 60.0
 #: The health check of nodes (grpc.health.v1): the method, and the answer "serving". An empty
 #: request asks for all services.
@@ -64,28 +69,46 @@ def shard_of(key: str, shards: int) -> int:
     return (xxhash.xxh64_intdigest(key.encode()) * shards) >> 64
 
 
+def key_group(key: str, rule: KeyGroups | None) -> str:
+    """Returns the part of `key` that is hashed: its leading segments, or the whole key if it has no more."""
+    if rule is None:
+        return key
+    return rule.delimiter.join(key.split(rule.delimiter, rule.segments)[: rule.segments])
+
+
 def _health(channel: Any) -> Any:
     """Returns the gRPC health check method of a channel."""
     return channel.unary_unary(HEALTH)
 
 
 class Ring:
-    """The leader of each shard."""
+    """Maps keys to shards, and shards to nodes."""
 
     def __init__(self, answer: GetRingResponse) -> None:
-        if answer.shards != len(answer.placements):
+        if answer.shards == 0 or answer.shards != len(answer.placements):
             raise ValueError(f"a ring of {answer.shards} shards names {len(answer.placements)} of them")
+        self._groups = answer.key_groups if answer.HasField("key_groups") else None
+        if self._groups is not None and (len(self._groups.delimiter) != 1 or self._groups.segments == 0):
+            raise ValueError("a key group rule needs a delimiter of one character and at least one segment")
         #: The address of each shard's leader; empty where none is known.
         self.leaders = [""] * answer.shards
+        #: The addresses of each shard's replicas that are up, including the leader.
+        self.replicas: list[tuple[str, ...]] = [()] * answer.shards
         for placement in answer.placements:
+            nodes = (answer.nodes[index] for index in placement.replicas)
+            self.replicas[placement.shard] = tuple(node.address for node in nodes if node.up)
             if placement.HasField("leader"):
                 self.leaders[placement.shard] = answer.nodes[placement.leader].address
         #: The headers of a call.
         self.metadata = ((EPOCH_KEY, str(answer.epoch)),)
 
-    def leader(self, key: str) -> str:
-        """Returns the address of the node that leads the shard of `key`."""
-        return self.leaders[shard_of(key, len(self.leaders))]
+    def shard(self, key: str) -> int:
+        """Returns the shard of `key`."""
+        return shard_of(key_group(key, self._groups), len(self.leaders))
+
+    def addresses(self) -> list[str]:
+        """Returns the nodes of all shards, with duplicates. Leaders come first, because connections are limited."""
+        return self.leaders + [address for replicas in self.replicas for address in replicas]
 
 
 class Router(Endpoints[C, S]):
@@ -113,8 +136,12 @@ class Router(Endpoints[C, S]):
     def _forget(self) -> None:
         """Forgets the ring."""
         self._ring: Ring | None = None
-        #: Leaders that are connected, by address.
-        self._leaders: dict[str, S] = {}
+        #: The nodes that are connected and passed their health check, by address.
+        self._healthy: dict[str, S] = {}
+        #: A private generator, so that calls do not disturb a sequence that the application has seeded.
+        self._random = random.Random()
+        #: One token for each write in flight. Unlike a counter, a set needs no lock and can be reset after a fork.
+        self._writes: set[object] = set()
         #: For each unused channel, the time when it became unused.
         self._unused: dict[tuple[str, bool], float] = {}
         #: True if the ring should be refreshed as soon as possible.
@@ -125,20 +152,36 @@ class Router(Endpoints[C, S]):
         #: The time of the next periodic refresh.
         self._old = math.inf
 
-    def target(self, key: str | None) -> tuple[int | str, S]:
-        """Returns the leader of `key`, or else an endpoint.
+    @contextmanager
+    def spreading(self, operation: Operation[Any]) -> Iterator[bool]:
+        """Encloses a call, to count the writes in flight. Yields whether any replica may receive the call."""
+        if not operation.write or operation.policy != "leader-unless-busy":
+            yield operation.policy == "any-replica"
+            return
+        token = object()
+        try:
+            self._writes.add(token)
+            yield self._ring is not None and len(self._ring.leaders) == 1 and len(self._writes) > LEADER_WRITES_MAX
+        finally:
+            self._writes.discard(token)
 
-        The first value is the leader's address or the endpoint's number, the second is its stub.
+    def target(self, key: str | None, spread: bool = False) -> tuple[int | str, S, bool]:
+        """Returns a random healthy replica of `key` if `spread` is true, or else its leader, or else an endpoint.
+
+        The values are the node's address or the endpoint's number, its stub, and whether the node is a follower.
         """
         FORKS.check()
         if self._wanted or self._clock() >= self._old:
             self._begin()
-        if key is not None and self._leaders and self._ring is not None:
-            address = self._ring.leader(key)
-            stub = self._leaders.get(address)
+        ring = self._ring
+        if key is not None and ring is not None:
+            shard = ring.shard(key)
+            healthy = [each for each in ring.replicas[shard] if each in self._healthy] if spread else []
+            address = self._random.choice(healthy) if healthy else ring.leaders[shard]
+            stub = self._healthy.get(address)
             if stub is not None:
-                return address, stub
-        return self.current()
+                return address, stub, address != ring.leaders[shard]
+        return *self.current(), False
 
     def metadata(self) -> Headers:
         """Returns the headers of a call: the caller's, and the known epoch."""
@@ -158,7 +201,8 @@ class Router(Endpoints[C, S]):
             return
         if may_be_retried(error) or isinstance(error, DeadlineExceeded):
             if isinstance(asked, str):
-                self._leaders.pop(asked, None)
+                with self._lock:
+                    self._healthy.pop(asked, None)
             self._wanted = True
 
     def _forked(self) -> object:
@@ -168,7 +212,7 @@ class Router(Endpoints[C, S]):
 
     def close(self) -> list[C]:
         """See `Endpoints`."""
-        self._leaders = {}
+        self._healthy = {}
         return super().close()
 
     def _begin(self) -> None:
@@ -185,22 +229,22 @@ class Router(Endpoints[C, S]):
         raise NotImplementedError
 
     def _learned(self, ring: Ring | None) -> tuple[dict[str, C], list[C]]:
-        """Installs the fetched ring, if any. Returns the leaders to connect to and the channels to close."""
+        """Installs the fetched ring, if any. Returns the nodes to connect to and the channels to close."""
         with self._lock:
             now = self._clock()
-            same = ring is None or (self._ring is not None and ring.leaders == self._ring.leaders)
+            same = ring is None or (self._ring is not None and ring.addresses() == self._ring.addresses())
             self._pause = min(2 * self._pause, PAUSE_MAX_SECONDS) if same else PAUSE_FIRST_SECONDS
             self._not_before = now + self._pause
             if ring is None or self.closed:
                 return {}, []
             self._ring, self._wanted, self._old = ring, False, now + RING_KEPT_SECONDS
-            leading = dict.fromkeys(filter(self._may_be_asked, ring.leaders))
-            self._leaders = {address: stub for address, stub in self._leaders.items() if address in leading}
+            used = list(filter(self._may_be_asked, dict.fromkeys(ring.addresses())))[:NODES_MAX]
+            self._healthy = {address: stub for address, stub in self._healthy.items() if address in used}
             # Keep them open for a while, because calls may be in flight.
-            unused = [at for at in self._open if at not in self._addresses and at[0] not in leading]
+            unused = [at for at in self._open if at not in self._addresses and at[0] not in used]
             self._unused = {at: self._unused.get(at, now) for at in unused}
             old = [at for at in unused if now - self._unused[at] > UNUSED_SECONDS]
-            missing = [each for each in leading if each not in self._leaders][: LEADERS_MAX - len(self._leaders)]
+            missing = [each for each in used if each not in self._healthy]
             return {each: self._at((each, self.secure))[0] for each in missing}, [self._open.pop(at)[0] for at in old]
 
     def _may_be_asked(self, address: str) -> bool:
@@ -209,10 +253,10 @@ class Router(Endpoints[C, S]):
         return address != "" and (not login or is_private(address, self.secure))
 
     def _connected(self, address: str, health: bytes) -> None:
-        """Records the health check result of the leader at `address`."""
+        """Records the health check result of the node at `address`."""
         with self._lock:
             if health == SERVING and not self.closed:
-                self._leaders[address] = self._at((address, self.secure))[1]
+                self._healthy[address] = self._at((address, self.secure))[1]
         self._wanted |= health != SERVING
 
 

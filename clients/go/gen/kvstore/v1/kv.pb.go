@@ -3405,12 +3405,16 @@ type GetRingResponse struct {
 	Epoch uint64 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// The number of shards. It is 1 until the cluster has more nodes than its replication factor, and
 	// fixed after that. A key's shard is `(xxh64(key, seed 0) * shards) >> 64`, where the hash covers
-	// the key's UTF-8 bytes and the product is an unsigned 128-bit integer.
+	// the key's UTF-8 bytes and the product is an unsigned 128-bit integer. With `key_groups`, the
+	// hash covers only the key's group.
 	Shards uint32 `protobuf:"varint,2,opt,name=shards,proto3" json:"shards,omitempty"`
 	// The cluster's nodes, ordered by id.
 	Nodes []*RingNode `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// All shards, ordered by number.
-	Placements    []*RingShard `protobuf:"bytes,4,rep,name=placements,proto3" json:"placements,omitempty"`
+	Placements []*RingShard `protobuf:"bytes,4,rep,name=placements,proto3" json:"placements,omitempty"`
+	// The rule that keeps related keys in one shard. Absent if whole keys are hashed. A client that
+	// ignores the rule still works, because nodes forward requests.
+	KeyGroups     *KeyGroups `protobuf:"bytes,5,opt,name=key_groups,json=keyGroups,proto3" json:"key_groups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3473,6 +3477,69 @@ func (x *GetRingResponse) GetPlacements() []*RingShard {
 	return nil
 }
 
+func (x *GetRingResponse) GetKeyGroups() *KeyGroups {
+	if x != nil {
+		return x.KeyGroups
+	}
+	return nil
+}
+
+// The rule that assigns keys to groups. A key's group is the part before its `segments`-th
+// delimiter, or the whole key if it has fewer delimiters. All keys of a group are in one shard.
+type KeyGroups struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One ASCII punctuation character, such as `/`.
+	Delimiter string `protobuf:"bytes,1,opt,name=delimiter,proto3" json:"delimiter,omitempty"`
+	// The number of leading segments that name the group, from 1 to 16.
+	Segments      uint32 `protobuf:"varint,2,opt,name=segments,proto3" json:"segments,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyGroups) Reset() {
+	*x = KeyGroups{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyGroups) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyGroups) ProtoMessage() {}
+
+func (x *KeyGroups) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyGroups.ProtoReflect.Descriptor instead.
+func (*KeyGroups) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *KeyGroups) GetDelimiter() string {
+	if x != nil {
+		return x.Delimiter
+	}
+	return ""
+}
+
+func (x *KeyGroups) GetSegments() uint32 {
+	if x != nil {
+		return x.Segments
+	}
+	return 0
+}
+
 // One node.
 type RingNode struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3488,7 +3555,7 @@ type RingNode struct {
 
 func (x *RingNode) Reset() {
 	*x = RingNode{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[40]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3500,7 +3567,7 @@ func (x *RingNode) String() string {
 func (*RingNode) ProtoMessage() {}
 
 func (x *RingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[40]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3513,7 +3580,7 @@ func (x *RingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingNode.ProtoReflect.Descriptor instead.
 func (*RingNode) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{40}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RingNode) GetId() string {
@@ -3552,7 +3619,7 @@ type RingShard struct {
 
 func (x *RingShard) Reset() {
 	*x = RingShard{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[41]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3564,7 +3631,7 @@ func (x *RingShard) String() string {
 func (*RingShard) ProtoMessage() {}
 
 func (x *RingShard) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[41]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3577,7 +3644,7 @@ func (x *RingShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingShard.ProtoReflect.Descriptor instead.
 func (*RingShard) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{41}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RingShard) GetShard() uint32 {
@@ -3846,14 +3913,19 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x06writes\x18\x05 \x01(\x01R\x06writes\x12\x14\n" +
 	"\x05reads\x18\x06 \x01(\x01R\x05reads\x12\x14\n" +
 	"\x05exact\x18\a \x01(\bR\x05exact\"\x10\n" +
-	"\x0eGetRingRequest\"\xa2\x01\n" +
+	"\x0eGetRingRequest\"\xd8\x01\n" +
 	"\x0fGetRingResponse\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x16\n" +
 	"\x06shards\x18\x02 \x01(\rR\x06shards\x12*\n" +
 	"\x05nodes\x18\x03 \x03(\v2\x14.kvstore.v1.RingNodeR\x05nodes\x125\n" +
 	"\n" +
 	"placements\x18\x04 \x03(\v2\x15.kvstore.v1.RingShardR\n" +
-	"placements\"D\n" +
+	"placements\x124\n" +
+	"\n" +
+	"key_groups\x18\x05 \x01(\v2\x15.kvstore.v1.KeyGroupsR\tkeyGroups\"E\n" +
+	"\tKeyGroups\x12\x1c\n" +
+	"\tdelimiter\x18\x01 \x01(\tR\tdelimiter\x12\x1a\n" +
+	"\bsegments\x18\x02 \x01(\rR\bsegments\"D\n" +
 	"\bRingNode\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x0e\n" +
@@ -3905,7 +3977,7 @@ func file_kvstore_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_kvstore_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_kvstore_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
+var file_kvstore_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_kvstore_v1_kv_proto_goTypes = []any{
 	(Consistency)(0),            // 0: kvstore.v1.Consistency
 	(EventKind)(0),              // 1: kvstore.v1.EventKind
@@ -3949,15 +4021,16 @@ var file_kvstore_v1_kv_proto_goTypes = []any{
 	(*ShardStats)(nil),          // 39: kvstore.v1.ShardStats
 	(*GetRingRequest)(nil),      // 40: kvstore.v1.GetRingRequest
 	(*GetRingResponse)(nil),     // 41: kvstore.v1.GetRingResponse
-	(*RingNode)(nil),            // 42: kvstore.v1.RingNode
-	(*RingShard)(nil),           // 43: kvstore.v1.RingShard
-	nil,                         // 44: kvstore.v1.BatchPutRequest.EntriesEntry
-	nil,                         // 45: kvstore.v1.StatsResponse.OperationsEntry
-	(*status.Status)(nil),       // 46: google.rpc.Status
+	(*KeyGroups)(nil),           // 42: kvstore.v1.KeyGroups
+	(*RingNode)(nil),            // 43: kvstore.v1.RingNode
+	(*RingShard)(nil),           // 44: kvstore.v1.RingShard
+	nil,                         // 45: kvstore.v1.BatchPutRequest.EntriesEntry
+	nil,                         // 46: kvstore.v1.StatsResponse.OperationsEntry
+	(*status.Status)(nil),       // 47: google.rpc.Status
 }
 var file_kvstore_v1_kv_proto_depIdxs = []int32{
 	0,  // 0: kvstore.v1.GetRequest.consistency:type_name -> kvstore.v1.Consistency
-	44, // 1: kvstore.v1.BatchPutRequest.entries:type_name -> kvstore.v1.BatchPutRequest.EntriesEntry
+	45, // 1: kvstore.v1.BatchPutRequest.entries:type_name -> kvstore.v1.BatchPutRequest.EntriesEntry
 	0,  // 2: kvstore.v1.BatchGetRequest.consistency:type_name -> kvstore.v1.Consistency
 	25, // 3: kvstore.v1.BatchGetResponse.items:type_name -> kvstore.v1.Item
 	13, // 4: kvstore.v1.TxnRequest.conditions:type_name -> kvstore.v1.Condition
@@ -3993,45 +4066,46 @@ var file_kvstore_v1_kv_proto_depIdxs = []int32{
 	9,  // 34: kvstore.v1.SessionResponse.batch_put:type_name -> kvstore.v1.BatchPutResponse
 	11, // 35: kvstore.v1.SessionResponse.batch_get:type_name -> kvstore.v1.BatchGetResponse
 	27, // 36: kvstore.v1.SessionResponse.range:type_name -> kvstore.v1.RangeResponse
-	46, // 37: kvstore.v1.SessionResponse.status:type_name -> google.rpc.Status
+	47, // 37: kvstore.v1.SessionResponse.status:type_name -> google.rpc.Status
 	19, // 38: kvstore.v1.SessionResponse.txn:type_name -> kvstore.v1.TxnResponse
-	45, // 39: kvstore.v1.StatsResponse.operations:type_name -> kvstore.v1.StatsResponse.OperationsEntry
+	46, // 39: kvstore.v1.StatsResponse.operations:type_name -> kvstore.v1.StatsResponse.OperationsEntry
 	39, // 40: kvstore.v1.StatsResponse.shards:type_name -> kvstore.v1.ShardStats
-	42, // 41: kvstore.v1.GetRingResponse.nodes:type_name -> kvstore.v1.RingNode
-	43, // 42: kvstore.v1.GetRingResponse.placements:type_name -> kvstore.v1.RingShard
-	2,  // 43: kvstore.v1.KvService.Put:input_type -> kvstore.v1.PutRequest
-	4,  // 44: kvstore.v1.KvService.Get:input_type -> kvstore.v1.GetRequest
-	6,  // 45: kvstore.v1.KvService.Delete:input_type -> kvstore.v1.DeleteRequest
-	8,  // 46: kvstore.v1.KvService.BatchPut:input_type -> kvstore.v1.BatchPutRequest
-	10, // 47: kvstore.v1.KvService.BatchGet:input_type -> kvstore.v1.BatchGetRequest
-	12, // 48: kvstore.v1.KvService.Txn:input_type -> kvstore.v1.TxnRequest
-	23, // 49: kvstore.v1.KvService.DeleteRange:input_type -> kvstore.v1.DeleteRangeRequest
-	26, // 50: kvstore.v1.KvService.Range:input_type -> kvstore.v1.RangeRequest
-	28, // 51: kvstore.v1.KvService.Scan:input_type -> kvstore.v1.ScanRequest
-	30, // 52: kvstore.v1.KvService.Watch:input_type -> kvstore.v1.WatchRequest
-	33, // 53: kvstore.v1.KvService.Poll:input_type -> kvstore.v1.PollRequest
-	35, // 54: kvstore.v1.KvService.Session:input_type -> kvstore.v1.SessionRequest
-	37, // 55: kvstore.v1.KvService.Stats:input_type -> kvstore.v1.StatsRequest
-	40, // 56: kvstore.v1.KvService.GetRing:input_type -> kvstore.v1.GetRingRequest
-	3,  // 57: kvstore.v1.KvService.Put:output_type -> kvstore.v1.PutResponse
-	5,  // 58: kvstore.v1.KvService.Get:output_type -> kvstore.v1.GetResponse
-	7,  // 59: kvstore.v1.KvService.Delete:output_type -> kvstore.v1.DeleteResponse
-	9,  // 60: kvstore.v1.KvService.BatchPut:output_type -> kvstore.v1.BatchPutResponse
-	11, // 61: kvstore.v1.KvService.BatchGet:output_type -> kvstore.v1.BatchGetResponse
-	19, // 62: kvstore.v1.KvService.Txn:output_type -> kvstore.v1.TxnResponse
-	24, // 63: kvstore.v1.KvService.DeleteRange:output_type -> kvstore.v1.DeleteRangeResponse
-	27, // 64: kvstore.v1.KvService.Range:output_type -> kvstore.v1.RangeResponse
-	29, // 65: kvstore.v1.KvService.Scan:output_type -> kvstore.v1.ScanResponse
-	31, // 66: kvstore.v1.KvService.Watch:output_type -> kvstore.v1.WatchResponse
-	34, // 67: kvstore.v1.KvService.Poll:output_type -> kvstore.v1.PollResponse
-	36, // 68: kvstore.v1.KvService.Session:output_type -> kvstore.v1.SessionResponse
-	38, // 69: kvstore.v1.KvService.Stats:output_type -> kvstore.v1.StatsResponse
-	41, // 70: kvstore.v1.KvService.GetRing:output_type -> kvstore.v1.GetRingResponse
-	57, // [57:71] is the sub-list for method output_type
-	43, // [43:57] is the sub-list for method input_type
-	43, // [43:43] is the sub-list for extension type_name
-	43, // [43:43] is the sub-list for extension extendee
-	0,  // [0:43] is the sub-list for field type_name
+	43, // 41: kvstore.v1.GetRingResponse.nodes:type_name -> kvstore.v1.RingNode
+	44, // 42: kvstore.v1.GetRingResponse.placements:type_name -> kvstore.v1.RingShard
+	42, // 43: kvstore.v1.GetRingResponse.key_groups:type_name -> kvstore.v1.KeyGroups
+	2,  // 44: kvstore.v1.KvService.Put:input_type -> kvstore.v1.PutRequest
+	4,  // 45: kvstore.v1.KvService.Get:input_type -> kvstore.v1.GetRequest
+	6,  // 46: kvstore.v1.KvService.Delete:input_type -> kvstore.v1.DeleteRequest
+	8,  // 47: kvstore.v1.KvService.BatchPut:input_type -> kvstore.v1.BatchPutRequest
+	10, // 48: kvstore.v1.KvService.BatchGet:input_type -> kvstore.v1.BatchGetRequest
+	12, // 49: kvstore.v1.KvService.Txn:input_type -> kvstore.v1.TxnRequest
+	23, // 50: kvstore.v1.KvService.DeleteRange:input_type -> kvstore.v1.DeleteRangeRequest
+	26, // 51: kvstore.v1.KvService.Range:input_type -> kvstore.v1.RangeRequest
+	28, // 52: kvstore.v1.KvService.Scan:input_type -> kvstore.v1.ScanRequest
+	30, // 53: kvstore.v1.KvService.Watch:input_type -> kvstore.v1.WatchRequest
+	33, // 54: kvstore.v1.KvService.Poll:input_type -> kvstore.v1.PollRequest
+	35, // 55: kvstore.v1.KvService.Session:input_type -> kvstore.v1.SessionRequest
+	37, // 56: kvstore.v1.KvService.Stats:input_type -> kvstore.v1.StatsRequest
+	40, // 57: kvstore.v1.KvService.GetRing:input_type -> kvstore.v1.GetRingRequest
+	3,  // 58: kvstore.v1.KvService.Put:output_type -> kvstore.v1.PutResponse
+	5,  // 59: kvstore.v1.KvService.Get:output_type -> kvstore.v1.GetResponse
+	7,  // 60: kvstore.v1.KvService.Delete:output_type -> kvstore.v1.DeleteResponse
+	9,  // 61: kvstore.v1.KvService.BatchPut:output_type -> kvstore.v1.BatchPutResponse
+	11, // 62: kvstore.v1.KvService.BatchGet:output_type -> kvstore.v1.BatchGetResponse
+	19, // 63: kvstore.v1.KvService.Txn:output_type -> kvstore.v1.TxnResponse
+	24, // 64: kvstore.v1.KvService.DeleteRange:output_type -> kvstore.v1.DeleteRangeResponse
+	27, // 65: kvstore.v1.KvService.Range:output_type -> kvstore.v1.RangeResponse
+	29, // 66: kvstore.v1.KvService.Scan:output_type -> kvstore.v1.ScanResponse
+	31, // 67: kvstore.v1.KvService.Watch:output_type -> kvstore.v1.WatchResponse
+	34, // 68: kvstore.v1.KvService.Poll:output_type -> kvstore.v1.PollResponse
+	36, // 69: kvstore.v1.KvService.Session:output_type -> kvstore.v1.SessionResponse
+	38, // 70: kvstore.v1.KvService.Stats:output_type -> kvstore.v1.StatsResponse
+	41, // 71: kvstore.v1.KvService.GetRing:output_type -> kvstore.v1.GetRingResponse
+	58, // [58:72] is the sub-list for method output_type
+	44, // [44:58] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_kvstore_v1_kv_proto_init() }
@@ -4104,14 +4178,14 @@ func file_kvstore_v1_kv_proto_init() {
 		(*SessionResponse_Status)(nil),
 		(*SessionResponse_Txn)(nil),
 	}
-	file_kvstore_v1_kv_proto_msgTypes[41].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[42].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvstore_v1_kv_proto_rawDesc), len(file_kvstore_v1_kv_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   44,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1486,6 +1486,7 @@ class GetRingResponse(google.protobuf.message.Message):
     SHARDS_FIELD_NUMBER: builtins.int
     NODES_FIELD_NUMBER: builtins.int
     PLACEMENTS_FIELD_NUMBER: builtins.int
+    KEY_GROUPS_FIELD_NUMBER: builtins.int
     epoch: builtins.int
     """Increases whenever the nodes or the replica placement change. A leader change does not increase
     it. In REST: a JSON string.
@@ -1493,7 +1494,8 @@ class GetRingResponse(google.protobuf.message.Message):
     shards: builtins.int
     """The number of shards. It is 1 until the cluster has more nodes than its replication factor, and
     fixed after that. A key's shard is `(xxh64(key, seed 0) * shards) >> 64`, where the hash covers
-    the key's UTF-8 bytes and the product is an unsigned 128-bit integer.
+    the key's UTF-8 bytes and the product is an unsigned 128-bit integer. With `key_groups`, the
+    hash covers only the key's group.
     """
     @property
     def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RingNode]:
@@ -1503,6 +1505,12 @@ class GetRingResponse(google.protobuf.message.Message):
     def placements(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RingShard]:
         """All shards, ordered by number."""
 
+    @property
+    def key_groups(self) -> global___KeyGroups:
+        """The rule that keeps related keys in one shard. Absent if whole keys are hashed. A client that
+        ignores the rule still works, because nodes forward requests.
+        """
+
     def __init__(
         self,
         *,
@@ -1510,10 +1518,36 @@ class GetRingResponse(google.protobuf.message.Message):
         shards: builtins.int = ...,
         nodes: collections.abc.Iterable[global___RingNode] | None = ...,
         placements: collections.abc.Iterable[global___RingShard] | None = ...,
+        key_groups: global___KeyGroups | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["epoch", b"epoch", "nodes", b"nodes", "placements", b"placements", "shards", b"shards"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["key_groups", b"key_groups"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["epoch", b"epoch", "key_groups", b"key_groups", "nodes", b"nodes", "placements", b"placements", "shards", b"shards"]) -> None: ...
 
 global___GetRingResponse = GetRingResponse
+
+@typing.final
+class KeyGroups(google.protobuf.message.Message):
+    """The rule that assigns keys to groups. A key's group is the part before its `segments`-th
+    delimiter, or the whole key if it has fewer delimiters. All keys of a group are in one shard.
+    """
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    DELIMITER_FIELD_NUMBER: builtins.int
+    SEGMENTS_FIELD_NUMBER: builtins.int
+    delimiter: builtins.str
+    """One ASCII punctuation character, such as `/`."""
+    segments: builtins.int
+    """The number of leading segments that name the group, from 1 to 16."""
+    def __init__(
+        self,
+        *,
+        delimiter: builtins.str = ...,
+        segments: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["delimiter", b"delimiter", "segments", b"segments"]) -> None: ...
+
+global___KeyGroups = KeyGroups
 
 @typing.final
 class RingNode(google.protobuf.message.Message):

@@ -1734,6 +1734,198 @@ func (x *FinishUpgradeResponse) GetVersion() uint32 {
 	return 0
 }
 
+// A key group rule: only the part of a key before its `segments`-th delimiter is hashed.
+type KeyGroupRule struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One ASCII punctuation character.
+	Delimiter string `protobuf:"bytes,1,opt,name=delimiter,proto3" json:"delimiter,omitempty"`
+	// The number of leading segments, from 1 to 16.
+	Segments      uint32 `protobuf:"varint,2,opt,name=segments,proto3" json:"segments,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyGroupRule) Reset() {
+	*x = KeyGroupRule{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyGroupRule) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyGroupRule) ProtoMessage() {}
+
+func (x *KeyGroupRule) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyGroupRule.ProtoReflect.Descriptor instead.
+func (*KeyGroupRule) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *KeyGroupRule) GetDelimiter() string {
+	if x != nil {
+		return x.Delimiter
+	}
+	return ""
+}
+
+func (x *KeyGroupRule) GetSegments() uint32 {
+	if x != nil {
+		return x.Segments
+	}
+	return 0
+}
+
+// The request of SplitCluster.
+type SplitClusterRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of shards, from 2 to `kvstore.hash-ring.shards`, which is also the default.
+	Shards *uint32 `protobuf:"varint,1,opt,name=shards,proto3,oneof" json:"shards,omitempty"`
+	// The key group rule. The default is the rule in the nodes' settings, if there is one.
+	KeyGroups *KeyGroupRule `protobuf:"bytes,2,opt,name=key_groups,json=keyGroups,proto3" json:"key_groups,omitempty"`
+	// If true, the request is only validated.
+	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SplitClusterRequest) Reset() {
+	*x = SplitClusterRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SplitClusterRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SplitClusterRequest) ProtoMessage() {}
+
+func (x *SplitClusterRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SplitClusterRequest.ProtoReflect.Descriptor instead.
+func (*SplitClusterRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *SplitClusterRequest) GetShards() uint32 {
+	if x != nil && x.Shards != nil {
+		return *x.Shards
+	}
+	return 0
+}
+
+func (x *SplitClusterRequest) GetKeyGroups() *KeyGroupRule {
+	if x != nil {
+		return x.KeyGroups
+	}
+	return nil
+}
+
+func (x *SplitClusterRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+// The response of SplitCluster.
+type SplitClusterResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of shards after the split.
+	Shards uint32 `protobuf:"varint,1,opt,name=shards,proto3" json:"shards,omitempty"`
+	// The key group rule after the split. Absent if whole keys are hashed.
+	KeyGroups *KeyGroupRule `protobuf:"bytes,2,opt,name=key_groups,json=keyGroups,proto3" json:"key_groups,omitempty"`
+	// True if the split has begun, through this request or earlier.
+	Started bool `protobuf:"varint,3,opt,name=started,proto3" json:"started,omitempty"`
+	// True if the split is complete.
+	Done          bool `protobuf:"varint,4,opt,name=done,proto3" json:"done,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SplitClusterResponse) Reset() {
+	*x = SplitClusterResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SplitClusterResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SplitClusterResponse) ProtoMessage() {}
+
+func (x *SplitClusterResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SplitClusterResponse.ProtoReflect.Descriptor instead.
+func (*SplitClusterResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *SplitClusterResponse) GetShards() uint32 {
+	if x != nil {
+		return x.Shards
+	}
+	return 0
+}
+
+func (x *SplitClusterResponse) GetKeyGroups() *KeyGroupRule {
+	if x != nil {
+		return x.KeyGroups
+	}
+	return nil
+}
+
+func (x *SplitClusterResponse) GetStarted() bool {
+	if x != nil {
+		return x.Started
+	}
+	return false
+}
+
+func (x *SplitClusterResponse) GetDone() bool {
+	if x != nil {
+		return x.Done
+	}
+	return false
+}
+
 // Starts a consistency check.
 type StartCheckRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1745,7 +1937,7 @@ type StartCheckRequest struct {
 
 func (x *StartCheckRequest) Reset() {
 	*x = StartCheckRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[27]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1757,7 +1949,7 @@ func (x *StartCheckRequest) String() string {
 func (*StartCheckRequest) ProtoMessage() {}
 
 func (x *StartCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[27]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1770,7 +1962,7 @@ func (x *StartCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartCheckRequest.ProtoReflect.Descriptor instead.
 func (*StartCheckRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{27}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *StartCheckRequest) GetShard() uint32 {
@@ -1793,7 +1985,7 @@ type StartCheckResponse struct {
 
 func (x *StartCheckResponse) Reset() {
 	*x = StartCheckResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[28]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1805,7 +1997,7 @@ func (x *StartCheckResponse) String() string {
 func (*StartCheckResponse) ProtoMessage() {}
 
 func (x *StartCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[28]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1818,7 +2010,7 @@ func (x *StartCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartCheckResponse.ProtoReflect.Descriptor instead.
 func (*StartCheckResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{28}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *StartCheckResponse) GetNode() string {
@@ -1850,7 +2042,7 @@ type GetCheckRequest struct {
 
 func (x *GetCheckRequest) Reset() {
 	*x = GetCheckRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[29]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1862,7 +2054,7 @@ func (x *GetCheckRequest) String() string {
 func (*GetCheckRequest) ProtoMessage() {}
 
 func (x *GetCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[29]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1875,7 +2067,7 @@ func (x *GetCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{29}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GetCheckRequest) GetNode() string {
@@ -1912,7 +2104,7 @@ type GetCheckResponse struct {
 
 func (x *GetCheckResponse) Reset() {
 	*x = GetCheckResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[30]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1924,7 +2116,7 @@ func (x *GetCheckResponse) String() string {
 func (*GetCheckResponse) ProtoMessage() {}
 
 func (x *GetCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[30]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1937,7 +2129,7 @@ func (x *GetCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{30}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *GetCheckResponse) GetGroups() []*GroupCheck {
@@ -1976,7 +2168,7 @@ type GroupCheck struct {
 
 func (x *GroupCheck) Reset() {
 	*x = GroupCheck{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[31]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1988,7 +2180,7 @@ func (x *GroupCheck) String() string {
 func (*GroupCheck) ProtoMessage() {}
 
 func (x *GroupCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[31]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2001,7 +2193,7 @@ func (x *GroupCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupCheck.ProtoReflect.Descriptor instead.
 func (*GroupCheck) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{31}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *GroupCheck) GetShard() uint32 {
@@ -2064,7 +2256,7 @@ type ReplicaCheck struct {
 
 func (x *ReplicaCheck) Reset() {
 	*x = ReplicaCheck{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[32]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2076,7 +2268,7 @@ func (x *ReplicaCheck) String() string {
 func (*ReplicaCheck) ProtoMessage() {}
 
 func (x *ReplicaCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[32]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2089,7 +2281,7 @@ func (x *ReplicaCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaCheck.ProtoReflect.Descriptor instead.
 func (*ReplicaCheck) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{32}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ReplicaCheck) GetNode() string {
@@ -2152,7 +2344,7 @@ type UpdateClusterSettingsResponse struct {
 
 func (x *UpdateClusterSettingsResponse) Reset() {
 	*x = UpdateClusterSettingsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[33]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2164,7 +2356,7 @@ func (x *UpdateClusterSettingsResponse) String() string {
 func (*UpdateClusterSettingsResponse) ProtoMessage() {}
 
 func (x *UpdateClusterSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[33]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2177,7 +2369,7 @@ func (x *UpdateClusterSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateClusterSettingsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateClusterSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{33}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *UpdateClusterSettingsResponse) GetSettings() *ClusterSettings {
@@ -2196,7 +2388,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[34]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2208,7 +2400,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[34]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2221,7 +2413,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{34}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{37}
 }
 
 // The shards.
@@ -2235,7 +2427,7 @@ type ListShardsResponse struct {
 
 func (x *ListShardsResponse) Reset() {
 	*x = ListShardsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[35]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2247,7 +2439,7 @@ func (x *ListShardsResponse) String() string {
 func (*ListShardsResponse) ProtoMessage() {}
 
 func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[35]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2260,7 +2452,7 @@ func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsResponse.ProtoReflect.Descriptor instead.
 func (*ListShardsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListShardsResponse) GetShards() []*Shard {
@@ -2297,7 +2489,7 @@ type Shard struct {
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[36]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2309,7 +2501,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[36]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2322,7 +2514,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Shard) GetId() uint32 {
@@ -2412,7 +2604,7 @@ type ShardChange struct {
 
 func (x *ShardChange) Reset() {
 	*x = ShardChange{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[37]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2424,7 +2616,7 @@ func (x *ShardChange) String() string {
 func (*ShardChange) ProtoMessage() {}
 
 func (x *ShardChange) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[37]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2437,7 +2629,7 @@ func (x *ShardChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardChange.ProtoReflect.Descriptor instead.
 func (*ShardChange) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ShardChange) GetFrom() string {
@@ -2495,7 +2687,7 @@ type MoveLeaderRequest struct {
 
 func (x *MoveLeaderRequest) Reset() {
 	*x = MoveLeaderRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[38]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2507,7 +2699,7 @@ func (x *MoveLeaderRequest) String() string {
 func (*MoveLeaderRequest) ProtoMessage() {}
 
 func (x *MoveLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[38]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2520,7 +2712,7 @@ func (x *MoveLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveLeaderRequest.ProtoReflect.Descriptor instead.
 func (*MoveLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MoveLeaderRequest) GetShard() uint32 {
@@ -2546,7 +2738,7 @@ type MoveLeaderResponse struct {
 
 func (x *MoveLeaderResponse) Reset() {
 	*x = MoveLeaderResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[39]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2558,7 +2750,7 @@ func (x *MoveLeaderResponse) String() string {
 func (*MoveLeaderResponse) ProtoMessage() {}
 
 func (x *MoveLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[39]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2571,7 +2763,7 @@ func (x *MoveLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveLeaderResponse.ProtoReflect.Descriptor instead.
 func (*MoveLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 // Requests a compaction.
@@ -2585,7 +2777,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[40]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2597,7 +2789,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[40]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2610,7 +2802,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *CompactRequest) GetShard() uint32 {
@@ -2631,7 +2823,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[41]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2643,7 +2835,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[41]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2656,7 +2848,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{41}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *CompactResponse) GetShards() uint32 {
@@ -2675,7 +2867,7 @@ type FlushRequest struct {
 
 func (x *FlushRequest) Reset() {
 	*x = FlushRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[42]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2687,7 +2879,7 @@ func (x *FlushRequest) String() string {
 func (*FlushRequest) ProtoMessage() {}
 
 func (x *FlushRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[42]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2700,7 +2892,7 @@ func (x *FlushRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlushRequest.ProtoReflect.Descriptor instead.
 func (*FlushRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{42}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 // All earlier writes have been flushed to SSTables.
@@ -2712,7 +2904,7 @@ type FlushResponse struct {
 
 func (x *FlushResponse) Reset() {
 	*x = FlushResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[43]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2724,7 +2916,7 @@ func (x *FlushResponse) String() string {
 func (*FlushResponse) ProtoMessage() {}
 
 func (x *FlushResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[43]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2737,7 +2929,7 @@ func (x *FlushResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlushResponse.ProtoReflect.Descriptor instead.
 func (*FlushResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{43}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 // Requests the effective configuration.
@@ -2749,7 +2941,7 @@ type GetConfigRequest struct {
 
 func (x *GetConfigRequest) Reset() {
 	*x = GetConfigRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[44]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2761,7 +2953,7 @@ func (x *GetConfigRequest) String() string {
 func (*GetConfigRequest) ProtoMessage() {}
 
 func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[44]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2774,7 +2966,7 @@ func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetConfigRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{44}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 // The configuration.
@@ -2788,7 +2980,7 @@ type GetConfigResponse struct {
 
 func (x *GetConfigResponse) Reset() {
 	*x = GetConfigResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[45]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2800,7 +2992,7 @@ func (x *GetConfigResponse) String() string {
 func (*GetConfigResponse) ProtoMessage() {}
 
 func (x *GetConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[45]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2813,7 +3005,7 @@ func (x *GetConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetConfigResponse.ProtoReflect.Descriptor instead.
 func (*GetConfigResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{45}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *GetConfigResponse) GetValues() []*ConfigValue {
@@ -2838,7 +3030,7 @@ type ConfigValue struct {
 
 func (x *ConfigValue) Reset() {
 	*x = ConfigValue{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[46]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2850,7 +3042,7 @@ func (x *ConfigValue) String() string {
 func (*ConfigValue) ProtoMessage() {}
 
 func (x *ConfigValue) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[46]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2863,7 +3055,7 @@ func (x *ConfigValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigValue.ProtoReflect.Descriptor instead.
 func (*ConfigValue) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{46}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ConfigValue) GetKey() string {
@@ -2899,7 +3091,7 @@ type CreateBackupRequest struct {
 
 func (x *CreateBackupRequest) Reset() {
 	*x = CreateBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[47]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2911,7 +3103,7 @@ func (x *CreateBackupRequest) String() string {
 func (*CreateBackupRequest) ProtoMessage() {}
 
 func (x *CreateBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[47]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2924,7 +3116,7 @@ func (x *CreateBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateBackupRequest.ProtoReflect.Descriptor instead.
 func (*CreateBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{47}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *CreateBackupRequest) GetName() string {
@@ -2951,7 +3143,7 @@ type CreateBackupResponse struct {
 
 func (x *CreateBackupResponse) Reset() {
 	*x = CreateBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[48]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2963,7 +3155,7 @@ func (x *CreateBackupResponse) String() string {
 func (*CreateBackupResponse) ProtoMessage() {}
 
 func (x *CreateBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[48]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2976,7 +3168,7 @@ func (x *CreateBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateBackupResponse.ProtoReflect.Descriptor instead.
 func (*CreateBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{48}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *CreateBackupResponse) GetPath() string {
@@ -3009,14 +3201,16 @@ func (x *CreateBackupResponse) GetKeys() float64 {
 
 // Requests a backup snapshot of the cluster.
 type BeginBackupRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True if the client stores `key_groups` of the response. A cluster with key groups requires it.
+	SupportsKeyGroups bool `protobuf:"varint,1,opt,name=supports_key_groups,json=supportsKeyGroups,proto3" json:"supports_key_groups,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *BeginBackupRequest) Reset() {
 	*x = BeginBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[49]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3028,7 +3222,7 @@ func (x *BeginBackupRequest) String() string {
 func (*BeginBackupRequest) ProtoMessage() {}
 
 func (x *BeginBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[49]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3041,7 +3235,14 @@ func (x *BeginBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginBackupRequest.ProtoReflect.Descriptor instead.
 func (*BeginBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{52}
+}
+
+func (x *BeginBackupRequest) GetSupportsKeyGroups() bool {
+	if x != nil {
+		return x.SupportsKeyGroups
+	}
+	return false
 }
 
 // Describes a backup snapshot.
@@ -3060,14 +3261,16 @@ type BeginBackupResponse struct {
 	// created.
 	Access string `protobuf:"bytes,5,opt,name=access,proto3" json:"access,omitempty"`
 	// The shards, ordered by number.
-	Shards        []*BackupShard `protobuf:"bytes,6,rep,name=shards,proto3" json:"shards,omitempty"`
+	Shards []*BackupShard `protobuf:"bytes,6,rep,name=shards,proto3" json:"shards,omitempty"`
+	// The rule by which keys were assigned to these shards. Absent if whole keys were hashed.
+	KeyGroups     *KeyGroupRule `protobuf:"bytes,7,opt,name=key_groups,json=keyGroups,proto3" json:"key_groups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BeginBackupResponse) Reset() {
 	*x = BeginBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[50]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3079,7 +3282,7 @@ func (x *BeginBackupResponse) String() string {
 func (*BeginBackupResponse) ProtoMessage() {}
 
 func (x *BeginBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[50]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3092,7 +3295,7 @@ func (x *BeginBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginBackupResponse.ProtoReflect.Descriptor instead.
 func (*BeginBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{50}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *BeginBackupResponse) GetRun() string {
@@ -3137,6 +3340,13 @@ func (x *BeginBackupResponse) GetShards() []*BackupShard {
 	return nil
 }
 
+func (x *BeginBackupResponse) GetKeyGroups() *KeyGroupRule {
+	if x != nil {
+		return x.KeyGroups
+	}
+	return nil
+}
+
 // One shard of a backup snapshot.
 type BackupShard struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3159,7 +3369,7 @@ type BackupShard struct {
 
 func (x *BackupShard) Reset() {
 	*x = BackupShard{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[51]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3171,7 +3381,7 @@ func (x *BackupShard) String() string {
 func (*BackupShard) ProtoMessage() {}
 
 func (x *BackupShard) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[51]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3184,7 +3394,7 @@ func (x *BackupShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupShard.ProtoReflect.Descriptor instead.
 func (*BackupShard) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{51}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *BackupShard) GetShard() uint32 {
@@ -3245,7 +3455,7 @@ type BackupFile struct {
 
 func (x *BackupFile) Reset() {
 	*x = BackupFile{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[52]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3257,7 +3467,7 @@ func (x *BackupFile) String() string {
 func (*BackupFile) ProtoMessage() {}
 
 func (x *BackupFile) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[52]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3270,7 +3480,7 @@ func (x *BackupFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupFile.ProtoReflect.Descriptor instead.
 func (*BackupFile) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{52}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *BackupFile) GetName() string {
@@ -3313,7 +3523,7 @@ type ReadBackupRequest struct {
 
 func (x *ReadBackupRequest) Reset() {
 	*x = ReadBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[53]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3325,7 +3535,7 @@ func (x *ReadBackupRequest) String() string {
 func (*ReadBackupRequest) ProtoMessage() {}
 
 func (x *ReadBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[53]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3338,7 +3548,7 @@ func (x *ReadBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadBackupRequest.ProtoReflect.Descriptor instead.
 func (*ReadBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ReadBackupRequest) GetRun() string {
@@ -3389,7 +3599,7 @@ type ReadBackupResponse struct {
 
 func (x *ReadBackupResponse) Reset() {
 	*x = ReadBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[54]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3401,7 +3611,7 @@ func (x *ReadBackupResponse) String() string {
 func (*ReadBackupResponse) ProtoMessage() {}
 
 func (x *ReadBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[54]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3414,7 +3624,7 @@ func (x *ReadBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadBackupResponse.ProtoReflect.Descriptor instead.
 func (*ReadBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ReadBackupResponse) GetData() []byte {
@@ -3448,7 +3658,7 @@ type VerifyBackupFileRequest struct {
 
 func (x *VerifyBackupFileRequest) Reset() {
 	*x = VerifyBackupFileRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[55]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3460,7 +3670,7 @@ func (x *VerifyBackupFileRequest) String() string {
 func (*VerifyBackupFileRequest) ProtoMessage() {}
 
 func (x *VerifyBackupFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[55]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3473,7 +3683,7 @@ func (x *VerifyBackupFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyBackupFileRequest.ProtoReflect.Descriptor instead.
 func (*VerifyBackupFileRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *VerifyBackupFileRequest) GetRun() string {
@@ -3517,7 +3727,7 @@ type VerifyBackupFileResponse struct {
 
 func (x *VerifyBackupFileResponse) Reset() {
 	*x = VerifyBackupFileResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[56]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3529,7 +3739,7 @@ func (x *VerifyBackupFileResponse) String() string {
 func (*VerifyBackupFileResponse) ProtoMessage() {}
 
 func (x *VerifyBackupFileResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[56]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3542,7 +3752,7 @@ func (x *VerifyBackupFileResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyBackupFileResponse.ProtoReflect.Descriptor instead.
 func (*VerifyBackupFileResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *VerifyBackupFileResponse) GetCorrupt() bool {
@@ -3572,7 +3782,7 @@ type EndBackupRequest struct {
 
 func (x *EndBackupRequest) Reset() {
 	*x = EndBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[57]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3584,7 +3794,7 @@ func (x *EndBackupRequest) String() string {
 func (*EndBackupRequest) ProtoMessage() {}
 
 func (x *EndBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[57]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3597,7 +3807,7 @@ func (x *EndBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndBackupRequest.ProtoReflect.Descriptor instead.
 func (*EndBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *EndBackupRequest) GetRun() string {
@@ -3623,7 +3833,7 @@ type EndBackupResponse struct {
 
 func (x *EndBackupResponse) Reset() {
 	*x = EndBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[58]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3635,7 +3845,7 @@ func (x *EndBackupResponse) String() string {
 func (*EndBackupResponse) ProtoMessage() {}
 
 func (x *EndBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[58]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3648,21 +3858,23 @@ func (x *EndBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndBackupResponse.ProtoReflect.Descriptor instead.
 func (*EndBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 // Identifies the backup to restore.
 type BeginRestoreRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A checksum of the backup. An interrupted restore with the same checksum is resumed.
-	Fingerprint   uint32 `protobuf:"varint,1,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Fingerprint uint32 `protobuf:"varint,1,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`
+	// True if the client applies `key_groups` of the response. A cluster with key groups requires it.
+	SupportsKeyGroups bool `protobuf:"varint,2,opt,name=supports_key_groups,json=supportsKeyGroups,proto3" json:"supports_key_groups,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *BeginRestoreRequest) Reset() {
 	*x = BeginRestoreRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[59]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3674,7 +3886,7 @@ func (x *BeginRestoreRequest) String() string {
 func (*BeginRestoreRequest) ProtoMessage() {}
 
 func (x *BeginRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[59]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3687,7 +3899,7 @@ func (x *BeginRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRestoreRequest.ProtoReflect.Descriptor instead.
 func (*BeginRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *BeginRestoreRequest) GetFingerprint() uint32 {
@@ -3697,6 +3909,13 @@ func (x *BeginRestoreRequest) GetFingerprint() uint32 {
 	return 0
 }
 
+func (x *BeginRestoreRequest) GetSupportsKeyGroups() bool {
+	if x != nil {
+		return x.SupportsKeyGroups
+	}
+	return false
+}
+
 // The cluster is in restore mode. It rejects other reads and writes until EndRestore.
 type BeginRestoreResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3704,14 +3923,16 @@ type BeginRestoreResponse struct {
 	Run uint64 `protobuf:"varint,1,opt,name=run,proto3" json:"run,omitempty"`
 	// The progress of each slice of the key space, in order. Keys are hashed to slices with the
 	// formula that GetRingResponse gives for shards.
-	Slices        []*RestoredSlice `protobuf:"bytes,2,rep,name=slices,proto3" json:"slices,omitempty"`
+	Slices []*RestoredSlice `protobuf:"bytes,2,rep,name=slices,proto3" json:"slices,omitempty"`
+	// The rule by which keys are assigned to the slices. Absent if whole keys are hashed.
+	KeyGroups     *KeyGroupRule `protobuf:"bytes,3,opt,name=key_groups,json=keyGroups,proto3" json:"key_groups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BeginRestoreResponse) Reset() {
 	*x = BeginRestoreResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[60]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3723,7 +3944,7 @@ func (x *BeginRestoreResponse) String() string {
 func (*BeginRestoreResponse) ProtoMessage() {}
 
 func (x *BeginRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[60]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3736,7 +3957,7 @@ func (x *BeginRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRestoreResponse.ProtoReflect.Descriptor instead.
 func (*BeginRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *BeginRestoreResponse) GetRun() uint64 {
@@ -3749,6 +3970,13 @@ func (x *BeginRestoreResponse) GetRun() uint64 {
 func (x *BeginRestoreResponse) GetSlices() []*RestoredSlice {
 	if x != nil {
 		return x.Slices
+	}
+	return nil
+}
+
+func (x *BeginRestoreResponse) GetKeyGroups() *KeyGroupRule {
+	if x != nil {
+		return x.KeyGroups
 	}
 	return nil
 }
@@ -3766,7 +3994,7 @@ type RestoredSlice struct {
 
 func (x *RestoredSlice) Reset() {
 	*x = RestoredSlice{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[61]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3778,7 +4006,7 @@ func (x *RestoredSlice) String() string {
 func (*RestoredSlice) ProtoMessage() {}
 
 func (x *RestoredSlice) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[61]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3791,7 +4019,7 @@ func (x *RestoredSlice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoredSlice.ProtoReflect.Descriptor instead.
 func (*RestoredSlice) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RestoredSlice) GetNext() uint64 {
@@ -3825,7 +4053,7 @@ type LoadRowsRequest struct {
 
 func (x *LoadRowsRequest) Reset() {
 	*x = LoadRowsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[62]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3837,7 +4065,7 @@ func (x *LoadRowsRequest) String() string {
 func (*LoadRowsRequest) ProtoMessage() {}
 
 func (x *LoadRowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[62]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3850,7 +4078,7 @@ func (x *LoadRowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRowsRequest.ProtoReflect.Descriptor instead.
 func (*LoadRowsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *LoadRowsRequest) GetRun() uint64 {
@@ -3903,7 +4131,7 @@ type LoadedRow struct {
 
 func (x *LoadedRow) Reset() {
 	*x = LoadedRow{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[63]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3915,7 +4143,7 @@ func (x *LoadedRow) String() string {
 func (*LoadedRow) ProtoMessage() {}
 
 func (x *LoadedRow) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[63]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3928,7 +4156,7 @@ func (x *LoadedRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedRow.ProtoReflect.Descriptor instead.
 func (*LoadedRow) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *LoadedRow) GetKey() string {
@@ -4004,7 +4232,7 @@ type LoadRowsResponse struct {
 
 func (x *LoadRowsResponse) Reset() {
 	*x = LoadRowsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[64]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4016,7 +4244,7 @@ func (x *LoadRowsResponse) String() string {
 func (*LoadRowsResponse) ProtoMessage() {}
 
 func (x *LoadRowsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[64]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4029,7 +4257,7 @@ func (x *LoadRowsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRowsResponse.ProtoReflect.Descriptor instead.
 func (*LoadRowsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 // A batch of request ids for one slice.
@@ -4050,7 +4278,7 @@ type LoadRequestIdsRequest struct {
 
 func (x *LoadRequestIdsRequest) Reset() {
 	*x = LoadRequestIdsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[65]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4062,7 +4290,7 @@ func (x *LoadRequestIdsRequest) String() string {
 func (*LoadRequestIdsRequest) ProtoMessage() {}
 
 func (x *LoadRequestIdsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[65]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4075,7 +4303,7 @@ func (x *LoadRequestIdsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequestIdsRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequestIdsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *LoadRequestIdsRequest) GetRun() uint64 {
@@ -4121,7 +4349,7 @@ type LoadedRequestId struct {
 
 func (x *LoadedRequestId) Reset() {
 	*x = LoadedRequestId{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4133,7 +4361,7 @@ func (x *LoadedRequestId) String() string {
 func (*LoadedRequestId) ProtoMessage() {}
 
 func (x *LoadedRequestId) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4146,7 +4374,7 @@ func (x *LoadedRequestId) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedRequestId.ProtoReflect.Descriptor instead.
 func (*LoadedRequestId) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *LoadedRequestId) GetId() string {
@@ -4179,7 +4407,7 @@ type LoadRequestIdsResponse struct {
 
 func (x *LoadRequestIdsResponse) Reset() {
 	*x = LoadRequestIdsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4191,7 +4419,7 @@ func (x *LoadRequestIdsResponse) String() string {
 func (*LoadRequestIdsResponse) ProtoMessage() {}
 
 func (x *LoadRequestIdsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4204,7 +4432,7 @@ func (x *LoadRequestIdsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequestIdsResponse.ProtoReflect.Descriptor instead.
 func (*LoadRequestIdsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 // Finishes or aborts a restore.
@@ -4223,7 +4451,7 @@ type EndRestoreRequest struct {
 
 func (x *EndRestoreRequest) Reset() {
 	*x = EndRestoreRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4235,7 +4463,7 @@ func (x *EndRestoreRequest) String() string {
 func (*EndRestoreRequest) ProtoMessage() {}
 
 func (x *EndRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4248,7 +4476,7 @@ func (x *EndRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndRestoreRequest.ProtoReflect.Descriptor instead.
 func (*EndRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *EndRestoreRequest) GetRun() uint64 {
@@ -4281,7 +4509,7 @@ type EndRestoreResponse struct {
 
 func (x *EndRestoreResponse) Reset() {
 	*x = EndRestoreResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4293,7 +4521,7 @@ func (x *EndRestoreResponse) String() string {
 func (*EndRestoreResponse) ProtoMessage() {}
 
 func (x *EndRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4306,7 +4534,7 @@ func (x *EndRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndRestoreResponse.ProtoReflect.Descriptor instead.
 func (*EndRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 // The parts of a backup to restore other than keys. Absent parts are left unchanged.
@@ -4327,7 +4555,7 @@ type RestoreMetadataRequest struct {
 
 func (x *RestoreMetadataRequest) Reset() {
 	*x = RestoreMetadataRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4339,7 +4567,7 @@ func (x *RestoreMetadataRequest) String() string {
 func (*RestoreMetadataRequest) ProtoMessage() {}
 
 func (x *RestoreMetadataRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4352,7 +4580,7 @@ func (x *RestoreMetadataRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreMetadataRequest.ProtoReflect.Descriptor instead.
 func (*RestoreMetadataRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RestoreMetadataRequest) GetAccess() string {
@@ -4394,7 +4622,7 @@ type RestoreMetadataResponse struct {
 
 func (x *RestoreMetadataResponse) Reset() {
 	*x = RestoreMetadataResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4406,7 +4634,7 @@ func (x *RestoreMetadataResponse) String() string {
 func (*RestoreMetadataResponse) ProtoMessage() {}
 
 func (x *RestoreMetadataResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4419,7 +4647,7 @@ func (x *RestoreMetadataResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreMetadataResponse.ProtoReflect.Descriptor instead.
 func (*RestoreMetadataResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *RestoreMetadataResponse) GetPending() []string {
@@ -4438,7 +4666,7 @@ type ListSlowRequest struct {
 
 func (x *ListSlowRequest) Reset() {
 	*x = ListSlowRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4450,7 +4678,7 @@ func (x *ListSlowRequest) String() string {
 func (*ListSlowRequest) ProtoMessage() {}
 
 func (x *ListSlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4463,7 +4691,7 @@ func (x *ListSlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSlowRequest.ProtoReflect.Descriptor instead.
 func (*ListSlowRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 // The slowest calls.
@@ -4479,7 +4707,7 @@ type ListSlowResponse struct {
 
 func (x *ListSlowResponse) Reset() {
 	*x = ListSlowResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4491,7 +4719,7 @@ func (x *ListSlowResponse) String() string {
 func (*ListSlowResponse) ProtoMessage() {}
 
 func (x *ListSlowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4504,7 +4732,7 @@ func (x *ListSlowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSlowResponse.ProtoReflect.Descriptor instead.
 func (*ListSlowResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ListSlowResponse) GetNode() string {
@@ -4545,7 +4773,7 @@ type SlowCall struct {
 
 func (x *SlowCall) Reset() {
 	*x = SlowCall{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4557,7 +4785,7 @@ func (x *SlowCall) String() string {
 func (*SlowCall) ProtoMessage() {}
 
 func (x *SlowCall) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4570,7 +4798,7 @@ func (x *SlowCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowCall.ProtoReflect.Descriptor instead.
 func (*SlowCall) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *SlowCall) GetOp() string {
@@ -4639,7 +4867,7 @@ type WriteStages struct {
 
 func (x *WriteStages) Reset() {
 	*x = WriteStages{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4651,7 +4879,7 @@ func (x *WriteStages) String() string {
 func (*WriteStages) ProtoMessage() {}
 
 func (x *WriteStages) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4664,7 +4892,7 @@ func (x *WriteStages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteStages.ProtoReflect.Descriptor instead.
 func (*WriteStages) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *WriteStages) GetQueueSeconds() float64 {
@@ -4706,7 +4934,7 @@ type EchoRequest struct {
 
 func (x *EchoRequest) Reset() {
 	*x = EchoRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4718,7 +4946,7 @@ func (x *EchoRequest) String() string {
 func (*EchoRequest) ProtoMessage() {}
 
 func (x *EchoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4731,7 +4959,7 @@ func (x *EchoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoRequest.ProtoReflect.Descriptor instead.
 func (*EchoRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *EchoRequest) GetPayload() []byte {
@@ -4752,7 +4980,7 @@ type EchoResponse struct {
 
 func (x *EchoResponse) Reset() {
 	*x = EchoResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4764,7 +4992,7 @@ func (x *EchoResponse) String() string {
 func (*EchoResponse) ProtoMessage() {}
 
 func (x *EchoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4777,7 +5005,7 @@ func (x *EchoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoResponse.ProtoReflect.Descriptor instead.
 func (*EchoResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *EchoResponse) GetPayload() []byte {
@@ -4800,7 +5028,7 @@ type EchoStreamRequest struct {
 
 func (x *EchoStreamRequest) Reset() {
 	*x = EchoStreamRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4812,7 +5040,7 @@ func (x *EchoStreamRequest) String() string {
 func (*EchoStreamRequest) ProtoMessage() {}
 
 func (x *EchoStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4825,7 +5053,7 @@ func (x *EchoStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoStreamRequest.ProtoReflect.Descriptor instead.
 func (*EchoStreamRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *EchoStreamRequest) GetId() uint64 {
@@ -4855,7 +5083,7 @@ type EchoStreamResponse struct {
 
 func (x *EchoStreamResponse) Reset() {
 	*x = EchoStreamResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4867,7 +5095,7 @@ func (x *EchoStreamResponse) String() string {
 func (*EchoStreamResponse) ProtoMessage() {}
 
 func (x *EchoStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4880,7 +5108,7 @@ func (x *EchoStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoStreamResponse.ProtoReflect.Descriptor instead.
 func (*EchoStreamResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *EchoStreamResponse) GetId() uint64 {
@@ -4906,7 +5134,7 @@ type WhoAmIRequest struct {
 
 func (x *WhoAmIRequest) Reset() {
 	*x = WhoAmIRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4918,7 +5146,7 @@ func (x *WhoAmIRequest) String() string {
 func (*WhoAmIRequest) ProtoMessage() {}
 
 func (x *WhoAmIRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4931,7 +5159,7 @@ func (x *WhoAmIRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoAmIRequest.ProtoReflect.Descriptor instead.
 func (*WhoAmIRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 // The client's identity and permissions.
@@ -4958,7 +5186,7 @@ type WhoAmIResponse struct {
 
 func (x *WhoAmIResponse) Reset() {
 	*x = WhoAmIResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4970,7 +5198,7 @@ func (x *WhoAmIResponse) String() string {
 func (*WhoAmIResponse) ProtoMessage() {}
 
 func (x *WhoAmIResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4983,7 +5211,7 @@ func (x *WhoAmIResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoAmIResponse.ProtoReflect.Descriptor instead.
 func (*WhoAmIResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *WhoAmIResponse) GetUser() string {
@@ -5044,7 +5272,7 @@ type GetAccessRequest struct {
 
 func (x *GetAccessRequest) Reset() {
 	*x = GetAccessRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5056,7 +5284,7 @@ func (x *GetAccessRequest) String() string {
 func (*GetAccessRequest) ProtoMessage() {}
 
 func (x *GetAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5069,7 +5297,7 @@ func (x *GetAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAccessRequest.ProtoReflect.Descriptor instead.
 func (*GetAccessRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 // Roles, users and tokens.
@@ -5087,7 +5315,7 @@ type GetAccessResponse struct {
 
 func (x *GetAccessResponse) Reset() {
 	*x = GetAccessResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5099,7 +5327,7 @@ func (x *GetAccessResponse) String() string {
 func (*GetAccessResponse) ProtoMessage() {}
 
 func (x *GetAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5112,7 +5340,7 @@ func (x *GetAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAccessResponse.ProtoReflect.Descriptor instead.
 func (*GetAccessResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *GetAccessResponse) GetRoles() []*Role {
@@ -5149,7 +5377,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5161,7 +5389,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5174,7 +5402,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *Change) GetBy() string {
@@ -5210,7 +5438,7 @@ type Role struct {
 
 func (x *Role) Reset() {
 	*x = Role{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5222,7 +5450,7 @@ func (x *Role) String() string {
 func (*Role) ProtoMessage() {}
 
 func (x *Role) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5235,7 +5463,7 @@ func (x *Role) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Role.ProtoReflect.Descriptor instead.
 func (*Role) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *Role) GetName() string {
@@ -5297,7 +5525,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5309,7 +5537,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5322,7 +5550,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *User) GetName() string {
@@ -5391,7 +5619,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5403,7 +5631,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5416,7 +5644,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *Token) GetId() string {
@@ -5464,7 +5692,7 @@ type SetRoleRequest struct {
 
 func (x *SetRoleRequest) Reset() {
 	*x = SetRoleRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5476,7 +5704,7 @@ func (x *SetRoleRequest) String() string {
 func (*SetRoleRequest) ProtoMessage() {}
 
 func (x *SetRoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5489,7 +5717,7 @@ func (x *SetRoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRoleRequest.ProtoReflect.Descriptor instead.
 func (*SetRoleRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *SetRoleRequest) GetName() string {
@@ -5531,7 +5759,7 @@ type SetRoleResponse struct {
 
 func (x *SetRoleResponse) Reset() {
 	*x = SetRoleResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5543,7 +5771,7 @@ func (x *SetRoleResponse) String() string {
 func (*SetRoleResponse) ProtoMessage() {}
 
 func (x *SetRoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5556,7 +5784,7 @@ func (x *SetRoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRoleResponse.ProtoReflect.Descriptor instead.
 func (*SetRoleResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *SetRoleResponse) GetPending() []string {
@@ -5577,7 +5805,7 @@ type DeleteRoleRequest struct {
 
 func (x *DeleteRoleRequest) Reset() {
 	*x = DeleteRoleRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5589,7 +5817,7 @@ func (x *DeleteRoleRequest) String() string {
 func (*DeleteRoleRequest) ProtoMessage() {}
 
 func (x *DeleteRoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5602,7 +5830,7 @@ func (x *DeleteRoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRoleRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRoleRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *DeleteRoleRequest) GetName() string {
@@ -5625,7 +5853,7 @@ type DeleteRoleResponse struct {
 
 func (x *DeleteRoleResponse) Reset() {
 	*x = DeleteRoleResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5637,7 +5865,7 @@ func (x *DeleteRoleResponse) String() string {
 func (*DeleteRoleResponse) ProtoMessage() {}
 
 func (x *DeleteRoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5650,7 +5878,7 @@ func (x *DeleteRoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRoleResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRoleResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *DeleteRoleResponse) GetDeleted() bool {
@@ -5678,7 +5906,7 @@ type Names struct {
 
 func (x *Names) Reset() {
 	*x = Names{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5690,7 +5918,7 @@ func (x *Names) String() string {
 func (*Names) ProtoMessage() {}
 
 func (x *Names) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5703,7 +5931,7 @@ func (x *Names) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Names.ProtoReflect.Descriptor instead.
 func (*Names) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Names) GetNames() []string {
@@ -5739,7 +5967,7 @@ type SetUserRequest struct {
 
 func (x *SetUserRequest) Reset() {
 	*x = SetUserRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5751,7 +5979,7 @@ func (x *SetUserRequest) String() string {
 func (*SetUserRequest) ProtoMessage() {}
 
 func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5764,7 +5992,7 @@ func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserRequest.ProtoReflect.Descriptor instead.
 func (*SetUserRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *SetUserRequest) GetName() string {
@@ -5834,7 +6062,7 @@ type SetUserResponse struct {
 
 func (x *SetUserResponse) Reset() {
 	*x = SetUserResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5846,7 +6074,7 @@ func (x *SetUserResponse) String() string {
 func (*SetUserResponse) ProtoMessage() {}
 
 func (x *SetUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5859,7 +6087,7 @@ func (x *SetUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserResponse.ProtoReflect.Descriptor instead.
 func (*SetUserResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *SetUserResponse) GetPending() []string {
@@ -5882,7 +6110,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5894,7 +6122,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5907,7 +6135,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *DeleteUserRequest) GetName() string {
@@ -5937,7 +6165,7 @@ type DeleteUserResponse struct {
 
 func (x *DeleteUserResponse) Reset() {
 	*x = DeleteUserResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5949,7 +6177,7 @@ func (x *DeleteUserResponse) String() string {
 func (*DeleteUserResponse) ProtoMessage() {}
 
 func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5962,7 +6190,7 @@ func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserResponse.ProtoReflect.Descriptor instead.
 func (*DeleteUserResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *DeleteUserResponse) GetDeleted() bool {
@@ -5995,7 +6223,7 @@ type AddTokenRequest struct {
 
 func (x *AddTokenRequest) Reset() {
 	*x = AddTokenRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6007,7 +6235,7 @@ func (x *AddTokenRequest) String() string {
 func (*AddTokenRequest) ProtoMessage() {}
 
 func (x *AddTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6020,7 +6248,7 @@ func (x *AddTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddTokenRequest.ProtoReflect.Descriptor instead.
 func (*AddTokenRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *AddTokenRequest) GetUser() string {
@@ -6057,7 +6285,7 @@ type AddTokenResponse struct {
 
 func (x *AddTokenResponse) Reset() {
 	*x = AddTokenResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6069,7 +6297,7 @@ func (x *AddTokenResponse) String() string {
 func (*AddTokenResponse) ProtoMessage() {}
 
 func (x *AddTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6082,7 +6310,7 @@ func (x *AddTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddTokenResponse.ProtoReflect.Descriptor instead.
 func (*AddTokenResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *AddTokenResponse) GetId() string {
@@ -6110,7 +6338,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6122,7 +6350,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6135,7 +6363,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *DeleteTokenRequest) GetId() string {
@@ -6158,7 +6386,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6170,7 +6398,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6183,7 +6411,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *DeleteTokenResponse) GetDeleted() bool {
@@ -6329,7 +6557,22 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\b_backups\"\x16\n" +
 	"\x14FinishUpgradeRequest\"1\n" +
 	"\x15FinishUpgradeResponse\x12\x18\n" +
-	"\aversion\x18\x01 \x01(\rR\aversion\"8\n" +
+	"\aversion\x18\x01 \x01(\rR\aversion\"H\n" +
+	"\fKeyGroupRule\x12\x1c\n" +
+	"\tdelimiter\x18\x01 \x01(\tR\tdelimiter\x12\x1a\n" +
+	"\bsegments\x18\x02 \x01(\rR\bsegments\"\x95\x01\n" +
+	"\x13SplitClusterRequest\x12\x1b\n" +
+	"\x06shards\x18\x01 \x01(\rH\x00R\x06shards\x88\x01\x01\x12=\n" +
+	"\n" +
+	"key_groups\x18\x02 \x01(\v2\x1e.kvstore.admin.v1.KeyGroupRuleR\tkeyGroups\x12\x17\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRunB\t\n" +
+	"\a_shards\"\x9b\x01\n" +
+	"\x14SplitClusterResponse\x12\x16\n" +
+	"\x06shards\x18\x01 \x01(\rR\x06shards\x12=\n" +
+	"\n" +
+	"key_groups\x18\x02 \x01(\v2\x1e.kvstore.admin.v1.KeyGroupRuleR\tkeyGroups\x12\x18\n" +
+	"\astarted\x18\x03 \x01(\bR\astarted\x12\x12\n" +
+	"\x04done\x18\x04 \x01(\bR\x04done\"8\n" +
 	"\x11StartCheckRequest\x12\x19\n" +
 	"\x05shard\x18\x01 \x01(\rH\x00R\x05shard\x88\x01\x01B\b\n" +
 	"\x06_shard\"8\n" +
@@ -6408,8 +6651,9 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x01R\x05bytes\x12\x14\n" +
 	"\x05files\x18\x03 \x01(\rR\x05files\x12\x12\n" +
-	"\x04keys\x18\x04 \x01(\x01R\x04keys\"\x14\n" +
-	"\x12BeginBackupRequest\"\xc8\x01\n" +
+	"\x04keys\x18\x04 \x01(\x01R\x04keys\"D\n" +
+	"\x12BeginBackupRequest\x12.\n" +
+	"\x13supports_key_groups\x18\x01 \x01(\bR\x11supportsKeyGroups\"\x87\x02\n" +
 	"\x13BeginBackupResponse\x12\x10\n" +
 	"\x03run\x18\x01 \x01(\tR\x03run\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x16\n" +
@@ -6418,7 +6662,9 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"consistent\x18\x04 \x01(\bR\n" +
 	"consistent\x12\x16\n" +
 	"\x06access\x18\x05 \x01(\tR\x06access\x125\n" +
-	"\x06shards\x18\x06 \x03(\v2\x1d.kvstore.admin.v1.BackupShardR\x06shards\"\xb9\x01\n" +
+	"\x06shards\x18\x06 \x03(\v2\x1d.kvstore.admin.v1.BackupShardR\x06shards\x12=\n" +
+	"\n" +
+	"key_groups\x18\a \x01(\v2\x1e.kvstore.admin.v1.KeyGroupRuleR\tkeyGroups\"\xb9\x01\n" +
 	"\vBackupShard\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x12\n" +
@@ -6454,12 +6700,15 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x10EndBackupRequest\x12\x10\n" +
 	"\x03run\x18\x01 \x01(\tR\x03run\x12\x14\n" +
 	"\x05nodes\x18\x02 \x03(\tR\x05nodes\"\x13\n" +
-	"\x11EndBackupResponse\"7\n" +
+	"\x11EndBackupResponse\"g\n" +
 	"\x13BeginRestoreRequest\x12 \n" +
-	"\vfingerprint\x18\x01 \x01(\rR\vfingerprint\"a\n" +
+	"\vfingerprint\x18\x01 \x01(\rR\vfingerprint\x12.\n" +
+	"\x13supports_key_groups\x18\x02 \x01(\bR\x11supportsKeyGroups\"\xa0\x01\n" +
 	"\x14BeginRestoreResponse\x12\x10\n" +
 	"\x03run\x18\x01 \x01(\x04R\x03run\x127\n" +
-	"\x06slices\x18\x02 \x03(\v2\x1f.kvstore.admin.v1.RestoredSliceR\x06slices\"7\n" +
+	"\x06slices\x18\x02 \x03(\v2\x1f.kvstore.admin.v1.RestoredSliceR\x06slices\x12=\n" +
+	"\n" +
+	"key_groups\x18\x03 \x01(\v2\x1e.kvstore.admin.v1.KeyGroupRuleR\tkeyGroups\"7\n" +
 	"\rRestoredSlice\x12\x12\n" +
 	"\x04next\x18\x01 \x01(\x04R\x04next\x12\x12\n" +
 	"\x04done\x18\x02 \x01(\bR\x04done\"\x82\x01\n" +
@@ -6613,7 +6862,7 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"I\n" +
 	"\x13DeleteTokenResponse\x12\x18\n" +
 	"\adeleted\x18\x01 \x01(\bR\adeleted\x12\x18\n" +
-	"\apending\x18\x02 \x03(\tR\apending2\xb5\x1d\n" +
+	"\apending\x18\x02 \x03(\tR\apending2\x94\x1e\n" +
 	"\fAdminService\x12K\n" +
 	"\x06Status\x12\x1f.kvstore.admin.v1.StatusRequest\x1a .kvstore.admin.v1.StatusResponse\x12N\n" +
 	"\aObserve\x12 .kvstore.admin.v1.ObserveRequest\x1a!.kvstore.admin.v1.ObserveResponse\x12T\n" +
@@ -6630,7 +6879,8 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"MoveLeader\x12#.kvstore.admin.v1.MoveLeaderRequest\x1a$.kvstore.admin.v1.MoveLeaderResponse\x12o\n" +
 	"\x12GetClusterSettings\x12+.kvstore.admin.v1.GetClusterSettingsRequest\x1a,.kvstore.admin.v1.GetClusterSettingsResponse\x12x\n" +
 	"\x15UpdateClusterSettings\x12..kvstore.admin.v1.UpdateClusterSettingsRequest\x1a/.kvstore.admin.v1.UpdateClusterSettingsResponse\x12`\n" +
-	"\rFinishUpgrade\x12&.kvstore.admin.v1.FinishUpgradeRequest\x1a'.kvstore.admin.v1.FinishUpgradeResponse\x12W\n" +
+	"\rFinishUpgrade\x12&.kvstore.admin.v1.FinishUpgradeRequest\x1a'.kvstore.admin.v1.FinishUpgradeResponse\x12]\n" +
+	"\fSplitCluster\x12%.kvstore.admin.v1.SplitClusterRequest\x1a&.kvstore.admin.v1.SplitClusterResponse\x12W\n" +
 	"\n" +
 	"StartCheck\x12#.kvstore.admin.v1.StartCheckRequest\x1a$.kvstore.admin.v1.StartCheckResponse\x12Q\n" +
 	"\bGetCheck\x12!.kvstore.admin.v1.GetCheckRequest\x1a\".kvstore.admin.v1.GetCheckResponse\x12N\n" +
@@ -6678,7 +6928,7 @@ func file_kvstore_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_kvstore_admin_v1_admin_proto_rawDescData
 }
 
-var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 102)
+var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 105)
 var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*StatusRequest)(nil),                 // 0: kvstore.admin.v1.StatusRequest
 	(*StatusResponse)(nil),                // 1: kvstore.admin.v1.StatusResponse
@@ -6707,84 +6957,87 @@ var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*UpdateClusterSettingsRequest)(nil),  // 24: kvstore.admin.v1.UpdateClusterSettingsRequest
 	(*FinishUpgradeRequest)(nil),          // 25: kvstore.admin.v1.FinishUpgradeRequest
 	(*FinishUpgradeResponse)(nil),         // 26: kvstore.admin.v1.FinishUpgradeResponse
-	(*StartCheckRequest)(nil),             // 27: kvstore.admin.v1.StartCheckRequest
-	(*StartCheckResponse)(nil),            // 28: kvstore.admin.v1.StartCheckResponse
-	(*GetCheckRequest)(nil),               // 29: kvstore.admin.v1.GetCheckRequest
-	(*GetCheckResponse)(nil),              // 30: kvstore.admin.v1.GetCheckResponse
-	(*GroupCheck)(nil),                    // 31: kvstore.admin.v1.GroupCheck
-	(*ReplicaCheck)(nil),                  // 32: kvstore.admin.v1.ReplicaCheck
-	(*UpdateClusterSettingsResponse)(nil), // 33: kvstore.admin.v1.UpdateClusterSettingsResponse
-	(*ListShardsRequest)(nil),             // 34: kvstore.admin.v1.ListShardsRequest
-	(*ListShardsResponse)(nil),            // 35: kvstore.admin.v1.ListShardsResponse
-	(*Shard)(nil),                         // 36: kvstore.admin.v1.Shard
-	(*ShardChange)(nil),                   // 37: kvstore.admin.v1.ShardChange
-	(*MoveLeaderRequest)(nil),             // 38: kvstore.admin.v1.MoveLeaderRequest
-	(*MoveLeaderResponse)(nil),            // 39: kvstore.admin.v1.MoveLeaderResponse
-	(*CompactRequest)(nil),                // 40: kvstore.admin.v1.CompactRequest
-	(*CompactResponse)(nil),               // 41: kvstore.admin.v1.CompactResponse
-	(*FlushRequest)(nil),                  // 42: kvstore.admin.v1.FlushRequest
-	(*FlushResponse)(nil),                 // 43: kvstore.admin.v1.FlushResponse
-	(*GetConfigRequest)(nil),              // 44: kvstore.admin.v1.GetConfigRequest
-	(*GetConfigResponse)(nil),             // 45: kvstore.admin.v1.GetConfigResponse
-	(*ConfigValue)(nil),                   // 46: kvstore.admin.v1.ConfigValue
-	(*CreateBackupRequest)(nil),           // 47: kvstore.admin.v1.CreateBackupRequest
-	(*CreateBackupResponse)(nil),          // 48: kvstore.admin.v1.CreateBackupResponse
-	(*BeginBackupRequest)(nil),            // 49: kvstore.admin.v1.BeginBackupRequest
-	(*BeginBackupResponse)(nil),           // 50: kvstore.admin.v1.BeginBackupResponse
-	(*BackupShard)(nil),                   // 51: kvstore.admin.v1.BackupShard
-	(*BackupFile)(nil),                    // 52: kvstore.admin.v1.BackupFile
-	(*ReadBackupRequest)(nil),             // 53: kvstore.admin.v1.ReadBackupRequest
-	(*ReadBackupResponse)(nil),            // 54: kvstore.admin.v1.ReadBackupResponse
-	(*VerifyBackupFileRequest)(nil),       // 55: kvstore.admin.v1.VerifyBackupFileRequest
-	(*VerifyBackupFileResponse)(nil),      // 56: kvstore.admin.v1.VerifyBackupFileResponse
-	(*EndBackupRequest)(nil),              // 57: kvstore.admin.v1.EndBackupRequest
-	(*EndBackupResponse)(nil),             // 58: kvstore.admin.v1.EndBackupResponse
-	(*BeginRestoreRequest)(nil),           // 59: kvstore.admin.v1.BeginRestoreRequest
-	(*BeginRestoreResponse)(nil),          // 60: kvstore.admin.v1.BeginRestoreResponse
-	(*RestoredSlice)(nil),                 // 61: kvstore.admin.v1.RestoredSlice
-	(*LoadRowsRequest)(nil),               // 62: kvstore.admin.v1.LoadRowsRequest
-	(*LoadedRow)(nil),                     // 63: kvstore.admin.v1.LoadedRow
-	(*LoadRowsResponse)(nil),              // 64: kvstore.admin.v1.LoadRowsResponse
-	(*LoadRequestIdsRequest)(nil),         // 65: kvstore.admin.v1.LoadRequestIdsRequest
-	(*LoadedRequestId)(nil),               // 66: kvstore.admin.v1.LoadedRequestId
-	(*LoadRequestIdsResponse)(nil),        // 67: kvstore.admin.v1.LoadRequestIdsResponse
-	(*EndRestoreRequest)(nil),             // 68: kvstore.admin.v1.EndRestoreRequest
-	(*EndRestoreResponse)(nil),            // 69: kvstore.admin.v1.EndRestoreResponse
-	(*RestoreMetadataRequest)(nil),        // 70: kvstore.admin.v1.RestoreMetadataRequest
-	(*RestoreMetadataResponse)(nil),       // 71: kvstore.admin.v1.RestoreMetadataResponse
-	(*ListSlowRequest)(nil),               // 72: kvstore.admin.v1.ListSlowRequest
-	(*ListSlowResponse)(nil),              // 73: kvstore.admin.v1.ListSlowResponse
-	(*SlowCall)(nil),                      // 74: kvstore.admin.v1.SlowCall
-	(*WriteStages)(nil),                   // 75: kvstore.admin.v1.WriteStages
-	(*EchoRequest)(nil),                   // 76: kvstore.admin.v1.EchoRequest
-	(*EchoResponse)(nil),                  // 77: kvstore.admin.v1.EchoResponse
-	(*EchoStreamRequest)(nil),             // 78: kvstore.admin.v1.EchoStreamRequest
-	(*EchoStreamResponse)(nil),            // 79: kvstore.admin.v1.EchoStreamResponse
-	(*WhoAmIRequest)(nil),                 // 80: kvstore.admin.v1.WhoAmIRequest
-	(*WhoAmIResponse)(nil),                // 81: kvstore.admin.v1.WhoAmIResponse
-	(*GetAccessRequest)(nil),              // 82: kvstore.admin.v1.GetAccessRequest
-	(*GetAccessResponse)(nil),             // 83: kvstore.admin.v1.GetAccessResponse
-	(*Change)(nil),                        // 84: kvstore.admin.v1.Change
-	(*Role)(nil),                          // 85: kvstore.admin.v1.Role
-	(*User)(nil),                          // 86: kvstore.admin.v1.User
-	(*Token)(nil),                         // 87: kvstore.admin.v1.Token
-	(*SetRoleRequest)(nil),                // 88: kvstore.admin.v1.SetRoleRequest
-	(*SetRoleResponse)(nil),               // 89: kvstore.admin.v1.SetRoleResponse
-	(*DeleteRoleRequest)(nil),             // 90: kvstore.admin.v1.DeleteRoleRequest
-	(*DeleteRoleResponse)(nil),            // 91: kvstore.admin.v1.DeleteRoleResponse
-	(*Names)(nil),                         // 92: kvstore.admin.v1.Names
-	(*SetUserRequest)(nil),                // 93: kvstore.admin.v1.SetUserRequest
-	(*SetUserResponse)(nil),               // 94: kvstore.admin.v1.SetUserResponse
-	(*DeleteUserRequest)(nil),             // 95: kvstore.admin.v1.DeleteUserRequest
-	(*DeleteUserResponse)(nil),            // 96: kvstore.admin.v1.DeleteUserResponse
-	(*AddTokenRequest)(nil),               // 97: kvstore.admin.v1.AddTokenRequest
-	(*AddTokenResponse)(nil),              // 98: kvstore.admin.v1.AddTokenResponse
-	(*DeleteTokenRequest)(nil),            // 99: kvstore.admin.v1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),           // 100: kvstore.admin.v1.DeleteTokenResponse
-	nil,                                   // 101: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	(*KeyGroupRule)(nil),                  // 27: kvstore.admin.v1.KeyGroupRule
+	(*SplitClusterRequest)(nil),           // 28: kvstore.admin.v1.SplitClusterRequest
+	(*SplitClusterResponse)(nil),          // 29: kvstore.admin.v1.SplitClusterResponse
+	(*StartCheckRequest)(nil),             // 30: kvstore.admin.v1.StartCheckRequest
+	(*StartCheckResponse)(nil),            // 31: kvstore.admin.v1.StartCheckResponse
+	(*GetCheckRequest)(nil),               // 32: kvstore.admin.v1.GetCheckRequest
+	(*GetCheckResponse)(nil),              // 33: kvstore.admin.v1.GetCheckResponse
+	(*GroupCheck)(nil),                    // 34: kvstore.admin.v1.GroupCheck
+	(*ReplicaCheck)(nil),                  // 35: kvstore.admin.v1.ReplicaCheck
+	(*UpdateClusterSettingsResponse)(nil), // 36: kvstore.admin.v1.UpdateClusterSettingsResponse
+	(*ListShardsRequest)(nil),             // 37: kvstore.admin.v1.ListShardsRequest
+	(*ListShardsResponse)(nil),            // 38: kvstore.admin.v1.ListShardsResponse
+	(*Shard)(nil),                         // 39: kvstore.admin.v1.Shard
+	(*ShardChange)(nil),                   // 40: kvstore.admin.v1.ShardChange
+	(*MoveLeaderRequest)(nil),             // 41: kvstore.admin.v1.MoveLeaderRequest
+	(*MoveLeaderResponse)(nil),            // 42: kvstore.admin.v1.MoveLeaderResponse
+	(*CompactRequest)(nil),                // 43: kvstore.admin.v1.CompactRequest
+	(*CompactResponse)(nil),               // 44: kvstore.admin.v1.CompactResponse
+	(*FlushRequest)(nil),                  // 45: kvstore.admin.v1.FlushRequest
+	(*FlushResponse)(nil),                 // 46: kvstore.admin.v1.FlushResponse
+	(*GetConfigRequest)(nil),              // 47: kvstore.admin.v1.GetConfigRequest
+	(*GetConfigResponse)(nil),             // 48: kvstore.admin.v1.GetConfigResponse
+	(*ConfigValue)(nil),                   // 49: kvstore.admin.v1.ConfigValue
+	(*CreateBackupRequest)(nil),           // 50: kvstore.admin.v1.CreateBackupRequest
+	(*CreateBackupResponse)(nil),          // 51: kvstore.admin.v1.CreateBackupResponse
+	(*BeginBackupRequest)(nil),            // 52: kvstore.admin.v1.BeginBackupRequest
+	(*BeginBackupResponse)(nil),           // 53: kvstore.admin.v1.BeginBackupResponse
+	(*BackupShard)(nil),                   // 54: kvstore.admin.v1.BackupShard
+	(*BackupFile)(nil),                    // 55: kvstore.admin.v1.BackupFile
+	(*ReadBackupRequest)(nil),             // 56: kvstore.admin.v1.ReadBackupRequest
+	(*ReadBackupResponse)(nil),            // 57: kvstore.admin.v1.ReadBackupResponse
+	(*VerifyBackupFileRequest)(nil),       // 58: kvstore.admin.v1.VerifyBackupFileRequest
+	(*VerifyBackupFileResponse)(nil),      // 59: kvstore.admin.v1.VerifyBackupFileResponse
+	(*EndBackupRequest)(nil),              // 60: kvstore.admin.v1.EndBackupRequest
+	(*EndBackupResponse)(nil),             // 61: kvstore.admin.v1.EndBackupResponse
+	(*BeginRestoreRequest)(nil),           // 62: kvstore.admin.v1.BeginRestoreRequest
+	(*BeginRestoreResponse)(nil),          // 63: kvstore.admin.v1.BeginRestoreResponse
+	(*RestoredSlice)(nil),                 // 64: kvstore.admin.v1.RestoredSlice
+	(*LoadRowsRequest)(nil),               // 65: kvstore.admin.v1.LoadRowsRequest
+	(*LoadedRow)(nil),                     // 66: kvstore.admin.v1.LoadedRow
+	(*LoadRowsResponse)(nil),              // 67: kvstore.admin.v1.LoadRowsResponse
+	(*LoadRequestIdsRequest)(nil),         // 68: kvstore.admin.v1.LoadRequestIdsRequest
+	(*LoadedRequestId)(nil),               // 69: kvstore.admin.v1.LoadedRequestId
+	(*LoadRequestIdsResponse)(nil),        // 70: kvstore.admin.v1.LoadRequestIdsResponse
+	(*EndRestoreRequest)(nil),             // 71: kvstore.admin.v1.EndRestoreRequest
+	(*EndRestoreResponse)(nil),            // 72: kvstore.admin.v1.EndRestoreResponse
+	(*RestoreMetadataRequest)(nil),        // 73: kvstore.admin.v1.RestoreMetadataRequest
+	(*RestoreMetadataResponse)(nil),       // 74: kvstore.admin.v1.RestoreMetadataResponse
+	(*ListSlowRequest)(nil),               // 75: kvstore.admin.v1.ListSlowRequest
+	(*ListSlowResponse)(nil),              // 76: kvstore.admin.v1.ListSlowResponse
+	(*SlowCall)(nil),                      // 77: kvstore.admin.v1.SlowCall
+	(*WriteStages)(nil),                   // 78: kvstore.admin.v1.WriteStages
+	(*EchoRequest)(nil),                   // 79: kvstore.admin.v1.EchoRequest
+	(*EchoResponse)(nil),                  // 80: kvstore.admin.v1.EchoResponse
+	(*EchoStreamRequest)(nil),             // 81: kvstore.admin.v1.EchoStreamRequest
+	(*EchoStreamResponse)(nil),            // 82: kvstore.admin.v1.EchoStreamResponse
+	(*WhoAmIRequest)(nil),                 // 83: kvstore.admin.v1.WhoAmIRequest
+	(*WhoAmIResponse)(nil),                // 84: kvstore.admin.v1.WhoAmIResponse
+	(*GetAccessRequest)(nil),              // 85: kvstore.admin.v1.GetAccessRequest
+	(*GetAccessResponse)(nil),             // 86: kvstore.admin.v1.GetAccessResponse
+	(*Change)(nil),                        // 87: kvstore.admin.v1.Change
+	(*Role)(nil),                          // 88: kvstore.admin.v1.Role
+	(*User)(nil),                          // 89: kvstore.admin.v1.User
+	(*Token)(nil),                         // 90: kvstore.admin.v1.Token
+	(*SetRoleRequest)(nil),                // 91: kvstore.admin.v1.SetRoleRequest
+	(*SetRoleResponse)(nil),               // 92: kvstore.admin.v1.SetRoleResponse
+	(*DeleteRoleRequest)(nil),             // 93: kvstore.admin.v1.DeleteRoleRequest
+	(*DeleteRoleResponse)(nil),            // 94: kvstore.admin.v1.DeleteRoleResponse
+	(*Names)(nil),                         // 95: kvstore.admin.v1.Names
+	(*SetUserRequest)(nil),                // 96: kvstore.admin.v1.SetUserRequest
+	(*SetUserResponse)(nil),               // 97: kvstore.admin.v1.SetUserResponse
+	(*DeleteUserRequest)(nil),             // 98: kvstore.admin.v1.DeleteUserRequest
+	(*DeleteUserResponse)(nil),            // 99: kvstore.admin.v1.DeleteUserResponse
+	(*AddTokenRequest)(nil),               // 100: kvstore.admin.v1.AddTokenRequest
+	(*AddTokenResponse)(nil),              // 101: kvstore.admin.v1.AddTokenResponse
+	(*DeleteTokenRequest)(nil),            // 102: kvstore.admin.v1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),           // 103: kvstore.admin.v1.DeleteTokenResponse
+	nil,                                   // 104: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
 }
 var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
-	101, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	104, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
 	2,   // 1: kvstore.admin.v1.StatusResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	2,   // 2: kvstore.admin.v1.ObserveResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	5,   // 3: kvstore.admin.v1.ObserveResponse.nodes:type_name -> kvstore.admin.v1.NodeFigures
@@ -6793,112 +7046,118 @@ var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
 	22,  // 6: kvstore.admin.v1.GetClusterSettingsResponse.settings:type_name -> kvstore.admin.v1.ClusterSettings
 	23,  // 7: kvstore.admin.v1.ClusterSettings.backups:type_name -> kvstore.admin.v1.BackupSchedule
 	23,  // 8: kvstore.admin.v1.UpdateClusterSettingsRequest.backups:type_name -> kvstore.admin.v1.BackupSchedule
-	31,  // 9: kvstore.admin.v1.GetCheckResponse.groups:type_name -> kvstore.admin.v1.GroupCheck
-	32,  // 10: kvstore.admin.v1.GroupCheck.replicas:type_name -> kvstore.admin.v1.ReplicaCheck
-	22,  // 11: kvstore.admin.v1.UpdateClusterSettingsResponse.settings:type_name -> kvstore.admin.v1.ClusterSettings
-	36,  // 12: kvstore.admin.v1.ListShardsResponse.shards:type_name -> kvstore.admin.v1.Shard
-	37,  // 13: kvstore.admin.v1.Shard.change:type_name -> kvstore.admin.v1.ShardChange
-	46,  // 14: kvstore.admin.v1.GetConfigResponse.values:type_name -> kvstore.admin.v1.ConfigValue
-	51,  // 15: kvstore.admin.v1.BeginBackupResponse.shards:type_name -> kvstore.admin.v1.BackupShard
-	52,  // 16: kvstore.admin.v1.BackupShard.files:type_name -> kvstore.admin.v1.BackupFile
-	61,  // 17: kvstore.admin.v1.BeginRestoreResponse.slices:type_name -> kvstore.admin.v1.RestoredSlice
-	63,  // 18: kvstore.admin.v1.LoadRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedRow
-	66,  // 19: kvstore.admin.v1.LoadRequestIdsRequest.ids:type_name -> kvstore.admin.v1.LoadedRequestId
-	23,  // 20: kvstore.admin.v1.RestoreMetadataRequest.schedule:type_name -> kvstore.admin.v1.BackupSchedule
-	68,  // 21: kvstore.admin.v1.RestoreMetadataRequest.end:type_name -> kvstore.admin.v1.EndRestoreRequest
-	74,  // 22: kvstore.admin.v1.ListSlowResponse.calls:type_name -> kvstore.admin.v1.SlowCall
-	75,  // 23: kvstore.admin.v1.SlowCall.stages:type_name -> kvstore.admin.v1.WriteStages
-	85,  // 24: kvstore.admin.v1.GetAccessResponse.roles:type_name -> kvstore.admin.v1.Role
-	86,  // 25: kvstore.admin.v1.GetAccessResponse.users:type_name -> kvstore.admin.v1.User
-	87,  // 26: kvstore.admin.v1.GetAccessResponse.tokens:type_name -> kvstore.admin.v1.Token
-	84,  // 27: kvstore.admin.v1.Role.changed:type_name -> kvstore.admin.v1.Change
-	84,  // 28: kvstore.admin.v1.User.changed:type_name -> kvstore.admin.v1.Change
-	84,  // 29: kvstore.admin.v1.Token.changed:type_name -> kvstore.admin.v1.Change
-	92,  // 30: kvstore.admin.v1.SetUserRequest.roles:type_name -> kvstore.admin.v1.Names
-	92,  // 31: kvstore.admin.v1.SetUserRequest.certificates:type_name -> kvstore.admin.v1.Names
-	0,   // 32: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
-	3,   // 33: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
-	7,   // 34: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
-	10,  // 35: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
-	12,  // 36: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
-	14,  // 37: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
-	16,  // 38: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
-	18,  // 39: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
-	34,  // 40: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
-	38,  // 41: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
-	20,  // 42: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
-	24,  // 43: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
-	25,  // 44: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
-	27,  // 45: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
-	29,  // 46: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
-	40,  // 47: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
-	42,  // 48: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
-	44,  // 49: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
-	47,  // 50: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
-	49,  // 51: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
-	53,  // 52: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
-	55,  // 53: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
-	57,  // 54: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
-	59,  // 55: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
-	62,  // 56: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
-	65,  // 57: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
-	68,  // 58: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
-	70,  // 59: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
-	72,  // 60: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
-	76,  // 61: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
-	78,  // 62: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
-	80,  // 63: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
-	82,  // 64: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
-	88,  // 65: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
-	90,  // 66: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
-	93,  // 67: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
-	95,  // 68: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
-	97,  // 69: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
-	99,  // 70: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
-	1,   // 71: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
-	4,   // 72: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
-	8,   // 73: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
-	11,  // 74: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
-	13,  // 75: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
-	15,  // 76: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
-	17,  // 77: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
-	19,  // 78: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
-	35,  // 79: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
-	39,  // 80: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
-	21,  // 81: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
-	33,  // 82: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
-	26,  // 83: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
-	28,  // 84: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
-	30,  // 85: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
-	41,  // 86: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
-	43,  // 87: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
-	45,  // 88: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
-	48,  // 89: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
-	50,  // 90: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
-	54,  // 91: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
-	56,  // 92: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
-	58,  // 93: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
-	60,  // 94: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
-	64,  // 95: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
-	67,  // 96: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
-	69,  // 97: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
-	71,  // 98: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
-	73,  // 99: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
-	77,  // 100: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
-	79,  // 101: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
-	81,  // 102: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
-	83,  // 103: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
-	89,  // 104: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
-	91,  // 105: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
-	94,  // 106: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
-	96,  // 107: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
-	98,  // 108: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
-	100, // 109: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
-	71,  // [71:110] is the sub-list for method output_type
-	32,  // [32:71] is the sub-list for method input_type
-	32,  // [32:32] is the sub-list for extension type_name
-	32,  // [32:32] is the sub-list for extension extendee
-	0,   // [0:32] is the sub-list for field type_name
+	27,  // 9: kvstore.admin.v1.SplitClusterRequest.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	27,  // 10: kvstore.admin.v1.SplitClusterResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	34,  // 11: kvstore.admin.v1.GetCheckResponse.groups:type_name -> kvstore.admin.v1.GroupCheck
+	35,  // 12: kvstore.admin.v1.GroupCheck.replicas:type_name -> kvstore.admin.v1.ReplicaCheck
+	22,  // 13: kvstore.admin.v1.UpdateClusterSettingsResponse.settings:type_name -> kvstore.admin.v1.ClusterSettings
+	39,  // 14: kvstore.admin.v1.ListShardsResponse.shards:type_name -> kvstore.admin.v1.Shard
+	40,  // 15: kvstore.admin.v1.Shard.change:type_name -> kvstore.admin.v1.ShardChange
+	49,  // 16: kvstore.admin.v1.GetConfigResponse.values:type_name -> kvstore.admin.v1.ConfigValue
+	54,  // 17: kvstore.admin.v1.BeginBackupResponse.shards:type_name -> kvstore.admin.v1.BackupShard
+	27,  // 18: kvstore.admin.v1.BeginBackupResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	55,  // 19: kvstore.admin.v1.BackupShard.files:type_name -> kvstore.admin.v1.BackupFile
+	64,  // 20: kvstore.admin.v1.BeginRestoreResponse.slices:type_name -> kvstore.admin.v1.RestoredSlice
+	27,  // 21: kvstore.admin.v1.BeginRestoreResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	66,  // 22: kvstore.admin.v1.LoadRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedRow
+	69,  // 23: kvstore.admin.v1.LoadRequestIdsRequest.ids:type_name -> kvstore.admin.v1.LoadedRequestId
+	23,  // 24: kvstore.admin.v1.RestoreMetadataRequest.schedule:type_name -> kvstore.admin.v1.BackupSchedule
+	71,  // 25: kvstore.admin.v1.RestoreMetadataRequest.end:type_name -> kvstore.admin.v1.EndRestoreRequest
+	77,  // 26: kvstore.admin.v1.ListSlowResponse.calls:type_name -> kvstore.admin.v1.SlowCall
+	78,  // 27: kvstore.admin.v1.SlowCall.stages:type_name -> kvstore.admin.v1.WriteStages
+	88,  // 28: kvstore.admin.v1.GetAccessResponse.roles:type_name -> kvstore.admin.v1.Role
+	89,  // 29: kvstore.admin.v1.GetAccessResponse.users:type_name -> kvstore.admin.v1.User
+	90,  // 30: kvstore.admin.v1.GetAccessResponse.tokens:type_name -> kvstore.admin.v1.Token
+	87,  // 31: kvstore.admin.v1.Role.changed:type_name -> kvstore.admin.v1.Change
+	87,  // 32: kvstore.admin.v1.User.changed:type_name -> kvstore.admin.v1.Change
+	87,  // 33: kvstore.admin.v1.Token.changed:type_name -> kvstore.admin.v1.Change
+	95,  // 34: kvstore.admin.v1.SetUserRequest.roles:type_name -> kvstore.admin.v1.Names
+	95,  // 35: kvstore.admin.v1.SetUserRequest.certificates:type_name -> kvstore.admin.v1.Names
+	0,   // 36: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
+	3,   // 37: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
+	7,   // 38: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
+	10,  // 39: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
+	12,  // 40: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
+	14,  // 41: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
+	16,  // 42: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
+	18,  // 43: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
+	37,  // 44: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
+	41,  // 45: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
+	20,  // 46: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
+	24,  // 47: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
+	25,  // 48: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
+	28,  // 49: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
+	30,  // 50: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
+	32,  // 51: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
+	43,  // 52: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
+	45,  // 53: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
+	47,  // 54: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
+	50,  // 55: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
+	52,  // 56: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
+	56,  // 57: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
+	58,  // 58: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
+	60,  // 59: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
+	62,  // 60: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
+	65,  // 61: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
+	68,  // 62: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
+	71,  // 63: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
+	73,  // 64: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
+	75,  // 65: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
+	79,  // 66: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
+	81,  // 67: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
+	83,  // 68: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
+	85,  // 69: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
+	91,  // 70: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
+	93,  // 71: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
+	96,  // 72: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
+	98,  // 73: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
+	100, // 74: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
+	102, // 75: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
+	1,   // 76: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
+	4,   // 77: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
+	8,   // 78: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
+	11,  // 79: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
+	13,  // 80: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
+	15,  // 81: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
+	17,  // 82: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
+	19,  // 83: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
+	38,  // 84: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
+	42,  // 85: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
+	21,  // 86: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
+	36,  // 87: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
+	26,  // 88: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
+	29,  // 89: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
+	31,  // 90: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
+	33,  // 91: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
+	44,  // 92: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
+	46,  // 93: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
+	48,  // 94: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
+	51,  // 95: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
+	53,  // 96: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
+	57,  // 97: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
+	59,  // 98: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
+	61,  // 99: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
+	63,  // 100: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
+	67,  // 101: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
+	70,  // 102: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
+	72,  // 103: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
+	74,  // 104: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
+	76,  // 105: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
+	80,  // 106: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
+	82,  // 107: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
+	84,  // 108: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
+	86,  // 109: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
+	92,  // 110: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
+	94,  // 111: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
+	97,  // 112: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
+	99,  // 113: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
+	101, // 114: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
+	103, // 115: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
+	76,  // [76:116] is the sub-list for method output_type
+	36,  // [36:76] is the sub-list for method input_type
+	36,  // [36:36] is the sub-list for extension type_name
+	36,  // [36:36] is the sub-list for extension extendee
+	0,   // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_kvstore_admin_v1_admin_proto_init() }
@@ -6908,26 +7167,27 @@ func file_kvstore_admin_v1_admin_proto_init() {
 	}
 	file_kvstore_admin_v1_admin_proto_msgTypes[5].OneofWrappers = []any{}
 	file_kvstore_admin_v1_admin_proto_msgTypes[24].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[27].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[31].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[32].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[37].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[28].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[30].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[34].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[35].OneofWrappers = []any{}
 	file_kvstore_admin_v1_admin_proto_msgTypes[40].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[47].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[52].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[63].OneofWrappers = []any{
+	file_kvstore_admin_v1_admin_proto_msgTypes[43].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[50].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[55].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[66].OneofWrappers = []any{
 		(*LoadedRow_Json)(nil),
 		(*LoadedRow_Raw)(nil),
 	}
-	file_kvstore_admin_v1_admin_proto_msgTypes[70].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[93].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[73].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[96].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvstore_admin_v1_admin_proto_rawDesc), len(file_kvstore_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   102,
+			NumMessages:   105,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

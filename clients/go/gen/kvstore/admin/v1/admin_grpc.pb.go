@@ -34,6 +34,7 @@ const (
 	AdminService_GetClusterSettings_FullMethodName    = "/kvstore.admin.v1.AdminService/GetClusterSettings"
 	AdminService_UpdateClusterSettings_FullMethodName = "/kvstore.admin.v1.AdminService/UpdateClusterSettings"
 	AdminService_FinishUpgrade_FullMethodName         = "/kvstore.admin.v1.AdminService/FinishUpgrade"
+	AdminService_SplitCluster_FullMethodName          = "/kvstore.admin.v1.AdminService/SplitCluster"
 	AdminService_StartCheck_FullMethodName            = "/kvstore.admin.v1.AdminService/StartCheck"
 	AdminService_GetCheck_FullMethodName              = "/kvstore.admin.v1.AdminService/GetCheck"
 	AdminService_Compact_FullMethodName               = "/kvstore.admin.v1.AdminService/Compact"
@@ -106,6 +107,11 @@ type AdminServiceClient interface {
 	// run older releases are rejected. Returns FAILED_PRECONDITION, naming the outdated nodes, if
 	// some nodes run an older release than others.
 	FinishUpgrade(ctx context.Context, in *FinishUpgradeRequest, opts ...grpc.CallOption) (*FinishUpgradeResponse, error)
+	// Starts the split of the cluster's initial shard, which cannot be undone. Returns at once; poll
+	// ListShards for the progress. Repeating a request changes nothing. FAILED_PRECONDITION if a node
+	// is down, the node is standalone, or the request contradicts the nodes' settings or an earlier
+	// split. Key groups, and a shard count other than the configured one, need cluster version 3.
+	SplitCluster(ctx context.Context, in *SplitClusterRequest, opts ...grpc.CallOption) (*SplitClusterResponse, error)
 	// Starts a consistency check: the replicas of each shard compare hashes of their state and verify
 	// their block checksums. Replicas that differ from the majority or are corrupt are replaced.
 	// Returns at once; poll GetCheck for the results. If the same check is already running on this
@@ -307,6 +313,16 @@ func (c *adminServiceClient) FinishUpgrade(ctx context.Context, in *FinishUpgrad
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(FinishUpgradeResponse)
 	err := c.cc.Invoke(ctx, AdminService_FinishUpgrade_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) SplitCluster(ctx context.Context, in *SplitClusterRequest, opts ...grpc.CallOption) (*SplitClusterResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SplitClusterResponse)
+	err := c.cc.Invoke(ctx, AdminService_SplitCluster_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -629,6 +645,11 @@ type AdminServiceServer interface {
 	// run older releases are rejected. Returns FAILED_PRECONDITION, naming the outdated nodes, if
 	// some nodes run an older release than others.
 	FinishUpgrade(context.Context, *FinishUpgradeRequest) (*FinishUpgradeResponse, error)
+	// Starts the split of the cluster's initial shard, which cannot be undone. Returns at once; poll
+	// ListShards for the progress. Repeating a request changes nothing. FAILED_PRECONDITION if a node
+	// is down, the node is standalone, or the request contradicts the nodes' settings or an earlier
+	// split. Key groups, and a shard count other than the configured one, need cluster version 3.
+	SplitCluster(context.Context, *SplitClusterRequest) (*SplitClusterResponse, error)
 	// Starts a consistency check: the replicas of each shard compare hashes of their state and verify
 	// their block checksums. Replicas that differ from the majority or are corrupt are replaced.
 	// Returns at once; poll GetCheck for the results. If the same check is already running on this
@@ -744,6 +765,9 @@ func (UnimplementedAdminServiceServer) UpdateClusterSettings(context.Context, *U
 }
 func (UnimplementedAdminServiceServer) FinishUpgrade(context.Context, *FinishUpgradeRequest) (*FinishUpgradeResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method FinishUpgrade not implemented")
+}
+func (UnimplementedAdminServiceServer) SplitCluster(context.Context, *SplitClusterRequest) (*SplitClusterResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method SplitCluster not implemented")
 }
 func (UnimplementedAdminServiceServer) StartCheck(context.Context, *StartCheckRequest) (*StartCheckResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method StartCheck not implemented")
@@ -1074,6 +1098,24 @@ func _AdminService_FinishUpgrade_Handler(srv interface{}, ctx context.Context, d
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServiceServer).FinishUpgrade(ctx, req.(*FinishUpgradeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_SplitCluster_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SplitClusterRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).SplitCluster(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_SplitCluster_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).SplitCluster(ctx, req.(*SplitClusterRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1586,6 +1628,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "FinishUpgrade",
 			Handler:    _AdminService_FinishUpgrade_Handler,
+		},
+		{
+			MethodName: "SplitCluster",
+			Handler:    _AdminService_SplitCluster_Handler,
 		},
 		{
 			MethodName: "StartCheck",

@@ -770,6 +770,91 @@ class FinishUpgradeResponse(google.protobuf.message.Message):
 global___FinishUpgradeResponse = FinishUpgradeResponse
 
 @typing.final
+class KeyGroupRule(google.protobuf.message.Message):
+    """A key group rule: only the part of a key before its `segments`-th delimiter is hashed."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    DELIMITER_FIELD_NUMBER: builtins.int
+    SEGMENTS_FIELD_NUMBER: builtins.int
+    delimiter: builtins.str
+    """One ASCII punctuation character."""
+    segments: builtins.int
+    """The number of leading segments, from 1 to 16."""
+    def __init__(
+        self,
+        *,
+        delimiter: builtins.str = ...,
+        segments: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["delimiter", b"delimiter", "segments", b"segments"]) -> None: ...
+
+global___KeyGroupRule = KeyGroupRule
+
+@typing.final
+class SplitClusterRequest(google.protobuf.message.Message):
+    """The request of SplitCluster."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SHARDS_FIELD_NUMBER: builtins.int
+    KEY_GROUPS_FIELD_NUMBER: builtins.int
+    DRY_RUN_FIELD_NUMBER: builtins.int
+    shards: builtins.int
+    """The number of shards, from 2 to `kvstore.hash-ring.shards`, which is also the default."""
+    dry_run: builtins.bool
+    """If true, the request is only validated."""
+    @property
+    def key_groups(self) -> global___KeyGroupRule:
+        """The key group rule. The default is the rule in the nodes' settings, if there is one."""
+
+    def __init__(
+        self,
+        *,
+        shards: builtins.int | None = ...,
+        key_groups: global___KeyGroupRule | None = ...,
+        dry_run: builtins.bool = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_shards", b"_shards", "key_groups", b"key_groups", "shards", b"shards"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_shards", b"_shards", "dry_run", b"dry_run", "key_groups", b"key_groups", "shards", b"shards"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_shards", b"_shards"]) -> typing.Literal["shards"] | None: ...
+
+global___SplitClusterRequest = SplitClusterRequest
+
+@typing.final
+class SplitClusterResponse(google.protobuf.message.Message):
+    """The response of SplitCluster."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SHARDS_FIELD_NUMBER: builtins.int
+    KEY_GROUPS_FIELD_NUMBER: builtins.int
+    STARTED_FIELD_NUMBER: builtins.int
+    DONE_FIELD_NUMBER: builtins.int
+    shards: builtins.int
+    """The number of shards after the split."""
+    started: builtins.bool
+    """True if the split has begun, through this request or earlier."""
+    done: builtins.bool
+    """True if the split is complete."""
+    @property
+    def key_groups(self) -> global___KeyGroupRule:
+        """The key group rule after the split. Absent if whole keys are hashed."""
+
+    def __init__(
+        self,
+        *,
+        shards: builtins.int = ...,
+        key_groups: global___KeyGroupRule | None = ...,
+        started: builtins.bool = ...,
+        done: builtins.bool = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["key_groups", b"key_groups"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["done", b"done", "key_groups", b"key_groups", "shards", b"shards", "started", b"started"]) -> None: ...
+
+global___SplitClusterResponse = SplitClusterResponse
+
+@typing.final
 class StartCheckRequest(google.protobuf.message.Message):
     """Starts a consistency check."""
 
@@ -1320,9 +1405,15 @@ class BeginBackupRequest(google.protobuf.message.Message):
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
+    SUPPORTS_KEY_GROUPS_FIELD_NUMBER: builtins.int
+    supports_key_groups: builtins.bool
+    """True if the client stores `key_groups` of the response. A cluster with key groups requires it."""
     def __init__(
         self,
+        *,
+        supports_key_groups: builtins.bool = ...,
     ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["supports_key_groups", b"supports_key_groups"]) -> None: ...
 
 global___BeginBackupRequest = BeginBackupRequest
 
@@ -1338,6 +1429,7 @@ class BeginBackupResponse(google.protobuf.message.Message):
     CONSISTENT_FIELD_NUMBER: builtins.int
     ACCESS_FIELD_NUMBER: builtins.int
     SHARDS_FIELD_NUMBER: builtins.int
+    KEY_GROUPS_FIELD_NUMBER: builtins.int
     run: builtins.str
     """The snapshot's id, for ReadBackup and EndBackup."""
     cluster: builtins.str
@@ -1356,6 +1448,10 @@ class BeginBackupResponse(google.protobuf.message.Message):
     def shards(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___BackupShard]:
         """The shards, ordered by number."""
 
+    @property
+    def key_groups(self) -> global___KeyGroupRule:
+        """The rule by which keys were assigned to these shards. Absent if whole keys were hashed."""
+
     def __init__(
         self,
         *,
@@ -1365,8 +1461,10 @@ class BeginBackupResponse(google.protobuf.message.Message):
         consistent: builtins.bool = ...,
         access: builtins.str = ...,
         shards: collections.abc.Iterable[global___BackupShard] | None = ...,
+        key_groups: global___KeyGroupRule | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["access", b"access", "cluster", b"cluster", "consistent", b"consistent", "engine", b"engine", "run", b"run", "shards", b"shards"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["key_groups", b"key_groups"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["access", b"access", "cluster", b"cluster", "consistent", b"consistent", "engine", b"engine", "key_groups", b"key_groups", "run", b"run", "shards", b"shards"]) -> None: ...
 
 global___BeginBackupResponse = BeginBackupResponse
 
@@ -1593,14 +1691,18 @@ class BeginRestoreRequest(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
     FINGERPRINT_FIELD_NUMBER: builtins.int
+    SUPPORTS_KEY_GROUPS_FIELD_NUMBER: builtins.int
     fingerprint: builtins.int
     """A checksum of the backup. An interrupted restore with the same checksum is resumed."""
+    supports_key_groups: builtins.bool
+    """True if the client applies `key_groups` of the response. A cluster with key groups requires it."""
     def __init__(
         self,
         *,
         fingerprint: builtins.int = ...,
+        supports_key_groups: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["fingerprint", b"fingerprint"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["fingerprint", b"fingerprint", "supports_key_groups", b"supports_key_groups"]) -> None: ...
 
 global___BeginRestoreRequest = BeginRestoreRequest
 
@@ -1612,6 +1714,7 @@ class BeginRestoreResponse(google.protobuf.message.Message):
 
     RUN_FIELD_NUMBER: builtins.int
     SLICES_FIELD_NUMBER: builtins.int
+    KEY_GROUPS_FIELD_NUMBER: builtins.int
     run: builtins.int
     """The restore's id."""
     @property
@@ -1620,13 +1723,19 @@ class BeginRestoreResponse(google.protobuf.message.Message):
         formula that GetRingResponse gives for shards.
         """
 
+    @property
+    def key_groups(self) -> global___KeyGroupRule:
+        """The rule by which keys are assigned to the slices. Absent if whole keys are hashed."""
+
     def __init__(
         self,
         *,
         run: builtins.int = ...,
         slices: collections.abc.Iterable[global___RestoredSlice] | None = ...,
+        key_groups: global___KeyGroupRule | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["run", b"run", "slices", b"slices"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["key_groups", b"key_groups"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["key_groups", b"key_groups", "run", b"run", "slices", b"slices"]) -> None: ...
 
 global___BeginRestoreResponse = BeginRestoreResponse
 

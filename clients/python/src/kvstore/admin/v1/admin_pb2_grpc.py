@@ -80,6 +80,11 @@ class AdminServiceStub(object):
                 request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.FinishUpgradeRequest.SerializeToString,
                 response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.FinishUpgradeResponse.FromString,
                 )
+        self.SplitCluster = channel.unary_unary(
+                '/kvstore.admin.v1.AdminService/SplitCluster',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.SplitClusterRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.SplitClusterResponse.FromString,
+                )
         self.StartCheck = channel.unary_unary(
                 '/kvstore.admin.v1.AdminService/StartCheck',
                 request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.StartCheckRequest.SerializeToString,
@@ -314,6 +319,16 @@ class AdminServiceServicer(object):
         """Raises the cluster version to the newest version that all nodes support. After that, nodes that
         run older releases are rejected. Returns FAILED_PRECONDITION, naming the outdated nodes, if
         some nodes run an older release than others.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SplitCluster(self, request, context):
+        """Starts the split of the cluster's initial shard, which cannot be undone. Returns at once; poll
+        ListShards for the progress. Repeating a request changes nothing. FAILED_PRECONDITION if a node
+        is down, the node is standalone, or the request contradicts the nodes' settings or an earlier
+        split. Key groups, and a shard count other than the configured one, need cluster version 3.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -583,6 +598,11 @@ def add_AdminServiceServicer_to_server(servicer, server):
                     servicer.FinishUpgrade,
                     request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.FinishUpgradeRequest.FromString,
                     response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.FinishUpgradeResponse.SerializeToString,
+            ),
+            'SplitCluster': grpc.unary_unary_rpc_method_handler(
+                    servicer.SplitCluster,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.SplitClusterRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.SplitClusterResponse.SerializeToString,
             ),
             'StartCheck': grpc.unary_unary_rpc_method_handler(
                     servicer.StartCheck,
@@ -943,6 +963,23 @@ class AdminService(object):
         return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.AdminService/FinishUpgrade',
             kvstore_dot_admin_dot_v1_dot_admin__pb2.FinishUpgradeRequest.SerializeToString,
             kvstore_dot_admin_dot_v1_dot_admin__pb2.FinishUpgradeResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def SplitCluster(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.AdminService/SplitCluster',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.SplitClusterRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.SplitClusterResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -119,6 +119,16 @@ class AdminServiceStub:
     some nodes run an older release than others.
     """
 
+    SplitCluster: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.SplitClusterRequest,
+        kvstore.admin.v1.admin_pb2.SplitClusterResponse,
+    ]
+    """Starts the split of the cluster's initial shard, which cannot be undone. Returns at once; poll
+    ListShards for the progress. Repeating a request changes nothing. FAILED_PRECONDITION if a node
+    is down, the node is standalone, or the request contradicts the nodes' settings or an earlier
+    split. Key groups, and a shard count other than the configured one, need cluster version 3.
+    """
+
     StartCheck: grpc.UnaryUnaryMultiCallable[
         kvstore.admin.v1.admin_pb2.StartCheckRequest,
         kvstore.admin.v1.admin_pb2.StartCheckResponse,
@@ -401,6 +411,16 @@ class AdminServiceAsyncStub:
     """Raises the cluster version to the newest version that all nodes support. After that, nodes that
     run older releases are rejected. Returns FAILED_PRECONDITION, naming the outdated nodes, if
     some nodes run an older release than others.
+    """
+
+    SplitCluster: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.SplitClusterRequest,
+        kvstore.admin.v1.admin_pb2.SplitClusterResponse,
+    ]
+    """Starts the split of the cluster's initial shard, which cannot be undone. Returns at once; poll
+    ListShards for the progress. Repeating a request changes nothing. FAILED_PRECONDITION if a node
+    is down, the node is standalone, or the request contradicts the nodes' settings or an earlier
+    split. Key groups, and a shard count other than the configured one, need cluster version 3.
     """
 
     StartCheck: grpc.aio.UnaryUnaryMultiCallable[
@@ -711,6 +731,18 @@ class AdminServiceServicer(metaclass=abc.ABCMeta):
         """Raises the cluster version to the newest version that all nodes support. After that, nodes that
         run older releases are rejected. Returns FAILED_PRECONDITION, naming the outdated nodes, if
         some nodes run an older release than others.
+        """
+
+    @abc.abstractmethod
+    def SplitCluster(
+        self,
+        request: kvstore.admin.v1.admin_pb2.SplitClusterRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.SplitClusterResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.SplitClusterResponse]]:
+        """Starts the split of the cluster's initial shard, which cannot be undone. Returns at once; poll
+        ListShards for the progress. Repeating a request changes nothing. FAILED_PRECONDITION if a node
+        is down, the node is standalone, or the request contradicts the nodes' settings or an earlier
+        split. Key groups, and a shard count other than the configured one, need cluster version 3.
         """
 
     @abc.abstractmethod
