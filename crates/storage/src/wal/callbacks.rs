@@ -101,13 +101,6 @@ impl Shared {
         Ok(())
     }
 
-    pub(super) fn start_deferred(&self) {
-        let mut state = self.state.lock();
-        // The caller has already gathered its records, so skip the commit delay.
-        state.expected_requests = 0;
-        self.wake_callbacks(&state);
-    }
-
     /// Wakes the `wal-callbacks` thread after a write or sync has completed, if any callbacks are
     /// pending.
     pub(super) fn wake_callbacks(&self, state: &State) {
@@ -124,6 +117,9 @@ impl Shared {
         let Some((position, level)) = state.callbacks.first() else { return false };
         state.callbacks.driver = Some(thread::current().id());
         let panicked = PoisonOnPanic(self);
+        // Skip the commit delay, which spins until the writers of the last sync return. Owners with
+        // callbacks return only after a network round trip, and batch by deferring the commit instead.
+        state.expected_requests = 0;
         // Any error is delivered to the callbacks below.
         let _ = self.reach(&mut state, position, level);
         while let Some((callback, outcome)) = state.take_due() {

@@ -386,7 +386,7 @@ impl Wal {
         callback: impl FnOnce(Result<()>) + Send + 'static,
     ) -> Result<()> {
         self.on_level_deferred(position, level, callback)?;
-        self.shared.callbacks_due.notify_one();
+        self.start_deferred();
         Ok(())
     }
 
@@ -406,7 +406,7 @@ impl Wal {
     /// Starts to commit the records of all deferred callbacks.
     #[doc(hidden)]
     pub fn start_deferred(&self) {
-        self.shared.start_deferred();
+        self.shared.callbacks_due.notify_one();
     }
 
     /// Returns the end of the log. The next record gets this position, unless it does not fit into
