@@ -12,17 +12,8 @@ pub(crate) fn encode(rule: KeyGroups) -> KeyGroupRule {
 /// Returns the rule in an optional field, or INVALID_REQUEST if the rule is out of range.
 pub(crate) fn decode(field: Option<&KeyGroupRule>) -> Result<Option<KeyGroups>> {
     let Some(KeyGroupRule { delimiter, segments }) = field else { return Ok(None) };
-    match (delimiter.as_bytes(), u8::try_from(*segments)) {
-        (&[delimiter], Ok(segments @ 1..=16)) if delimiter.is_ascii_punctuation() => {
-            Ok(Some(KeyGroups { delimiter: delimiter.into(), segments }))
-        }
-        _ => {
-            let message = format!(
-                "the key group rule has {segments} segments and the delimiter '{delimiter:.16}'; it needs 1 to 16 segments and one ASCII punctuation character"
-            );
-            Err(Error::new(Reason::InvalidRequest, message).with("field", "key_groups"))
-        }
-    }
+    let invalid = |why| Error::new(Reason::InvalidRequest, why).with("field", "key_groups");
+    KeyGroups::new(delimiter, *segments).map(Some).map_err(invalid)
 }
 
 #[cfg(test)]
