@@ -38,7 +38,7 @@ pub(super) struct CommitDemand {
 
 impl CommitDemand {
     /// Ends the delay on all streams, because a follower's read waits for the commit index.
-    pub(super) fn notify_waiters(&self) {
+    pub(super) fn note_read(&self) {
         self.reads.fetch_add(1, Ordering::SeqCst);
         self.read_arrived.notify_waiters();
     }
@@ -161,7 +161,7 @@ mod tests {
         sender.send(request(5, false, 6)).await.expect("the channel is open");
         let asks = async {
             tokio::task::yield_now().await;
-            wanted.notify_waiters();
+            wanted.note_read();
         };
         let (told, ()) = tokio::join!(sent.next(), asks);
         assert_eq!(
@@ -199,7 +199,7 @@ mod tests {
         wanted.set_entry_interval(interval);
         sender.send(request(5, true, 3)).await.expect("the channel is open");
         sent.next().await.expect("the first");
-        wanted.notify_waiters();
+        wanted.note_read();
         let begun = Instant::now();
         for (index, delay) in [(4, Duration::ZERO), (5, COMMIT_DELAY + interval)] {
             sender.send(request(5, false, index)).await.expect("the channel is open");

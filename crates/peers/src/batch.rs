@@ -18,7 +18,7 @@ pub(super) const FRAME_OVERHEAD_BYTES: usize = 64;
 /// have had the chance to add frames to its batch. Waking it directly would put it ahead of the latter.
 pub(super) fn wake_after_other_tasks(context: &mut Context<'_>) {
     // The first poll of `yield_now` hands the waker to the scheduler.
-    if knob!("X_D", 1) == 0 || pin!(tokio::task::yield_now()).poll(context).is_ready() {
+    if pin!(tokio::task::yield_now()).poll(context).is_ready() {
         context.waker().wake_by_ref();
     }
 }

@@ -165,7 +165,7 @@ impl<M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin> Stream for Excha
         // One sync or round trip completes many handlers in a row, so wait while the batch grows.
         let may_grow =
             replies.bytes() > bytes_before && replies.has_room() && !this.working.is_empty();
-        if may_grow && yields < YIELDS_MAX && knob!("X_R", 1) == 1 {
+        if may_grow && yields < YIELDS_MAX {
             this.gathered = (replies, yields + 1);
             wake_after_other_tasks(context);
             return Poll::Pending;

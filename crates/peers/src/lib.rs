@@ -45,14 +45,6 @@
 //! Every later change to the member list is also persisted first, and then passed to
 //! [`LocalPeer::set_formed`] and [`LocalPeer::set_addresses`].
 
-macro_rules! knob {
-    ($n:literal, $d:literal) => {{
-        static V: std::sync::LazyLock<u32> = std::sync::LazyLock::new(|| {
-            std::env::var($n).ok().and_then(|v| v.parse().ok()).unwrap_or($d)
-        });
-        *V
-    }};
-}
 mod admit;
 mod batch;
 mod bootstrap;

@@ -66,9 +66,15 @@ struct State {
     latency: Duration,
 }
 
+impl State {
+    fn interval(&self) -> Duration {
+        self.latency.min(INTERVAL_MAX)
+    }
+}
+
 impl Pacer {
     /// Waits until the next round starts.
-    pub(super) async fn next_round(&self, local: bool) {
+    pub(super) async fn next_round(&self) {
         let round = self.state.lock().round;
         loop {
             let changed = self.changed.notified();
@@ -77,15 +83,8 @@ impl Pacer {
                 if state.round != round {
                     return;
                 }
-                let (pct, cap, early) = if local {
-                    (knob!("X_LP", 100), knob!("X_LC", 100), knob!("X_LE", 1))
-                } else {
-                    (knob!("X_FP", 100), knob!("X_FC", 100), knob!("X_FE", 1))
-                };
-                let started = state.started.filter(|_| state.pending > 0 || early == 0);
-                started.map(|started| {
-                    started + (state.latency * pct / 100).min(INTERVAL_MAX * cap / 100)
-                })
+                let started = state.started.filter(|_| state.pending > 0);
+                started.map(|started| started + state.interval())
             };
             let Some(deadline) = deadline.filter(|it| *it > Instant::now()) else { break };
             if timeout_at(deadline, changed).await.is_err() {
@@ -93,9 +92,7 @@ impl Pacer {
             }
         }
         // Let the routes that were woken at the same time join this round.
-        if knob!("X_Y", 1) == 1 {
-            yield_now().await;
-        }
+        yield_now().await;
         let mut state = self.state.lock();
         if state.round == round {
             state.round += 1;
@@ -116,7 +113,7 @@ impl Pacer {
 
     /// Returns the expected time between rounds under load.
     pub(super) fn interval(&self) -> Duration {
-        self.state.lock().latency.min(INTERVAL_MAX)
+        self.state.lock().interval()
     }
 }
 
@@ -138,6 +135,54 @@ impl Drop for InFlight {
             if state.pending == 0 {
                 self.pacer.changed.notify_waiters();
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    const MILLISECOND: Duration = Duration::from_millis(1);
+
+    /// Sends one batch that takes `latency`, and returns when it was sent.
+    async fn send(pacer: &Arc<Pacer>, latency: Duration) -> Instant {
+        pacer.next_round().await;
+        let batch = Arc::clone(pacer).track();
+        sleep(latency).await;
+        batch.sent
+    }
+
+    /// Returns a pacer whose batches have been slow, so that its interval is at the maximum.
+    async fn slow_pacer() -> Arc<Pacer> {
+        let pacer = Arc::default();
+        for _ in 0..SMOOTHING {
+            send(&pacer, Duration::from_secs(1)).await;
+        }
+        pacer
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn single_client_never_waits() {
+        let pacer = slow_pacer().await;
+        for _ in 0..3 {
+            assert_eq!(Instant::now(), send(&pacer, MILLISECOND).await);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn routes_send_together_once_the_previous_round_completes_or_is_overdue() {
+        for latency in [MILLISECOND * 7, Duration::from_secs(4)] {
+            let pacer = slow_pacer().await;
+            let later = async |delay| {
+                sleep(delay).await;
+                send(&pacer, MILLISECOND).await
+            };
+            let (first, second, third) =
+                tokio::join!(send(&pacer, latency), later(MILLISECOND), later(MILLISECOND * 3));
+            assert_eq!([second - first, third - first], [latency.min(INTERVAL_MAX); 2]);
         }
     }
 }

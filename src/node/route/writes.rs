@@ -5,11 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::pacer::Pacer;
-use super::queue::IN_FLIGHT_MAX;
 use super::{ActiveRoute, ShardRoute, Target};
 use crate::command::{Outcome, Proposal};
 use crate::error::{Error, Reason};
@@ -20,9 +18,6 @@ use crate::raft::replica::{AppendFailure, RETRY_PAUSE, Replica};
 use crate::raft::types::{GroupId, NodeName, Outcomes, spawn};
 use crate::telemetry::EntryTimings;
 use crate::telemetry::traces::TraceContext;
-
-/// How long a leader batches commands while an earlier entry is in flight.
-const GATHER_MAX: Duration = Duration::from_millis(1);
 
 /// The retry delay suggested to clients when the leader is overloaded.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
@@ -73,13 +68,11 @@ impl ShardRoute {
             if let Some(until) = rest {
                 sleep_until(until).await;
             }
-            if !has_backlog
-                && knob!("X_OLD", 0) == 0
-                && let Ok(leader) = self.target(&active)
-            {
-                active.pacer(&leader).next_round(matches!(leader, Target::Here(_))).await;
+            if !has_backlog && let Ok(leader) = self.target(&active) {
+                active.pacer(&leader).next_round().await;
             }
-            let slot = self.wait_slot(&active.slots).await;
+            let slot = Arc::clone(&active.slots).acquire_owned().await;
+            let slot = slot.expect("the semaphore is never closed");
             let leader = self.wait_leader(&active).await;
             if matches!(leader, Target::There(_)) && !active.lock_waiters.is_empty() {
                 active.queue.put_back(active.lock_waiters.take_all(), &self.no_leader());
@@ -100,7 +93,8 @@ impl ShardRoute {
                     if commands.is_empty() {
                         continue;
                     }
-                    replica.expect_next_entry_within(pacer.interval() * knob!("X_CD", 1));
+                    // A round can start late, so allow for two intervals.
+                    replica.expect_next_entry_within(pacer.interval() * 2);
                     let slot = (slot, pacer.track());
                     let outcome = replica.submit(&commands).await;
                     let active = Arc::clone(&active);
@@ -128,23 +122,6 @@ impl ShardRoute {
                 }
             }
         }
-    }
-
-    /// Waits until another entry may be proposed.
-    ///
-    /// A leader briefly waits for its in-flight entries, so that batches grow. If commits take
-    /// longer than that, several entries are pipelined.
-    async fn wait_slot(&self, slots: &Arc<Semaphore>) -> OwnedSemaphorePermit {
-        if knob!("X_OLD", 0) == 1 && self.local_replica().is_some_and(|replica| replica.is_leader())
-        {
-            let all = Arc::clone(slots).acquire_many_owned(IN_FLIGHT_MAX);
-            if let Ok(Ok(mut all)) = timeout(GATHER_MAX, all).await
-                && let Some(slot) = all.split(1)
-            {
-                return slot;
-            }
-        }
-        Arc::clone(slots).acquire_owned().await.expect("the semaphore is never closed")
     }
 
     /// Waits until there is a leader, or a candidate node to try.
@@ -261,9 +238,6 @@ fn rejected_with_deletes(
 
 impl ActiveRoute {
     fn pacer(&self, leader: &Target) -> Arc<Pacer> {
-        if knob!("X_ONE", 0) == 1 && matches!(leader, Target::There(_)) {
-            return self.pacers.for_leader(&NodeName(String::new()));
-        }
         self.pacers.for_leader(match leader {
             Target::Here(_) => &self.settings.node,
             Target::There(node) => node,

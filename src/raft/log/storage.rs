@@ -167,7 +167,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
             }
             callback.io_completed(outcome.map_err(io_error));
         };
-        if !has_threads() || knob!("X_W", 1) == 0 {
+        if !has_threads() {
             return self.shared.wal.on_level(last, durable_level(), flushed).map_err(io_error);
         }
         self.shared.wal.on_level_deferred(last, durable_level(), flushed).map_err(io_error)?;
@@ -175,12 +175,6 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
         // entries for several groups.
         let shared = Arc::downgrade(&self.shared);
         tokio::spawn(async move {
-            if knob!("X_W", 1) > 1 {
-                crate::raft::types::next_heartbeat(std::time::Duration::from_millis(
-                    knob!("X_W", 1).into(),
-                ))
-                .await;
-            }
             tokio::task::yield_now().await;
             if let Some(shared) = shared.upgrade() {
                 shared.wal.start_deferred();

@@ -89,7 +89,7 @@ pub(crate) async fn confirm_followers(reads: &[Option<FollowerRead>]) -> Vec<Opt
     });
     let indexes = run(begun.collect()).await;
     for read in reads.iter().flatten() {
-        read.leader.commit_wanted.notify_waiters();
+        read.leader.commit_wanted.note_read();
     }
     indexes
 }

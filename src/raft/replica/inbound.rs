@@ -132,7 +132,7 @@ impl Replica {
         };
         match confirmed {
             Ok(index) => {
-                self.commit_wanted.notify_waiters();
+                self.commit_wanted.note_read();
                 Reply::ReadIndex(index)
             }
             Err(error) => Reply::Refused(Rejection::NoQuorum(error.message().to_owned())),
