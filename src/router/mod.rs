@@ -170,7 +170,11 @@ impl Router {
     fn slices(&self) -> ShardMap {
         match self.all.get(self.slices as usize) {
             Some(whole) if !whole.route().was_split() => ShardMap { first: self.slices, count: 1 },
-            _ => ShardMap { first: 0, count: self.slices },
+            _ => {
+                // The operator may have chosen fewer shards than there are routes.
+                let layout = self.all[0].route().layout();
+                ShardMap { first: 0, count: layout.map_or(self.slices, |layout| layout.shards) }
+            }
         }
     }
 
