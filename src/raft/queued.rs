@@ -130,9 +130,7 @@ impl QueuedCommands {
         matches!(self.origin, Origin::Node { .. })
     }
 
-    /// Returns true if the command is a two-phase commit step of a cross-shard transaction. Each
-    /// step is forwarded to the leader in a separate message, so that it cannot delay the responses
-    /// to other commands.
+    /// Returns true if the command is a two-phase commit step of a cross-shard transaction.
     pub(crate) fn is_step(&self) -> bool {
         matches!(self.commands(), [Command { change: Change::TxnStep(_), .. }])
     }

@@ -26,6 +26,7 @@
 //! `shard/` serves requests through a route, and `node/replicas.rs` sets the route's local replica.
 
 mod child_routes;
+mod forwarding;
 mod leader_hint;
 mod pacer;
 mod queue;
@@ -222,7 +223,7 @@ impl ShardRoute {
     }
 
     /// The metrics of this node's replicas.
-    pub(super) fn metrics(&self) -> Result<&ReplicaMetrics> {
+    pub(crate) fn metrics(&self) -> Result<&ReplicaMetrics> {
         Ok(&self.active()?.settings.metrics)
     }
 
@@ -241,7 +242,7 @@ impl ShardRoute {
     pub(super) fn activate(self: &Arc<Self>, settings: &Settings, pacers: Arc<Pacers>) {
         let active = Arc::new(ActiveRoute {
             queue: CommandQueue::new(settings.budget.clone(), settings.patience()),
-            lock_waiters: LockWaitQueue::new(LOCK_WAIT_MAX),
+            lock_waiters: LockWaitQueue::new(LOCK_WAIT_MAX * knob!("X_LW", 1)),
             settings: settings.clone(),
             slots: Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize)),
             pacers,

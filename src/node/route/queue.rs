@@ -19,7 +19,7 @@
 //! * At most [`IN_FLIGHT_MAX`] entries per group are in flight. Further commands accumulate
 //!   meanwhile.
 //! * An entry holds at most [`ENTRY_BYTES_MAX`]. A larger command or forwarded batch gets its own
-//!   entry. A step of a cross-shard transaction is also forwarded on its own.
+//!   entry.
 //! * All commands on a node share one memory [`Budget`].
 //!
 //! While the local replica is standalone, commands bypass the queue and go directly to its
@@ -204,12 +204,7 @@ impl CommandQueue {
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while let Some(next) = waiting.queue.front() {
             bytes += next.size_bytes();
-            let is_apart = |last: &QueuedCommands| {
-                let may_hold_up = last.has_hit_lock != next.has_hit_lock;
-                bytes > ENTRY_BYTES_MAX
-                    || !leads && (may_hold_up || next.is_step() || last.is_step())
-            };
-            if taken.last().is_some_and(is_apart) {
+            if !taken.is_empty() && bytes > ENTRY_BYTES_MAX {
                 break;
             }
             let next = waiting.queue.pop_front().expect("the queue is not empty");

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::forwarding::into_messages;
 use super::pacer::Pacer;
 use super::{ActiveRoute, ShardRoute, Target};
 use crate::command::{Outcome, Proposal};
@@ -108,16 +110,16 @@ impl ShardRoute {
                         continue;
                     }
                     let slot = (slot, pacer.track());
-                    let reply = self.forward(&active, &commands, &node);
-                    let (route, active) = (Arc::clone(&self), Arc::clone(&active));
+                    let messages = into_messages(commands).into_iter();
+                    let mut replies: FuturesUnordered<_> = messages
+                        .map(|commands| self.forward_and_respond(&active, commands, node.clone()))
+                        .collect();
                     spawn(async move {
-                        let (mut commands, mut reply) = (commands, reply.await);
-                        if let Some(full) = rejected_with_deletes(&commands, &reply) {
-                            commands = keep_deletes(commands, &full);
-                            reply = route.forward(&active, &commands, &node).await;
-                        }
-                        route.finish_forwarded(&active, commands, &node, reply);
+                        // Free the slot at the first reply, because the other messages may wait for
+                        // locks that the next batch releases.
+                        replies.next().await;
                         drop(slot);
+                        while replies.next().await.is_some() {}
                     });
                 }
             }
@@ -142,6 +144,25 @@ impl ShardRoute {
         }
     }
 
+    /// Sends one message immediately. The returned future responds to the commands' clients.
+    fn forward_and_respond(
+        self: &Arc<Self>,
+        active: &Arc<ActiveRoute>,
+        mut commands: Vec<QueuedCommands>,
+        node: NodeName,
+    ) -> impl Future<Output = ()> + Send + use<> {
+        let reply = self.forward(active, &commands, &node);
+        let (route, active) = (Arc::clone(self), Arc::clone(active));
+        async move {
+            let mut reply = reply.await;
+            if let Some(full) = rejected_with_deletes(&commands, &reply) {
+                commands = keep_deletes(commands, &full);
+                reply = route.forward(&active, &commands, &node).await;
+            }
+            route.finish_forwarded(&active, commands, &node, reply);
+        }
+    }
+
     /// Forwards commands to the leader's node. Batches are sent in the order in which this function
     /// is called.
     fn forward(
@@ -149,7 +170,7 @@ impl ShardRoute {
         active: &ActiveRoute,
         commands: &[QueuedCommands],
         node: &NodeName,
-    ) -> impl Future<Output = Result<Bytes, Failure>> + Send + 'static {
+    ) -> impl Future<Output = Result<Bytes, Failure>> + Send + use<> {
         let traced =
             TraceContext::write(commands.iter().filter_map(|queued| queued.traced.as_deref()));
         let commands = commands.iter().flat_map(QueuedCommands::commands);

@@ -79,6 +79,8 @@ pub(in crate::router) struct Transactions {
     clocks: Mutex<BTreeMap<ShardId, (Timestamp, Instant)>>,
     /// The ids of the committed transactions that all participants have applied, by primary shard.
     followed: Mutex<BTreeMap<ShardId, Vec<TxnId>>>,
+    /// When each shard may next be scanned for orphaned commit records.
+    pub(super) next_decision_scans: Mutex<BTreeMap<ShardId, Instant>>,
 }
 
 impl Transactions {
@@ -180,6 +182,7 @@ impl Coordinator {
             if Instant::now() + rested >= self.deadline || self.abandoned.is_cancelled() {
                 return Err(lock_timeout_error());
             }
+            self.router.shard_of_id(home)?.route().metrics()?.txn_retries.inc();
             sleep(rested).await;
             pause = PAUSE_MAX.min(pause * 2);
         }

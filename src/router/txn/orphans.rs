@@ -22,6 +22,10 @@ pub(super) const COORDINATED_MAX: Duration = Duration::from_mins(1);
 /// participants. The coordinator has stopped by then.
 const DECIDED_FOR: Duration = COORDINATED_MAX.saturating_mul(2);
 
+/// The pause after a scan that found no orphaned commit record. The scan reads the records of all
+/// recent transactions, and an orphaned record holds no locks.
+const DECISION_SCAN_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Timeout of one recovery pass. The next pass retries.
 const WITHIN: Duration = Duration::from_secs(2);
 
@@ -39,7 +43,7 @@ impl Router {
 
     async fn resolve_orphans_in(&self, shard: &Shard, deadline: Instant) {
         let found = shard.overdue().and_then(|held| {
-            let decided = shard.decided_for(DECIDED_FOR)?;
+            let decided = self.orphaned_decisions(shard)?;
             Ok((held, decided))
         });
         let (held, decided) = match found {
@@ -59,6 +63,18 @@ impl Router {
         for error in unlocked.into_iter().chain(followed).filter_map(Result::err) {
             tracing::debug!(shard = %shard.id(), %error, "cannot resolve an orphaned transaction yet");
         }
+    }
+
+    fn orphaned_decisions(&self, shard: &Shard) -> Result<Vec<(TxnId, Decision)>> {
+        let (now, next_scans) = (Instant::now(), &self.txns.next_decision_scans);
+        if next_scans.lock().get(&shard.id()).is_some_and(|next| now < *next) {
+            return Ok(Vec::new());
+        }
+        let found = shard.decided_for(DECIDED_FOR)?;
+        if found.is_empty() {
+            next_scans.lock().insert(shard.id(), now + DECISION_SCAN_INTERVAL);
+        }
+        Ok(found)
     }
 
     /// Resolves a transaction that holds locks on `shard`, and applies the decision there.

@@ -25,6 +25,8 @@ pub struct ReplicaMetrics {
     pub reads_confirmed: IntCounter,
     /// Time for which the write barrier of a backup or snapshot paused a shard's writes.
     pub held: Histogram,
+    /// Attempts of cross-shard transactions that were aborted and retried.
+    pub txn_retries: IntCounter,
     #[doc(hidden)]
     pub checks: CheckMetrics,
     snapshots: IntCounterVec,
@@ -61,6 +63,10 @@ impl Default for ReplicaMetrics {
                 .buckets(exponential_buckets(0.001, 2.0, 10).expect(valid)),
             )
             .expect(valid),
+            txn_retries: counter(
+                "kvstore_txn_retries_total",
+                "Retries of cross-shard transactions, mostly because of lock conflicts",
+            ),
             checks: CheckMetrics::default(),
             snapshots,
         }
@@ -70,13 +76,14 @@ impl Default for ReplicaMetrics {
 impl ReplicaMetrics {
     /// Registers these metrics with `metrics`. Fails if they are already registered.
     pub fn register(&self, metrics: &Metrics) -> prometheus::Result<()> {
-        let collectors: [Box<dyn Collector>; 6] = [
+        let collectors: [Box<dyn Collector>; 7] = [
             Box::new(self.stages.clone()),
             Box::new(self.leader_changes.clone()),
             Box::new(self.snapshots.clone()),
             Box::new(self.read_rounds.clone()),
             Box::new(self.reads_confirmed.clone()),
             Box::new(self.held.clone()),
+            Box::new(self.txn_retries.clone()),
         ];
         let mut collectors = collectors.into_iter().chain(self.checks.collectors());
         collectors.try_for_each(|collector| metrics.register(collector))

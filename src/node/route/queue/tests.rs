@@ -9,10 +9,11 @@ use bytes::Bytes;
 use tokio::time::{advance, timeout};
 
 use super::*;
-use crate::command::{Change, Outcome};
+use crate::command::{Change, Outcome, Prepare, Txn, TxnId, TxnStep};
+use crate::node::route::forwarding::into_messages;
 use crate::raft::message::Rejection;
 use crate::raft::queued::{COMMAND_OVERHEAD_BYTES, RETRY_AFTER};
-use crate::types::{Key, RequestId, Value, Version};
+use crate::types::{Key, RequestId, ShardId, Value, Version};
 
 const PATIENCE: Duration = Duration::from_secs(4);
 
@@ -458,4 +459,26 @@ fn each_error_maps_to_a_rejection_for_the_forwarding_node() {
         }
         assert_eq!(reply(&mut theirs), Reply::Refused(expected), "{reason:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn steps_are_forwarded_in_one_batch_with_a_message_per_lock_request() {
+    let step = |step| Command { change: Change::TxnStep(Box::new(step)), request_id: None };
+    let finish = |id| step(TxnStep::Finish { id: TxnId(id), decided: None });
+    let prepare = |id| {
+        let part = Txn {
+            conditions: Vec::new(),
+            operations: Vec::new(),
+            otherwise: Vec::new(),
+            found_bytes_max: 0,
+        };
+        let (home, not_after) = (ShardId(0), Timestamp::BEGINNING);
+        step(TxnStep::Prepare(Prepare { id: TxnId(id), age: 1, home, not_after, part }))
+    };
+    let queue = queue();
+    let _tickets =
+        [put("a"), put("b"), finish(1), finish(2), finish(3), prepare(4), prepare(5), finish(6)]
+            .map(|command| queue.push(command).expect("within the budget"));
+    let sizes: Vec<_> = into_messages(queue.take(false)).iter().map(Vec::len).collect();
+    assert_eq!(sizes, [2, 3, 1, 1, 1]);
 }

@@ -1,0 +1,25 @@
+//! Divides a batch of commands into the messages that are forwarded to the leader.
+//!
+//! The leader queues, delays and answers a message as a unit. Commands that may wait for a lock
+//! therefore must not share a message with the steps that release locks, or with unaffected writes.
+//! All messages of a batch are sent at once, so they still share a socket write and a log entry.
+
+use crate::raft::queued::QueuedCommands;
+
+/// Returns the commands of each message, in their original order.
+pub(super) fn into_messages(batch: Vec<QueuedCommands>) -> Vec<Vec<QueuedCommands>> {
+    let mut messages: Vec<Vec<QueuedCommands>> = Vec::new();
+    for queued in batch {
+        match messages.last_mut() {
+            Some(message) if may_share_message(&message[0], &queued) => message.push(queued),
+            _ => messages.push(vec![queued]),
+        }
+    }
+    messages
+}
+
+fn may_share_message(first: &QueuedCommands, next: &QueuedCommands) -> bool {
+    // Wait-die decides by the age of a single Prepare or Commit.
+    let takes_locks = first.age().is_some() || next.age().is_some();
+    !takes_locks && first.is_step() == next.is_step() && first.has_hit_lock == next.has_hit_lock
+}
