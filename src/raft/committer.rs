@@ -5,6 +5,9 @@
 //! the entries and responds. Commands for the next round accumulate during the sync, so a slower
 //! disk produces larger rounds.
 //!
+//! Large rounds of one group are pipelined: the next round is appended first, so that its sync runs
+//! while the current round is applied.
+//!
 //! # Guarantees
 //!
 //! * A group's commands are applied in queue order, because each group is assigned to one
@@ -108,9 +111,13 @@ impl Committers {
                     let _abort = AbortOnPanic;
                     while let Some(round) = taking.take() {
                         let _open = gate.blocking_read();
-                        let mut round = Round::begin(round);
-                        while !round.apply() {
-                            thread::sleep(DISK_FULL_RETRY_INTERVAL);
+                        let mut current = Some(Round::begin(round));
+                        while let Some(mut round) = current {
+                            let next = round.append_next(&taking, &gate);
+                            while !round.apply() {
+                                thread::sleep(DISK_FULL_RETRY_INTERVAL);
+                            }
+                            current = next.map(NextRound::sync);
                         }
                     }
                 };
@@ -121,9 +128,15 @@ impl Committers {
                 tokio::spawn(async move {
                     while let Some(round) = taking.take_async().await {
                         let _open = gate.read().await;
-                        let mut round = Round::begin(round);
-                        while !round.apply() {
-                            tokio::time::sleep(DISK_FULL_RETRY_INTERVAL).await;
+                        let mut current = Some(Round::begin(round));
+                        while let Some(mut round) = current {
+                            // Let commands arrive, as they do while a thread syncs.
+                            tokio::task::yield_now().await;
+                            let next = round.append_next(&taking, &gate);
+                            while !round.apply() {
+                                tokio::time::sleep(DISK_FULL_RETRY_INTERVAL).await;
+                            }
+                            current = next.map(NextRound::sync);
                         }
                     }
                 });
@@ -214,6 +227,23 @@ impl Queue {
         Some(waiting.round())
     }
 
+    /// Takes the commands of the next group commit, if all its items are commands for `replica`.
+    fn take_commands_of(&self, replica: &Arc<StandaloneWriter>) -> Option<Vec<QueuedCommands>> {
+        let mut waiting = self.waiting.lock();
+        let is_own =
+            |item: &Item| matches!(item, Item::Commands(it, _) if Arc::ptr_eq(it, replica));
+        if waiting.items.is_empty() || !waiting.items.iter().all(is_own) {
+            return None;
+        }
+        let items = waiting.round();
+        drop(waiting);
+        let commands = items.into_iter().filter_map(|item| match item {
+            Item::Commands(_, queued) => queued.take().then_some(queued),
+            Item::RetryBlocked(_) | Item::Stop(..) => None,
+        });
+        Some(commands.collect())
+    }
+
     /// Async version of [`Self::take`].
     async fn take_async(&self) -> Option<Vec<Item>> {
         loop {
@@ -262,6 +292,25 @@ struct Round {
     durable: Instant,
 }
 
+/// A round that was taken from the queue before the previous round was applied.
+struct NextRound {
+    replica: Arc<StandaloneWriter>,
+    /// The appended entry, or the commands that have to wait for the previous round.
+    entry: Result<Option<PendingEntry>, Vec<QueuedCommands>>,
+}
+
+impl NextRound {
+    /// Makes the round durable. The previous round must have been applied.
+    fn sync(self) -> Round {
+        let Self { replica, entry } = self;
+        let entry = entry.unwrap_or_else(|commands| replica.append(commands));
+        let parts = entry.map(|entry| GroupEntry { replica, entry }).into_iter().collect();
+        let mut round = Round { parts, stops: Vec::new(), durable: Instant::now() };
+        round.sync();
+        round
+    }
+}
+
 impl Round {
     /// Appends an entry for each group and makes all of them durable.
     fn begin(items: Vec<Item>) -> Self {
@@ -299,6 +348,17 @@ impl Round {
         let mut round = Self { parts, stops, durable: Instant::now() };
         round.sync();
         round
+    }
+
+    /// Starts the next round early, unless a stop or a write barrier waits for this round to end.
+    fn append_next(&self, queue: &Queue, gate: &RwLock<()>) -> Option<NextRound> {
+        let GroupEntry { replica, entry } = self.parts.front()?;
+        let is_alone = self.parts.len() == 1 && self.stops.is_empty();
+        if !is_alone || !replica.should_overlap(entry) || gate.try_read().is_err() {
+            return None;
+        }
+        let entry = replica.append_after(entry, queue.take_commands_of(replica)?);
+        Some(NextRound { replica: Arc::clone(replica), entry })
     }
 
     /// Syncs the log. All Raft groups share the log, so one sync up to the last entry makes every

@@ -293,6 +293,11 @@ impl GroupLog {
         self.shared.wal.commit(position, level).map_err(io_error)
     }
 
+    /// Starts [`Self::commit`] in the background. A later call of that function reports any error.
+    pub(crate) fn start_commit(&self, position: Position, level: Level) {
+        let _ = self.shared.wal.on_level(position, level.min(durable_level()), drop);
+    }
+
     /// Updates the hard state and waits until the update is durable.
     async fn change(&self, change: impl FnOnce(&mut HardState)) -> io::Result<()> {
         let position = self.update_unsynced(change)?;

@@ -52,11 +52,16 @@ use crate::raft::types::{
 use crate::storage::StorageEngine;
 use crate::telemetry::EntryTimings;
 use crate::util::fs::is_disk_full;
-use crate::wal::Position;
+use crate::util::time::Timestamp;
+use crate::wal::{Level, Position};
 
 /// Maximum number of retries when an entry cannot be applied because the disk is full. Retries
 /// happen twice a second, and the group fails after the last retry.
 const DISK_FULL_RETRIES_MAX: u32 = 1_200;
+
+/// Applying fewer commands takes less time than waking the thread that syncs in the background.
+/// Tests have few clients, and overlap all entries.
+const OVERLAP_COMMANDS_MIN: usize = if cfg!(test) { 1 } else { 32 };
 
 /// The state of a replica in standalone mode, which takes the place of an openraft instance.
 pub(crate) struct StandaloneState {
@@ -302,12 +307,52 @@ impl StandaloneWriter {
         let stamp = self.replica.now();
         // Compute the commands' effects before appending them to the log, because a logged entry
         // that cannot be applied would block all later entries forever.
-        let (staged, outcomes) = self.replica.state.stage_commands(
+        let staged = self.replica.state.stage_commands(
             stamp,
             &mut commands,
             QueuedCommands::commands,
             QueuedCommands::refuse,
         );
+        self.append_staged(commands, stamp, staged, taken)
+    }
+
+    /// True if applying `entry` takes long enough to overlap it with the next entry's sync.
+    pub(crate) fn should_overlap(&self, entry: &PendingEntry) -> bool {
+        entry.commands.len() >= OVERLAP_COMMANDS_MIN * knob!("X_OV", 1) as usize
+            && self.replica.settings.safety == Level::Sync
+            && self.mode.lock_queue.is_empty()
+    }
+
+    /// Like [`Self::append`], while `previous` is durable but not applied yet. Also starts the sync.
+    ///
+    /// # Errors
+    ///
+    /// Returns the commands if they may depend on `previous`.
+    pub(crate) fn append_after(
+        &self,
+        previous: &PendingEntry,
+        commands: Vec<QueuedCommands>,
+    ) -> Result<Option<PendingEntry>, Vec<QueuedCommands>> {
+        let (taken, stamp) = (Instant::now(), self.replica.now());
+        let all = commands.iter().flat_map(QueuedCommands::commands);
+        let Some(staged) = self.replica.state.stage_after(&previous.staged, stamp, all) else {
+            return Err(commands);
+        };
+        let bytes: usize = commands.iter().map(QueuedCommands::size_bytes).sum();
+        if self.replica.settings.room.check(bytes as u64).is_err() {
+            return Err(commands);
+        }
+        let entry = self.append_staged(commands, stamp, staged, taken);
+        Ok(entry.inspect(|entry| self.replica.log.start_commit(entry.position, Level::Sync)))
+    }
+
+    fn append_staged(
+        &self,
+        commands: Vec<QueuedCommands>,
+        stamp: Timestamp,
+        (staged, outcomes): (StagedBatch, Outcomes),
+        taken: Instant,
+    ) -> Option<PendingEntry> {
         if commands.is_empty() {
             return None;
         }
@@ -352,6 +397,10 @@ impl StandaloneWriter {
 
     /// Applies the entry. Returns false if the disk is full and the call should be retried.
     pub(crate) fn apply(&self, entry: &mut PendingEntry) -> bool {
+        // The previous entry may have failed after this entry was appended, and must not be skipped.
+        if self.mode.failure.get().is_some() {
+            return true;
+        }
         match self.replica.state.publish(&mut entry.staged, entry.bytes, entry.log_id) {
             Err(error)
                 if error.reason() == Reason::DiskFull && entry.refused < DISK_FULL_RETRIES_MAX =>

@@ -25,6 +25,7 @@ use super::super::encoding::entry_bytes;
 use super::super::types::{Entry, LogId, Outcomes, SnapshotMeta, StoredMembership, TypeConfig};
 use super::generation::Generation;
 use super::hash::check_ids;
+use super::lookahead::Lookahead;
 use super::snapshot::{Snapshot, SnapshotBuilder, SnapshotData};
 use super::{ReplicaState, rows, to_io};
 use crate::command::{Command, Outcome};
@@ -205,6 +206,25 @@ impl ReplicaState {
             refuse(groups.remove(group), error);
         }
         StagedBatch::with_outcomes(EntryEffect::empty(before), Vec::new())
+    }
+
+    /// Computes the effects that `commands` have after `previous`, which is not written yet. Returns
+    /// `None` if they must be staged after it was written, with [`Self::stage_commands`].
+    pub(crate) fn stage_after<'c>(
+        &self,
+        previous: &StagedBatch,
+        stamp: Timestamp,
+        commands: impl Iterator<Item = &'c Command> + Clone,
+    ) -> Option<(StagedBatch, Outcomes)> {
+        // The lock wait queue reads the engine, and a split step can move the shard's clock.
+        if previous.head.unfinished.held > 0 || previous.head.mark != self.head().mark {
+            return None;
+        }
+        let generation = self.current.load();
+        let reader = Lookahead::new(&*generation.engine, &previous.batch);
+        let effect = apply_entry(&reader, previous.head, stamp, commands.clone()).ok()?;
+        let fits = effect.outcomes.first() != Some(&Outcome::TooLarge);
+        fits.then(|| StagedBatch::with_outcomes(effect, check_ids(commands)))
     }
 
     /// Writes a staged batch to the engine, once its entry is durable in the log. `last` is the

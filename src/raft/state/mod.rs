@@ -39,6 +39,7 @@ mod closed;
 pub(crate) mod count;
 mod generation;
 mod hash;
+mod lookahead;
 mod rows;
 mod snapshot;
 mod stored_replicas;

@@ -1,0 +1,69 @@
+//! Optimistic reads of the state that an engine will have once a pending batch is written.
+//!
+//! A standalone replica uses this to stage its next entry before it applies the current entry
+//! (`committer.rs`). Most entries read nothing that their predecessor writes. Any read that the
+//! pending batch may affect fails, and the entry is then staged again after that batch.
+
+use std::collections::HashSet;
+use std::sync::OnceLock;
+
+use crate::storage::{
+    Direction, EntryRef, Error, KeyRange, Operation, Reader, Result, Scan, WriteBatch,
+};
+use crate::util::time::Timestamp;
+
+pub(super) struct Lookahead<'a> {
+    engine: &'a dyn Reader,
+    pending: &'a WriteBatch,
+    /// The keys that `pending` writes, or `None` if it deletes a range. Plain puts never need them.
+    written: OnceLock<Option<HashSet<&'a [u8]>>>,
+}
+
+impl<'a> Lookahead<'a> {
+    pub(super) const fn new(engine: &'a dyn Reader, pending: &'a WriteBatch) -> Self {
+        Self { engine, pending, written: OnceLock::new() }
+    }
+
+    fn may_write(&self, key: &[u8]) -> bool {
+        let written = self.written.get_or_init(|| {
+            let keys = self.pending.operations().map(|operation| match operation {
+                Operation::Put { key, .. } | Operation::Delete { key } => Some(key),
+                Operation::DeleteRange { .. } => None,
+            });
+            keys.collect()
+        });
+        written.as_ref().is_none_or(|written| written.contains(key))
+    }
+}
+
+impl Reader for Lookahead<'_> {
+    fn get_with(&self, key: &[u8], visit: &mut dyn FnMut(EntryRef<'_>)) -> Result<bool> {
+        if self.may_write(key) {
+            return Err(conflict());
+        }
+        let (clock, mut is_live) = (self.clock(), false);
+        self.engine.get_with(key, &mut |entry| {
+            is_live = entry.expires_at.is_none_or(|at| at > clock);
+            if is_live {
+                visit(entry);
+            }
+        })?;
+        Ok(is_live)
+    }
+
+    fn get_many(&self, _: &[&[u8]], _: &mut dyn FnMut(usize, EntryRef<'_>)) -> Result<()> {
+        Err(conflict())
+    }
+
+    fn scan<'a>(&'a self, _: KeyRange<'_>, _: Direction) -> Result<Box<dyn Scan + 'a>> {
+        Err(conflict())
+    }
+
+    fn clock(&self) -> Timestamp {
+        self.engine.clock().max(self.pending.clock())
+    }
+}
+
+fn conflict() -> Error {
+    Error::Invalid("the read may depend on an entry that is not applied yet".to_owned())
+}
