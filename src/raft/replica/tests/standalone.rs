@@ -105,3 +105,46 @@ fn stopped_replica_does_not_affect_its_successor() {
         assert!(is_rejected(late).await);
     });
 }
+
+/// Submits a put, and returns once the committer has synced it but not applied it.
+async fn submit_until_durable(fixture: &Fixture) -> Ticket {
+    let end = fixture.replica.log.end();
+    let ticket = submit(fixture, put());
+    while fixture.replica.log.end() == end {
+        tokio::task::yield_now().await;
+    }
+    ticket
+}
+
+#[test]
+fn next_round_is_appended_early_unless_it_reads_the_current_round() {
+    for (next, is_early) in
+        [(put(), true), (Change::Delete { key: key(), if_version: None }, false)]
+    {
+        run(async {
+            let fixture = Fixture::start(StartMode::AloneAsFounder).await;
+            let writer = StandaloneWriter::of(&fixture.replica).expect("it is standalone");
+            let ((first, _ticket), (second, _other)) =
+                (fixture.command(put()), fixture.command(next));
+            let first = writer.append(vec![first]).expect("it is appended");
+            let (end, applied) = (fixture.replica.log.end(), fixture.replica.state().applied());
+            assert_eq!(writer.append_after(&first, vec![second]).is_ok(), is_early);
+            assert_eq!(fixture.replica.log.end(), end + u64::from(is_early));
+            assert_eq!(fixture.replica.state().applied(), applied);
+        });
+    }
+}
+
+#[test]
+fn write_barrier_ends_a_chain_of_pipelined_rounds() {
+    run(async {
+        let fixture = Fixture::start(StartMode::AloneAsFounder).await;
+        let first = submit_until_durable(&fixture).await;
+        let mut second = submit(&fixture, put());
+        let barrier = fixture.replica.settings.committers.hold().await;
+        first.await.expect("the running round completes");
+        assert!(timeout(QUIESCE, &mut second).await.is_err(), "the next round waits");
+        drop(barrier);
+        second.await.expect("the write is applied");
+    });
+}

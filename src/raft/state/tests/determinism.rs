@@ -144,6 +144,36 @@ impl Log {
         Ok(())
     }
 
+    /// Stages each entry before its predecessor is written, as a busy standalone node does. Returns
+    /// the number of entries for which that was possible.
+    fn check_pipelined(&self) -> std::result::Result<usize, String> {
+        let environment: Arc<dyn Environment> = Arc::new(MemoryEnvironment::new());
+        let state = open(&environment, &LogStub::new());
+        let decode = |entry: &Entry| {
+            let EntryPayload::Normal(proposal) = &entry.payload else { panic!("no commands") };
+            proposal.decode().expect("a valid proposal")
+        };
+        let (mut ahead, mut count) = (None, 0);
+        for (index, entry) in self.entries.iter().enumerate() {
+            let (stamp, commands) = decode(entry);
+            let (mut staged, outcomes) = ahead.take().unwrap_or_else(|| {
+                state.stage_commands(stamp, &mut vec![commands], Vec::as_slice, |_, error| {
+                    panic!("{error}")
+                })
+            });
+            if outcomes != self.outcomes[index] {
+                return Err(format!("entry {index} has other outcomes"));
+            }
+            if let Some((stamp, commands)) = self.entries.get(index + 1).map(decode) {
+                ahead = state.stage_after(&staged, stamp, commands.iter());
+                count += usize::from(ahead.is_some());
+            }
+            state.publish(&mut staged, entry_bytes(entry), entry.log_id).expect("writes");
+            self.check_hash(hash(&state), index)?;
+        }
+        Ok(count)
+    }
+
     /// Applies the log through two other code paths: that of a standalone node, which executes an
     /// entry before logging it, and that of the offline tools.
     fn check_other_paths(&self) -> Verdict {
@@ -253,4 +283,14 @@ fn injected_bugs_are_found() {
         println!("{bug:?}, seed {seed}: {why}");
         assert!(why.contains(symptom), "{bug:?}: {why}");
     }
+}
+
+#[test]
+fn staging_ahead_gives_the_same_results() {
+    let mut pipelined = 0;
+    for seed in seeds(200) {
+        let checked = Log::generate(seed, SMALL, 60).and_then(|log| log.check_pipelined());
+        pipelined += checked.unwrap_or_else(|why| panic!("KVSTORE_SIM_SEED={seed}: {why}"));
+    }
+    assert!(pipelined > 0, "no entry was staged ahead");
 }
