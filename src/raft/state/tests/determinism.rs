@@ -287,10 +287,10 @@ fn injected_bugs_are_found() {
 
 #[test]
 fn staging_ahead_gives_the_same_results() {
-    let mut pipelined = 0;
-    for seed in seeds(200) {
-        let checked = Log::generate(seed, SMALL, 60).and_then(|log| log.check_pipelined());
-        pipelined += checked.unwrap_or_else(|why| panic!("KVSTORE_SIM_SEED={seed}: {why}"));
-    }
-    assert!(pipelined > 0, "no entry was staged ahead");
+    let pipelined = std::cell::Cell::new(0);
+    for_seeds(200, |seed| {
+        pipelined.set(pipelined.get() + Log::generate(seed, SMALL, 60)?.check_pipelined()?);
+        Ok(())
+    });
+    assert!(pipelined.get() > 0, "no entry was staged ahead");
 }
