@@ -73,6 +73,7 @@ impl FakeCluster {
             shards,
             nodes: vec![node(1), node(2)],
             placements: (0..shards).map(placement).collect(),
+            key_groups: None,
         };
         let (users, meta_group, access) = (Arc::default(), Arc::default(), Arc::default());
         let ring = Mutex::new(Arc::new(ring));

@@ -28,7 +28,7 @@ use crate::proto::admin::{
     self, BackupSchedule, ClusterSettings, ListNodesResponse, ShardChange,
     UpdateClusterSettingsRequest,
 };
-use crate::proto::v1::{GetRingResponse, RingNode, RingShard};
+use crate::proto::v1::{GetRingResponse, KeyGroups, RingNode, RingShard};
 use crate::raft::Status;
 use crate::raft::types::{GroupId, NodeName};
 use crate::types::ShardId;
@@ -174,6 +174,10 @@ impl Member {
             shards: u32::try_from(placements.len()).unwrap_or(u32::MAX),
             nodes: nodes.collect(),
             placements,
+            key_groups: state.key_groups().map(|rule| KeyGroups {
+                delimiter: rule.delimiter.to_string(),
+                segments: rule.segments.into(),
+            }),
         }
     }
 
