@@ -217,7 +217,7 @@ impl ReplicaState {
         commands: impl Iterator<Item = &'c Command> + Clone,
     ) -> Option<(StagedBatch, Outcomes)> {
         // The lock wait queue reads the engine, and a split step can move the shard's clock.
-        if previous.head.unfinished.held > 0 || previous.head.mark != self.head().mark {
+        if previous.head.unfinished.held > 0 || !previous.head.is_open() || !self.head().is_open() {
             return None;
         }
         let generation = self.current.load();
