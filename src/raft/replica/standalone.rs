@@ -321,6 +321,7 @@ impl StandaloneWriter {
         entry.commands.len() >= OVERLAP_COMMANDS_MIN * knob!("X_OV", 1) as usize
             && self.replica.settings.safety == Level::Sync
             && self.mode.lock_queue.is_empty()
+            && self.mode.failure.get().is_none()
     }
 
     /// Like [`Self::append`], while `previous` is durable but not applied yet. Also starts the sync.

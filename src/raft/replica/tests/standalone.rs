@@ -148,3 +148,22 @@ fn write_barrier_ends_a_chain_of_pipelined_rounds() {
         second.await.expect("the write is applied");
     });
 }
+
+#[test]
+fn pipelined_entry_is_not_applied_after_its_predecessor_failed() {
+    run(async {
+        let fixture = Fixture::start(StartMode::AloneAsFounder).await;
+        let writer = StandaloneWriter::of(&fixture.replica).expect("it is standalone");
+        let ((first, _ticket), (second, ticket)) = (fixture.command(put()), fixture.command(put()));
+        let applied = fixture.replica.state().applied();
+        let first = writer.append(vec![first]).expect("it is appended");
+        let mut second =
+            writer.append_after(&first, vec![second]).ok().flatten().expect("it is appended");
+        writer.fail_entry(first, &std::io::Error::other("injected"));
+        assert!(!writer.should_overlap(&second), "no further entry is logged");
+        assert!(writer.apply(&mut second));
+        writer.answer(second, tokio::time::Instant::now());
+        assert_eq!(ticket.await.expect_err("it failed").reason(), Reason::OutcomeUnknown);
+        assert_eq!(fixture.replica.state().applied(), applied);
+    });
+}
