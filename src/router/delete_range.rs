@@ -76,7 +76,8 @@ impl Router {
             items.iter().map(|item| slices.shard_of(item.key.as_bytes())).collect();
         let has_keys = |shard: &ShardId| more || found.contains(shard);
         let part = |shard| Part { shard, commands, left: range.clone(), upto: None, deleted: 0 };
-        let mut parts: Vec<Part> = slices.shards().filter(has_keys).map(part).collect();
+        let mut parts: Vec<Part> =
+            slices.shards_in([range.range()]).into_iter().filter(has_keys).map(part).collect();
         let (mut before, mut is_uncertain) = (0, false);
         loop {
             let work = parts.iter_mut().map(|part| self.delete_part(slices, part, deadline));
@@ -99,7 +100,8 @@ impl Router {
             // The cluster's only shard was split during the deletion, so resume on its child
             // shards.
             let done = parts[0].clone();
-            parts = now.shards().map(|shard| Part { shard, deleted: 0, ..done.clone() }).collect();
+            let children = now.shards_in([range.range()]).into_iter();
+            parts = children.map(|shard| Part { shard, deleted: 0, ..done.clone() }).collect();
             (slices, before) = (now, deleted);
         }
     }

@@ -91,6 +91,7 @@ pub struct Router {
 }
 
 /// Returns the shard that owns `key` when the hash space is divided into `shards` equal slices.
+/// In a cluster with key groups, pass the group of the key.
 pub fn shard_of(key: &[u8], shards: u32) -> ShardId {
     ShardId(slice_of(key_hash(key), shards))
 }
@@ -163,17 +164,21 @@ impl Router {
 
     /// The shards that currently own keys, in id order.
     pub fn shards(&self) -> &[Shard] {
-        let ShardMap { first, count } = self.slices();
+        let ShardMap { first, count, .. } = self.slices();
         &self.all[first as usize..][..count as usize]
     }
 
     fn slices(&self) -> ShardMap {
         match self.all.get(self.slices as usize) {
-            Some(whole) if !whole.route().was_split() => ShardMap { first: self.slices, count: 1 },
+            Some(whole) if !whole.route().was_split() => ShardMap::ungrouped(self.slices, 1),
             _ => {
                 // The operator may have chosen fewer shards than there are routes.
                 let layout = self.all[0].route().layout();
-                ShardMap { first: 0, count: layout.map_or(self.slices, |layout| layout.shards) }
+                ShardMap {
+                    first: 0,
+                    count: layout.map_or(self.slices, |layout| layout.shards),
+                    key_groups: layout.and_then(|layout| layout.key_groups),
+                }
             }
         }
     }

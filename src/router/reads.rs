@@ -191,7 +191,7 @@ impl Router {
         }
         loop {
             let slices = self.slices();
-            let shards = (slices, slices.shards().collect());
+            let shards = (slices, slices.shards_in([query.range()]));
             let page = self.page_of(shards, query.clone(), limits, freshness, deadline).await;
             if !self.raced_with_split(slices, &page) {
                 return page;

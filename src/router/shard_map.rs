@@ -2,9 +2,12 @@
 //!
 //! Normally each shard owns one equal slice of the hash space. A small cluster starts with a single
 //! unsplit shard that owns all keys, whose id follows the ids of the regular shards. The mapping
-//! changes once, when that shard is split.
+//! changes once, when that shard is split. With key groups, only the group of a key is hashed.
 
-use crate::cluster::{key_hash, slice_of};
+use std::collections::BTreeSet;
+
+use crate::cluster::{KeyGroups, placement_hash, slice_of};
+use crate::storage::KeyRange;
 use crate::types::{Key, ShardId};
 
 /// The consecutive range of shards that currently own the keys, one shard per hash slice.
@@ -14,9 +17,16 @@ pub(super) struct ShardMap {
     pub(super) first: u32,
     /// The number of equal slices into which the hash space is divided.
     pub(super) count: u32,
+    /// The key group rule, or `None` if whole keys are hashed.
+    pub(super) key_groups: Option<KeyGroups>,
 }
 
 impl ShardMap {
+    /// Returns a map that hashes whole keys.
+    pub(super) const fn ungrouped(first: u32, count: u32) -> Self {
+        Self { first, count, key_groups: None }
+    }
+
     /// Returns the index of the hash slice that contains `key`.
     pub(super) fn position(self, key: &[u8]) -> usize {
         self.slice_of(key) as usize
@@ -34,6 +44,30 @@ impl ShardMap {
         slices.all(|other| Some(other) == first)
     }
 
+    /// Returns the shard that has all keys of `range`, if the range lies within one key group.
+    pub(super) fn shard_of_group(self, range: KeyRange<'_>) -> Option<ShardId> {
+        let group = self.key_groups?.group_of_range(range.start, range.end?)?;
+        Some(self.shard_of(group))
+    }
+
+    /// Returns the shards that can have keys in any of `ranges`. Without key groups that is always
+    /// every shard, because the watch tokens of earlier releases have a position for each.
+    pub(super) fn shards_in<'k>(
+        self,
+        ranges: impl IntoIterator<Item = KeyRange<'k>>,
+    ) -> BTreeSet<ShardId> {
+        let only_shard = |range: KeyRange<'_>| {
+            let is_one_key = range.end?.strip_suffix(&[0]) == Some(range.start);
+            if is_one_key && self.key_groups.is_some() {
+                Some(self.shard_of(range.start))
+            } else {
+                self.shard_of_group(range)
+            }
+        };
+        let shards: Option<_> = ranges.into_iter().map(only_shard).collect();
+        shards.unwrap_or_else(|| self.shards().collect())
+    }
+
     /// True for the single shard of a cluster that has not been split yet.
     pub(super) const fn may_split(self) -> bool {
         self.first > 0
@@ -46,6 +80,6 @@ impl ShardMap {
 
     fn slice_of(self, key: &[u8]) -> u32 {
         // An unsplit cluster does not need to hash the key.
-        if self.count == 1 { 0 } else { slice_of(key_hash(key), self.count) }
+        if self.count == 1 { 0 } else { slice_of(placement_hash(key, self.key_groups), self.count) }
     }
 }

@@ -7,11 +7,14 @@
 //! | shards | how the snapshot is taken |
 //! |---|---|
 //! | one | a replica passes a linearizable read barrier and freezes its state |
+//! | one, for a range within a key group | likewise, with a check for cross-shard transactions (`snapshot/key_group.rs`) |
 //! | several | the leaders raise a write barrier for a few milliseconds; `backup/consistent_cut` has the steps and the proof. Concurrent snapshots share the barriers, and the leaders limit how often writes pause (`node/shared_barrier.rs`) |
 //!
 //! A cross-shard transaction may be committed on its primary shard but not yet applied on a
 //! participant. The primary shard's view reveals this, and the pending writes are then added to the
 //! participant's view.
+
+mod key_group;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -78,14 +81,14 @@ impl Default for Snapshots {
     }
 }
 
-/// A consistent point-in-time view of all keys.
+/// A consistent point-in-time view of all keys, or of a range within one key group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
     /// The snapshot id.
     pub id: Uuid,
     slices: ShardMap,
     /// The end of each shard's change log. Empty if some shard has no complete change log.
-    positions: Vec<Position>,
+    positions: BTreeMap<ShardId, Position>,
 }
 
 /// Releases a snapshot's views if taking the snapshot fails or is cancelled before the caller
@@ -154,6 +157,7 @@ impl Router {
                     match self.end_positions(slices, ends, deadline).await {
                         Ok(positions) => {
                             unclaimed.id.take();
+                            let positions = slices.shards().zip(positions).collect();
                             return Ok(Snapshot { id, slices, positions });
                         }
                         Err(error) => error,
@@ -185,8 +189,9 @@ impl Router {
     ) -> Result<Page> {
         let (slices, direction) = (self.slices(), query.direction());
         let limits = PageLimits { bytes: limits.bytes.min(PAGE_BYTES_MAX), ..limits };
+        let only = slices.shard_of_group(query.range());
         let read = Read::snapshot_page(id, query, limits);
-        let pages = self.read_views(&read, slices, None, deadline).await;
+        let pages = self.read_views(&read, slices, only, deadline).await;
         if slices != self.slices() {
             return Err(snapshot_gone_error());
         }
@@ -472,6 +477,10 @@ impl Router {
                 views.iter().try_for_each(|(_, view)| decide(view, committed))?;
             }
             Step::Page { query, limits } => {
+                // A snapshot of a key group finds the locks in its range with a one-item page.
+                if limits.items == 1 {
+                    answer.locks = key_group::unresolved_locks(&views, query.range())?;
+                }
                 let readers = views
                     .into_iter()
                     .map(|(shard, view)| Ok(self.shard_of_id(shard)?.reader_of(view)));
@@ -558,10 +567,10 @@ impl Snapshot {
     ///
     /// NOT_SERVING before this node has joined its cluster.
     pub fn watch_token(&self, router: &Router, filter: &Filter) -> Result<Option<String>> {
-        if self.positions.is_empty() {
-            return Ok(None);
-        }
-        token_before(router, filter, self.slices, self.positions.clone()).map(Some)
+        let shards = filter.shards(self.slices);
+        let positions: Option<Vec<_>> =
+            shards.iter().map(|shard| self.positions.get(shard).copied()).collect();
+        positions.map(|positions| token_before(router, filter, self.slices, positions)).transpose()
     }
 }
 

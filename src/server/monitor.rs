@@ -4,6 +4,7 @@
 //! Sampling runs on a blocking thread, because it queries the file system.
 
 mod shards;
+mod skew;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -14,6 +15,7 @@ use prometheus::{IntGaugeVec, Opts};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
+use self::skew::SkewDetector;
 use super::cluster::Cluster;
 use super::storage::Storage;
 use super::tls::Tls;
@@ -48,6 +50,7 @@ pub(super) struct Monitor {
     is_open: bool,
     alarms: Alarms,
     trend: Trend,
+    skew: SkewDetector,
     counts: VecDeque<(Instant, Counts)>,
 }
 
@@ -75,6 +78,7 @@ impl Monitor {
                 && config.cluster.secret.is_empty(),
             alarms: Alarms::default(),
             trend: Trend::default(),
+            skew: SkewDetector::new(storage.router.clone()),
             counts: VecDeque::new(),
         }
     }
@@ -156,6 +160,7 @@ impl Monitor {
             clock_offsets: offsets.map(|(node, seconds)| (node.0, seconds)).collect(),
             handles: Handles::now(),
             is_open: self.is_open,
+            skew: self.skew.sample(now),
             ..AlarmInputs::default()
         };
         let Some(node) = self.cluster.node() else { return (figures, 0) };

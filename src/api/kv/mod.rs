@@ -423,7 +423,8 @@ impl Api {
             let mut watch_token = None;
             if is_first && wants_snapshot {
                 self.0.cluster.check_feature(Feature::Snapshots)?;
-                let snapshot = Box::pin(self.0.snapshots.take(router, &call.memory, call.deadline)).await?;
+                let snapshot = self.0.snapshots.take(router, &begun, &call.memory, call.deadline);
+                let snapshot = Box::pin(snapshot).await?;
                 let prefix = prefix.unwrap_or_default();
                 let has_bounds = !start_key.is_empty() || !end_key.is_empty();
                 if !has_bounds || prefix.is_empty() {

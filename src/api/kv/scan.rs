@@ -130,7 +130,8 @@ impl State {
         let router = self.api.router(granted);
         let open = &self.api.0.snapshots;
         if std::mem::take(&mut self.wants_snapshot) {
-            query = query.within(open.take(router, &self.memory, deadline).await?.id);
+            let snapshot = open.take(router, &query, &self.memory, deadline).await?;
+            query = query.within(snapshot.id);
         }
         // Reserve enough memory for the largest allowed value, because a page holds at least one
         // item even if that item exceeds the page size.

@@ -15,7 +15,7 @@ use uuid::Uuid;
 use crate::api::memory::CallMemory;
 use crate::budget::{Budget, Charge, Share};
 use crate::error::{Error, Reason, Result};
-use crate::router::{Router, Snapshot};
+use crate::router::{Query, Router, Snapshot};
 
 /// Maximum number of open snapshots that were taken through one node. A single client may hold at
 /// most half of them.
@@ -44,7 +44,7 @@ impl Default for OpenSnapshots {
 }
 
 impl OpenSnapshots {
-    /// Takes a snapshot for the client of a call.
+    /// Takes a snapshot of the range of `query` for the client of a call.
     ///
     /// # Errors
     ///
@@ -53,11 +53,12 @@ impl OpenSnapshots {
     pub(super) async fn take(
         &self,
         router: &Router,
+        query: &Query,
         memory: &CallMemory,
         deadline: Instant,
     ) -> Result<Snapshot> {
         let charge = self.charge(router, memory)?;
-        let snapshot = router.snapshot(deadline).await?;
+        let snapshot = router.snapshot_for(query, deadline).await?;
         if let Some(charge) = charge {
             self.open.lock().insert(snapshot.id, (charge, Instant::now() + IDLE_MAX));
         }

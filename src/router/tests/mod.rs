@@ -8,6 +8,7 @@
 //!
 //! * reads of shards on other nodes (`remote_shards`), and the choice of nodes (`covering_reads`)
 //! * all reads against a model while shards move (`scatter_gather`)
+//! * operations within one key group (`key_groups`)
 //! * partially failed batches (`torn`)
 //! * the split of a cluster's only shard while nodes crash, join and leave (`split`), and requests
 //!   that race with it (`split_races`)
@@ -25,6 +26,7 @@ mod covering_reads;
 mod delete_range;
 mod harness;
 mod invalid_responses;
+mod key_groups;
 mod keys;
 mod lists;
 mod nodes;

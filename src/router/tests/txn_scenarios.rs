@@ -359,7 +359,7 @@ fn cancelled_snapshot_lifts_its_write_barrier() {
 }
 
 /// Applies a two-phase commit step to a shard through `router`.
-async fn step(router: &Router, shard: ShardId, step: TxnStep) -> TxnStepResult {
+pub(super) async fn step(router: &Router, shard: ShardId, step: TxnStep) -> TxnStepResult {
     let command = Command { change: Change::TxnStep(Box::new(step)), request_id: None };
     let ticket = router.shards()[shard.0 as usize].propose(command).expect("there is room");
     match wait(ticket, within(PATIENCE)).await {

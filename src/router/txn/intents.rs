@@ -89,7 +89,7 @@ impl Router {
     ///
     /// `late` accumulates the locks whose commit deadline has passed without a decision. If a retry
     /// sees such a lock again, its transaction was aborted.
-    async fn committed(
+    pub(in crate::router) async fn committed(
         &self,
         slices: ShardMap,
         met: &BTreeSet<EncounteredLock>,

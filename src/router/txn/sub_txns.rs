@@ -124,7 +124,7 @@ mod tests {
     use crate::command::{Condition, FoundValue, Operation, Predicate};
     use crate::types::{Value, Version};
 
-    const SLICES: ShardMap = ShardMap { first: 0, count: 2 };
+    const SLICES: ShardMap = ShardMap::ungrouped(0, 2);
 
     /// Returns a key that belongs to the shard with id `shard`.
     fn key(shard: u32, name: &str) -> Key {

@@ -1,10 +1,13 @@
 //! Watch filters. A filter is normalized to sorted, disjoint key ranges.
 
+use std::collections::BTreeSet;
+
 use xxhash_rust::xxh64::Xxh64;
 
 use crate::error::{Error, Reason, Result};
+use crate::router::shard_map::ShardMap;
 use crate::storage::KeyRange;
-use crate::types::{Key, beyond_prefix};
+use crate::types::{Key, ShardId, beyond_prefix};
 
 /// A key range with an exclusive end. An end of `None` is unbounded.
 type Range = (Vec<u8>, Option<Vec<u8>>);
@@ -50,6 +53,15 @@ impl Filter {
     /// The ranges in order.
     pub fn ranges(&self) -> impl Iterator<Item = KeyRange<'_>> {
         self.ranges.iter().map(|(start, end)| KeyRange::new(start, end.as_deref()))
+    }
+
+    /// Returns the shards that can have matching keys.
+    pub(in crate::router) fn shards(&self, slices: ShardMap) -> BTreeSet<ShardId> {
+        if self.keys.is_empty() {
+            slices.shards_in(self.ranges())
+        } else {
+            self.keys.iter().map(|key| slices.shard_of(key.as_bytes())).collect()
+        }
     }
 
     /// True if the filter matches `key`.

@@ -33,7 +33,7 @@ mod position;
 mod token;
 mod update;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -267,12 +267,7 @@ impl Watcher {
     async fn seek_to_end(&mut self, router: &Router, deadline: Instant) -> Result<()> {
         loop {
             let slices = router.slices();
-            let shards: Vec<_> = if self.filter.keys.is_empty() {
-                slices.shards().collect()
-            } else {
-                let keys = self.filter.keys.iter().map(|key| slices.shard_of(key.as_bytes()));
-                keys.collect::<BTreeSet<_>>().into_iter().collect()
-            };
+            let shards: Vec<_> = self.filter.shards(slices).into_iter().collect();
             let ends = async {
                 let next = router.next_changes(slices, &shards, deadline).await?;
                 let ends = shards.iter().copied().zip(next).collect();
@@ -314,12 +309,12 @@ impl Watcher {
     ) -> Result<()> {
         // A different cluster id is not an error, because a restored cluster has a new id.
         let fits = token.cluster == router.shards()[0].route().cluster()?
-            && token.slices == self.slices
+            && token.slices == ShardMap::ungrouped(self.slices.first, self.slices.count)
             && token.positions.len() == self.cursors.len();
         let mut verified: Option<Vec<Position>> = None;
         if fits {
             let checks = self.cursors.iter().zip(token.positions).map(|(cursor, claimed)| {
-                router.verify_position(token.slices, (cursor.shard, cursor.next), claimed, deadline)
+                router.verify_position(self.slices, (cursor.shard, cursor.next), claimed, deadline)
             });
             verified = try_join_all(checks).await?.into_iter().collect();
         }

@@ -42,6 +42,7 @@ pub(super) struct Token {
     pub(super) format: Format,
     pub(super) cluster: Uuid,
     pub(super) fingerprint: u64,
+    /// The key group rule is not encoded, because it is fixed for a given cluster and shards.
     pub(super) slices: ShardMap,
     /// The position in each watched shard, in shard order.
     pub(super) positions: SmallVec<[Position; 1]>,
@@ -105,7 +106,7 @@ impl Token {
         let cluster = Uuid::from_slice(cursor.bytes(16)?).ok()?;
         let fingerprint = cursor.u64()?;
         let mut number = || u32::try_from(cursor.varint()?).ok();
-        let slices = ShardMap { first: number()?, count: number()? };
+        let slices = ShardMap::ungrouped(number()?, number()?);
         let mut positions = SmallVec::<[Position; 1]>::new();
         for _ in 0..cursor.varint()? {
             positions.push(Position { next: cursor.varint()?, checksum: None });
@@ -130,7 +131,7 @@ mod tests {
         let position =
             |&(next, checksum): &(u64, u32)| Position { next, checksum: NonZeroU32::new(checksum) };
         let positions = positions.iter().map(position).collect();
-        let slices = ShardMap { first: 0, count: 2 };
+        let slices = ShardMap::ungrouped(0, 2);
         Token { format, cluster: Uuid::from_u128(7), fingerprint: 8, slices, positions }
     }
 

@@ -131,7 +131,7 @@ mod tests {
             format: Format::WithChecksums,
             cluster: Uuid::nil(),
             fingerprint: 7,
-            slices: ShardMap { first: 0, count: 1 },
+            slices: ShardMap::ungrouped(0, 1),
             positions: [Position { next, checksum: None }].into(),
         });
         batch

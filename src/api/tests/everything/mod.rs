@@ -70,6 +70,7 @@ const RARE_EVENTS: &[&str] = &[
     "retry: at a restarted node",
     "retry: after a restore",
     "watch: reset",
+    "key group: watch from a snapshot",
     "disk-full notice",
     "restore metadata: under load",
     "verify backup file: on a peer",

@@ -76,11 +76,16 @@ pub(super) fn run(seed: u64, extent: Extent) -> Report {
     })
 }
 
+/// True if the cluster of this seed is split with key groups.
+pub(super) fn has_key_groups(seed: u64) -> bool {
+    seed.is_multiple_of(3) && !REGRESSIONS.contains(&seed)
+}
+
 /// Creates the cluster. In every third seed, the operator splits it with key groups, and into fewer
 /// shards than configured.
 fn deploy(world: &World, history: ChangeLogLimits, seed: u64) -> Arc<Deployment> {
     let shape = random_shape(world);
-    if !seed.is_multiple_of(3) || REGRESSIONS.contains(&seed) {
+    if !has_key_groups(seed) {
         return Deployment::new(shape, history, seed);
     }
     let key_groups = Some(KeyGroups { delimiter: '/', segments: 2 });

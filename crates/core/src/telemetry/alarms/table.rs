@@ -25,6 +25,10 @@ const FILES_MAX: [f64; 2] = [0.8, 0.7];
 /// Clock offset in seconds: the thresholds that raise and clear `clocks_apart`.
 const CLOCKS_APART: [f64; 2] = [2.0, 1.0];
 
+/// A shard's size or load as a multiple of the other shards' mean: the thresholds that raise and
+/// clear `shard_skew`.
+const SKEW_MAX: [u64; 2] = [4, 3];
+
 /// The `certificate_ends` alarm is raised when a certificate expires within this time.
 const EXPIRES_WITHIN: Duration = Duration::from_hours(14 * 24);
 
@@ -71,6 +75,10 @@ pub struct AlarmInputs {
     pub handles: Option<Handles>,
     /// True if the node is reachable from other machines and requires no authentication.
     pub is_open: bool,
+    /// The shard whose size or load exceeds the mean of the node's other shards by the largest
+    /// factor: that factor, and a description.
+    #[doc(hidden)]
+    pub skew: Option<(u64, String)>,
 }
 
 /// The status of scheduled backups.
@@ -102,7 +110,7 @@ pub struct AlarmDefinition {
 
 /// All alarms.
 #[doc(hidden)]
-pub static TABLE: [AlarmDefinition; 18] = [
+pub static TABLE: [AlarmDefinition; 19] = [
     AlarmDefinition {
         name: "no_leader",
         description: "A shard has no leader.",
@@ -322,6 +330,17 @@ pub static TABLE: [AlarmDefinition; 18] = [
             inputs.is_open.then(|| text.to_owned())
         },
         remedy: "set kvstore.security.dir to enable TLS, or set kvstore.cluster.secret if the network is trusted",
+    },
+    AlarmDefinition {
+        name: "shard_skew",
+        description: "A shard has at least 4 times the mean size or load of the node's other shards, and at least 128 MiB or 500 reads or writes per second.",
+        severity: Warn,
+        after: Duration::from_mins(5),
+        condition: |inputs, is_raised| {
+            let (factor, text) = inputs.skew.as_ref()?;
+            (*factor >= SKEW_MAX[usize::from(is_raised)]).then(|| text.clone())
+        },
+        remedy: "spread the largest or busiest key or key group over several, because adding nodes does not divide a shard",
     },
 ];
 

@@ -29,6 +29,7 @@ fn healthy() -> AlarmInputs {
         certificates: vec![("tls.crt", NOW.saturating_add(90 * DAY))],
         clock_offsets: vec![("n2".to_owned(), -0.5)],
         handles: Some(Handles { open: 100.0, max: 1_000.0 }),
+        skew: Some((2, "shard-3 has 200 MiB".to_owned())),
         ..AlarmInputs::default()
     }
 }
@@ -126,6 +127,11 @@ fn alarm_cases() -> Vec<(&'static str, &'static str, AlarmInputs)> {
             healthy_except(|it| it.handles = Some(Handles { open: 801.0, max: 1_000.0 })),
         ),
         ("no_secret", "other machines", healthy_except(|it| it.is_open = true)),
+        (
+            "shard_skew",
+            "shard-3 has",
+            healthy_except(|it| it.skew = Some((4, "shard-3 has 400 MiB".to_owned()))),
+        ),
     ]
 }
 

@@ -12,6 +12,7 @@ mod counts;
 mod delete_range;
 mod expiry;
 mod full_disk;
+mod key_groups;
 mod lists;
 mod metadata;
 mod registers;
@@ -24,6 +25,7 @@ use futures::future::LocalBoxFuture;
 
 use super::Check;
 use super::client::Client;
+use super::run::has_key_groups;
 use super::world::{Snapshot, World};
 
 /// An asynchronous check.
@@ -78,6 +80,7 @@ pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
         Box::new(expiry::Expiry::default()),
         Box::new(snapshots::Snapshots),
         Box::new(watch::Watch::default()),
+        Box::new(key_groups::KeyGroups { clients: u32::from(has_key_groups(seed)) }),
         Box::new(counts::Counts),
         Box::new(backups::Backups::default()),
         Box::new(consistency::ConsistencyChecks),
