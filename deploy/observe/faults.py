@@ -51,13 +51,13 @@ def wait(what: str, holds: Callable[[], object], meanwhile: Callable[[], object]
 class Node:
     """One process with its disk and its faults."""
 
-    def __init__(self, stage: "Stage", name: str) -> None:
+    def __init__(self, stage: "Stage", name: str, disk_mib: int = 300) -> None:
         self.stage, self.home = stage, stage.home / name
         self.http, self.grpc = next(PORTS), next(PORTS)
         self.instance = f"127.0.0.1:{self.http}"
         self.disk = self.home / "disk"
         self.disk.mkdir(parents=True)
-        subprocess.run(["mount", "-t", "tmpfs", "-o", "size=300m", "none", self.disk], check=True)
+        subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={disk_mib}m", "none", self.disk], check=True)
         stage.callback(subprocess.run, ["umount", "--lazy", str(self.disk)])
         self.environment = {"NODE_ID": name, "LD_PRELOAD": str(stage.library), "FAULTS": str(self.home / "faults")}
         self.wall = self.steady = self.sync_ms = 0
@@ -406,9 +406,27 @@ def open_address(stage: Stage) -> None:
     node.start(KVSTORE_CLUSTER_SECRET=os.urandom(24).hex()).ready().clears("no_secret")
 
 
+def large_key_group(stage: Stage) -> None:
+    """Stores 150 MB in one key group, and then deletes the group."""
+    node = Node(stage, "n1", disk_mib=1_500)
+    node.start(KVSTORE_HASHRING_SHARDS="2", KVSTORE_HASHRING_SPLITATSTART="true", KVSTORE_HASHRING_KEYGROUPSEGMENTS="1").ready()
+    numbers = itertools.count()
+
+    def store() -> None:
+        path, value = f"/api/v1/json/large/{next(numbers)}", b'"%s"' % os.urandom(500_000).hex().encode()
+        wait("the value is stored", lambda: "version" in node.ask(path, value))
+
+    for _ in range(150):
+        store()
+    node.raises("shard_skew", lambda: node.leap(MINUTE))
+    node.run("delete", "--prefix", "large/", "--yes")
+    node.leap(HOUR)
+    node.clears("shard_skew", lambda: node.run("compact"))
+
+
 STORIES = [
     *(killed_nodes, slow_and_full_disks, stalled_follower, filling_disk, failed_disk, flipped_bit, bad_memory),
-    *(blocked_backups, unfinished_upgrade, wrong_clock, old_certificate, few_files, open_address),
+    *(blocked_backups, unfinished_upgrade, wrong_clock, old_certificate, few_files, open_address, large_key_group),
 ]
 
 

@@ -251,7 +251,8 @@ type Alarm struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A stable identifier: no_leader, at_risk, read_only, disk_full, disk_filling, slow_disk, behind,
 	// damaged, backup_failed, backup_late, mixed_versions, clocks_apart, certificate_ended,
-	// certificate_ends, few_files, no_secret, diverged or inconsistent. Later releases may add more.
+	// certificate_ends, few_files, no_secret, diverged, inconsistent or shard_skew. Later releases
+	// may add more.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// "page" (act now) or "warn" (act within days).
 	Severity string `protobuf:"bytes,2,opt,name=severity,proto3" json:"severity,omitempty"`

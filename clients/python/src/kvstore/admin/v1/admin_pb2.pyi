@@ -146,7 +146,8 @@ class Alarm(google.protobuf.message.Message):
     name: builtins.str
     """A stable identifier: no_leader, at_risk, read_only, disk_full, disk_filling, slow_disk, behind,
     damaged, backup_failed, backup_late, mixed_versions, clocks_apart, certificate_ended,
-    certificate_ends, few_files, no_secret, diverged or inconsistent. Later releases may add more.
+    certificate_ends, few_files, no_secret, diverged, inconsistent or shard_skew. Later releases
+    may add more.
     """
     severity: builtins.str
     """"page" (act now) or "warn" (act within days)."""
