@@ -26,14 +26,6 @@
 //! | `raft` | one replica with its log and state; `peers` connects it to the other replicas |
 //! | `state_machine` | applies commands to a storage engine |
 
-macro_rules! knob {
-    ($n:literal, $d:literal) => {{
-        static V: std::sync::LazyLock<u32> = std::sync::LazyLock::new(|| {
-            std::env::var($n).ok().and_then(|v| v.parse().ok()).unwrap_or($d)
-        });
-        *V
-    }};
-}
 pub mod api;
 pub mod backup;
 mod budget;

@@ -159,9 +159,7 @@ impl Router {
         let is_worthwhile = match request {
             _ if slices.count == 1 => false,
             ReadRequest::Page { .. } if shards > 1 => true,
-            ReadRequest::Page { .. } | ReadRequest::Documents(_) => {
-                route.has_many_reads() && knob!("X_QG", 1) == 1
-            }
+            ReadRequest::Page { .. } | ReadRequest::Documents(_) => route.has_many_reads(),
             _ => false,
         };
         let settings = route.node_settings()?;

@@ -242,7 +242,7 @@ impl ShardRoute {
     pub(super) fn activate(self: &Arc<Self>, settings: &Settings, pacers: Arc<Pacers>) {
         let active = Arc::new(ActiveRoute {
             queue: CommandQueue::new(settings.budget.clone(), settings.patience()),
-            lock_waiters: LockWaitQueue::new(LOCK_WAIT_MAX * knob!("X_LW", 1)),
+            lock_waiters: LockWaitQueue::new(LOCK_WAIT_MAX),
             settings: settings.clone(),
             slots: Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize)),
             pacers,

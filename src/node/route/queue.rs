@@ -17,7 +17,7 @@
 //! # Limits
 //!
 //! * At most [`IN_FLIGHT_MAX`] entries per group are in flight. Further commands accumulate
-//!   meanwhile.
+//!   meanwhile. A forwarded batch counts until the first reply to one of its messages.
 //! * An entry holds at most [`ENTRY_BYTES_MAX`]. A larger command or forwarded batch gets its own
 //!   entry.
 //! * All commands on a node share one memory [`Budget`].

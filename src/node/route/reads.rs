@@ -22,7 +22,7 @@ const ASK_TIMEOUTS: u32 = 2;
 impl ShardRoute {
     /// Gives the shards of a node a common read scheduler, before any replica starts.
     pub(in crate::node) fn share_reads(routes: &[Arc<Self>], settings: &Settings) {
-        if routes.len() > 1 && knob!("X_QS", 1) == 1 {
+        if routes.len() > 1 {
             let scheduler = ReadScheduler::start(settings);
             for route in routes {
                 route.read_scheduler.get_or_init(|| Arc::clone(&scheduler));
@@ -133,9 +133,7 @@ impl ShardRoute {
         request: Bytes,
         limit: Duration,
     ) -> Result<Result<Bytes, Failure>> {
-        let Some(scheduler) =
-            self.read_scheduler.get().filter(|it| it.is_enabled() && knob!("X_QF", 1) == 1)
-        else {
+        let Some(scheduler) = self.read_scheduler.get().filter(|it| it.is_enabled()) else {
             return Ok(self.ask(node, request, limit)?.await);
         };
         let (message, traced) = encode_ask(&self.active()?.settings, request);

@@ -188,7 +188,7 @@ impl PeerConfirmations {
         reads.check = Some(Check {
             round: self.round,
             began: now,
-            hedge_delay: HEDGE_DELAY * knob!("X_QH", 1) + fastest.min(BATCH_TIMEOUT / 4) * 2,
+            hedge_delay: HEDGE_DELAY + fastest.min(BATCH_TIMEOUT / 4) * 2,
             confirmation,
             awaited: Vec::new(),
             reads: std::mem::take(&mut reads.queued),

@@ -282,8 +282,7 @@ impl ReadTask {
 
     /// Returns the minimum time between two rounds.
     fn interval(&self) -> Duration {
-        let interval = (self.round_trip * knob!("X_QP", 50) / 100)
-            .min(INTERVAL_MAX * knob!("X_QC", 100) / 100);
+        let interval = (self.round_trip / 2).min(INTERVAL_MAX);
         if self.is_busy() && interval >= INTERVAL_MIN { interval } else { Duration::ZERO }
     }
 }
@@ -292,7 +291,7 @@ impl ReadTask {
 async fn wait_until(time: Instant, is_busy: bool) {
     if time > Instant::now() {
         sleep_until(time).await;
-    } else if is_busy && knob!("X_QY", 1) == 1 {
+    } else if is_busy {
         yield_now().await;
     }
 }

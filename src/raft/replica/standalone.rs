@@ -318,7 +318,7 @@ impl StandaloneWriter {
 
     /// True if applying `entry` takes long enough to overlap it with the next entry's sync.
     pub(crate) fn should_overlap(&self, entry: &PendingEntry) -> bool {
-        entry.commands.len() >= OVERLAP_COMMANDS_MIN * knob!("X_OV", 1) as usize
+        entry.commands.len() >= OVERLAP_COMMANDS_MIN
             && self.replica.settings.safety == Level::Sync
             && self.mode.lock_queue.is_empty()
             && self.mode.failure.get().is_none()
