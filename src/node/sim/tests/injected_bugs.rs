@@ -116,7 +116,7 @@ fn read_confirmed_before_it_began_is_caught() {
 #[test]
 #[ignore = "long"]
 fn read_that_joins_a_running_shared_check_is_caught() {
-    is_caught(Bug::LateSharedRead, 1);
+    is_caught(Bug::LateSharedRead, 6);
 }
 
 #[test]
