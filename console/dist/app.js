@@ -6660,6 +6660,21 @@ function useLoaded(load) {
   }, [round]), { value: state.value, failure: state.failure, again: () => setRound((last) => last + 1) };
 }
 
+// src/counts.ts
+function countsOf(listed2, counted) {
+  return counted?.length === listed2.length ? counted : listed2;
+}
+function totalOf(counts) {
+  return {
+    keys: counts.reduce((sum, { keys }) => sum + keys, 0),
+    bytes: counts.reduce((sum, { bytes: bytes2 }) => sum + bytes2, 0),
+    exact: counts.every(({ exact }) => exact)
+  };
+}
+function about({ exact }) {
+  return exact ? "" : "about ";
+}
+
 // src/shard.ts
 var PRIME_1 = 0x9e3779b185ebca87n, PRIME_2 = 0xc2b2ae3d27d4eb4fn, PRIME_3 = 0x165667b19e3779f9n, PRIME_4 = 0x85ebca77c2b2ae63n, PRIME_5 = 0x27d4eb2f165667c5n;
 var u64 = (value) => BigInt.asUintN(64, value), rotated = (value, by) => u64(value << by | value >> 64n - by), mixed = (lane, input) => u64(rotated(u64(lane + input * PRIME_2), 31n) * PRIME_1);
@@ -6686,6 +6701,40 @@ function xxh64(text2) {
 }
 function shardOf(key, shards) {
   return Number(xxh64(key) * BigInt(shards) >> 64n);
+}
+
+// src/observed.ts
+var PAUSE_MS3 = 2e3, TIMEOUT_MS3 = 3e3;
+function useObserved() {
+  return usePolled((signal) => admin.observe({}, { signal, timeoutMs: TIMEOUT_MS3 }));
+}
+function useCounts(listed2) {
+  let stats = usePolled(
+    async () => JSON.parse(await read("api/v1/kv/stats", AbortSignal.timeout(TIMEOUT_MS3)))
+  );
+  return countsOf(listed2, stats?.shards);
+}
+function useShardOf(key) {
+  let layout = usePolled(
+    async () => JSON.parse(await read("api/v1/ring", AbortSignal.timeout(TIMEOUT_MS3)))
+  ), rule = layout?.keyGroups, group = rule ? key.split(rule.delimiter, rule.segments).join(rule.delimiter) : key;
+  return layout?.shards ? shardOf(group, layout.shards) : void 0;
+}
+function usePolled(load) {
+  let [observed, setObserved] = s2();
+  return y2(() => {
+    let stop = new AbortController(), timer, look = async () => {
+      if (!document.hidden) {
+        let answer = await load(stop.signal).catch(() => {
+        });
+        stop.signal.aborted || setObserved(answer);
+      }
+      stop.signal.aborted || (timer = setTimeout(look, PAUSE_MS3));
+    };
+    return look(), () => {
+      stop.abort(), clearTimeout(timer);
+    };
+  }, []), observed;
 }
 
 // src/pages/document.tsx
@@ -6737,7 +6786,7 @@ function useChanges(entry, shown, changed) {
   }, [entry, shown]);
 }
 function Facts({ entry, cluster }) {
-  let shard = cluster?.shards[shardOf(entry.key, cluster.shards.length)];
+  let number = useShardOf(entry.key), shard = number === void 0 ? void 0 : cluster?.shards[number];
   return /* @__PURE__ */ a3("ul", { class: "facts", children: [
     shard && /* @__PURE__ */ a3("li", { children: [
       "In ",
@@ -6910,7 +6959,7 @@ function slowest(name, labels, now, before) {
 }
 
 // src/pages/node.tsx
-var PAUSE_MS3 = 2e3, SAMPLES_MAX = 6;
+var PAUSE_MS4 = 2e3, SAMPLES_MAX = 6;
 function NodePage({ route, view: { cluster } }) {
   if (cluster === void 0)
     return /* @__PURE__ */ a3(Title, { text: "Node" });
@@ -6993,7 +7042,7 @@ function useSamples() {
   return y2(() => {
     let stop = new AbortController(), timer, take = async () => {
       let text2 = document.hidden ? "" : await read(PATH, stop.signal).catch(() => "");
-      text2 !== "" && setSamples((last) => [...last, sampleOf(text2)].slice(-SAMPLES_MAX)), stop.signal.aborted || (timer = setTimeout(take, PAUSE_MS3));
+      text2 !== "" && setSamples((last) => [...last, sampleOf(text2)].slice(-SAMPLES_MAX)), stop.signal.aborted || (timer = setTimeout(take, PAUSE_MS4));
     };
     return take(), () => {
       stop.abort(), clearTimeout(timer);
@@ -7004,7 +7053,7 @@ function Speed() {
   let samples = useSamples(), [before, now] = [samples[0], samples.at(-1)];
   if (before === void 0 || now === void 0)
     return null;
-  let within = (samples.length - 1) * PAUSE_MS3 / 1e3, operations = [
+  let within = (samples.length - 1) * PAUSE_MS4 / 1e3, operations = [
     ...new Set(
       [...now.keys()].map((series) => /^kvstore_operations_total\{op="(\w+)"/.exec(series)?.[1])
     )
@@ -7050,49 +7099,6 @@ function Settings() {
       /* @__PURE__ */ a3("td", { children: origin })
     ] }, key)) })
   ] });
-}
-
-// src/counts.ts
-function countsOf(listed2, counted) {
-  return counted?.length === listed2.length ? counted : listed2;
-}
-function totalOf(counts) {
-  return {
-    keys: counts.reduce((sum, { keys }) => sum + keys, 0),
-    bytes: counts.reduce((sum, { bytes: bytes2 }) => sum + bytes2, 0),
-    exact: counts.every(({ exact }) => exact)
-  };
-}
-function about({ exact }) {
-  return exact ? "" : "about ";
-}
-
-// src/observed.ts
-var PAUSE_MS4 = 2e3, TIMEOUT_MS3 = 3e3;
-function useObserved() {
-  return usePolled((signal) => admin.observe({}, { signal, timeoutMs: TIMEOUT_MS3 }));
-}
-function useCounts(listed2) {
-  let stats = usePolled(
-    async () => JSON.parse(await read("api/v1/kv/stats", AbortSignal.timeout(TIMEOUT_MS3)))
-  );
-  return countsOf(listed2, stats?.shards);
-}
-function usePolled(load) {
-  let [observed, setObserved] = s2();
-  return y2(() => {
-    let stop = new AbortController(), timer, look = async () => {
-      if (!document.hidden) {
-        let answer = await load(stop.signal).catch(() => {
-        });
-        stop.signal.aborted || setObserved(answer);
-      }
-      stop.signal.aborted || (timer = setTimeout(look, PAUSE_MS4));
-    };
-    return look(), () => {
-      stop.abort(), clearTimeout(timer);
-    };
-  }, []), observed;
 }
 
 // src/pages/overview.tsx

@@ -5,9 +5,9 @@ import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { type Entry, errorOf, type KvError, kv } from "../api.js";
 import { drafts, Editor } from "../editor.js";
 import { useLoaded } from "../load.js";
+import { useShardOf } from "../observed.js";
 import { Failure, Folders, type PageProps, Shell, Title } from "../parts.js";
 import { address, go } from "../route.js";
-import { shardOf } from "../shard.js";
 import { bytes, span, visible } from "../text.js";
 import { Content, sizeOf } from "../value.js";
 import type { Cluster } from "../verdict.js";
@@ -93,7 +93,8 @@ function useChanges(entry: Entry | undefined, shown: boolean, changed: () => voi
 }
 
 function Facts({ entry, cluster }: { entry: Entry; cluster: Cluster | undefined }) {
-  const shard = cluster?.shards[shardOf(entry.key, cluster.shards.length)];
+  const number = useShardOf(entry.key);
+  const shard = number === undefined ? undefined : cluster?.shards[number];
   return (
     <ul class="facts">
       {shard && (
