@@ -198,6 +198,8 @@ struct Disk {
 #[derive(Debug, Default)]
 struct DiskState {
     held: bool,
+    /// The number of syncs that may complete although syncs are blocked.
+    permits: usize,
     waiting: usize,
     syncs: usize,
     fails: bool,
@@ -213,6 +215,12 @@ impl Files {
     /// Unblocks syncs.
     pub(crate) fn release(&self) {
         self.disk.state.lock().held = false;
+        self.disk.changed.notify_all();
+    }
+
+    /// Lets one blocked sync complete.
+    pub(crate) fn release_one(&self) {
+        self.disk.state.lock().permits += 1;
         self.disk.changed.notify_all();
     }
 
@@ -262,17 +270,19 @@ impl File for GatedFile {
     }
 
     fn sync_data(&self) -> std::io::Result<()> {
-        // Inject faults only into the syncs of the group commit threads, and not into the syncs
-        // that other threads perform when the log creates its files.
-        if !std::thread::current().name().is_some_and(|name| name.starts_with("commit-")) {
+        // Ignore the syncs with which the log creates its files. An entry is synced either by a
+        // group commit thread or, while the previous entry is applied, by the log's own thread.
+        let syncs_entries = |name: &str| name.starts_with("commit-") || name == "wal-callbacks";
+        if !std::thread::current().name().is_some_and(syncs_entries) {
             return Ok(());
         }
         let mut state = self.disk.state.lock();
         state.waiting += 1;
         self.disk.changed.notify_all();
-        while state.held {
+        while state.held && state.permits == 0 {
             self.disk.changed.wait(&mut state);
         }
+        state.permits = state.permits.saturating_sub(1);
         state.waiting -= 1;
         if state.fails {
             return Err(std::io::Error::other("broken"));

@@ -146,6 +146,22 @@ fn failed_sync_leaves_outcome_unknown_and_shard_read_only() {
 }
 
 #[test]
+fn overlapped_entry_depends_on_its_own_sync() {
+    let bench = Bench::new();
+    let first = park(&bench, "first");
+    let mut second = bench.propose(put("second", "1"));
+    bench.files.release_one();
+    wait(first).expect("the first entry does not wait for the second sync");
+    bench.files.wait_for_sync();
+    assert!(!is_ready(&mut second));
+    assert_eq!(bench.text("second"), None, "an unsynced write is not visible");
+    bench.files.break_disk();
+    bench.files.release();
+    assert_eq!(wait(second).expect_err("the sync failed").reason(), Reason::OutcomeUnknown);
+    assert_eq!((bench.text("first").as_deref(), bench.text("second")), (Some("1"), None));
+}
+
+#[test]
 fn full_disk_still_takes_deletes() {
     let bench = Bench::new();
     bench.put("k", "1");
