@@ -10,11 +10,10 @@ import { after, before, test } from "node:test";
 import type { Browser, Page } from "playwright-core";
 
 import { launch, visit } from "./browser.js";
-import { end, freePorts, start } from "./nodes.js";
+import { end, freePorts, start, waitUntilReady } from "./nodes.js";
 import { type Site, serve } from "./site.js";
 
 const SCREENSHOTS = process.env.SCREENSHOTS;
-const START_MAX_MS = 30_000;
 
 let directory: string;
 let nodes: ChildProcess[] = [];
@@ -36,11 +35,7 @@ before(async () => {
     }),
   );
   const url = `http://127.0.0.1:${ports[0]}`;
-  const deadline = Date.now() + START_MAX_MS;
-  while (!(await fetch(`${url}/actuator/health/readiness`).catch(() => undefined))?.ok) {
-    assert.ok(Date.now() < deadline, "the cluster does not become ready");
-    await new Promise((resolve) => setTimeout(resolve, 100));
-  }
+  await waitUntilReady(url);
   const documents = {
     "config/theme": '{"colour": "green"}',
     "orders/2026/1": '{"total": 12.50}',
