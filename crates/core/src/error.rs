@@ -119,12 +119,22 @@ pub enum Reason {
     Corruption,
     /// An internal error, such as a bug.
     Internal,
+    /// The lease has expired, was revoked or never existed.
+    LeaseNotFound,
+    /// The document has no part at the JSON Pointer.
+    FieldNotFound,
+    /// A JSON Pointer is malformed.
+    InvalidPointer,
+    /// A patch is malformed.
+    InvalidPatch,
+    /// A patch does not apply to the stored document.
+    PatchFailed,
 }
 
 impl Reason {
     /// All reasons, in order.
     #[doc(hidden)]
-    pub const ALL: [Self; 36] = [
+    pub const ALL: [Self; 41] = [
         Self::KeyNotFound,
         Self::InvalidKey,
         Self::InvalidJson,
@@ -161,6 +171,11 @@ impl Reason {
         Self::Quota,
         Self::Corruption,
         Self::Internal,
+        Self::LeaseNotFound,
+        Self::FieldNotFound,
+        Self::InvalidPointer,
+        Self::InvalidPatch,
+        Self::PatchFailed,
     ];
 
     /// Returns the stable name, as in `ErrorInfo.reason`.
@@ -202,6 +217,11 @@ impl Reason {
             Self::Quota => "QUOTA",
             Self::Corruption => "CORRUPTION",
             Self::Internal => "INTERNAL",
+            Self::LeaseNotFound => "LEASE_NOT_FOUND",
+            Self::FieldNotFound => "FIELD_NOT_FOUND",
+            Self::InvalidPointer => "INVALID_POINTER",
+            Self::InvalidPatch => "INVALID_PATCH",
+            Self::PatchFailed => "PATCH_FAILED",
         }
     }
 
@@ -257,6 +277,11 @@ impl Reason {
             Self::Quota => "The user has reached a rate or concurrency limit.",
             Self::Corruption => "Stored data on this node is corrupt.",
             Self::Internal => "An unexpected error occurred, such as a failed disk read or a bug.",
+            Self::LeaseNotFound => "The lease has expired, was revoked or never existed.",
+            Self::FieldNotFound => "The document has no part at the JSON Pointer.",
+            Self::InvalidPointer => "A JSON Pointer is malformed.",
+            Self::InvalidPatch => "A patch is malformed.",
+            Self::PatchFailed => "A patch does not apply to the stored document.",
         }
     }
 
@@ -268,6 +293,7 @@ impl Reason {
             (Self::TokenExpired, _) => "Read the current state again, and watch from there.",
             (Self::SnapshotGone, _) => "Start the range again from its first page.",
             (Self::DiskFull, _) => "Not applied. Retry after space has been freed.",
+            (Self::LeaseNotFound, _) => "Not applied. Grant a new lease.",
             (Self::KeyNotFound, _) => "Do not retry, unless you are waiting for the key.",
             (_, Kind::Invalid | Kind::NotFound | Kind::Unimplemented) => {
                 "Do not retry. Fix the request."
@@ -297,9 +323,13 @@ impl Reason {
     /// Returns the category of this reason.
     pub const fn kind(self) -> Kind {
         match self {
-            Self::KeyNotFound | Self::UnknownPath => Kind::NotFound,
+            Self::KeyNotFound | Self::UnknownPath | Self::LeaseNotFound | Self::FieldNotFound => {
+                Kind::NotFound
+            }
             Self::InvalidKey
             | Self::InvalidJson
+            | Self::InvalidPointer
+            | Self::InvalidPatch
             | Self::InvalidValue
             | Self::InvalidTtl
             | Self::InvalidRange
@@ -319,9 +349,10 @@ impl Reason {
             }
             Self::OutcomeUnknown => Kind::Unknown,
             Self::DeadlineExceeded => Kind::Deadline,
-            Self::FailedPrecondition | Self::TokenExpired | Self::SnapshotGone => {
-                Kind::Precondition
-            }
+            Self::FailedPrecondition
+            | Self::TokenExpired
+            | Self::SnapshotGone
+            | Self::PatchFailed => Kind::Precondition,
             Self::MethodNotAllowed => Kind::Unimplemented,
             Self::CrossOrigin | Self::NotAllowed => Kind::Forbidden,
             Self::LoginRequired | Self::BadCredential => Kind::Unauthenticated,
@@ -491,7 +522,7 @@ mod tests {
             assert_eq!(reason as usize, position, "{reason:?} stands where it is declared");
             assert_eq!(Reason::from_name(reason.as_str()), Some(reason));
         }
-        assert_eq!(Reason::Internal as usize + 1, Reason::ALL.len(), "the last one");
+        assert_eq!(Reason::PatchFailed as usize + 1, Reason::ALL.len(), "the last one");
         assert_eq!(Reason::from_name("NO_SUCH_REASON"), None);
     }
 }

@@ -101,6 +101,10 @@ impl fmt::Display for Version {
     }
 }
 
+/// Identifies a lease. Granted ids are random numbers of 63 bits.
+#[doc(hidden)]
+pub type LeaseId = std::num::NonZeroU64;
+
 /// Identifies a shard, which owns one slice of the hash space. Ids start at 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShardId(pub u32);

@@ -53,6 +53,10 @@ pub enum Feature {
     ExactCounts,
     /// Key groups, a split into fewer shards than configured, and published split settings.
     ShardLayouts,
+    /// Touch, `keep_ttl`, patches, field tests, projections, delimiters and counts.
+    Documents,
+    /// Leases, and keys that are attached to them.
+    Leases,
 }
 
 impl Feature {
@@ -72,6 +76,8 @@ impl Feature {
             | Self::ClockSync
             | Self::ExactCounts
             | Self::ShardLayouts
+            | Self::Documents
+            | Self::Leases
             | Self::BackupChecks
             | Self::SharedBarriers => 3,
         }
@@ -95,6 +101,8 @@ impl Feature {
             Self::TokenChecksums => "watch tokens with checksums",
             Self::ExactCounts => "exact key counts",
             Self::ShardLayouts => "key groups and custom shard counts",
+            Self::Documents => "patches, queries and TTL updates",
+            Self::Leases => "leases",
         }
     }
 }

@@ -43,11 +43,19 @@ pub enum Op {
     Watch,
     Poll,
     DeleteRange,
+    Patch,
+    Touch,
+    Count,
+    GrantLease,
+    RenewLeases,
+    RevokeLease,
+    GetLease,
+    ListLeases,
 }
 
 impl Op {
     /// All operations, in discriminant order.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 20] = [
         Self::Put,
         Self::Get,
         Self::Delete,
@@ -60,6 +68,14 @@ impl Op {
         Self::Watch,
         Self::Poll,
         Self::DeleteRange,
+        Self::Patch,
+        Self::Touch,
+        Self::Count,
+        Self::GrantLease,
+        Self::RenewLeases,
+        Self::RevokeLease,
+        Self::GetLease,
+        Self::ListLeases,
     ];
 
     /// The value of the label.
@@ -77,6 +93,14 @@ impl Op {
             Self::Watch => "watch",
             Self::Poll => "poll",
             Self::DeleteRange => "delete_range",
+            Self::Patch => "patch",
+            Self::Touch => "touch",
+            Self::Count => "count",
+            Self::GrantLease => "grant_lease",
+            Self::RenewLeases => "renew_leases",
+            Self::RevokeLease => "revoke_lease",
+            Self::GetLease => "get_lease",
+            Self::ListLeases => "list_leases",
         }
     }
 }
