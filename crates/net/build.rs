@@ -3,7 +3,7 @@
 //! reflection. protox parses the files, so `protoc` is not needed.
 
 use std::error::Error;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 #[path = "build/openapi.rs"]
@@ -59,6 +59,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         // Sessions are not exposed over REST, and google.protobuf.Any has no JSON form here.
         .exclude([".kvstore.v1.SessionRequest", ".kvstore.v1.SessionResponse"])
         .build(&PACKAGES.map(|package| format!(".{package}")))?;
+    omit_empty_prefixes(&out_dir.join("kvstore.v1.serde.rs"))?;
 
     let options = rest_over_grpc::build::DescriptorOptions::new();
     let info = rest_over_grpc::build::OpenApiInfo::new("kvstore", "v1");
@@ -75,4 +76,21 @@ fn main() -> Result<(), Box<dyn Error>> {
     let document = openapi::complete(&generated, &compiler.file_descriptor_set())?;
     fs::write(out_dir.join("openapi.json"), document)?;
     Ok(())
+}
+
+/// Makes the generated serializer in `file` omit an empty `RangeResponse.prefixes`, so that a range
+/// without a delimiter stays readable for clients that reject unknown fields. pbjson can only emit
+/// the default values of all fields or of none.
+fn omit_empty_prefixes(file: &Path) -> Result<(), Box<dyn Error>> {
+    const ALWAYS: &str = "if true {";
+    const CHANGED: &str = "pbjson generated an unexpected serializer for RangeResponse";
+    let mut code = fs::read_to_string(file)?;
+    let start = code.find("impl serde::Serialize for RangeResponse {").ok_or(CHANGED)?;
+    // The serializer first counts the fields and then writes them. `prefixes` is the last field.
+    for end in ["serialize_struct(", "serialize_field(\"prefixes\""] {
+        let end = start + code[start..].find(end).ok_or(CHANGED)?;
+        let at = start + code[start..end].rfind(ALWAYS).ok_or(CHANGED)?;
+        code.replace_range(at..at + ALWAYS.len(), "if !self.prefixes.is_empty() {");
+    }
+    Ok(fs::write(file, code)?)
 }

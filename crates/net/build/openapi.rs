@@ -46,6 +46,11 @@ const WRITTEN: &str = include_str!("openapi.json");
 /// Conditional headers that single-key paths accept, as named in `components.parameters`.
 const CONDITIONS: [&str; 2] = ["IfMatch", "IfNoneMatch"];
 
+/// The methods whose messages contain JSON text, and which therefore accept the `values` parameter.
+const WITH_DOCUMENTS: [&str; 11] = [
+    "Put", "Get", "Patch", "BatchPut", "BatchGet", "Txn", "Range", "Scan", "Count", "Watch", "Poll",
+];
+
 /// Merges the `generated` documents, one per package, into a single document.
 #[doc(hidden)]
 pub(crate) fn complete(
@@ -66,8 +71,8 @@ pub(crate) fn complete(
         let schemas = object(&mut part["components"]["schemas"])?;
         object(&mut document["components"]["schemas"])?.append(schemas);
     }
+    let mut names = HashSet::new();
     for (path, methods) in object(&mut document["paths"])?.iter_mut() {
-        let mut names = HashSet::new();
         for (method, operation) in object(methods)?.iter_mut() {
             describe_operation(path, operation, &operations, &comments)?;
             // An operation may be bound to several HTTP methods, and each needs a unique id.
@@ -139,11 +144,18 @@ fn describe_operation(
             }
         }
         if path.ends_with("/{key}") {
-            let reference = |name| json!({"$ref": format!("#/components/parameters/{name}")});
-            parameters.extend(CONDITIONS.into_iter().map(reference));
+            parameters.extend(CONDITIONS.into_iter().map(parameter_reference));
         }
     }
+    if WITH_DOCUMENTS.contains(&name.as_str()) {
+        let parameters = object(operation)?.entry("parameters").or_insert_with(|| json!([]));
+        parameters.as_array_mut().ok_or("expected a list")?.push(parameter_reference("Values"));
+    }
     Ok(())
+}
+
+fn parameter_reference(name: &str) -> Value {
+    json!({"$ref": format!("#/components/parameters/{name}")})
 }
 
 fn describe_schema(name: &str, schema: &mut Value, comments: &Comments) {
