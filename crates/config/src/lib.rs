@@ -72,6 +72,9 @@ pub const CLIENT_ENVIRONMENT: &[&str] = &[
     "KVSTORE_TIMEOUT",
     "KVSTORE_CONFIG",
     "KVSTORE_PROFILE",
+    "KVSTORE_LOCK_KEY",
+    "KVSTORE_LOCK_LEASE",
+    "KVSTORE_LOCK_TOKEN",
 ];
 
 /// The prefix of environment variables that are reserved for tests.

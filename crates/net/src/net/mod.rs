@@ -10,6 +10,6 @@ mod endpoint;
 pub mod tls;
 
 pub use self::channel::{ChannelClosed, KeepAlive, open, open_over, root};
-pub use self::client::{BackupFile, Client, Failure, Scan, Watch};
+pub use self::client::{BackupFile, Client, Failure, Lease, Lock, LockWatch, Scan, Watch};
 pub use self::endpoint::{Endpoint, connect};
 pub use crate::compat::net::*;

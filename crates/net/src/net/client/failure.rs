@@ -160,7 +160,9 @@ impl Failure {
     fn is_definitive(&self) -> bool {
         let settling =
             matches!(self.code, Code::InvalidArgument | Code::Aborted | Code::FailedPrecondition);
-        settling && !self.reason.is_empty()
+        let is_missing =
+            matches!(self.reason.as_str(), "KEY_NOT_FOUND" | "FIELD_NOT_FOUND" | "LEASE_NOT_FOUND");
+        is_missing || (settling && !self.reason.is_empty())
     }
 
     /// Converts the failure of a write to OUTCOME_UNKNOWN if any attempt may have been applied.

@@ -14,11 +14,15 @@
 mod backup;
 mod call;
 mod delete_range;
+mod documents;
 mod failure;
+mod lease;
+mod lock;
 mod scan;
+mod version;
 mod watch;
 
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -31,6 +35,8 @@ use uuid::Uuid;
 pub use self::backup::BackupFile;
 use self::call::{CallPolicy, Peer};
 pub use self::failure::Failure;
+pub use self::lease::Lease;
+pub use self::lock::{Lock, LockWatch};
 pub use self::scan::Scan;
 pub use self::watch::Watch;
 use super::Endpoint;
@@ -75,6 +81,8 @@ pub struct Client {
     /// How long to retry while no endpoint accepts a connection. With `None`, the normal timeout
     /// applies.
     connects_within: Option<Duration>,
+    /// True once a node has reported cluster version 3 or later.
+    has_version_3: AtomicBool,
 }
 
 /// Defines the client methods for unary RPCs.
@@ -106,7 +114,13 @@ impl Client {
     pub fn new(endpoints: impl IntoIterator<Item = Endpoint>, timeout: Duration) -> Self {
         let peers: Vec<Peer> = endpoints.into_iter().map(Peer::new).collect();
         assert!(!peers.is_empty(), "a client needs at least one endpoint");
-        Self { peers, turn: AtomicUsize::new(0), timeout, connects_within: None }
+        Self {
+            peers,
+            turn: AtomicUsize::new(0),
+            timeout,
+            connects_within: None,
+            has_version_3: AtomicBool::new(false),
+        }
     }
 
     /// Authenticates with the credential in `security`. Nodes at `https://` endpoints must present
@@ -128,6 +142,9 @@ impl Client {
 
     /// Stores one value. Adds a `request_id` if there is none.
     pub async fn put(&self, mut request: PutRequest) -> Result<PutResponse, Failure> {
+        if request.keep_ttl || request.lease.is_some() {
+            self.require_version_3().await?;
+        }
         request.request_id.get_or_insert_with(request_id);
         self.call(CallPolicy::write(self.timeout), &request, |channel, request| async move {
             kv(channel).put(request).await
@@ -137,6 +154,9 @@ impl Client {
 
     /// Reads one key. Returns `None` if the key does not exist.
     pub async fn get(&self, request: GetRequest) -> Result<Option<GetResponse>, Failure> {
+        if request.pointer.is_some() {
+            self.require_version_3().await?;
+        }
         let answer = self
             .call(CallPolicy::read(self.timeout), &request, |channel, request| async move {
                 kv(channel).get(request).await
@@ -159,6 +179,9 @@ impl Client {
 
     /// Executes a transaction. Adds a `request_id` if there is none.
     pub async fn txn(&self, mut request: TxnRequest) -> Result<TxnResponse, Failure> {
+        if version::txn_needs_version_3(&request) {
+            self.require_version_3().await?;
+        }
         request.request_id.get_or_insert_with(request_id);
         self.call(CallPolicy::write(self.timeout), &request, |channel, request| async move {
             kv(channel).txn(request).await
@@ -186,6 +209,22 @@ impl Client {
                 HealthClient::new(channel).check(request).await
             });
         Ok(answer.await?.status() == ServingStatus::Serving)
+    }
+
+    /// Reads one page of a range.
+    pub fn range(&self, request: RangeRequest) -> BoxFuture<'_, Result<RangeResponse, Failure>> {
+        Box::pin(async move {
+            if !(request.filter.is_empty()
+                && request.fields.is_empty()
+                && request.delimiter.is_empty())
+            {
+                self.require_version_3().await?;
+            }
+            self.call(CallPolicy::read(self.timeout), &request, |channel, request| async move {
+                kv(channel).range(request).await
+            })
+            .await
+        })
     }
 
     /// Streams a range. Resumes a broken stream after its last item.
@@ -218,8 +257,6 @@ impl Client {
     }
 
     unary! {
-        /// Reads one page of a range.
-        range: kv(RangeRequest) -> RangeResponse, read;
         /// Returns the statistics of the responding node.
         stats: kv(StatsRequest) -> StatsResponse, read;
         /// Returns the status of the responding node. Not retried.

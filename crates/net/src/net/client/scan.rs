@@ -5,12 +5,18 @@
 //! skipped or repeated. A snapshot scan cannot be resumed, because the snapshot is released with
 //! its stream.
 
+use std::time::Duration;
+
 use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 
 use super::call::{Backoff, CallPolicy};
 use super::{Client, Failure, kv};
 use crate::proto::v1::{Consistency, ScanRequest, ScanResponse};
+
+/// The longest wait for an item of a filtered scan, which is silent while no document matches.
+/// HTTP/2 pings detect a frozen node much earlier.
+const FILTERED_SILENCE_MAX: Duration = Duration::from_hours(24);
 
 /// An open scan.
 pub struct Scan<'a> {
@@ -28,7 +34,7 @@ impl<'a> Scan<'a> {
     }
 
     /// Returns the next item, and `None` at the end of the range. The client's timeout bounds the
-    /// wait.
+    /// wait, unless the scan has a filter.
     pub async fn next(&mut self) -> Result<Option<ScanResponse>, Failure> {
         loop {
             if self.request.limit == Some(0) && self.last.is_some() {
@@ -61,16 +67,23 @@ impl<'a> Scan<'a> {
 
     /// Opens a stream of the remaining items. This call has its own retries.
     async fn open(&self) -> Result<Streaming<ScanResponse>, Failure> {
-        let policy = CallPolicy::stream(self.client.timeout);
-        let scan = async |channel, request| kv(channel).scan(request).await;
+        if !(self.request.filter.is_empty() && self.request.fields.is_empty()) {
+            self.client.require_version_3().await?;
+        }
+        let policy = CallPolicy::stream(self.silence_max());
+        let scan = |channel, request| async move { kv(channel).scan(request).await };
         self.client.call(policy, &self.rest(), scan).await
     }
 
+    fn silence_max(&self) -> Duration {
+        if self.request.filter.is_empty() { self.client.timeout } else { FILTERED_SILENCE_MAX }
+    }
+
     async fn step(&mut self) -> Result<Option<ScanResponse>, Failure> {
-        let client = self.client;
+        let (client, silence_max) = (self.client, self.silence_max());
         let stream = self.stream.as_mut().expect("the stream was opened above");
         let endpoint = client.endpoint();
-        match timeout(client.timeout, stream.message()).await {
+        match timeout(silence_max, stream.message()).await {
             Ok(Ok(item)) => Ok(item),
             Ok(Err(status)) => {
                 let failure = Failure::of_status(&status, endpoint);
@@ -79,7 +92,7 @@ impl<'a> Scan<'a> {
                 }
                 Err(failure)
             }
-            Err(_) => Err(Failure::timed_out(endpoint, client.timeout, false)),
+            Err(_) => Err(Failure::timed_out(endpoint, silence_max, false)),
         }
     }
 

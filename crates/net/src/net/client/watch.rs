@@ -88,6 +88,9 @@ impl<'a> Watch<'a> {
     /// Opens a stream, or reads from the open one.
     async fn step(&mut self) -> Result<Option<WatchResponse>, Failure> {
         let Some(stream) = &mut self.stream else {
+            if !(self.request.filter.is_empty() && self.request.fields.is_empty()) {
+                self.client.require_version_3().await?;
+            }
             let watch = async |channel, request| kv(channel).watch(request).await;
             let policy = CallPolicy::stream(self.client.timeout);
             let opened = self.client.call(policy, &self.request, watch).await;
