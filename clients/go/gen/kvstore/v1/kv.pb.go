@@ -43,8 +43,8 @@ const (
 	Consistency_CONSISTENCY_LINEARIZABLE Consistency = 1
 	// Served by any replica without contacting the leader, so the result may be out of date.
 	Consistency_CONSISTENCY_STALE Consistency = 2
-	// Served by the leader under its lease, without a quorum round trip. Returns INVALID_ARGUMENT
-	// unless the operator has enabled lease reads.
+	// Served by the leader under its leader lease, without a quorum round trip. Returns
+	// INVALID_ARGUMENT unless the operator has enabled lease reads.
 	Consistency_CONSISTENCY_LEASE Consistency = 3
 	// Linearizable, and reads one point-in-time snapshot across all shards and all pages of a Range
 	// or Scan. The snapshot is released after the last page, after one minute without a request, or
@@ -108,8 +108,11 @@ const (
 	EventKind_EVENT_KIND_PUT EventKind = 1
 	// The key was deleted.
 	EventKind_EVENT_KIND_DELETED EventKind = 2
-	// The key's TTL expired.
+	// The key's TTL or lease expired.
 	EventKind_EVENT_KIND_EXPIRED EventKind = 3
+	// A value was stored that fails the watch's `filter`. Only the key and the version are set. A
+	// cache must drop the key.
+	EventKind_EVENT_KIND_UNMATCHED EventKind = 4
 )
 
 // Enum value maps for EventKind.
@@ -119,12 +122,14 @@ var (
 		1: "EVENT_KIND_PUT",
 		2: "EVENT_KIND_DELETED",
 		3: "EVENT_KIND_EXPIRED",
+		4: "EVENT_KIND_UNMATCHED",
 	}
 	EventKind_value = map[string]int32{
 		"EVENT_KIND_UNSPECIFIED": 0,
 		"EVENT_KIND_PUT":         1,
 		"EVENT_KIND_DELETED":     2,
 		"EVENT_KIND_EXPIRED":     3,
+		"EVENT_KIND_UNMATCHED":   4,
 	}
 )
 
@@ -177,7 +182,13 @@ type PutRequest struct {
 	// minutes returns the original result without writing again. If absent, every call writes. Use a
 	// unique id for each write: a shard rejects a different write that reuses an id with
 	// INVALID_REQUEST_ID.
-	RequestId     *string `protobuf:"bytes,6,opt,name=request_id,json=requestId,proto3,oneof" json:"request_id,omitempty"`
+	RequestId *string `protobuf:"bytes,6,opt,name=request_id,json=requestId,proto3,oneof" json:"request_id,omitempty"`
+	// Keeps the key's current TTL or lease. Cannot be combined with `ttl` or `lease`.
+	// Needs cluster version 3.
+	KeepTtl bool `protobuf:"varint,7,opt,name=keep_ttl,json=keepTtl,proto3" json:"keep_ttl,omitempty"`
+	// Attaches the key to this lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has
+	// ended. Cannot be combined with `ttl`. Needs cluster version 3.
+	Lease         *uint64 `protobuf:"varint,8,opt,name=lease,proto3,oneof" json:"lease,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -265,6 +276,20 @@ func (x *PutRequest) GetRequestId() string {
 	return ""
 }
 
+func (x *PutRequest) GetKeepTtl() bool {
+	if x != nil {
+		return x.KeepTtl
+	}
+	return false
+}
+
+func (x *PutRequest) GetLease() uint64 {
+	if x != nil && x.Lease != nil {
+		return *x.Lease
+	}
+	return 0
+}
+
 type isPutRequest_Content interface {
 	isPutRequest_Content()
 }
@@ -337,7 +362,10 @@ type GetRequest struct {
 	// The key, 1 to 4096 bytes of UTF-8.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// The consistency level. Defaults to linearizable.
-	Consistency   Consistency `protobuf:"varint,2,opt,name=consistency,proto3,enum=kvstore.v1.Consistency" json:"consistency,omitempty"`
+	Consistency Consistency `protobuf:"varint,2,opt,name=consistency,proto3,enum=kvstore.v1.Consistency" json:"consistency,omitempty"`
+	// Returns only the part of the document at this JSON Pointer (RFC 6901), or NOT_FOUND with reason
+	// FIELD_NOT_FOUND. Needs cluster version 3.
+	Pointer       *string `protobuf:"bytes,3,opt,name=pointer,proto3,oneof" json:"pointer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -386,6 +414,13 @@ func (x *GetRequest) GetConsistency() Consistency {
 	return Consistency_CONSISTENCY_UNSPECIFIED
 }
 
+func (x *GetRequest) GetPointer() string {
+	if x != nil && x.Pointer != nil {
+		return *x.Pointer
+	}
+	return ""
+}
+
 // A stored key and its value.
 type GetResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -401,7 +436,9 @@ type GetResponse struct {
 	// The version of the write that stored the value. In REST: a JSON string.
 	Version uint64 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
 	// Seconds left until the key expires, rounded up. Absent if the key does not expire.
-	Ttl           *uint32 `protobuf:"varint,5,opt,name=ttl,proto3,oneof" json:"ttl,omitempty"`
+	Ttl *uint32 `protobuf:"varint,5,opt,name=ttl,proto3,oneof" json:"ttl,omitempty"`
+	// The lease to which the key is attached, if any. In REST: a JSON string.
+	Lease         *uint64 `protobuf:"varint,6,opt,name=lease,proto3,oneof" json:"lease,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -478,6 +515,13 @@ func (x *GetResponse) GetVersion() uint64 {
 func (x *GetResponse) GetTtl() uint32 {
 	if x != nil && x.Ttl != nil {
 		return *x.Ttl
+	}
+	return 0
+}
+
+func (x *GetResponse) GetLease() uint64 {
+	if x != nil && x.Lease != nil {
+		return *x.Lease
 	}
 	return 0
 }
@@ -612,6 +656,294 @@ func (x *DeleteResponse) GetDeleted() bool {
 	return false
 }
 
+// Sets or removes a key's TTL.
+type TouchRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key.
+	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// Seconds until the key expires, at least 1. If absent, the key no longer expires.
+	Ttl *uint32 `protobuf:"varint,2,opt,name=ttl,proto3,oneof" json:"ttl,omitempty"`
+	// Write only if the key has this version; see PutRequest.
+	IfVersion *uint64 `protobuf:"varint,3,opt,name=if_version,json=ifVersion,proto3,oneof" json:"if_version,omitempty"`
+	// An idempotency key; see PutRequest. If absent, retries are not deduplicated.
+	RequestId     *string `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3,oneof" json:"request_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TouchRequest) Reset() {
+	*x = TouchRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TouchRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TouchRequest) ProtoMessage() {}
+
+func (x *TouchRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TouchRequest.ProtoReflect.Descriptor instead.
+func (*TouchRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *TouchRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *TouchRequest) GetTtl() uint32 {
+	if x != nil && x.Ttl != nil {
+		return *x.Ttl
+	}
+	return 0
+}
+
+func (x *TouchRequest) GetIfVersion() uint64 {
+	if x != nil && x.IfVersion != nil {
+		return *x.IfVersion
+	}
+	return 0
+}
+
+func (x *TouchRequest) GetRequestId() string {
+	if x != nil && x.RequestId != nil {
+		return *x.RequestId
+	}
+	return ""
+}
+
+// The outcome of a Touch.
+type TouchResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key's unchanged version. In REST: a JSON string.
+	Version       uint64 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TouchResponse) Reset() {
+	*x = TouchResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TouchResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TouchResponse) ProtoMessage() {}
+
+func (x *TouchResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TouchResponse.ProtoReflect.Descriptor instead.
+func (*TouchResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *TouchResponse) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+// Changes part of a JSON document.
+type PatchRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key.
+	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The patch. Exactly one field must be set.
+	//
+	// Types that are valid to be assigned to Patch:
+	//
+	//	*PatchRequest_Merge
+	//	*PatchRequest_JsonPatch
+	Patch isPatchRequest_Patch `protobuf_oneof:"patch"`
+	// Write only if the key has this version; see PutRequest.
+	IfVersion *uint64 `protobuf:"varint,4,opt,name=if_version,json=ifVersion,proto3,oneof" json:"if_version,omitempty"`
+	// An idempotency key; see PutRequest. If absent, retries are not deduplicated.
+	RequestId *string `protobuf:"bytes,5,opt,name=request_id,json=requestId,proto3,oneof" json:"request_id,omitempty"`
+	// Treats a missing key as `{}`. By default, a missing key fails with KEY_NOT_FOUND.
+	Create        bool `protobuf:"varint,6,opt,name=create,proto3" json:"create,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PatchRequest) Reset() {
+	*x = PatchRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PatchRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PatchRequest) ProtoMessage() {}
+
+func (x *PatchRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PatchRequest.ProtoReflect.Descriptor instead.
+func (*PatchRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *PatchRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *PatchRequest) GetPatch() isPatchRequest_Patch {
+	if x != nil {
+		return x.Patch
+	}
+	return nil
+}
+
+func (x *PatchRequest) GetMerge() string {
+	if x != nil {
+		if x, ok := x.Patch.(*PatchRequest_Merge); ok {
+			return x.Merge
+		}
+	}
+	return ""
+}
+
+func (x *PatchRequest) GetJsonPatch() string {
+	if x != nil {
+		if x, ok := x.Patch.(*PatchRequest_JsonPatch); ok {
+			return x.JsonPatch
+		}
+	}
+	return ""
+}
+
+func (x *PatchRequest) GetIfVersion() uint64 {
+	if x != nil && x.IfVersion != nil {
+		return *x.IfVersion
+	}
+	return 0
+}
+
+func (x *PatchRequest) GetRequestId() string {
+	if x != nil && x.RequestId != nil {
+		return *x.RequestId
+	}
+	return ""
+}
+
+func (x *PatchRequest) GetCreate() bool {
+	if x != nil {
+		return x.Create
+	}
+	return false
+}
+
+type isPatchRequest_Patch interface {
+	isPatchRequest_Patch()
+}
+
+type PatchRequest_Merge struct {
+	// A JSON Merge Patch (RFC 7396), as JSON text.
+	Merge string `protobuf:"bytes,2,opt,name=merge,proto3,oneof"`
+}
+
+type PatchRequest_JsonPatch struct {
+	// A JSON Patch (RFC 6902) of at most 1,000 operations, as JSON text.
+	JsonPatch string `protobuf:"bytes,3,opt,name=json_patch,json=jsonPatch,proto3,oneof"`
+}
+
+func (*PatchRequest_Merge) isPatchRequest_Patch() {}
+
+func (*PatchRequest_JsonPatch) isPatchRequest_Patch() {}
+
+// The outcome of a Patch.
+type PatchResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key's new version. In REST: a JSON string.
+	Version       uint64 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PatchResponse) Reset() {
+	*x = PatchResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PatchResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PatchResponse) ProtoMessage() {}
+
+func (x *PatchResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PatchResponse.ProtoReflect.Descriptor instead.
+func (*PatchResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *PatchResponse) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
 // Stores multiple JSON values.
 type BatchPutRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -633,7 +965,7 @@ type BatchPutRequest struct {
 
 func (x *BatchPutRequest) Reset() {
 	*x = BatchPutRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[6]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -645,7 +977,7 @@ func (x *BatchPutRequest) String() string {
 func (*BatchPutRequest) ProtoMessage() {}
 
 func (x *BatchPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[6]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -658,7 +990,7 @@ func (x *BatchPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchPutRequest.ProtoReflect.Descriptor instead.
 func (*BatchPutRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{6}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *BatchPutRequest) GetEntries() map[string]string {
@@ -700,7 +1032,7 @@ type BatchPutResponse struct {
 
 func (x *BatchPutResponse) Reset() {
 	*x = BatchPutResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[7]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -712,7 +1044,7 @@ func (x *BatchPutResponse) String() string {
 func (*BatchPutResponse) ProtoMessage() {}
 
 func (x *BatchPutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[7]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -725,7 +1057,7 @@ func (x *BatchPutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchPutResponse.ProtoReflect.Descriptor instead.
 func (*BatchPutResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{7}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *BatchPutResponse) GetCount() uint32 {
@@ -749,7 +1081,7 @@ type BatchGetRequest struct {
 
 func (x *BatchGetRequest) Reset() {
 	*x = BatchGetRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[8]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -761,7 +1093,7 @@ func (x *BatchGetRequest) String() string {
 func (*BatchGetRequest) ProtoMessage() {}
 
 func (x *BatchGetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[8]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -774,7 +1106,7 @@ func (x *BatchGetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchGetRequest.ProtoReflect.Descriptor instead.
 func (*BatchGetRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{8}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *BatchGetRequest) GetKeys() []string {
@@ -802,7 +1134,7 @@ type BatchGetResponse struct {
 
 func (x *BatchGetResponse) Reset() {
 	*x = BatchGetResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[9]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -814,7 +1146,7 @@ func (x *BatchGetResponse) String() string {
 func (*BatchGetResponse) ProtoMessage() {}
 
 func (x *BatchGetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[9]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -827,7 +1159,7 @@ func (x *BatchGetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchGetResponse.ProtoReflect.Descriptor instead.
 func (*BatchGetResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{9}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *BatchGetResponse) GetItems() []*Item {
@@ -856,7 +1188,7 @@ type TxnRequest struct {
 
 func (x *TxnRequest) Reset() {
 	*x = TxnRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[10]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -868,7 +1200,7 @@ func (x *TxnRequest) String() string {
 func (*TxnRequest) ProtoMessage() {}
 
 func (x *TxnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[10]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -881,7 +1213,7 @@ func (x *TxnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnRequest.ProtoReflect.Descriptor instead.
 func (*TxnRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{10}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TxnRequest) GetConditions() []*Condition {
@@ -925,6 +1257,8 @@ type Condition struct {
 	//	*Condition_Exists
 	//	*Condition_Value
 	//	*Condition_Raw
+	//	*Condition_Field
+	//	*Condition_Lease
 	Test          isCondition_Test `protobuf_oneof:"test"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -932,7 +1266,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[11]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -944,7 +1278,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[11]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -957,7 +1291,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{11}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Condition) GetKey() string {
@@ -1010,6 +1344,24 @@ func (x *Condition) GetRaw() []byte {
 	return nil
 }
 
+func (x *Condition) GetField() *FieldTest {
+	if x != nil {
+		if x, ok := x.Test.(*Condition_Field); ok {
+			return x.Field
+		}
+	}
+	return nil
+}
+
+func (x *Condition) GetLease() uint64 {
+	if x != nil {
+		if x, ok := x.Test.(*Condition_Lease); ok {
+			return x.Lease
+		}
+	}
+	return 0
+}
+
 type isCondition_Test interface {
 	isCondition_Test()
 }
@@ -1034,6 +1386,16 @@ type Condition_Raw struct {
 	Raw []byte `protobuf:"bytes,5,opt,name=raw,proto3,oneof"`
 }
 
+type Condition_Field struct {
+	// The key's document passes this test. Needs cluster version 3.
+	Field *FieldTest `protobuf:"bytes,6,opt,name=field,proto3,oneof"`
+}
+
+type Condition_Lease struct {
+	// The key exists and is attached to this lease. Needs cluster version 3.
+	Lease uint64 `protobuf:"varint,7,opt,name=lease,proto3,oneof"`
+}
+
 func (*Condition_Version) isCondition_Test() {}
 
 func (*Condition_Exists) isCondition_Test() {}
@@ -1041,6 +1403,193 @@ func (*Condition_Exists) isCondition_Test() {}
 func (*Condition_Value) isCondition_Test() {}
 
 func (*Condition_Raw) isCondition_Test() {}
+
+func (*Condition_Field) isCondition_Test() {}
+
+func (*Condition_Lease) isCondition_Test() {}
+
+// A test of one part of a JSON document. Operands are JSON text. Numbers compare exactly as
+// decimals, and strings by code point. Only two numbers or two strings have an order. A missing
+// part, a missing key and a raw value fail every test except `exists: false`.
+type FieldTest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The part, as a JSON Pointer (RFC 6901) such as `/address/city`. Empty for the whole document.
+	Pointer string `protobuf:"bytes,1,opt,name=pointer,proto3" json:"pointer,omitempty"`
+	// The comparison. Exactly one field must be set.
+	//
+	// Types that are valid to be assigned to Test:
+	//
+	//	*FieldTest_Exists
+	//	*FieldTest_Equal
+	//	*FieldTest_NotEqual
+	//	*FieldTest_Less
+	//	*FieldTest_LessOrEqual
+	//	*FieldTest_Greater
+	//	*FieldTest_GreaterOrEqual
+	Test          isFieldTest_Test `protobuf_oneof:"test"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FieldTest) Reset() {
+	*x = FieldTest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FieldTest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FieldTest) ProtoMessage() {}
+
+func (x *FieldTest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FieldTest.ProtoReflect.Descriptor instead.
+func (*FieldTest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *FieldTest) GetPointer() string {
+	if x != nil {
+		return x.Pointer
+	}
+	return ""
+}
+
+func (x *FieldTest) GetTest() isFieldTest_Test {
+	if x != nil {
+		return x.Test
+	}
+	return nil
+}
+
+func (x *FieldTest) GetExists() bool {
+	if x != nil {
+		if x, ok := x.Test.(*FieldTest_Exists); ok {
+			return x.Exists
+		}
+	}
+	return false
+}
+
+func (x *FieldTest) GetEqual() string {
+	if x != nil {
+		if x, ok := x.Test.(*FieldTest_Equal); ok {
+			return x.Equal
+		}
+	}
+	return ""
+}
+
+func (x *FieldTest) GetNotEqual() string {
+	if x != nil {
+		if x, ok := x.Test.(*FieldTest_NotEqual); ok {
+			return x.NotEqual
+		}
+	}
+	return ""
+}
+
+func (x *FieldTest) GetLess() string {
+	if x != nil {
+		if x, ok := x.Test.(*FieldTest_Less); ok {
+			return x.Less
+		}
+	}
+	return ""
+}
+
+func (x *FieldTest) GetLessOrEqual() string {
+	if x != nil {
+		if x, ok := x.Test.(*FieldTest_LessOrEqual); ok {
+			return x.LessOrEqual
+		}
+	}
+	return ""
+}
+
+func (x *FieldTest) GetGreater() string {
+	if x != nil {
+		if x, ok := x.Test.(*FieldTest_Greater); ok {
+			return x.Greater
+		}
+	}
+	return ""
+}
+
+func (x *FieldTest) GetGreaterOrEqual() string {
+	if x != nil {
+		if x, ok := x.Test.(*FieldTest_GreaterOrEqual); ok {
+			return x.GreaterOrEqual
+		}
+	}
+	return ""
+}
+
+type isFieldTest_Test interface {
+	isFieldTest_Test()
+}
+
+type FieldTest_Exists struct {
+	// The part exists (true) or does not exist (false).
+	Exists bool `protobuf:"varint,2,opt,name=exists,proto3,oneof"`
+}
+
+type FieldTest_Equal struct {
+	// The part equals this value.
+	Equal string `protobuf:"bytes,3,opt,name=equal,proto3,oneof"`
+}
+
+type FieldTest_NotEqual struct {
+	// The part exists and differs from this value.
+	NotEqual string `protobuf:"bytes,4,opt,name=not_equal,json=notEqual,proto3,oneof"`
+}
+
+type FieldTest_Less struct {
+	// The part is less than this value.
+	Less string `protobuf:"bytes,5,opt,name=less,proto3,oneof"`
+}
+
+type FieldTest_LessOrEqual struct {
+	// The part is at most this value.
+	LessOrEqual string `protobuf:"bytes,6,opt,name=less_or_equal,json=lessOrEqual,proto3,oneof"`
+}
+
+type FieldTest_Greater struct {
+	// The part is greater than this value.
+	Greater string `protobuf:"bytes,7,opt,name=greater,proto3,oneof"`
+}
+
+type FieldTest_GreaterOrEqual struct {
+	// The part is at least this value.
+	GreaterOrEqual string `protobuf:"bytes,8,opt,name=greater_or_equal,json=greaterOrEqual,proto3,oneof"`
+}
+
+func (*FieldTest_Exists) isFieldTest_Test() {}
+
+func (*FieldTest_Equal) isFieldTest_Test() {}
+
+func (*FieldTest_NotEqual) isFieldTest_Test() {}
+
+func (*FieldTest_Less) isFieldTest_Test() {}
+
+func (*FieldTest_LessOrEqual) isFieldTest_Test() {}
+
+func (*FieldTest_Greater) isFieldTest_Test() {}
+
+func (*FieldTest_GreaterOrEqual) isFieldTest_Test() {}
 
 // An operation on one key.
 type Operation struct {
@@ -1053,6 +1602,8 @@ type Operation struct {
 	//	*Operation_Delete
 	//	*Operation_Get
 	//	*Operation_Add
+	//	*Operation_Patch
+	//	*Operation_Touch
 	Kind          isOperation_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1060,7 +1611,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[12]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1072,7 +1623,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[12]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1085,7 +1636,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{12}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Operation) GetKind() isOperation_Kind {
@@ -1131,6 +1682,24 @@ func (x *Operation) GetAdd() *AddOperation {
 	return nil
 }
 
+func (x *Operation) GetPatch() *PatchOperation {
+	if x != nil {
+		if x, ok := x.Kind.(*Operation_Patch); ok {
+			return x.Patch
+		}
+	}
+	return nil
+}
+
+func (x *Operation) GetTouch() *TouchOperation {
+	if x != nil {
+		if x, ok := x.Kind.(*Operation_Touch); ok {
+			return x.Touch
+		}
+	}
+	return nil
+}
+
 type isOperation_Kind interface {
 	isOperation_Kind()
 }
@@ -1155,6 +1724,16 @@ type Operation_Add struct {
 	Add *AddOperation `protobuf:"bytes,4,opt,name=add,proto3,oneof"`
 }
 
+type Operation_Patch struct {
+	// Changes part of a document. Needs cluster version 3.
+	Patch *PatchOperation `protobuf:"bytes,5,opt,name=patch,proto3,oneof"`
+}
+
+type Operation_Touch struct {
+	// Sets or removes a key's TTL. Needs cluster version 3.
+	Touch *TouchOperation `protobuf:"bytes,6,opt,name=touch,proto3,oneof"`
+}
+
 func (*Operation_Put) isOperation_Kind() {}
 
 func (*Operation_Delete) isOperation_Kind() {}
@@ -1162,6 +1741,10 @@ func (*Operation_Delete) isOperation_Kind() {}
 func (*Operation_Get) isOperation_Kind() {}
 
 func (*Operation_Add) isOperation_Kind() {}
+
+func (*Operation_Patch) isOperation_Kind() {}
+
+func (*Operation_Touch) isOperation_Kind() {}
 
 // Stores a value under a key, replacing any existing value and its TTL.
 type PutOperation struct {
@@ -1176,14 +1759,20 @@ type PutOperation struct {
 	//	*PutOperation_Raw
 	Content isPutOperation_Content `protobuf_oneof:"content"`
 	// Seconds until the key expires, at least 1. If absent, the key does not expire.
-	Ttl           *uint32 `protobuf:"varint,4,opt,name=ttl,proto3,oneof" json:"ttl,omitempty"`
+	Ttl *uint32 `protobuf:"varint,4,opt,name=ttl,proto3,oneof" json:"ttl,omitempty"`
+	// Keeps the key's current TTL or lease. Cannot be combined with `ttl` or `lease`.
+	// Needs cluster version 3.
+	KeepTtl bool `protobuf:"varint,5,opt,name=keep_ttl,json=keepTtl,proto3" json:"keep_ttl,omitempty"`
+	// Attaches the key to this lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has
+	// ended. Cannot be combined with `ttl`. Needs cluster version 3.
+	Lease         *uint64 `protobuf:"varint,6,opt,name=lease,proto3,oneof" json:"lease,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PutOperation) Reset() {
 	*x = PutOperation{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[13]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1195,7 +1784,7 @@ func (x *PutOperation) String() string {
 func (*PutOperation) ProtoMessage() {}
 
 func (x *PutOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[13]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1208,7 +1797,7 @@ func (x *PutOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutOperation.ProtoReflect.Descriptor instead.
 func (*PutOperation) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{13}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PutOperation) GetKey() string {
@@ -1250,6 +1839,20 @@ func (x *PutOperation) GetTtl() uint32 {
 	return 0
 }
 
+func (x *PutOperation) GetKeepTtl() bool {
+	if x != nil {
+		return x.KeepTtl
+	}
+	return false
+}
+
+func (x *PutOperation) GetLease() uint64 {
+	if x != nil && x.Lease != nil {
+		return *x.Lease
+	}
+	return 0
+}
+
 type isPutOperation_Content interface {
 	isPutOperation_Content()
 }
@@ -1279,7 +1882,7 @@ type DeleteOperation struct {
 
 func (x *DeleteOperation) Reset() {
 	*x = DeleteOperation{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[14]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1291,7 +1894,7 @@ func (x *DeleteOperation) String() string {
 func (*DeleteOperation) ProtoMessage() {}
 
 func (x *DeleteOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[14]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1304,7 +1907,7 @@ func (x *DeleteOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteOperation.ProtoReflect.Descriptor instead.
 func (*DeleteOperation) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{14}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DeleteOperation) GetKey() string {
@@ -1325,7 +1928,7 @@ type GetOperation struct {
 
 func (x *GetOperation) Reset() {
 	*x = GetOperation{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[15]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1337,7 +1940,7 @@ func (x *GetOperation) String() string {
 func (*GetOperation) ProtoMessage() {}
 
 func (x *GetOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[15]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1350,7 +1953,7 @@ func (x *GetOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOperation.ProtoReflect.Descriptor instead.
 func (*GetOperation) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{15}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *GetOperation) GetKey() string {
@@ -1368,14 +1971,20 @@ type AddOperation struct {
 	// The key.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// The number to add. In REST: a number or a JSON string.
-	By            int64 `protobuf:"zigzag64,2,opt,name=by,proto3" json:"by,omitempty"`
+	By int64 `protobuf:"zigzag64,2,opt,name=by,proto3" json:"by,omitempty"`
+	// Adds to the integer at this JSON Pointer. A missing key counts as `{}` and a missing object
+	// member as 0, but the member's parent must exist. Needs cluster version 3.
+	Pointer *string `protobuf:"bytes,3,opt,name=pointer,proto3,oneof" json:"pointer,omitempty"`
+	// Seconds until the key expires, at least 1. Applies only if this operation creates the key.
+	// Needs cluster version 3.
+	Ttl           *uint32 `protobuf:"varint,4,opt,name=ttl,proto3,oneof" json:"ttl,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AddOperation) Reset() {
 	*x = AddOperation{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[16]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1387,7 +1996,7 @@ func (x *AddOperation) String() string {
 func (*AddOperation) ProtoMessage() {}
 
 func (x *AddOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[16]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1400,7 +2009,7 @@ func (x *AddOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddOperation.ProtoReflect.Descriptor instead.
 func (*AddOperation) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{16}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AddOperation) GetKey() string {
@@ -1413,6 +2022,181 @@ func (x *AddOperation) GetKey() string {
 func (x *AddOperation) GetBy() int64 {
 	if x != nil {
 		return x.By
+	}
+	return 0
+}
+
+func (x *AddOperation) GetPointer() string {
+	if x != nil && x.Pointer != nil {
+		return *x.Pointer
+	}
+	return ""
+}
+
+func (x *AddOperation) GetTtl() uint32 {
+	if x != nil && x.Ttl != nil {
+		return *x.Ttl
+	}
+	return 0
+}
+
+// Changes part of a JSON document. If the patch does not apply, the whole transaction fails.
+type PatchOperation struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key.
+	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The patch. Exactly one field must be set.
+	//
+	// Types that are valid to be assigned to Patch:
+	//
+	//	*PatchOperation_Merge
+	//	*PatchOperation_JsonPatch
+	Patch isPatchOperation_Patch `protobuf_oneof:"patch"`
+	// Treats a missing key as `{}`. By default, a missing key fails with KEY_NOT_FOUND.
+	Create        bool `protobuf:"varint,4,opt,name=create,proto3" json:"create,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PatchOperation) Reset() {
+	*x = PatchOperation{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PatchOperation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PatchOperation) ProtoMessage() {}
+
+func (x *PatchOperation) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PatchOperation.ProtoReflect.Descriptor instead.
+func (*PatchOperation) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *PatchOperation) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *PatchOperation) GetPatch() isPatchOperation_Patch {
+	if x != nil {
+		return x.Patch
+	}
+	return nil
+}
+
+func (x *PatchOperation) GetMerge() string {
+	if x != nil {
+		if x, ok := x.Patch.(*PatchOperation_Merge); ok {
+			return x.Merge
+		}
+	}
+	return ""
+}
+
+func (x *PatchOperation) GetJsonPatch() string {
+	if x != nil {
+		if x, ok := x.Patch.(*PatchOperation_JsonPatch); ok {
+			return x.JsonPatch
+		}
+	}
+	return ""
+}
+
+func (x *PatchOperation) GetCreate() bool {
+	if x != nil {
+		return x.Create
+	}
+	return false
+}
+
+type isPatchOperation_Patch interface {
+	isPatchOperation_Patch()
+}
+
+type PatchOperation_Merge struct {
+	// A JSON Merge Patch (RFC 7396), as JSON text.
+	Merge string `protobuf:"bytes,2,opt,name=merge,proto3,oneof"`
+}
+
+type PatchOperation_JsonPatch struct {
+	// A JSON Patch (RFC 6902) of at most 1,000 operations, as JSON text.
+	JsonPatch string `protobuf:"bytes,3,opt,name=json_patch,json=jsonPatch,proto3,oneof"`
+}
+
+func (*PatchOperation_Merge) isPatchOperation_Patch() {}
+
+func (*PatchOperation_JsonPatch) isPatchOperation_Patch() {}
+
+// Sets or removes a key's TTL. If the key is missing, the whole transaction fails with
+// KEY_NOT_FOUND.
+type TouchOperation struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key.
+	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// Seconds until the key expires, at least 1. If absent, the key no longer expires.
+	Ttl           *uint32 `protobuf:"varint,2,opt,name=ttl,proto3,oneof" json:"ttl,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TouchOperation) Reset() {
+	*x = TouchOperation{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TouchOperation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TouchOperation) ProtoMessage() {}
+
+func (x *TouchOperation) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TouchOperation.ProtoReflect.Descriptor instead.
+func (*TouchOperation) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *TouchOperation) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *TouchOperation) GetTtl() uint32 {
+	if x != nil && x.Ttl != nil {
+		return *x.Ttl
 	}
 	return 0
 }
@@ -1432,7 +2216,7 @@ type TxnResponse struct {
 
 func (x *TxnResponse) Reset() {
 	*x = TxnResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[17]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1444,7 +2228,7 @@ func (x *TxnResponse) String() string {
 func (*TxnResponse) ProtoMessage() {}
 
 func (x *TxnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[17]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1457,7 +2241,7 @@ func (x *TxnResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnResponse.ProtoReflect.Descriptor instead.
 func (*TxnResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{17}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TxnResponse) GetSucceeded() bool {
@@ -1492,6 +2276,8 @@ type OperationResult struct {
 	//	*OperationResult_Delete
 	//	*OperationResult_Get
 	//	*OperationResult_Add
+	//	*OperationResult_Patch
+	//	*OperationResult_Touch
 	Kind          isOperationResult_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1499,7 +2285,7 @@ type OperationResult struct {
 
 func (x *OperationResult) Reset() {
 	*x = OperationResult{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[18]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1511,7 +2297,7 @@ func (x *OperationResult) String() string {
 func (*OperationResult) ProtoMessage() {}
 
 func (x *OperationResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[18]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1524,7 +2310,7 @@ func (x *OperationResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OperationResult.ProtoReflect.Descriptor instead.
 func (*OperationResult) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{18}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *OperationResult) GetKind() isOperationResult_Kind {
@@ -1570,6 +2356,24 @@ func (x *OperationResult) GetAdd() *AddResult {
 	return nil
 }
 
+func (x *OperationResult) GetPatch() *PatchResponse {
+	if x != nil {
+		if x, ok := x.Kind.(*OperationResult_Patch); ok {
+			return x.Patch
+		}
+	}
+	return nil
+}
+
+func (x *OperationResult) GetTouch() *TouchResponse {
+	if x != nil {
+		if x, ok := x.Kind.(*OperationResult_Touch); ok {
+			return x.Touch
+		}
+	}
+	return nil
+}
+
 type isOperationResult_Kind interface {
 	isOperationResult_Kind()
 }
@@ -1594,6 +2398,16 @@ type OperationResult_Add struct {
 	Add *AddResult `protobuf:"bytes,4,opt,name=add,proto3,oneof"`
 }
 
+type OperationResult_Patch struct {
+	// The result of a patch.
+	Patch *PatchResponse `protobuf:"bytes,5,opt,name=patch,proto3,oneof"`
+}
+
+type OperationResult_Touch struct {
+	// The result of a touch.
+	Touch *TouchResponse `protobuf:"bytes,6,opt,name=touch,proto3,oneof"`
+}
+
 func (*OperationResult_Put) isOperationResult_Kind() {}
 
 func (*OperationResult_Delete) isOperationResult_Kind() {}
@@ -1601,6 +2415,10 @@ func (*OperationResult_Delete) isOperationResult_Kind() {}
 func (*OperationResult_Get) isOperationResult_Kind() {}
 
 func (*OperationResult_Add) isOperationResult_Kind() {}
+
+func (*OperationResult_Patch) isOperationResult_Kind() {}
+
+func (*OperationResult_Touch) isOperationResult_Kind() {}
 
 // The result of a GetOperation.
 type GetResult struct {
@@ -1613,7 +2431,7 @@ type GetResult struct {
 
 func (x *GetResult) Reset() {
 	*x = GetResult{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[19]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1625,7 +2443,7 @@ func (x *GetResult) String() string {
 func (*GetResult) ProtoMessage() {}
 
 func (x *GetResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[19]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1638,7 +2456,7 @@ func (x *GetResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResult.ProtoReflect.Descriptor instead.
 func (*GetResult) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{19}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GetResult) GetItem() *Item {
@@ -1661,7 +2479,7 @@ type AddResult struct {
 
 func (x *AddResult) Reset() {
 	*x = AddResult{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[20]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1673,7 +2491,7 @@ func (x *AddResult) String() string {
 func (*AddResult) ProtoMessage() {}
 
 func (x *AddResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[20]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1686,7 +2504,7 @@ func (x *AddResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddResult.ProtoReflect.Descriptor instead.
 func (*AddResult) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{20}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AddResult) GetSum() int64 {
@@ -1722,7 +2540,7 @@ type DeleteRangeRequest struct {
 
 func (x *DeleteRangeRequest) Reset() {
 	*x = DeleteRangeRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[21]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1734,7 +2552,7 @@ func (x *DeleteRangeRequest) String() string {
 func (*DeleteRangeRequest) ProtoMessage() {}
 
 func (x *DeleteRangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[21]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1747,7 +2565,7 @@ func (x *DeleteRangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRangeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRangeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{21}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DeleteRangeRequest) GetStartKey() string {
@@ -1789,7 +2607,7 @@ type DeleteRangeResponse struct {
 
 func (x *DeleteRangeResponse) Reset() {
 	*x = DeleteRangeResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[22]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1801,7 +2619,7 @@ func (x *DeleteRangeResponse) String() string {
 func (*DeleteRangeResponse) ProtoMessage() {}
 
 func (x *DeleteRangeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[22]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1814,7 +2632,7 @@ func (x *DeleteRangeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRangeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRangeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{22}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DeleteRangeResponse) GetDeleted() uint64 {
@@ -1839,14 +2657,16 @@ type Item struct {
 	// The version of the write that stored the value. In REST: a JSON string.
 	Version uint64 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
 	// Seconds left until the key expires, rounded up. Absent if the key does not expire.
-	Ttl           *uint32 `protobuf:"varint,5,opt,name=ttl,proto3,oneof" json:"ttl,omitempty"`
+	Ttl *uint32 `protobuf:"varint,5,opt,name=ttl,proto3,oneof" json:"ttl,omitempty"`
+	// The lease to which the key is attached, if any. In REST: a JSON string.
+	Lease         *uint64 `protobuf:"varint,6,opt,name=lease,proto3,oneof" json:"lease,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Item) Reset() {
 	*x = Item{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[23]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1858,7 +2678,7 @@ func (x *Item) String() string {
 func (*Item) ProtoMessage() {}
 
 func (x *Item) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[23]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1871,7 +2691,7 @@ func (x *Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Item.ProtoReflect.Descriptor instead.
 func (*Item) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{23}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Item) GetKey() string {
@@ -1920,6 +2740,13 @@ func (x *Item) GetTtl() uint32 {
 	return 0
 }
 
+func (x *Item) GetLease() uint64 {
+	if x != nil && x.Lease != nil {
+		return *x.Lease
+	}
+	return 0
+}
+
 type isItem_Content interface {
 	isItem_Content()
 }
@@ -1959,14 +2786,23 @@ type RangeRequest struct {
 	// first page.
 	PageToken string `protobuf:"bytes,7,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	// The consistency level. Defaults to linearizable.
-	Consistency   Consistency `protobuf:"varint,8,opt,name=consistency,proto3,enum=kvstore.v1.Consistency" json:"consistency,omitempty"`
+	Consistency Consistency `protobuf:"varint,8,opt,name=consistency,proto3,enum=kvstore.v1.Consistency" json:"consistency,omitempty"`
+	// Selects only the documents that pass all of these tests. Needs cluster version 3.
+	Filter []*FieldTest `protobuf:"bytes,9,rep,name=filter,proto3" json:"filter,omitempty"`
+	// Replaces each value with an object that maps these JSON Pointers to their parts, such as
+	// `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
+	// with `keys_only`. Needs cluster version 3.
+	Fields []string `protobuf:"bytes,10,rep,name=fields,proto3" json:"fields,omitempty"`
+	// Lists one folder level: keys that contain this text after `prefix` are reported in `prefixes`
+	// instead of `items`. `filter` applies only to the items. Needs cluster version 3.
+	Delimiter     string `protobuf:"bytes,11,opt,name=delimiter,proto3" json:"delimiter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RangeRequest) Reset() {
 	*x = RangeRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[24]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1978,7 +2814,7 @@ func (x *RangeRequest) String() string {
 func (*RangeRequest) ProtoMessage() {}
 
 func (x *RangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[24]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1991,7 +2827,7 @@ func (x *RangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeRequest.ProtoReflect.Descriptor instead.
 func (*RangeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{24}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RangeRequest) GetStartKey() string {
@@ -2050,24 +2886,49 @@ func (x *RangeRequest) GetConsistency() Consistency {
 	return Consistency_CONSISTENCY_UNSPECIFIED
 }
 
+func (x *RangeRequest) GetFilter() []*FieldTest {
+	if x != nil {
+		return x.Filter
+	}
+	return nil
+}
+
+func (x *RangeRequest) GetFields() []string {
+	if x != nil {
+		return x.Fields
+	}
+	return nil
+}
+
+func (x *RangeRequest) GetDelimiter() string {
+	if x != nil {
+		return x.Delimiter
+	}
+	return ""
+}
+
 // One page of a range.
 type RangeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The items, in key order (descending if `reverse` was set).
 	Items []*Item `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
-	// An opaque token for the next page, valid only for the same query. Empty on the last page.
+	// An opaque token for the next page, valid only for the same query. Empty on the last page. A
+	// page with a `filter` may be empty and still have a token.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	// A resume token from which Watch or Poll, with the same prefix or bounds, delivers every change
 	// after this snapshot. Set only on the first page of a CONSISTENCY_SNAPSHOT read. Absent if the
 	// request has both a prefix and bounds, or if the cluster keeps no watch history.
-	WatchToken    *string `protobuf:"bytes,3,opt,name=watch_token,json=watchToken,proto3,oneof" json:"watch_token,omitempty"`
+	WatchToken *string `protobuf:"bytes,3,opt,name=watch_token,json=watchToken,proto3,oneof" json:"watch_token,omitempty"`
+	// With a `delimiter`, the distinct key prefixes up to and including the delimiter, in key order.
+	// Each counts as one item towards `limit`.
+	Prefixes      []string `protobuf:"bytes,4,rep,name=prefixes,proto3" json:"prefixes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RangeResponse) Reset() {
 	*x = RangeResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[25]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2079,7 +2940,7 @@ func (x *RangeResponse) String() string {
 func (*RangeResponse) ProtoMessage() {}
 
 func (x *RangeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[25]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2092,7 +2953,7 @@ func (x *RangeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeResponse.ProtoReflect.Descriptor instead.
 func (*RangeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{25}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RangeResponse) GetItems() []*Item {
@@ -2116,6 +2977,13 @@ func (x *RangeResponse) GetWatchToken() string {
 	return ""
 }
 
+func (x *RangeResponse) GetPrefixes() []string {
+	if x != nil {
+		return x.Prefixes
+	}
+	return nil
+}
+
 // Requests a whole range as a stream.
 type ScanRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2133,14 +3001,20 @@ type ScanRequest struct {
 	// Omit the values. Defaults to false.
 	KeysOnly bool `protobuf:"varint,6,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
 	// The consistency level. Defaults to linearizable.
-	Consistency   Consistency `protobuf:"varint,7,opt,name=consistency,proto3,enum=kvstore.v1.Consistency" json:"consistency,omitempty"`
+	Consistency Consistency `protobuf:"varint,7,opt,name=consistency,proto3,enum=kvstore.v1.Consistency" json:"consistency,omitempty"`
+	// Selects only the documents that pass all of these tests. Needs cluster version 3.
+	Filter []*FieldTest `protobuf:"bytes,8,rep,name=filter,proto3" json:"filter,omitempty"`
+	// Replaces each value with an object that maps these JSON Pointers to their parts, such as
+	// `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
+	// with `keys_only`. Needs cluster version 3.
+	Fields        []string `protobuf:"bytes,9,rep,name=fields,proto3" json:"fields,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ScanRequest) Reset() {
 	*x = ScanRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[26]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2152,7 +3026,7 @@ func (x *ScanRequest) String() string {
 func (*ScanRequest) ProtoMessage() {}
 
 func (x *ScanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[26]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2165,7 +3039,7 @@ func (x *ScanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanRequest.ProtoReflect.Descriptor instead.
 func (*ScanRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{26}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ScanRequest) GetStartKey() string {
@@ -2217,6 +3091,20 @@ func (x *ScanRequest) GetConsistency() Consistency {
 	return Consistency_CONSISTENCY_UNSPECIFIED
 }
 
+func (x *ScanRequest) GetFilter() []*FieldTest {
+	if x != nil {
+		return x.Filter
+	}
+	return nil
+}
+
+func (x *ScanRequest) GetFields() []string {
+	if x != nil {
+		return x.Fields
+	}
+	return nil
+}
+
 // One item of a scan.
 type ScanResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2232,14 +3120,16 @@ type ScanResponse struct {
 	// The version of the write that stored the value. In REST: a JSON string.
 	Version uint64 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
 	// Seconds left until the key expires, rounded up. Absent if the key does not expire.
-	Ttl           *uint32 `protobuf:"varint,5,opt,name=ttl,proto3,oneof" json:"ttl,omitempty"`
+	Ttl *uint32 `protobuf:"varint,5,opt,name=ttl,proto3,oneof" json:"ttl,omitempty"`
+	// The lease to which the key is attached, if any. In REST: a JSON string.
+	Lease         *uint64 `protobuf:"varint,6,opt,name=lease,proto3,oneof" json:"lease,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ScanResponse) Reset() {
 	*x = ScanResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[27]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2251,7 +3141,7 @@ func (x *ScanResponse) String() string {
 func (*ScanResponse) ProtoMessage() {}
 
 func (x *ScanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[27]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2264,7 +3154,7 @@ func (x *ScanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanResponse.ProtoReflect.Descriptor instead.
 func (*ScanResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{27}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ScanResponse) GetKey() string {
@@ -2313,6 +3203,13 @@ func (x *ScanResponse) GetTtl() uint32 {
 	return 0
 }
 
+func (x *ScanResponse) GetLease() uint64 {
+	if x != nil && x.Lease != nil {
+		return *x.Lease
+	}
+	return 0
+}
+
 type isScanResponse_Content interface {
 	isScanResponse_Content()
 }
@@ -2330,6 +3227,153 @@ type ScanResponse_Raw struct {
 func (*ScanResponse_Value) isScanResponse_Content() {}
 
 func (*ScanResponse_Raw) isScanResponse_Content() {}
+
+// Selects the keys to count.
+type CountRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The start of the range, inclusive. If empty, the range has no lower bound.
+	StartKey string `protobuf:"bytes,1,opt,name=start_key,json=startKey,proto3" json:"start_key,omitempty"`
+	// The end of the range, exclusive. Must not sort before `start_key`. If empty, the range has no
+	// upper bound.
+	EndKey string `protobuf:"bytes,2,opt,name=end_key,json=endKey,proto3" json:"end_key,omitempty"`
+	// Restricts the range to keys with this prefix. If absent or empty, only the bounds apply.
+	Prefix *string `protobuf:"bytes,3,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
+	// Counts only the documents that pass all of these tests.
+	Filter []*FieldTest `protobuf:"bytes,4,rep,name=filter,proto3" json:"filter,omitempty"`
+	// The `next_page_token` of the previous page. Empty for the first page.
+	PageToken string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	// The consistency level. Defaults to linearizable.
+	Consistency   Consistency `protobuf:"varint,6,opt,name=consistency,proto3,enum=kvstore.v1.Consistency" json:"consistency,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CountRequest) Reset() {
+	*x = CountRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CountRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CountRequest) ProtoMessage() {}
+
+func (x *CountRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CountRequest.ProtoReflect.Descriptor instead.
+func (*CountRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *CountRequest) GetStartKey() string {
+	if x != nil {
+		return x.StartKey
+	}
+	return ""
+}
+
+func (x *CountRequest) GetEndKey() string {
+	if x != nil {
+		return x.EndKey
+	}
+	return ""
+}
+
+func (x *CountRequest) GetPrefix() string {
+	if x != nil && x.Prefix != nil {
+		return *x.Prefix
+	}
+	return ""
+}
+
+func (x *CountRequest) GetFilter() []*FieldTest {
+	if x != nil {
+		return x.Filter
+	}
+	return nil
+}
+
+func (x *CountRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+func (x *CountRequest) GetConsistency() Consistency {
+	if x != nil {
+		return x.Consistency
+	}
+	return Consistency_CONSISTENCY_UNSPECIFIED
+}
+
+// The count of one page.
+type CountResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of matching keys in this page. In REST: a JSON string.
+	Count uint64 `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
+	// An opaque token for the next page. Empty on the last page.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CountResponse) Reset() {
+	*x = CountResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CountResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CountResponse) ProtoMessage() {}
+
+func (x *CountResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CountResponse.ProtoReflect.Descriptor instead.
+func (*CountResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *CountResponse) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *CountResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
 
 // Selects the keys to watch. With no keys, prefixes or range, all keys are watched.
 type WatchRequest struct {
@@ -2352,14 +3396,21 @@ type WatchRequest struct {
 	// Send an empty message first, and after every 4 seconds without another message, so that the
 	// client can detect a frozen node. Release 0.2.0 ignores this field, so rely on heartbeats only
 	// if the stream's first message is empty.
-	Heartbeats    bool `protobuf:"varint,8,opt,name=heartbeats,proto3" json:"heartbeats,omitempty"`
+	Heartbeats bool `protobuf:"varint,8,opt,name=heartbeats,proto3" json:"heartbeats,omitempty"`
+	// Reports a put that fails any of these tests as EVENT_KIND_UNMATCHED. The current state omits
+	// such keys. Needs cluster version 3.
+	Filter []*FieldTest `protobuf:"bytes,9,rep,name=filter,proto3" json:"filter,omitempty"`
+	// Replaces each value with an object that maps these JSON Pointers to their parts, such as
+	// `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
+	// with `keys_only`. Needs cluster version 3.
+	Fields        []string `protobuf:"bytes,10,rep,name=fields,proto3" json:"fields,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[28]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2371,7 +3422,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[28]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2384,7 +3435,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{28}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *WatchRequest) GetKeys() []string {
@@ -2443,6 +3494,20 @@ func (x *WatchRequest) GetHeartbeats() bool {
 	return false
 }
 
+func (x *WatchRequest) GetFilter() []*FieldTest {
+	if x != nil {
+		return x.Filter
+	}
+	return nil
+}
+
+func (x *WatchRequest) GetFields() []string {
+	if x != nil {
+		return x.Fields
+	}
+	return nil
+}
+
 // A batch of changes. Changes to the same key are in order.
 type WatchResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2460,7 +3525,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[29]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2472,7 +3537,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[29]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2485,7 +3550,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{29}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *WatchResponse) GetReset_() bool {
@@ -2523,7 +3588,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[30]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2535,7 +3600,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[30]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2548,7 +3613,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{30}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Event) GetKind() EventKind {
@@ -2582,14 +3647,21 @@ type PollRequest struct {
 	// Omit the values. Defaults to false.
 	KeysOnly bool `protobuf:"varint,7,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
 	// Seconds to wait for a change, up to the server's maximum deadline. Defaults to 30.
-	Wait          *uint32 `protobuf:"varint,8,opt,name=wait,proto3,oneof" json:"wait,omitempty"`
+	Wait *uint32 `protobuf:"varint,8,opt,name=wait,proto3,oneof" json:"wait,omitempty"`
+	// Reports a put that fails any of these tests as EVENT_KIND_UNMATCHED. The current state omits
+	// such keys. Needs cluster version 3.
+	Filter []*FieldTest `protobuf:"bytes,9,rep,name=filter,proto3" json:"filter,omitempty"`
+	// Replaces each value with an object that maps these JSON Pointers to their parts, such as
+	// `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
+	// with `keys_only`. Needs cluster version 3.
+	Fields        []string `protobuf:"bytes,10,rep,name=fields,proto3" json:"fields,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PollRequest) Reset() {
 	*x = PollRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[31]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2601,7 +3673,7 @@ func (x *PollRequest) String() string {
 func (*PollRequest) ProtoMessage() {}
 
 func (x *PollRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[31]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2614,7 +3686,7 @@ func (x *PollRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PollRequest.ProtoReflect.Descriptor instead.
 func (*PollRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{31}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *PollRequest) GetKeys() []string {
@@ -2666,6 +3738,20 @@ func (x *PollRequest) GetWait() uint32 {
 	return 0
 }
 
+func (x *PollRequest) GetFilter() []*FieldTest {
+	if x != nil {
+		return x.Filter
+	}
+	return nil
+}
+
+func (x *PollRequest) GetFields() []string {
+	if x != nil {
+		return x.Fields
+	}
+	return nil
+}
+
 // The next changes.
 type PollResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2679,7 +3765,7 @@ type PollResponse struct {
 
 func (x *PollResponse) Reset() {
 	*x = PollResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[32]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2691,7 +3777,7 @@ func (x *PollResponse) String() string {
 func (*PollResponse) ProtoMessage() {}
 
 func (x *PollResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[32]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2704,7 +3790,7 @@ func (x *PollResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PollResponse.ProtoReflect.Descriptor instead.
 func (*PollResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{32}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *PollResponse) GetEvents() []*Event {
@@ -2717,6 +3803,611 @@ func (x *PollResponse) GetEvents() []*Event {
 func (x *PollResponse) GetToken() string {
 	if x != nil {
 		return x.Token
+	}
+	return ""
+}
+
+// Creates a lease.
+type GrantLeaseRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Seconds until the lease expires unless it is renewed, at least 1.
+	Ttl uint32 `protobuf:"varint,1,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	// An idempotency key; see PutRequest. If absent, retries are not deduplicated.
+	RequestId     *string `protobuf:"bytes,2,opt,name=request_id,json=requestId,proto3,oneof" json:"request_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GrantLeaseRequest) Reset() {
+	*x = GrantLeaseRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GrantLeaseRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GrantLeaseRequest) ProtoMessage() {}
+
+func (x *GrantLeaseRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GrantLeaseRequest.ProtoReflect.Descriptor instead.
+func (*GrantLeaseRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *GrantLeaseRequest) GetTtl() uint32 {
+	if x != nil {
+		return x.Ttl
+	}
+	return 0
+}
+
+func (x *GrantLeaseRequest) GetRequestId() string {
+	if x != nil && x.RequestId != nil {
+		return *x.RequestId
+	}
+	return ""
+}
+
+// The new lease.
+type GrantLeaseResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The lease's id, from 1 to 2^63 - 1. In REST: a JSON string.
+	Id            uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GrantLeaseResponse) Reset() {
+	*x = GrantLeaseResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GrantLeaseResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GrantLeaseResponse) ProtoMessage() {}
+
+func (x *GrantLeaseResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GrantLeaseResponse.ProtoReflect.Descriptor instead.
+func (*GrantLeaseResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *GrantLeaseResponse) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+// Renews leases.
+type RenewLeasesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The ids of the leases, at most 10,000 by default.
+	Ids           []uint64 `protobuf:"varint,1,rep,packed,name=ids,proto3" json:"ids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewLeasesRequest) Reset() {
+	*x = RenewLeasesRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[44]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewLeasesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewLeasesRequest) ProtoMessage() {}
+
+func (x *RenewLeasesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[44]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewLeasesRequest.ProtoReflect.Descriptor instead.
+func (*RenewLeasesRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{44}
+}
+
+func (x *RenewLeasesRequest) GetIds() []uint64 {
+	if x != nil {
+		return x.Ids
+	}
+	return nil
+}
+
+// The outcome of a renewal.
+type RenewLeasesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The leases that have ended or never existed. All other leases have their full TTL again.
+	Ended         []uint64 `protobuf:"varint,1,rep,packed,name=ended,proto3" json:"ended,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewLeasesResponse) Reset() {
+	*x = RenewLeasesResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewLeasesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewLeasesResponse) ProtoMessage() {}
+
+func (x *RenewLeasesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewLeasesResponse.ProtoReflect.Descriptor instead.
+func (*RenewLeasesResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *RenewLeasesResponse) GetEnded() []uint64 {
+	if x != nil {
+		return x.Ended
+	}
+	return nil
+}
+
+// Ends a lease.
+type RevokeLeaseRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The lease's id. In REST: a JSON string.
+	Id            uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevokeLeaseRequest) Reset() {
+	*x = RevokeLeaseRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevokeLeaseRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevokeLeaseRequest) ProtoMessage() {}
+
+func (x *RevokeLeaseRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevokeLeaseRequest.ProtoReflect.Descriptor instead.
+func (*RevokeLeaseRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *RevokeLeaseRequest) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+// The outcome of a revocation.
+type RevokeLeaseResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// False if the lease had already ended or never existed.
+	Revoked       bool `protobuf:"varint,1,opt,name=revoked,proto3" json:"revoked,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevokeLeaseResponse) Reset() {
+	*x = RevokeLeaseResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevokeLeaseResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevokeLeaseResponse) ProtoMessage() {}
+
+func (x *RevokeLeaseResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevokeLeaseResponse.ProtoReflect.Descriptor instead.
+func (*RevokeLeaseResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *RevokeLeaseResponse) GetRevoked() bool {
+	if x != nil {
+		return x.Revoked
+	}
+	return false
+}
+
+// Selects a lease.
+type GetLeaseRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The lease's id. In REST: a JSON string.
+	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Also lists the attached keys, which reads every shard.
+	Keys          bool `protobuf:"varint,2,opt,name=keys,proto3" json:"keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetLeaseRequest) Reset() {
+	*x = GetLeaseRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetLeaseRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetLeaseRequest) ProtoMessage() {}
+
+func (x *GetLeaseRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetLeaseRequest.ProtoReflect.Descriptor instead.
+func (*GetLeaseRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *GetLeaseRequest) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *GetLeaseRequest) GetKeys() bool {
+	if x != nil {
+		return x.Keys
+	}
+	return false
+}
+
+// The state of a lease.
+type GetLeaseResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The seconds that the grant and each renewal allow.
+	GrantedTtl uint32 `protobuf:"varint,1,opt,name=granted_ttl,json=grantedTtl,proto3" json:"granted_ttl,omitempty"`
+	// Seconds left, rounded up. 0 if the lease is about to expire.
+	Ttl uint32 `protobuf:"varint,2,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	// The user who was granted the lease. Empty without authentication.
+	Owner string `protobuf:"bytes,3,opt,name=owner,proto3" json:"owner,omitempty"`
+	// If requested, up to 1,000 attached keys that the user may read, in key order.
+	Keys []string `protobuf:"bytes,4,rep,name=keys,proto3" json:"keys,omitempty"`
+	// True if `keys` may be incomplete because of that limit.
+	MoreKeys      bool `protobuf:"varint,5,opt,name=more_keys,json=moreKeys,proto3" json:"more_keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetLeaseResponse) Reset() {
+	*x = GetLeaseResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetLeaseResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetLeaseResponse) ProtoMessage() {}
+
+func (x *GetLeaseResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetLeaseResponse.ProtoReflect.Descriptor instead.
+func (*GetLeaseResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *GetLeaseResponse) GetGrantedTtl() uint32 {
+	if x != nil {
+		return x.GrantedTtl
+	}
+	return 0
+}
+
+func (x *GetLeaseResponse) GetTtl() uint32 {
+	if x != nil {
+		return x.Ttl
+	}
+	return 0
+}
+
+func (x *GetLeaseResponse) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *GetLeaseResponse) GetKeys() []string {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *GetLeaseResponse) GetMoreKeys() bool {
+	if x != nil {
+		return x.MoreKeys
+	}
+	return false
+}
+
+// Requests one page of leases.
+type ListLeasesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The maximum number of leases in the page, from 1 to 10,000 by default. Defaults to 1,000.
+	Limit *uint32 `protobuf:"varint,1,opt,name=limit,proto3,oneof" json:"limit,omitempty"`
+	// The `next_page_token` of the previous page. Empty for the first page.
+	PageToken     string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListLeasesRequest) Reset() {
+	*x = ListLeasesRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[50]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListLeasesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListLeasesRequest) ProtoMessage() {}
+
+func (x *ListLeasesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[50]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListLeasesRequest.ProtoReflect.Descriptor instead.
+func (*ListLeasesRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{50}
+}
+
+func (x *ListLeasesRequest) GetLimit() uint32 {
+	if x != nil && x.Limit != nil {
+		return *x.Limit
+	}
+	return 0
+}
+
+func (x *ListLeasesRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+// One page of leases.
+type ListLeasesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The leases. The list may be empty although another page follows.
+	Leases []*Lease `protobuf:"bytes,1,rep,name=leases,proto3" json:"leases,omitempty"`
+	// An opaque token for the next page. Empty on the last page.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListLeasesResponse) Reset() {
+	*x = ListLeasesResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[51]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListLeasesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListLeasesResponse) ProtoMessage() {}
+
+func (x *ListLeasesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[51]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListLeasesResponse.ProtoReflect.Descriptor instead.
+func (*ListLeasesResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{51}
+}
+
+func (x *ListLeasesResponse) GetLeases() []*Lease {
+	if x != nil {
+		return x.Leases
+	}
+	return nil
+}
+
+func (x *ListLeasesResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+// A lease in a listing.
+type Lease struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The lease's id. In REST: a JSON string.
+	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The seconds that the grant and each renewal allow.
+	GrantedTtl uint32 `protobuf:"varint,2,opt,name=granted_ttl,json=grantedTtl,proto3" json:"granted_ttl,omitempty"`
+	// Seconds left, rounded up. 0 if the lease is about to expire.
+	Ttl uint32 `protobuf:"varint,3,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	// The user who was granted the lease. Empty without authentication.
+	Owner         string `protobuf:"bytes,4,opt,name=owner,proto3" json:"owner,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Lease) Reset() {
+	*x = Lease{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[52]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Lease) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Lease) ProtoMessage() {}
+
+func (x *Lease) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[52]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Lease.ProtoReflect.Descriptor instead.
+func (*Lease) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{52}
+}
+
+func (x *Lease) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *Lease) GetGrantedTtl() uint32 {
+	if x != nil {
+		return x.GrantedTtl
+	}
+	return 0
+}
+
+func (x *Lease) GetTtl() uint32 {
+	if x != nil {
+		return x.Ttl
+	}
+	return 0
+}
+
+func (x *Lease) GetOwner() string {
+	if x != nil {
+		return x.Owner
 	}
 	return ""
 }
@@ -2738,6 +4429,14 @@ type SessionRequest struct {
 	//	*SessionRequest_BatchGet
 	//	*SessionRequest_Range
 	//	*SessionRequest_Txn
+	//	*SessionRequest_Patch
+	//	*SessionRequest_Touch
+	//	*SessionRequest_Count
+	//	*SessionRequest_GrantLease
+	//	*SessionRequest_RenewLeases
+	//	*SessionRequest_RevokeLease
+	//	*SessionRequest_GetLease
+	//	*SessionRequest_ListLeases
 	Operation     isSessionRequest_Operation `protobuf_oneof:"operation"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2745,7 +4444,7 @@ type SessionRequest struct {
 
 func (x *SessionRequest) Reset() {
 	*x = SessionRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[33]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2757,7 +4456,7 @@ func (x *SessionRequest) String() string {
 func (*SessionRequest) ProtoMessage() {}
 
 func (x *SessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[33]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2770,7 +4469,7 @@ func (x *SessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionRequest.ProtoReflect.Descriptor instead.
 func (*SessionRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{33}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *SessionRequest) GetId() uint64 {
@@ -2850,6 +4549,78 @@ func (x *SessionRequest) GetTxn() *TxnRequest {
 	return nil
 }
 
+func (x *SessionRequest) GetPatch() *PatchRequest {
+	if x != nil {
+		if x, ok := x.Operation.(*SessionRequest_Patch); ok {
+			return x.Patch
+		}
+	}
+	return nil
+}
+
+func (x *SessionRequest) GetTouch() *TouchRequest {
+	if x != nil {
+		if x, ok := x.Operation.(*SessionRequest_Touch); ok {
+			return x.Touch
+		}
+	}
+	return nil
+}
+
+func (x *SessionRequest) GetCount() *CountRequest {
+	if x != nil {
+		if x, ok := x.Operation.(*SessionRequest_Count); ok {
+			return x.Count
+		}
+	}
+	return nil
+}
+
+func (x *SessionRequest) GetGrantLease() *GrantLeaseRequest {
+	if x != nil {
+		if x, ok := x.Operation.(*SessionRequest_GrantLease); ok {
+			return x.GrantLease
+		}
+	}
+	return nil
+}
+
+func (x *SessionRequest) GetRenewLeases() *RenewLeasesRequest {
+	if x != nil {
+		if x, ok := x.Operation.(*SessionRequest_RenewLeases); ok {
+			return x.RenewLeases
+		}
+	}
+	return nil
+}
+
+func (x *SessionRequest) GetRevokeLease() *RevokeLeaseRequest {
+	if x != nil {
+		if x, ok := x.Operation.(*SessionRequest_RevokeLease); ok {
+			return x.RevokeLease
+		}
+	}
+	return nil
+}
+
+func (x *SessionRequest) GetGetLease() *GetLeaseRequest {
+	if x != nil {
+		if x, ok := x.Operation.(*SessionRequest_GetLease); ok {
+			return x.GetLease
+		}
+	}
+	return nil
+}
+
+func (x *SessionRequest) GetListLeases() *ListLeasesRequest {
+	if x != nil {
+		if x, ok := x.Operation.(*SessionRequest_ListLeases); ok {
+			return x.ListLeases
+		}
+	}
+	return nil
+}
+
 type isSessionRequest_Operation interface {
 	isSessionRequest_Operation()
 }
@@ -2889,6 +4660,46 @@ type SessionRequest_Txn struct {
 	Txn *TxnRequest `protobuf:"bytes,8,opt,name=txn,proto3,oneof"`
 }
 
+type SessionRequest_Patch struct {
+	// A Patch request.
+	Patch *PatchRequest `protobuf:"bytes,9,opt,name=patch,proto3,oneof"`
+}
+
+type SessionRequest_Touch struct {
+	// A Touch request.
+	Touch *TouchRequest `protobuf:"bytes,10,opt,name=touch,proto3,oneof"`
+}
+
+type SessionRequest_Count struct {
+	// A Count request.
+	Count *CountRequest `protobuf:"bytes,11,opt,name=count,proto3,oneof"`
+}
+
+type SessionRequest_GrantLease struct {
+	// A GrantLease request.
+	GrantLease *GrantLeaseRequest `protobuf:"bytes,12,opt,name=grant_lease,json=grantLease,proto3,oneof"`
+}
+
+type SessionRequest_RenewLeases struct {
+	// A RenewLeases request.
+	RenewLeases *RenewLeasesRequest `protobuf:"bytes,13,opt,name=renew_leases,json=renewLeases,proto3,oneof"`
+}
+
+type SessionRequest_RevokeLease struct {
+	// A RevokeLease request.
+	RevokeLease *RevokeLeaseRequest `protobuf:"bytes,14,opt,name=revoke_lease,json=revokeLease,proto3,oneof"`
+}
+
+type SessionRequest_GetLease struct {
+	// A GetLease request.
+	GetLease *GetLeaseRequest `protobuf:"bytes,15,opt,name=get_lease,json=getLease,proto3,oneof"`
+}
+
+type SessionRequest_ListLeases struct {
+	// A ListLeases request.
+	ListLeases *ListLeasesRequest `protobuf:"bytes,16,opt,name=list_leases,json=listLeases,proto3,oneof"`
+}
+
 func (*SessionRequest_Get) isSessionRequest_Operation() {}
 
 func (*SessionRequest_Put) isSessionRequest_Operation() {}
@@ -2902,6 +4713,22 @@ func (*SessionRequest_BatchGet) isSessionRequest_Operation() {}
 func (*SessionRequest_Range) isSessionRequest_Operation() {}
 
 func (*SessionRequest_Txn) isSessionRequest_Operation() {}
+
+func (*SessionRequest_Patch) isSessionRequest_Operation() {}
+
+func (*SessionRequest_Touch) isSessionRequest_Operation() {}
+
+func (*SessionRequest_Count) isSessionRequest_Operation() {}
+
+func (*SessionRequest_GrantLease) isSessionRequest_Operation() {}
+
+func (*SessionRequest_RenewLeases) isSessionRequest_Operation() {}
+
+func (*SessionRequest_RevokeLease) isSessionRequest_Operation() {}
+
+func (*SessionRequest_GetLease) isSessionRequest_Operation() {}
+
+func (*SessionRequest_ListLeases) isSessionRequest_Operation() {}
 
 // The response to one operation of a session. Responses may arrive in any order.
 type SessionResponse struct {
@@ -2920,6 +4747,14 @@ type SessionResponse struct {
 	//	*SessionResponse_Range
 	//	*SessionResponse_Status
 	//	*SessionResponse_Txn
+	//	*SessionResponse_Patch
+	//	*SessionResponse_Touch
+	//	*SessionResponse_Count
+	//	*SessionResponse_GrantLease
+	//	*SessionResponse_RenewLeases
+	//	*SessionResponse_RevokeLease
+	//	*SessionResponse_GetLease
+	//	*SessionResponse_ListLeases
 	Result        isSessionResponse_Result `protobuf_oneof:"result"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2927,7 +4762,7 @@ type SessionResponse struct {
 
 func (x *SessionResponse) Reset() {
 	*x = SessionResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[34]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2939,7 +4774,7 @@ func (x *SessionResponse) String() string {
 func (*SessionResponse) ProtoMessage() {}
 
 func (x *SessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[34]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2952,7 +4787,7 @@ func (x *SessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionResponse.ProtoReflect.Descriptor instead.
 func (*SessionResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{34}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SessionResponse) GetId() uint64 {
@@ -3041,6 +4876,78 @@ func (x *SessionResponse) GetTxn() *TxnResponse {
 	return nil
 }
 
+func (x *SessionResponse) GetPatch() *PatchResponse {
+	if x != nil {
+		if x, ok := x.Result.(*SessionResponse_Patch); ok {
+			return x.Patch
+		}
+	}
+	return nil
+}
+
+func (x *SessionResponse) GetTouch() *TouchResponse {
+	if x != nil {
+		if x, ok := x.Result.(*SessionResponse_Touch); ok {
+			return x.Touch
+		}
+	}
+	return nil
+}
+
+func (x *SessionResponse) GetCount() *CountResponse {
+	if x != nil {
+		if x, ok := x.Result.(*SessionResponse_Count); ok {
+			return x.Count
+		}
+	}
+	return nil
+}
+
+func (x *SessionResponse) GetGrantLease() *GrantLeaseResponse {
+	if x != nil {
+		if x, ok := x.Result.(*SessionResponse_GrantLease); ok {
+			return x.GrantLease
+		}
+	}
+	return nil
+}
+
+func (x *SessionResponse) GetRenewLeases() *RenewLeasesResponse {
+	if x != nil {
+		if x, ok := x.Result.(*SessionResponse_RenewLeases); ok {
+			return x.RenewLeases
+		}
+	}
+	return nil
+}
+
+func (x *SessionResponse) GetRevokeLease() *RevokeLeaseResponse {
+	if x != nil {
+		if x, ok := x.Result.(*SessionResponse_RevokeLease); ok {
+			return x.RevokeLease
+		}
+	}
+	return nil
+}
+
+func (x *SessionResponse) GetGetLease() *GetLeaseResponse {
+	if x != nil {
+		if x, ok := x.Result.(*SessionResponse_GetLease); ok {
+			return x.GetLease
+		}
+	}
+	return nil
+}
+
+func (x *SessionResponse) GetListLeases() *ListLeasesResponse {
+	if x != nil {
+		if x, ok := x.Result.(*SessionResponse_ListLeases); ok {
+			return x.ListLeases
+		}
+	}
+	return nil
+}
+
 type isSessionResponse_Result interface {
 	isSessionResponse_Result()
 }
@@ -3085,6 +4992,46 @@ type SessionResponse_Txn struct {
 	Txn *TxnResponse `protobuf:"bytes,9,opt,name=txn,proto3,oneof"`
 }
 
+type SessionResponse_Patch struct {
+	// The result of a Patch.
+	Patch *PatchResponse `protobuf:"bytes,10,opt,name=patch,proto3,oneof"`
+}
+
+type SessionResponse_Touch struct {
+	// The result of a Touch.
+	Touch *TouchResponse `protobuf:"bytes,11,opt,name=touch,proto3,oneof"`
+}
+
+type SessionResponse_Count struct {
+	// The result of a Count.
+	Count *CountResponse `protobuf:"bytes,12,opt,name=count,proto3,oneof"`
+}
+
+type SessionResponse_GrantLease struct {
+	// The result of a GrantLease.
+	GrantLease *GrantLeaseResponse `protobuf:"bytes,13,opt,name=grant_lease,json=grantLease,proto3,oneof"`
+}
+
+type SessionResponse_RenewLeases struct {
+	// The result of a RenewLeases.
+	RenewLeases *RenewLeasesResponse `protobuf:"bytes,14,opt,name=renew_leases,json=renewLeases,proto3,oneof"`
+}
+
+type SessionResponse_RevokeLease struct {
+	// The result of a RevokeLease.
+	RevokeLease *RevokeLeaseResponse `protobuf:"bytes,15,opt,name=revoke_lease,json=revokeLease,proto3,oneof"`
+}
+
+type SessionResponse_GetLease struct {
+	// The result of a GetLease.
+	GetLease *GetLeaseResponse `protobuf:"bytes,16,opt,name=get_lease,json=getLease,proto3,oneof"`
+}
+
+type SessionResponse_ListLeases struct {
+	// The result of a ListLeases.
+	ListLeases *ListLeasesResponse `protobuf:"bytes,17,opt,name=list_leases,json=listLeases,proto3,oneof"`
+}
+
 func (*SessionResponse_Get) isSessionResponse_Result() {}
 
 func (*SessionResponse_Put) isSessionResponse_Result() {}
@@ -3101,6 +5048,22 @@ func (*SessionResponse_Status) isSessionResponse_Result() {}
 
 func (*SessionResponse_Txn) isSessionResponse_Result() {}
 
+func (*SessionResponse_Patch) isSessionResponse_Result() {}
+
+func (*SessionResponse_Touch) isSessionResponse_Result() {}
+
+func (*SessionResponse_Count) isSessionResponse_Result() {}
+
+func (*SessionResponse_GrantLease) isSessionResponse_Result() {}
+
+func (*SessionResponse_RenewLeases) isSessionResponse_Result() {}
+
+func (*SessionResponse_RevokeLease) isSessionResponse_Result() {}
+
+func (*SessionResponse_GetLease) isSessionResponse_Result() {}
+
+func (*SessionResponse_ListLeases) isSessionResponse_Result() {}
+
 // Requests statistics.
 type StatsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3110,7 +5073,7 @@ type StatsRequest struct {
 
 func (x *StatsRequest) Reset() {
 	*x = StatsRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[35]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3122,7 +5085,7 @@ func (x *StatsRequest) String() string {
 func (*StatsRequest) ProtoMessage() {}
 
 func (x *StatsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[35]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3135,7 +5098,7 @@ func (x *StatsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatsRequest.ProtoReflect.Descriptor instead.
 func (*StatsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{35}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{55}
 }
 
 // Key counts and sizes for the whole cluster, in total and per shard, and the responding node's own
@@ -3168,7 +5131,7 @@ type StatsResponse struct {
 
 func (x *StatsResponse) Reset() {
 	*x = StatsResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[36]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3180,7 +5143,7 @@ func (x *StatsResponse) String() string {
 func (*StatsResponse) ProtoMessage() {}
 
 func (x *StatsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[36]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3193,7 +5156,7 @@ func (x *StatsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatsResponse.ProtoReflect.Descriptor instead.
 func (*StatsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{36}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *StatsResponse) GetKeys() float64 {
@@ -3283,7 +5246,7 @@ type ShardStats struct {
 
 func (x *ShardStats) Reset() {
 	*x = ShardStats{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[37]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3295,7 +5258,7 @@ func (x *ShardStats) String() string {
 func (*ShardStats) ProtoMessage() {}
 
 func (x *ShardStats) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[37]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3308,7 +5271,7 @@ func (x *ShardStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardStats.ProtoReflect.Descriptor instead.
 func (*ShardStats) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{37}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ShardStats) GetShard() uint32 {
@@ -3369,7 +5332,7 @@ type GetRingRequest struct {
 
 func (x *GetRingRequest) Reset() {
 	*x = GetRingRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[38]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3381,7 +5344,7 @@ func (x *GetRingRequest) String() string {
 func (*GetRingRequest) ProtoMessage() {}
 
 func (x *GetRingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[38]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3394,7 +5357,7 @@ func (x *GetRingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRingRequest.ProtoReflect.Descriptor instead.
 func (*GetRingRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{38}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{58}
 }
 
 // The responding node's view of the shards and their leaders.
@@ -3414,14 +5377,16 @@ type GetRingResponse struct {
 	Placements []*RingShard `protobuf:"bytes,4,rep,name=placements,proto3" json:"placements,omitempty"`
 	// The rule that keeps related keys in one shard. Absent if whole keys are hashed. A client that
 	// ignores the rule still works, because nodes forward requests.
-	KeyGroups     *KeyGroups `protobuf:"bytes,5,opt,name=key_groups,json=keyGroups,proto3" json:"key_groups,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	KeyGroups *KeyGroups `protobuf:"bytes,5,opt,name=key_groups,json=keyGroups,proto3" json:"key_groups,omitempty"`
+	// The cluster version, which all nodes support. Releases up to 0.2.0 report 0.
+	ClusterVersion uint32 `protobuf:"varint,6,opt,name=cluster_version,json=clusterVersion,proto3" json:"cluster_version,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *GetRingResponse) Reset() {
 	*x = GetRingResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[39]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3433,7 +5398,7 @@ func (x *GetRingResponse) String() string {
 func (*GetRingResponse) ProtoMessage() {}
 
 func (x *GetRingResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[39]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3446,7 +5411,7 @@ func (x *GetRingResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRingResponse.ProtoReflect.Descriptor instead.
 func (*GetRingResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{39}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *GetRingResponse) GetEpoch() uint64 {
@@ -3484,6 +5449,13 @@ func (x *GetRingResponse) GetKeyGroups() *KeyGroups {
 	return nil
 }
 
+func (x *GetRingResponse) GetClusterVersion() uint32 {
+	if x != nil {
+		return x.ClusterVersion
+	}
+	return 0
+}
+
 // The rule that assigns keys to groups. A key's group is the part before its `segments`-th
 // delimiter, or the whole key if it has fewer delimiters. All keys of a group are in one shard.
 type KeyGroups struct {
@@ -3498,7 +5470,7 @@ type KeyGroups struct {
 
 func (x *KeyGroups) Reset() {
 	*x = KeyGroups{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[40]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3510,7 +5482,7 @@ func (x *KeyGroups) String() string {
 func (*KeyGroups) ProtoMessage() {}
 
 func (x *KeyGroups) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[40]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3523,7 +5495,7 @@ func (x *KeyGroups) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyGroups.ProtoReflect.Descriptor instead.
 func (*KeyGroups) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{40}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *KeyGroups) GetDelimiter() string {
@@ -3555,7 +5527,7 @@ type RingNode struct {
 
 func (x *RingNode) Reset() {
 	*x = RingNode{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[41]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3567,7 +5539,7 @@ func (x *RingNode) String() string {
 func (*RingNode) ProtoMessage() {}
 
 func (x *RingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[41]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3580,7 +5552,7 @@ func (x *RingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingNode.ProtoReflect.Descriptor instead.
 func (*RingNode) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{41}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RingNode) GetId() string {
@@ -3619,7 +5591,7 @@ type RingShard struct {
 
 func (x *RingShard) Reset() {
 	*x = RingShard{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[42]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3631,7 +5603,7 @@ func (x *RingShard) String() string {
 func (*RingShard) ProtoMessage() {}
 
 func (x *RingShard) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[42]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3644,7 +5616,7 @@ func (x *RingShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingShard.ProtoReflect.Descriptor instead.
 func (*RingShard) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{42}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RingShard) GetShard() uint32 {
@@ -3673,7 +5645,7 @@ var File_kvstore_v1_kv_proto protoreflect.FileDescriptor
 const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\n" +
 	"\x13kvstore/v1/kv.proto\x12\n" +
-	"kvstore.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x17google/rpc/status.proto\"\xda\x01\n" +
+	"kvstore.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x17google/rpc/status.proto\"\x9a\x02\n" +
 	"\n" +
 	"PutRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
@@ -3683,25 +5655,33 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\n" +
 	"if_version\x18\x05 \x01(\x04H\x02R\tifVersion\x88\x01\x01\x12\"\n" +
 	"\n" +
-	"request_id\x18\x06 \x01(\tH\x03R\trequestId\x88\x01\x01B\t\n" +
+	"request_id\x18\x06 \x01(\tH\x03R\trequestId\x88\x01\x01\x12\x19\n" +
+	"\bkeep_ttl\x18\a \x01(\bR\akeepTtl\x12\x19\n" +
+	"\x05lease\x18\b \x01(\x04H\x04R\x05lease\x88\x01\x01B\t\n" +
 	"\acontentB\x06\n" +
 	"\x04_ttlB\r\n" +
 	"\v_if_versionB\r\n" +
-	"\v_request_id\"'\n" +
+	"\v_request_idB\b\n" +
+	"\x06_lease\"'\n" +
 	"\vPutResponse\x12\x18\n" +
-	"\aversion\x18\x01 \x01(\x04R\aversion\"Y\n" +
+	"\aversion\x18\x01 \x01(\x04R\aversion\"\x84\x01\n" +
 	"\n" +
 	"GetRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x129\n" +
-	"\vconsistency\x18\x02 \x01(\x0e2\x17.kvstore.v1.ConsistencyR\vconsistency\"\x8f\x01\n" +
+	"\vconsistency\x18\x02 \x01(\x0e2\x17.kvstore.v1.ConsistencyR\vconsistency\x12\x1d\n" +
+	"\apointer\x18\x03 \x01(\tH\x00R\apointer\x88\x01\x01B\n" +
+	"\n" +
+	"\b_pointer\"\xb4\x01\n" +
 	"\vGetResponse\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
 	"\x05value\x18\x02 \x01(\tH\x00R\x05value\x12\x12\n" +
 	"\x03raw\x18\x03 \x01(\fH\x00R\x03raw\x12\x18\n" +
 	"\aversion\x18\x04 \x01(\x04R\aversion\x12\x15\n" +
-	"\x03ttl\x18\x05 \x01(\rH\x01R\x03ttl\x88\x01\x01B\t\n" +
+	"\x03ttl\x18\x05 \x01(\rH\x01R\x03ttl\x88\x01\x01\x12\x19\n" +
+	"\x05lease\x18\x06 \x01(\x04H\x02R\x05lease\x88\x01\x01B\t\n" +
 	"\acontentB\x06\n" +
-	"\x04_ttl\"\x87\x01\n" +
+	"\x04_ttlB\b\n" +
+	"\x06_lease\"\x87\x01\n" +
 	"\rDeleteRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\"\n" +
 	"\n" +
@@ -3711,7 +5691,34 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\v_if_versionB\r\n" +
 	"\v_request_id\"*\n" +
 	"\x0eDeleteResponse\x12\x18\n" +
-	"\adeleted\x18\x01 \x01(\bR\adeleted\"\x80\x02\n" +
+	"\adeleted\x18\x01 \x01(\bR\adeleted\"\xa5\x01\n" +
+	"\fTouchRequest\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x15\n" +
+	"\x03ttl\x18\x02 \x01(\rH\x00R\x03ttl\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"if_version\x18\x03 \x01(\x04H\x01R\tifVersion\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"request_id\x18\x04 \x01(\tH\x02R\trequestId\x88\x01\x01B\x06\n" +
+	"\x04_ttlB\r\n" +
+	"\v_if_versionB\r\n" +
+	"\v_request_id\")\n" +
+	"\rTouchResponse\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\x04R\aversion\"\xe0\x01\n" +
+	"\fPatchRequest\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
+	"\x05merge\x18\x02 \x01(\tH\x00R\x05merge\x12\x1f\n" +
+	"\n" +
+	"json_patch\x18\x03 \x01(\tH\x00R\tjsonPatch\x12\"\n" +
+	"\n" +
+	"if_version\x18\x04 \x01(\x04H\x01R\tifVersion\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"request_id\x18\x05 \x01(\tH\x02R\trequestId\x88\x01\x01\x12\x16\n" +
+	"\x06create\x18\x06 \x01(\bR\x06createB\a\n" +
+	"\x05patchB\r\n" +
+	"\v_if_versionB\r\n" +
+	"\v_request_id\")\n" +
+	"\rPatchResponse\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\x04R\aversion\"\x80\x02\n" +
 	"\x0fBatchPutRequest\x12B\n" +
 	"\aentries\x18\x01 \x03(\v2(.kvstore.v1.BatchPutRequest.EntriesEntryR\aentries\x12\x15\n" +
 	"\x03ttl\x18\x02 \x01(\rH\x00R\x03ttl\x88\x01\x01\x12\"\n" +
@@ -3741,43 +5748,78 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\totherwise\x18\x03 \x03(\v2\x15.kvstore.v1.OperationR\totherwise\x12\"\n" +
 	"\n" +
 	"request_id\x18\x04 \x01(\tH\x00R\trequestId\x88\x01\x01B\r\n" +
-	"\v_request_id\"\x87\x01\n" +
+	"\v_request_id\"\xce\x01\n" +
 	"\tCondition\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x1a\n" +
 	"\aversion\x18\x02 \x01(\x04H\x00R\aversion\x12\x18\n" +
 	"\x06exists\x18\x03 \x01(\bH\x00R\x06exists\x12\x16\n" +
 	"\x05value\x18\x04 \x01(\tH\x00R\x05value\x12\x12\n" +
-	"\x03raw\x18\x05 \x01(\fH\x00R\x03rawB\x06\n" +
-	"\x04test\"\xd4\x01\n" +
+	"\x03raw\x18\x05 \x01(\fH\x00R\x03raw\x12-\n" +
+	"\x05field\x18\x06 \x01(\v2\x15.kvstore.v1.FieldTestH\x00R\x05field\x12\x16\n" +
+	"\x05lease\x18\a \x01(\x04H\x00R\x05leaseB\x06\n" +
+	"\x04test\"\x82\x02\n" +
+	"\tFieldTest\x12\x18\n" +
+	"\apointer\x18\x01 \x01(\tR\apointer\x12\x18\n" +
+	"\x06exists\x18\x02 \x01(\bH\x00R\x06exists\x12\x16\n" +
+	"\x05equal\x18\x03 \x01(\tH\x00R\x05equal\x12\x1d\n" +
+	"\tnot_equal\x18\x04 \x01(\tH\x00R\bnotEqual\x12\x14\n" +
+	"\x04less\x18\x05 \x01(\tH\x00R\x04less\x12$\n" +
+	"\rless_or_equal\x18\x06 \x01(\tH\x00R\vlessOrEqual\x12\x1a\n" +
+	"\agreater\x18\a \x01(\tH\x00R\agreater\x12*\n" +
+	"\x10greater_or_equal\x18\b \x01(\tH\x00R\x0egreaterOrEqualB\x06\n" +
+	"\x04test\"\xbc\x02\n" +
 	"\tOperation\x12,\n" +
 	"\x03put\x18\x01 \x01(\v2\x18.kvstore.v1.PutOperationH\x00R\x03put\x125\n" +
 	"\x06delete\x18\x02 \x01(\v2\x1b.kvstore.v1.DeleteOperationH\x00R\x06delete\x12,\n" +
 	"\x03get\x18\x03 \x01(\v2\x18.kvstore.v1.GetOperationH\x00R\x03get\x12,\n" +
-	"\x03add\x18\x04 \x01(\v2\x18.kvstore.v1.AddOperationH\x00R\x03addB\x06\n" +
-	"\x04kind\"v\n" +
+	"\x03add\x18\x04 \x01(\v2\x18.kvstore.v1.AddOperationH\x00R\x03add\x122\n" +
+	"\x05patch\x18\x05 \x01(\v2\x1a.kvstore.v1.PatchOperationH\x00R\x05patch\x122\n" +
+	"\x05touch\x18\x06 \x01(\v2\x1a.kvstore.v1.TouchOperationH\x00R\x05touchB\x06\n" +
+	"\x04kind\"\xb6\x01\n" +
 	"\fPutOperation\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
 	"\x05value\x18\x02 \x01(\tH\x00R\x05value\x12\x12\n" +
 	"\x03raw\x18\x03 \x01(\fH\x00R\x03raw\x12\x15\n" +
-	"\x03ttl\x18\x04 \x01(\rH\x01R\x03ttl\x88\x01\x01B\t\n" +
+	"\x03ttl\x18\x04 \x01(\rH\x01R\x03ttl\x88\x01\x01\x12\x19\n" +
+	"\bkeep_ttl\x18\x05 \x01(\bR\akeepTtl\x12\x19\n" +
+	"\x05lease\x18\x06 \x01(\x04H\x02R\x05lease\x88\x01\x01B\t\n" +
 	"\acontentB\x06\n" +
-	"\x04_ttl\"#\n" +
+	"\x04_ttlB\b\n" +
+	"\x06_lease\"#\n" +
 	"\x0fDeleteOperation\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\" \n" +
 	"\fGetOperation\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\"0\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\"z\n" +
 	"\fAddOperation\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x0e\n" +
-	"\x02by\x18\x02 \x01(\x12R\x02by\"\x8f\x01\n" +
+	"\x02by\x18\x02 \x01(\x12R\x02by\x12\x1d\n" +
+	"\apointer\x18\x03 \x01(\tH\x00R\apointer\x88\x01\x01\x12\x15\n" +
+	"\x03ttl\x18\x04 \x01(\rH\x01R\x03ttl\x88\x01\x01B\n" +
+	"\n" +
+	"\b_pointerB\x06\n" +
+	"\x04_ttl\"|\n" +
+	"\x0ePatchOperation\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
+	"\x05merge\x18\x02 \x01(\tH\x00R\x05merge\x12\x1f\n" +
+	"\n" +
+	"json_patch\x18\x03 \x01(\tH\x00R\tjsonPatch\x12\x16\n" +
+	"\x06create\x18\x04 \x01(\bR\x06createB\a\n" +
+	"\x05patch\"A\n" +
+	"\x0eTouchOperation\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x15\n" +
+	"\x03ttl\x18\x02 \x01(\rH\x00R\x03ttl\x88\x01\x01B\x06\n" +
+	"\x04_ttl\"\x8f\x01\n" +
 	"\vTxnResponse\x12\x1c\n" +
 	"\tsucceeded\x18\x01 \x01(\bR\tsucceeded\x12+\n" +
 	"\x11failed_conditions\x18\x02 \x03(\rR\x10failedConditions\x125\n" +
-	"\aresults\x18\x03 \x03(\v2\x1b.kvstore.v1.OperationResultR\aresults\"\xd2\x01\n" +
+	"\aresults\x18\x03 \x03(\v2\x1b.kvstore.v1.OperationResultR\aresults\"\xb8\x02\n" +
 	"\x0fOperationResult\x12+\n" +
 	"\x03put\x18\x01 \x01(\v2\x17.kvstore.v1.PutResponseH\x00R\x03put\x124\n" +
 	"\x06delete\x18\x02 \x01(\v2\x1a.kvstore.v1.DeleteResponseH\x00R\x06delete\x12)\n" +
 	"\x03get\x18\x03 \x01(\v2\x15.kvstore.v1.GetResultH\x00R\x03get\x12)\n" +
-	"\x03add\x18\x04 \x01(\v2\x15.kvstore.v1.AddResultH\x00R\x03addB\x06\n" +
+	"\x03add\x18\x04 \x01(\v2\x15.kvstore.v1.AddResultH\x00R\x03add\x121\n" +
+	"\x05patch\x18\x05 \x01(\v2\x19.kvstore.v1.PatchResponseH\x00R\x05patch\x121\n" +
+	"\x05touch\x18\x06 \x01(\v2\x19.kvstore.v1.TouchResponseH\x00R\x05touchB\x06\n" +
 	"\x04kind\"1\n" +
 	"\tGetResult\x12$\n" +
 	"\x04item\x18\x01 \x01(\v2\x10.kvstore.v1.ItemR\x04item\"7\n" +
@@ -3791,15 +5833,17 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x03all\x18\x04 \x01(\bR\x03allB\t\n" +
 	"\a_prefix\"/\n" +
 	"\x13DeleteRangeResponse\x12\x18\n" +
-	"\adeleted\x18\x01 \x01(\x04R\adeleted\"\x88\x01\n" +
+	"\adeleted\x18\x01 \x01(\x04R\adeleted\"\xad\x01\n" +
 	"\x04Item\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
 	"\x05value\x18\x02 \x01(\tH\x00R\x05value\x12\x12\n" +
 	"\x03raw\x18\x03 \x01(\fH\x00R\x03raw\x12\x18\n" +
 	"\aversion\x18\x04 \x01(\x04R\aversion\x12\x15\n" +
-	"\x03ttl\x18\x05 \x01(\rH\x01R\x03ttl\x88\x01\x01B\t\n" +
+	"\x03ttl\x18\x05 \x01(\rH\x01R\x03ttl\x88\x01\x01\x12\x19\n" +
+	"\x05lease\x18\x06 \x01(\x04H\x02R\x05lease\x88\x01\x01B\t\n" +
 	"\acontentB\x06\n" +
-	"\x04_ttl\"\xa2\x02\n" +
+	"\x04_ttlB\b\n" +
+	"\x06_lease\"\x87\x03\n" +
 	"\fRangeRequest\x12\x1b\n" +
 	"\tstart_key\x18\x01 \x01(\tR\bstartKey\x12\x17\n" +
 	"\aend_key\x18\x02 \x01(\tR\x06endKey\x12\x1b\n" +
@@ -3809,15 +5853,20 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\tkeys_only\x18\x06 \x01(\bR\bkeysOnly\x12\x1d\n" +
 	"\n" +
 	"page_token\x18\a \x01(\tR\tpageToken\x129\n" +
-	"\vconsistency\x18\b \x01(\x0e2\x17.kvstore.v1.ConsistencyR\vconsistencyB\t\n" +
+	"\vconsistency\x18\b \x01(\x0e2\x17.kvstore.v1.ConsistencyR\vconsistency\x12-\n" +
+	"\x06filter\x18\t \x03(\v2\x15.kvstore.v1.FieldTestR\x06filter\x12\x16\n" +
+	"\x06fields\x18\n" +
+	" \x03(\tR\x06fields\x12\x1c\n" +
+	"\tdelimiter\x18\v \x01(\tR\tdelimiterB\t\n" +
 	"\a_prefixB\b\n" +
-	"\x06_limit\"\x95\x01\n" +
+	"\x06_limit\"\xb1\x01\n" +
 	"\rRangeResponse\x12&\n" +
 	"\x05items\x18\x01 \x03(\v2\x10.kvstore.v1.ItemR\x05items\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12$\n" +
 	"\vwatch_token\x18\x03 \x01(\tH\x00R\n" +
-	"watchToken\x88\x01\x01B\x0e\n" +
-	"\f_watch_token\"\x82\x02\n" +
+	"watchToken\x88\x01\x01\x12\x1a\n" +
+	"\bprefixes\x18\x04 \x03(\tR\bprefixesB\x0e\n" +
+	"\f_watch_token\"\xc9\x02\n" +
 	"\vScanRequest\x12\x1b\n" +
 	"\tstart_key\x18\x01 \x01(\tR\bstartKey\x12\x17\n" +
 	"\aend_key\x18\x02 \x01(\tR\x06endKey\x12\x1b\n" +
@@ -3825,17 +5874,33 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x05limit\x18\x04 \x01(\x04H\x01R\x05limit\x88\x01\x01\x12\x18\n" +
 	"\areverse\x18\x05 \x01(\bR\areverse\x12\x1b\n" +
 	"\tkeys_only\x18\x06 \x01(\bR\bkeysOnly\x129\n" +
-	"\vconsistency\x18\a \x01(\x0e2\x17.kvstore.v1.ConsistencyR\vconsistencyB\t\n" +
+	"\vconsistency\x18\a \x01(\x0e2\x17.kvstore.v1.ConsistencyR\vconsistency\x12-\n" +
+	"\x06filter\x18\b \x03(\v2\x15.kvstore.v1.FieldTestR\x06filter\x12\x16\n" +
+	"\x06fields\x18\t \x03(\tR\x06fieldsB\t\n" +
 	"\a_prefixB\b\n" +
-	"\x06_limit\"\x90\x01\n" +
+	"\x06_limit\"\xb5\x01\n" +
 	"\fScanResponse\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
 	"\x05value\x18\x02 \x01(\tH\x00R\x05value\x12\x12\n" +
 	"\x03raw\x18\x03 \x01(\fH\x00R\x03raw\x12\x18\n" +
 	"\aversion\x18\x04 \x01(\x04R\aversion\x12\x15\n" +
-	"\x03ttl\x18\x05 \x01(\rH\x01R\x03ttl\x88\x01\x01B\t\n" +
+	"\x03ttl\x18\x05 \x01(\rH\x01R\x03ttl\x88\x01\x01\x12\x19\n" +
+	"\x05lease\x18\x06 \x01(\x04H\x02R\x05lease\x88\x01\x01B\t\n" +
 	"\acontentB\x06\n" +
-	"\x04_ttl\"\xdd\x01\n" +
+	"\x04_ttlB\b\n" +
+	"\x06_lease\"\xf5\x01\n" +
+	"\fCountRequest\x12\x1b\n" +
+	"\tstart_key\x18\x01 \x01(\tR\bstartKey\x12\x17\n" +
+	"\aend_key\x18\x02 \x01(\tR\x06endKey\x12\x1b\n" +
+	"\x06prefix\x18\x03 \x01(\tH\x00R\x06prefix\x88\x01\x01\x12-\n" +
+	"\x06filter\x18\x04 \x03(\v2\x15.kvstore.v1.FieldTestR\x06filter\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x05 \x01(\tR\tpageToken\x129\n" +
+	"\vconsistency\x18\x06 \x01(\x0e2\x17.kvstore.v1.ConsistencyR\vconsistencyB\t\n" +
+	"\a_prefix\"M\n" +
+	"\rCountResponse\x12\x14\n" +
+	"\x05count\x18\x01 \x01(\x04R\x05count\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xa4\x02\n" +
 	"\fWatchRequest\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\tR\x04keys\x12\x1a\n" +
 	"\bprefixes\x18\x02 \x03(\tR\bprefixes\x12\x1b\n" +
@@ -3846,14 +5911,17 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\tkeys_only\x18\a \x01(\bR\bkeysOnly\x12\x1e\n" +
 	"\n" +
 	"heartbeats\x18\b \x01(\bR\n" +
-	"heartbeats\"f\n" +
+	"heartbeats\x12-\n" +
+	"\x06filter\x18\t \x03(\v2\x15.kvstore.v1.FieldTestR\x06filter\x12\x16\n" +
+	"\x06fields\x18\n" +
+	" \x03(\tR\x06fields\"f\n" +
 	"\rWatchResponse\x12\x14\n" +
 	"\x05reset\x18\x01 \x01(\bR\x05reset\x12)\n" +
 	"\x06events\x18\x02 \x03(\v2\x11.kvstore.v1.EventR\x06events\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\tR\x05token\"X\n" +
 	"\x05Event\x12)\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x15.kvstore.v1.EventKindR\x04kind\x12$\n" +
-	"\x04item\x18\x02 \x01(\v2\x10.kvstore.v1.ItemR\x04item\"\xc8\x01\n" +
+	"\x04item\x18\x02 \x01(\v2\x10.kvstore.v1.ItemR\x04item\"\x8f\x02\n" +
 	"\vPollRequest\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\tR\x04keys\x12\x1a\n" +
 	"\bprefixes\x18\x02 \x03(\tR\bprefixes\x12\x1b\n" +
@@ -3861,11 +5929,53 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\aend_key\x18\x04 \x01(\tR\x06endKey\x12\x14\n" +
 	"\x05token\x18\x05 \x01(\tR\x05token\x12\x1b\n" +
 	"\tkeys_only\x18\a \x01(\bR\bkeysOnly\x12\x17\n" +
-	"\x04wait\x18\b \x01(\rH\x00R\x04wait\x88\x01\x01B\a\n" +
+	"\x04wait\x18\b \x01(\rH\x00R\x04wait\x88\x01\x01\x12-\n" +
+	"\x06filter\x18\t \x03(\v2\x15.kvstore.v1.FieldTestR\x06filter\x12\x16\n" +
+	"\x06fields\x18\n" +
+	" \x03(\tR\x06fieldsB\a\n" +
 	"\x05_wait\"O\n" +
 	"\fPollResponse\x12)\n" +
 	"\x06events\x18\x01 \x03(\v2\x11.kvstore.v1.EventR\x06events\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\tR\x05token\"\x90\x03\n" +
+	"\x05token\x18\x02 \x01(\tR\x05token\"X\n" +
+	"\x11GrantLeaseRequest\x12\x10\n" +
+	"\x03ttl\x18\x01 \x01(\rR\x03ttl\x12\"\n" +
+	"\n" +
+	"request_id\x18\x02 \x01(\tH\x00R\trequestId\x88\x01\x01B\r\n" +
+	"\v_request_id\"$\n" +
+	"\x12GrantLeaseResponse\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\"&\n" +
+	"\x12RenewLeasesRequest\x12\x10\n" +
+	"\x03ids\x18\x01 \x03(\x04R\x03ids\"+\n" +
+	"\x13RenewLeasesResponse\x12\x14\n" +
+	"\x05ended\x18\x01 \x03(\x04R\x05ended\"$\n" +
+	"\x12RevokeLeaseRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\"/\n" +
+	"\x13RevokeLeaseResponse\x12\x18\n" +
+	"\arevoked\x18\x01 \x01(\bR\arevoked\"5\n" +
+	"\x0fGetLeaseRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
+	"\x04keys\x18\x02 \x01(\bR\x04keys\"\x8c\x01\n" +
+	"\x10GetLeaseResponse\x12\x1f\n" +
+	"\vgranted_ttl\x18\x01 \x01(\rR\n" +
+	"grantedTtl\x12\x10\n" +
+	"\x03ttl\x18\x02 \x01(\rR\x03ttl\x12\x14\n" +
+	"\x05owner\x18\x03 \x01(\tR\x05owner\x12\x12\n" +
+	"\x04keys\x18\x04 \x03(\tR\x04keys\x12\x1b\n" +
+	"\tmore_keys\x18\x05 \x01(\bR\bmoreKeys\"W\n" +
+	"\x11ListLeasesRequest\x12\x19\n" +
+	"\x05limit\x18\x01 \x01(\rH\x00R\x05limit\x88\x01\x01\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x02 \x01(\tR\tpageTokenB\b\n" +
+	"\x06_limit\"g\n" +
+	"\x12ListLeasesResponse\x12)\n" +
+	"\x06leases\x18\x01 \x03(\v2\x11.kvstore.v1.LeaseR\x06leases\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"`\n" +
+	"\x05Lease\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1f\n" +
+	"\vgranted_ttl\x18\x02 \x01(\rR\n" +
+	"grantedTtl\x12\x10\n" +
+	"\x03ttl\x18\x03 \x01(\rR\x03ttl\x12\x14\n" +
+	"\x05owner\x18\x04 \x01(\tR\x05owner\"\xf0\x06\n" +
 	"\x0eSessionRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12*\n" +
 	"\x03get\x18\x02 \x01(\v2\x16.kvstore.v1.GetRequestH\x00R\x03get\x12*\n" +
@@ -3874,8 +5984,19 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\tbatch_put\x18\x05 \x01(\v2\x1b.kvstore.v1.BatchPutRequestH\x00R\bbatchPut\x12:\n" +
 	"\tbatch_get\x18\x06 \x01(\v2\x1b.kvstore.v1.BatchGetRequestH\x00R\bbatchGet\x120\n" +
 	"\x05range\x18\a \x01(\v2\x18.kvstore.v1.RangeRequestH\x00R\x05range\x12*\n" +
-	"\x03txn\x18\b \x01(\v2\x16.kvstore.v1.TxnRequestH\x00R\x03txnB\v\n" +
-	"\toperation\"\xc3\x03\n" +
+	"\x03txn\x18\b \x01(\v2\x16.kvstore.v1.TxnRequestH\x00R\x03txn\x120\n" +
+	"\x05patch\x18\t \x01(\v2\x18.kvstore.v1.PatchRequestH\x00R\x05patch\x120\n" +
+	"\x05touch\x18\n" +
+	" \x01(\v2\x18.kvstore.v1.TouchRequestH\x00R\x05touch\x120\n" +
+	"\x05count\x18\v \x01(\v2\x18.kvstore.v1.CountRequestH\x00R\x05count\x12@\n" +
+	"\vgrant_lease\x18\f \x01(\v2\x1d.kvstore.v1.GrantLeaseRequestH\x00R\n" +
+	"grantLease\x12C\n" +
+	"\frenew_leases\x18\r \x01(\v2\x1e.kvstore.v1.RenewLeasesRequestH\x00R\vrenewLeases\x12C\n" +
+	"\frevoke_lease\x18\x0e \x01(\v2\x1e.kvstore.v1.RevokeLeaseRequestH\x00R\vrevokeLease\x12:\n" +
+	"\tget_lease\x18\x0f \x01(\v2\x1b.kvstore.v1.GetLeaseRequestH\x00R\bgetLease\x12@\n" +
+	"\vlist_leases\x18\x10 \x01(\v2\x1d.kvstore.v1.ListLeasesRequestH\x00R\n" +
+	"listLeasesB\v\n" +
+	"\toperation\"\xab\a\n" +
 	"\x0fSessionResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12+\n" +
 	"\x03get\x18\x02 \x01(\v2\x17.kvstore.v1.GetResponseH\x00R\x03get\x12+\n" +
@@ -3885,7 +6006,18 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\tbatch_get\x18\x06 \x01(\v2\x1c.kvstore.v1.BatchGetResponseH\x00R\bbatchGet\x121\n" +
 	"\x05range\x18\a \x01(\v2\x19.kvstore.v1.RangeResponseH\x00R\x05range\x12,\n" +
 	"\x06status\x18\b \x01(\v2\x12.google.rpc.StatusH\x00R\x06status\x12+\n" +
-	"\x03txn\x18\t \x01(\v2\x17.kvstore.v1.TxnResponseH\x00R\x03txnB\b\n" +
+	"\x03txn\x18\t \x01(\v2\x17.kvstore.v1.TxnResponseH\x00R\x03txn\x121\n" +
+	"\x05patch\x18\n" +
+	" \x01(\v2\x19.kvstore.v1.PatchResponseH\x00R\x05patch\x121\n" +
+	"\x05touch\x18\v \x01(\v2\x19.kvstore.v1.TouchResponseH\x00R\x05touch\x121\n" +
+	"\x05count\x18\f \x01(\v2\x19.kvstore.v1.CountResponseH\x00R\x05count\x12A\n" +
+	"\vgrant_lease\x18\r \x01(\v2\x1e.kvstore.v1.GrantLeaseResponseH\x00R\n" +
+	"grantLease\x12D\n" +
+	"\frenew_leases\x18\x0e \x01(\v2\x1f.kvstore.v1.RenewLeasesResponseH\x00R\vrenewLeases\x12D\n" +
+	"\frevoke_lease\x18\x0f \x01(\v2\x1f.kvstore.v1.RevokeLeaseResponseH\x00R\vrevokeLease\x12;\n" +
+	"\tget_lease\x18\x10 \x01(\v2\x1c.kvstore.v1.GetLeaseResponseH\x00R\bgetLease\x12A\n" +
+	"\vlist_leases\x18\x11 \x01(\v2\x1e.kvstore.v1.ListLeasesResponseH\x00R\n" +
+	"listLeasesB\b\n" +
 	"\x06result\"\x0e\n" +
 	"\fStatsRequest\"\x86\x03\n" +
 	"\rStatsResponse\x12\x12\n" +
@@ -3913,7 +6045,7 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x06writes\x18\x05 \x01(\x01R\x06writes\x12\x14\n" +
 	"\x05reads\x18\x06 \x01(\x01R\x05reads\x12\x14\n" +
 	"\x05exact\x18\a \x01(\bR\x05exact\"\x10\n" +
-	"\x0eGetRingRequest\"\xd8\x01\n" +
+	"\x0eGetRingRequest\"\x81\x02\n" +
 	"\x0fGetRingResponse\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x16\n" +
 	"\x06shards\x18\x02 \x01(\rR\x06shards\x12*\n" +
@@ -3922,7 +6054,8 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"placements\x18\x04 \x03(\v2\x15.kvstore.v1.RingShardR\n" +
 	"placements\x124\n" +
 	"\n" +
-	"key_groups\x18\x05 \x01(\v2\x15.kvstore.v1.KeyGroupsR\tkeyGroups\"E\n" +
+	"key_groups\x18\x05 \x01(\v2\x15.kvstore.v1.KeyGroupsR\tkeyGroups\x12'\n" +
+	"\x0fcluster_version\x18\x06 \x01(\rR\x0eclusterVersion\"E\n" +
 	"\tKeyGroups\x12\x1c\n" +
 	"\tdelimiter\x18\x01 \x01(\tR\tdelimiter\x12\x1a\n" +
 	"\bsegments\x18\x02 \x01(\rR\bsegments\"D\n" +
@@ -3940,25 +6073,35 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x18CONSISTENCY_LINEARIZABLE\x10\x01\x12\x15\n" +
 	"\x11CONSISTENCY_STALE\x10\x02\x12\x15\n" +
 	"\x11CONSISTENCY_LEASE\x10\x03\x12\x18\n" +
-	"\x14CONSISTENCY_SNAPSHOT\x10\x04*k\n" +
+	"\x14CONSISTENCY_SNAPSHOT\x10\x04*\x85\x01\n" +
 	"\tEventKind\x12\x1a\n" +
 	"\x16EVENT_KIND_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eEVENT_KIND_PUT\x10\x01\x12\x16\n" +
 	"\x12EVENT_KIND_DELETED\x10\x02\x12\x16\n" +
-	"\x12EVENT_KIND_EXPIRED\x10\x032\xc8\n" +
-	"\n" +
+	"\x12EVENT_KIND_EXPIRED\x10\x03\x12\x18\n" +
+	"\x14EVENT_KIND_UNMATCHED\x10\x042\xab\x11\n" +
 	"\tKvService\x12l\n" +
 	"\x03Put\x12\x16.kvstore.v1.PutRequest\x1a\x17.kvstore.v1.PutResponse\"4\x82\xd3\xe4\x93\x02.:\x01*Z\x17:\x01*\x1a\x12/api/v1/keys/{key}\x1a\x10/api/v1/kv/{key}\x12f\n" +
 	"\x03Get\x12\x16.kvstore.v1.GetRequest\x1a\x17.kvstore.v1.GetResponse\".\x82\xd3\xe4\x93\x02(Z\x14\x12\x12/api/v1/keys/{key}\x12\x10/api/v1/kv/{key}\x12o\n" +
-	"\x06Delete\x12\x19.kvstore.v1.DeleteRequest\x1a\x1a.kvstore.v1.DeleteResponse\".\x82\xd3\xe4\x93\x02(Z\x14*\x12/api/v1/keys/{key}*\x10/api/v1/kv/{key}\x12h\n" +
+	"\x06Delete\x12\x19.kvstore.v1.DeleteRequest\x1a\x1a.kvstore.v1.DeleteResponse\".\x82\xd3\xe4\x93\x02(Z\x14*\x12/api/v1/keys/{key}*\x10/api/v1/kv/{key}\x12V\n" +
+	"\x05Touch\x12\x18.kvstore.v1.TouchRequest\x1a\x19.kvstore.v1.TouchResponse\"\x18\x82\xd3\xe4\x93\x02\x12:\x01*\"\r/api/v1/touch\x12V\n" +
+	"\x05Patch\x12\x18.kvstore.v1.PatchRequest\x1a\x19.kvstore.v1.PatchResponse\"\x18\x82\xd3\xe4\x93\x02\x12:\x01*\"\r/api/v1/patch\x12h\n" +
 	"\bBatchPut\x12\x1b.kvstore.v1.BatchPutRequest\x1a\x1c.kvstore.v1.BatchPutResponse\"!\x82\xd3\xe4\x93\x02\x1b:\aentries\"\x10/api/v1/kv/batch\x12f\n" +
 	"\bBatchGet\x12\x1b.kvstore.v1.BatchGetRequest\x1a\x1c.kvstore.v1.BatchGetResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*\"\x14/api/v1/kv/batch-get\x12N\n" +
 	"\x03Txn\x12\x16.kvstore.v1.TxnRequest\x1a\x17.kvstore.v1.TxnResponse\"\x16\x82\xd3\xe4\x93\x02\x10:\x01*\"\v/api/v1/txn\x12o\n" +
-	"\vDeleteRange\x12\x1e.kvstore.v1.DeleteRangeRequest\x1a\x1f.kvstore.v1.DeleteRangeResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*\"\x14/api/v1/delete-range\x12V\n" +
-	"\x05Range\x12\x18.kvstore.v1.RangeRequest\x1a\x19.kvstore.v1.RangeResponse\"\x18\x82\xd3\xe4\x93\x02\x12\x12\x10/api/v1/kv/range\x12T\n" +
-	"\x04Scan\x12\x17.kvstore.v1.ScanRequest\x1a\x18.kvstore.v1.ScanResponse\"\x17\x82\xd3\xe4\x93\x02\x11\x12\x0f/api/v1/kv/scan0\x01\x12U\n" +
-	"\x05Watch\x12\x18.kvstore.v1.WatchRequest\x1a\x19.kvstore.v1.WatchResponse\"\x15\x82\xd3\xe4\x93\x02\x0f\x12\r/api/v1/watch0\x01\x12b\n" +
-	"\x04Poll\x12\x17.kvstore.v1.PollRequest\x1a\x18.kvstore.v1.PollResponse\"'\x82\xd3\xe4\x93\x02!Z\x11:\x01*\"\f/api/v1/poll\x12\f/api/v1/poll\x12F\n" +
+	"\vDeleteRange\x12\x1e.kvstore.v1.DeleteRangeRequest\x1a\x1f.kvstore.v1.DeleteRangeResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*\"\x14/api/v1/delete-range\x12j\n" +
+	"\x05Range\x12\x18.kvstore.v1.RangeRequest\x1a\x19.kvstore.v1.RangeResponse\",\x82\xd3\xe4\x93\x02&Z\x12:\x01*\"\r/api/v1/range\x12\x10/api/v1/kv/range\x12g\n" +
+	"\x04Scan\x12\x17.kvstore.v1.ScanRequest\x1a\x18.kvstore.v1.ScanResponse\"*\x82\xd3\xe4\x93\x02$Z\x11:\x01*\"\f/api/v1/scan\x12\x0f/api/v1/kv/scan0\x01\x12g\n" +
+	"\x05Count\x12\x18.kvstore.v1.CountRequest\x1a\x19.kvstore.v1.CountResponse\")\x82\xd3\xe4\x93\x02#Z\x12:\x01*\"\r/api/v1/count\x12\r/api/v1/count\x12i\n" +
+	"\x05Watch\x12\x18.kvstore.v1.WatchRequest\x1a\x19.kvstore.v1.WatchResponse\")\x82\xd3\xe4\x93\x02#Z\x12:\x01*\"\r/api/v1/watch\x12\r/api/v1/watch0\x01\x12b\n" +
+	"\x04Poll\x12\x17.kvstore.v1.PollRequest\x1a\x18.kvstore.v1.PollResponse\"'\x82\xd3\xe4\x93\x02!Z\x11:\x01*\"\f/api/v1/poll\x12\f/api/v1/poll\x12f\n" +
+	"\n" +
+	"GrantLease\x12\x1d.kvstore.v1.GrantLeaseRequest\x1a\x1e.kvstore.v1.GrantLeaseResponse\"\x19\x82\xd3\xe4\x93\x02\x13:\x01*\"\x0e/api/v1/leases\x12o\n" +
+	"\vRenewLeases\x12\x1e.kvstore.v1.RenewLeasesRequest\x1a\x1f.kvstore.v1.RenewLeasesResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*\"\x14/api/v1/renew-leases\x12k\n" +
+	"\vRevokeLease\x12\x1e.kvstore.v1.RevokeLeaseRequest\x1a\x1f.kvstore.v1.RevokeLeaseResponse\"\x1b\x82\xd3\xe4\x93\x02\x15*\x13/api/v1/leases/{id}\x12b\n" +
+	"\bGetLease\x12\x1b.kvstore.v1.GetLeaseRequest\x1a\x1c.kvstore.v1.GetLeaseResponse\"\x1b\x82\xd3\xe4\x93\x02\x15\x12\x13/api/v1/leases/{id}\x12c\n" +
+	"\n" +
+	"ListLeases\x12\x1d.kvstore.v1.ListLeasesRequest\x1a\x1e.kvstore.v1.ListLeasesResponse\"\x16\x82\xd3\xe4\x93\x02\x10\x12\x0e/api/v1/leases\x12F\n" +
 	"\aSession\x12\x1a.kvstore.v1.SessionRequest\x1a\x1b.kvstore.v1.SessionResponse(\x010\x01\x12V\n" +
 	"\x05Stats\x12\x18.kvstore.v1.StatsRequest\x1a\x19.kvstore.v1.StatsResponse\"\x18\x82\xd3\xe4\x93\x02\x12\x12\x10/api/v1/kv/stats\x12X\n" +
 	"\aGetRing\x12\x1a.kvstore.v1.GetRingRequest\x1a\x1b.kvstore.v1.GetRingResponse\"\x14\x82\xd3\xe4\x93\x02\x0e\x12\f/api/v1/ringBa\n" +
@@ -3977,7 +6120,7 @@ func file_kvstore_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_kvstore_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_kvstore_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
+var file_kvstore_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
 var file_kvstore_v1_kv_proto_goTypes = []any{
 	(Consistency)(0),            // 0: kvstore.v1.Consistency
 	(EventKind)(0),              // 1: kvstore.v1.EventKind
@@ -3987,125 +6130,189 @@ var file_kvstore_v1_kv_proto_goTypes = []any{
 	(*GetResponse)(nil),         // 5: kvstore.v1.GetResponse
 	(*DeleteRequest)(nil),       // 6: kvstore.v1.DeleteRequest
 	(*DeleteResponse)(nil),      // 7: kvstore.v1.DeleteResponse
-	(*BatchPutRequest)(nil),     // 8: kvstore.v1.BatchPutRequest
-	(*BatchPutResponse)(nil),    // 9: kvstore.v1.BatchPutResponse
-	(*BatchGetRequest)(nil),     // 10: kvstore.v1.BatchGetRequest
-	(*BatchGetResponse)(nil),    // 11: kvstore.v1.BatchGetResponse
-	(*TxnRequest)(nil),          // 12: kvstore.v1.TxnRequest
-	(*Condition)(nil),           // 13: kvstore.v1.Condition
-	(*Operation)(nil),           // 14: kvstore.v1.Operation
-	(*PutOperation)(nil),        // 15: kvstore.v1.PutOperation
-	(*DeleteOperation)(nil),     // 16: kvstore.v1.DeleteOperation
-	(*GetOperation)(nil),        // 17: kvstore.v1.GetOperation
-	(*AddOperation)(nil),        // 18: kvstore.v1.AddOperation
-	(*TxnResponse)(nil),         // 19: kvstore.v1.TxnResponse
-	(*OperationResult)(nil),     // 20: kvstore.v1.OperationResult
-	(*GetResult)(nil),           // 21: kvstore.v1.GetResult
-	(*AddResult)(nil),           // 22: kvstore.v1.AddResult
-	(*DeleteRangeRequest)(nil),  // 23: kvstore.v1.DeleteRangeRequest
-	(*DeleteRangeResponse)(nil), // 24: kvstore.v1.DeleteRangeResponse
-	(*Item)(nil),                // 25: kvstore.v1.Item
-	(*RangeRequest)(nil),        // 26: kvstore.v1.RangeRequest
-	(*RangeResponse)(nil),       // 27: kvstore.v1.RangeResponse
-	(*ScanRequest)(nil),         // 28: kvstore.v1.ScanRequest
-	(*ScanResponse)(nil),        // 29: kvstore.v1.ScanResponse
-	(*WatchRequest)(nil),        // 30: kvstore.v1.WatchRequest
-	(*WatchResponse)(nil),       // 31: kvstore.v1.WatchResponse
-	(*Event)(nil),               // 32: kvstore.v1.Event
-	(*PollRequest)(nil),         // 33: kvstore.v1.PollRequest
-	(*PollResponse)(nil),        // 34: kvstore.v1.PollResponse
-	(*SessionRequest)(nil),      // 35: kvstore.v1.SessionRequest
-	(*SessionResponse)(nil),     // 36: kvstore.v1.SessionResponse
-	(*StatsRequest)(nil),        // 37: kvstore.v1.StatsRequest
-	(*StatsResponse)(nil),       // 38: kvstore.v1.StatsResponse
-	(*ShardStats)(nil),          // 39: kvstore.v1.ShardStats
-	(*GetRingRequest)(nil),      // 40: kvstore.v1.GetRingRequest
-	(*GetRingResponse)(nil),     // 41: kvstore.v1.GetRingResponse
-	(*KeyGroups)(nil),           // 42: kvstore.v1.KeyGroups
-	(*RingNode)(nil),            // 43: kvstore.v1.RingNode
-	(*RingShard)(nil),           // 44: kvstore.v1.RingShard
-	nil,                         // 45: kvstore.v1.BatchPutRequest.EntriesEntry
-	nil,                         // 46: kvstore.v1.StatsResponse.OperationsEntry
-	(*status.Status)(nil),       // 47: google.rpc.Status
+	(*TouchRequest)(nil),        // 8: kvstore.v1.TouchRequest
+	(*TouchResponse)(nil),       // 9: kvstore.v1.TouchResponse
+	(*PatchRequest)(nil),        // 10: kvstore.v1.PatchRequest
+	(*PatchResponse)(nil),       // 11: kvstore.v1.PatchResponse
+	(*BatchPutRequest)(nil),     // 12: kvstore.v1.BatchPutRequest
+	(*BatchPutResponse)(nil),    // 13: kvstore.v1.BatchPutResponse
+	(*BatchGetRequest)(nil),     // 14: kvstore.v1.BatchGetRequest
+	(*BatchGetResponse)(nil),    // 15: kvstore.v1.BatchGetResponse
+	(*TxnRequest)(nil),          // 16: kvstore.v1.TxnRequest
+	(*Condition)(nil),           // 17: kvstore.v1.Condition
+	(*FieldTest)(nil),           // 18: kvstore.v1.FieldTest
+	(*Operation)(nil),           // 19: kvstore.v1.Operation
+	(*PutOperation)(nil),        // 20: kvstore.v1.PutOperation
+	(*DeleteOperation)(nil),     // 21: kvstore.v1.DeleteOperation
+	(*GetOperation)(nil),        // 22: kvstore.v1.GetOperation
+	(*AddOperation)(nil),        // 23: kvstore.v1.AddOperation
+	(*PatchOperation)(nil),      // 24: kvstore.v1.PatchOperation
+	(*TouchOperation)(nil),      // 25: kvstore.v1.TouchOperation
+	(*TxnResponse)(nil),         // 26: kvstore.v1.TxnResponse
+	(*OperationResult)(nil),     // 27: kvstore.v1.OperationResult
+	(*GetResult)(nil),           // 28: kvstore.v1.GetResult
+	(*AddResult)(nil),           // 29: kvstore.v1.AddResult
+	(*DeleteRangeRequest)(nil),  // 30: kvstore.v1.DeleteRangeRequest
+	(*DeleteRangeResponse)(nil), // 31: kvstore.v1.DeleteRangeResponse
+	(*Item)(nil),                // 32: kvstore.v1.Item
+	(*RangeRequest)(nil),        // 33: kvstore.v1.RangeRequest
+	(*RangeResponse)(nil),       // 34: kvstore.v1.RangeResponse
+	(*ScanRequest)(nil),         // 35: kvstore.v1.ScanRequest
+	(*ScanResponse)(nil),        // 36: kvstore.v1.ScanResponse
+	(*CountRequest)(nil),        // 37: kvstore.v1.CountRequest
+	(*CountResponse)(nil),       // 38: kvstore.v1.CountResponse
+	(*WatchRequest)(nil),        // 39: kvstore.v1.WatchRequest
+	(*WatchResponse)(nil),       // 40: kvstore.v1.WatchResponse
+	(*Event)(nil),               // 41: kvstore.v1.Event
+	(*PollRequest)(nil),         // 42: kvstore.v1.PollRequest
+	(*PollResponse)(nil),        // 43: kvstore.v1.PollResponse
+	(*GrantLeaseRequest)(nil),   // 44: kvstore.v1.GrantLeaseRequest
+	(*GrantLeaseResponse)(nil),  // 45: kvstore.v1.GrantLeaseResponse
+	(*RenewLeasesRequest)(nil),  // 46: kvstore.v1.RenewLeasesRequest
+	(*RenewLeasesResponse)(nil), // 47: kvstore.v1.RenewLeasesResponse
+	(*RevokeLeaseRequest)(nil),  // 48: kvstore.v1.RevokeLeaseRequest
+	(*RevokeLeaseResponse)(nil), // 49: kvstore.v1.RevokeLeaseResponse
+	(*GetLeaseRequest)(nil),     // 50: kvstore.v1.GetLeaseRequest
+	(*GetLeaseResponse)(nil),    // 51: kvstore.v1.GetLeaseResponse
+	(*ListLeasesRequest)(nil),   // 52: kvstore.v1.ListLeasesRequest
+	(*ListLeasesResponse)(nil),  // 53: kvstore.v1.ListLeasesResponse
+	(*Lease)(nil),               // 54: kvstore.v1.Lease
+	(*SessionRequest)(nil),      // 55: kvstore.v1.SessionRequest
+	(*SessionResponse)(nil),     // 56: kvstore.v1.SessionResponse
+	(*StatsRequest)(nil),        // 57: kvstore.v1.StatsRequest
+	(*StatsResponse)(nil),       // 58: kvstore.v1.StatsResponse
+	(*ShardStats)(nil),          // 59: kvstore.v1.ShardStats
+	(*GetRingRequest)(nil),      // 60: kvstore.v1.GetRingRequest
+	(*GetRingResponse)(nil),     // 61: kvstore.v1.GetRingResponse
+	(*KeyGroups)(nil),           // 62: kvstore.v1.KeyGroups
+	(*RingNode)(nil),            // 63: kvstore.v1.RingNode
+	(*RingShard)(nil),           // 64: kvstore.v1.RingShard
+	nil,                         // 65: kvstore.v1.BatchPutRequest.EntriesEntry
+	nil,                         // 66: kvstore.v1.StatsResponse.OperationsEntry
+	(*status.Status)(nil),       // 67: google.rpc.Status
 }
 var file_kvstore_v1_kv_proto_depIdxs = []int32{
 	0,  // 0: kvstore.v1.GetRequest.consistency:type_name -> kvstore.v1.Consistency
-	45, // 1: kvstore.v1.BatchPutRequest.entries:type_name -> kvstore.v1.BatchPutRequest.EntriesEntry
+	65, // 1: kvstore.v1.BatchPutRequest.entries:type_name -> kvstore.v1.BatchPutRequest.EntriesEntry
 	0,  // 2: kvstore.v1.BatchGetRequest.consistency:type_name -> kvstore.v1.Consistency
-	25, // 3: kvstore.v1.BatchGetResponse.items:type_name -> kvstore.v1.Item
-	13, // 4: kvstore.v1.TxnRequest.conditions:type_name -> kvstore.v1.Condition
-	14, // 5: kvstore.v1.TxnRequest.operations:type_name -> kvstore.v1.Operation
-	14, // 6: kvstore.v1.TxnRequest.otherwise:type_name -> kvstore.v1.Operation
-	15, // 7: kvstore.v1.Operation.put:type_name -> kvstore.v1.PutOperation
-	16, // 8: kvstore.v1.Operation.delete:type_name -> kvstore.v1.DeleteOperation
-	17, // 9: kvstore.v1.Operation.get:type_name -> kvstore.v1.GetOperation
-	18, // 10: kvstore.v1.Operation.add:type_name -> kvstore.v1.AddOperation
-	20, // 11: kvstore.v1.TxnResponse.results:type_name -> kvstore.v1.OperationResult
-	3,  // 12: kvstore.v1.OperationResult.put:type_name -> kvstore.v1.PutResponse
-	7,  // 13: kvstore.v1.OperationResult.delete:type_name -> kvstore.v1.DeleteResponse
-	21, // 14: kvstore.v1.OperationResult.get:type_name -> kvstore.v1.GetResult
-	22, // 15: kvstore.v1.OperationResult.add:type_name -> kvstore.v1.AddResult
-	25, // 16: kvstore.v1.GetResult.item:type_name -> kvstore.v1.Item
-	0,  // 17: kvstore.v1.RangeRequest.consistency:type_name -> kvstore.v1.Consistency
-	25, // 18: kvstore.v1.RangeResponse.items:type_name -> kvstore.v1.Item
-	0,  // 19: kvstore.v1.ScanRequest.consistency:type_name -> kvstore.v1.Consistency
-	32, // 20: kvstore.v1.WatchResponse.events:type_name -> kvstore.v1.Event
-	1,  // 21: kvstore.v1.Event.kind:type_name -> kvstore.v1.EventKind
-	25, // 22: kvstore.v1.Event.item:type_name -> kvstore.v1.Item
-	32, // 23: kvstore.v1.PollResponse.events:type_name -> kvstore.v1.Event
-	4,  // 24: kvstore.v1.SessionRequest.get:type_name -> kvstore.v1.GetRequest
-	2,  // 25: kvstore.v1.SessionRequest.put:type_name -> kvstore.v1.PutRequest
-	6,  // 26: kvstore.v1.SessionRequest.delete:type_name -> kvstore.v1.DeleteRequest
-	8,  // 27: kvstore.v1.SessionRequest.batch_put:type_name -> kvstore.v1.BatchPutRequest
-	10, // 28: kvstore.v1.SessionRequest.batch_get:type_name -> kvstore.v1.BatchGetRequest
-	26, // 29: kvstore.v1.SessionRequest.range:type_name -> kvstore.v1.RangeRequest
-	12, // 30: kvstore.v1.SessionRequest.txn:type_name -> kvstore.v1.TxnRequest
-	5,  // 31: kvstore.v1.SessionResponse.get:type_name -> kvstore.v1.GetResponse
-	3,  // 32: kvstore.v1.SessionResponse.put:type_name -> kvstore.v1.PutResponse
-	7,  // 33: kvstore.v1.SessionResponse.delete:type_name -> kvstore.v1.DeleteResponse
-	9,  // 34: kvstore.v1.SessionResponse.batch_put:type_name -> kvstore.v1.BatchPutResponse
-	11, // 35: kvstore.v1.SessionResponse.batch_get:type_name -> kvstore.v1.BatchGetResponse
-	27, // 36: kvstore.v1.SessionResponse.range:type_name -> kvstore.v1.RangeResponse
-	47, // 37: kvstore.v1.SessionResponse.status:type_name -> google.rpc.Status
-	19, // 38: kvstore.v1.SessionResponse.txn:type_name -> kvstore.v1.TxnResponse
-	46, // 39: kvstore.v1.StatsResponse.operations:type_name -> kvstore.v1.StatsResponse.OperationsEntry
-	39, // 40: kvstore.v1.StatsResponse.shards:type_name -> kvstore.v1.ShardStats
-	43, // 41: kvstore.v1.GetRingResponse.nodes:type_name -> kvstore.v1.RingNode
-	44, // 42: kvstore.v1.GetRingResponse.placements:type_name -> kvstore.v1.RingShard
-	42, // 43: kvstore.v1.GetRingResponse.key_groups:type_name -> kvstore.v1.KeyGroups
-	2,  // 44: kvstore.v1.KvService.Put:input_type -> kvstore.v1.PutRequest
-	4,  // 45: kvstore.v1.KvService.Get:input_type -> kvstore.v1.GetRequest
-	6,  // 46: kvstore.v1.KvService.Delete:input_type -> kvstore.v1.DeleteRequest
-	8,  // 47: kvstore.v1.KvService.BatchPut:input_type -> kvstore.v1.BatchPutRequest
-	10, // 48: kvstore.v1.KvService.BatchGet:input_type -> kvstore.v1.BatchGetRequest
-	12, // 49: kvstore.v1.KvService.Txn:input_type -> kvstore.v1.TxnRequest
-	23, // 50: kvstore.v1.KvService.DeleteRange:input_type -> kvstore.v1.DeleteRangeRequest
-	26, // 51: kvstore.v1.KvService.Range:input_type -> kvstore.v1.RangeRequest
-	28, // 52: kvstore.v1.KvService.Scan:input_type -> kvstore.v1.ScanRequest
-	30, // 53: kvstore.v1.KvService.Watch:input_type -> kvstore.v1.WatchRequest
-	33, // 54: kvstore.v1.KvService.Poll:input_type -> kvstore.v1.PollRequest
-	35, // 55: kvstore.v1.KvService.Session:input_type -> kvstore.v1.SessionRequest
-	37, // 56: kvstore.v1.KvService.Stats:input_type -> kvstore.v1.StatsRequest
-	40, // 57: kvstore.v1.KvService.GetRing:input_type -> kvstore.v1.GetRingRequest
-	3,  // 58: kvstore.v1.KvService.Put:output_type -> kvstore.v1.PutResponse
-	5,  // 59: kvstore.v1.KvService.Get:output_type -> kvstore.v1.GetResponse
-	7,  // 60: kvstore.v1.KvService.Delete:output_type -> kvstore.v1.DeleteResponse
-	9,  // 61: kvstore.v1.KvService.BatchPut:output_type -> kvstore.v1.BatchPutResponse
-	11, // 62: kvstore.v1.KvService.BatchGet:output_type -> kvstore.v1.BatchGetResponse
-	19, // 63: kvstore.v1.KvService.Txn:output_type -> kvstore.v1.TxnResponse
-	24, // 64: kvstore.v1.KvService.DeleteRange:output_type -> kvstore.v1.DeleteRangeResponse
-	27, // 65: kvstore.v1.KvService.Range:output_type -> kvstore.v1.RangeResponse
-	29, // 66: kvstore.v1.KvService.Scan:output_type -> kvstore.v1.ScanResponse
-	31, // 67: kvstore.v1.KvService.Watch:output_type -> kvstore.v1.WatchResponse
-	34, // 68: kvstore.v1.KvService.Poll:output_type -> kvstore.v1.PollResponse
-	36, // 69: kvstore.v1.KvService.Session:output_type -> kvstore.v1.SessionResponse
-	38, // 70: kvstore.v1.KvService.Stats:output_type -> kvstore.v1.StatsResponse
-	41, // 71: kvstore.v1.KvService.GetRing:output_type -> kvstore.v1.GetRingResponse
-	58, // [58:72] is the sub-list for method output_type
-	44, // [44:58] is the sub-list for method input_type
-	44, // [44:44] is the sub-list for extension type_name
-	44, // [44:44] is the sub-list for extension extendee
-	0,  // [0:44] is the sub-list for field type_name
+	32, // 3: kvstore.v1.BatchGetResponse.items:type_name -> kvstore.v1.Item
+	17, // 4: kvstore.v1.TxnRequest.conditions:type_name -> kvstore.v1.Condition
+	19, // 5: kvstore.v1.TxnRequest.operations:type_name -> kvstore.v1.Operation
+	19, // 6: kvstore.v1.TxnRequest.otherwise:type_name -> kvstore.v1.Operation
+	18, // 7: kvstore.v1.Condition.field:type_name -> kvstore.v1.FieldTest
+	20, // 8: kvstore.v1.Operation.put:type_name -> kvstore.v1.PutOperation
+	21, // 9: kvstore.v1.Operation.delete:type_name -> kvstore.v1.DeleteOperation
+	22, // 10: kvstore.v1.Operation.get:type_name -> kvstore.v1.GetOperation
+	23, // 11: kvstore.v1.Operation.add:type_name -> kvstore.v1.AddOperation
+	24, // 12: kvstore.v1.Operation.patch:type_name -> kvstore.v1.PatchOperation
+	25, // 13: kvstore.v1.Operation.touch:type_name -> kvstore.v1.TouchOperation
+	27, // 14: kvstore.v1.TxnResponse.results:type_name -> kvstore.v1.OperationResult
+	3,  // 15: kvstore.v1.OperationResult.put:type_name -> kvstore.v1.PutResponse
+	7,  // 16: kvstore.v1.OperationResult.delete:type_name -> kvstore.v1.DeleteResponse
+	28, // 17: kvstore.v1.OperationResult.get:type_name -> kvstore.v1.GetResult
+	29, // 18: kvstore.v1.OperationResult.add:type_name -> kvstore.v1.AddResult
+	11, // 19: kvstore.v1.OperationResult.patch:type_name -> kvstore.v1.PatchResponse
+	9,  // 20: kvstore.v1.OperationResult.touch:type_name -> kvstore.v1.TouchResponse
+	32, // 21: kvstore.v1.GetResult.item:type_name -> kvstore.v1.Item
+	0,  // 22: kvstore.v1.RangeRequest.consistency:type_name -> kvstore.v1.Consistency
+	18, // 23: kvstore.v1.RangeRequest.filter:type_name -> kvstore.v1.FieldTest
+	32, // 24: kvstore.v1.RangeResponse.items:type_name -> kvstore.v1.Item
+	0,  // 25: kvstore.v1.ScanRequest.consistency:type_name -> kvstore.v1.Consistency
+	18, // 26: kvstore.v1.ScanRequest.filter:type_name -> kvstore.v1.FieldTest
+	18, // 27: kvstore.v1.CountRequest.filter:type_name -> kvstore.v1.FieldTest
+	0,  // 28: kvstore.v1.CountRequest.consistency:type_name -> kvstore.v1.Consistency
+	18, // 29: kvstore.v1.WatchRequest.filter:type_name -> kvstore.v1.FieldTest
+	41, // 30: kvstore.v1.WatchResponse.events:type_name -> kvstore.v1.Event
+	1,  // 31: kvstore.v1.Event.kind:type_name -> kvstore.v1.EventKind
+	32, // 32: kvstore.v1.Event.item:type_name -> kvstore.v1.Item
+	18, // 33: kvstore.v1.PollRequest.filter:type_name -> kvstore.v1.FieldTest
+	41, // 34: kvstore.v1.PollResponse.events:type_name -> kvstore.v1.Event
+	54, // 35: kvstore.v1.ListLeasesResponse.leases:type_name -> kvstore.v1.Lease
+	4,  // 36: kvstore.v1.SessionRequest.get:type_name -> kvstore.v1.GetRequest
+	2,  // 37: kvstore.v1.SessionRequest.put:type_name -> kvstore.v1.PutRequest
+	6,  // 38: kvstore.v1.SessionRequest.delete:type_name -> kvstore.v1.DeleteRequest
+	12, // 39: kvstore.v1.SessionRequest.batch_put:type_name -> kvstore.v1.BatchPutRequest
+	14, // 40: kvstore.v1.SessionRequest.batch_get:type_name -> kvstore.v1.BatchGetRequest
+	33, // 41: kvstore.v1.SessionRequest.range:type_name -> kvstore.v1.RangeRequest
+	16, // 42: kvstore.v1.SessionRequest.txn:type_name -> kvstore.v1.TxnRequest
+	10, // 43: kvstore.v1.SessionRequest.patch:type_name -> kvstore.v1.PatchRequest
+	8,  // 44: kvstore.v1.SessionRequest.touch:type_name -> kvstore.v1.TouchRequest
+	37, // 45: kvstore.v1.SessionRequest.count:type_name -> kvstore.v1.CountRequest
+	44, // 46: kvstore.v1.SessionRequest.grant_lease:type_name -> kvstore.v1.GrantLeaseRequest
+	46, // 47: kvstore.v1.SessionRequest.renew_leases:type_name -> kvstore.v1.RenewLeasesRequest
+	48, // 48: kvstore.v1.SessionRequest.revoke_lease:type_name -> kvstore.v1.RevokeLeaseRequest
+	50, // 49: kvstore.v1.SessionRequest.get_lease:type_name -> kvstore.v1.GetLeaseRequest
+	52, // 50: kvstore.v1.SessionRequest.list_leases:type_name -> kvstore.v1.ListLeasesRequest
+	5,  // 51: kvstore.v1.SessionResponse.get:type_name -> kvstore.v1.GetResponse
+	3,  // 52: kvstore.v1.SessionResponse.put:type_name -> kvstore.v1.PutResponse
+	7,  // 53: kvstore.v1.SessionResponse.delete:type_name -> kvstore.v1.DeleteResponse
+	13, // 54: kvstore.v1.SessionResponse.batch_put:type_name -> kvstore.v1.BatchPutResponse
+	15, // 55: kvstore.v1.SessionResponse.batch_get:type_name -> kvstore.v1.BatchGetResponse
+	34, // 56: kvstore.v1.SessionResponse.range:type_name -> kvstore.v1.RangeResponse
+	67, // 57: kvstore.v1.SessionResponse.status:type_name -> google.rpc.Status
+	26, // 58: kvstore.v1.SessionResponse.txn:type_name -> kvstore.v1.TxnResponse
+	11, // 59: kvstore.v1.SessionResponse.patch:type_name -> kvstore.v1.PatchResponse
+	9,  // 60: kvstore.v1.SessionResponse.touch:type_name -> kvstore.v1.TouchResponse
+	38, // 61: kvstore.v1.SessionResponse.count:type_name -> kvstore.v1.CountResponse
+	45, // 62: kvstore.v1.SessionResponse.grant_lease:type_name -> kvstore.v1.GrantLeaseResponse
+	47, // 63: kvstore.v1.SessionResponse.renew_leases:type_name -> kvstore.v1.RenewLeasesResponse
+	49, // 64: kvstore.v1.SessionResponse.revoke_lease:type_name -> kvstore.v1.RevokeLeaseResponse
+	51, // 65: kvstore.v1.SessionResponse.get_lease:type_name -> kvstore.v1.GetLeaseResponse
+	53, // 66: kvstore.v1.SessionResponse.list_leases:type_name -> kvstore.v1.ListLeasesResponse
+	66, // 67: kvstore.v1.StatsResponse.operations:type_name -> kvstore.v1.StatsResponse.OperationsEntry
+	59, // 68: kvstore.v1.StatsResponse.shards:type_name -> kvstore.v1.ShardStats
+	63, // 69: kvstore.v1.GetRingResponse.nodes:type_name -> kvstore.v1.RingNode
+	64, // 70: kvstore.v1.GetRingResponse.placements:type_name -> kvstore.v1.RingShard
+	62, // 71: kvstore.v1.GetRingResponse.key_groups:type_name -> kvstore.v1.KeyGroups
+	2,  // 72: kvstore.v1.KvService.Put:input_type -> kvstore.v1.PutRequest
+	4,  // 73: kvstore.v1.KvService.Get:input_type -> kvstore.v1.GetRequest
+	6,  // 74: kvstore.v1.KvService.Delete:input_type -> kvstore.v1.DeleteRequest
+	8,  // 75: kvstore.v1.KvService.Touch:input_type -> kvstore.v1.TouchRequest
+	10, // 76: kvstore.v1.KvService.Patch:input_type -> kvstore.v1.PatchRequest
+	12, // 77: kvstore.v1.KvService.BatchPut:input_type -> kvstore.v1.BatchPutRequest
+	14, // 78: kvstore.v1.KvService.BatchGet:input_type -> kvstore.v1.BatchGetRequest
+	16, // 79: kvstore.v1.KvService.Txn:input_type -> kvstore.v1.TxnRequest
+	30, // 80: kvstore.v1.KvService.DeleteRange:input_type -> kvstore.v1.DeleteRangeRequest
+	33, // 81: kvstore.v1.KvService.Range:input_type -> kvstore.v1.RangeRequest
+	35, // 82: kvstore.v1.KvService.Scan:input_type -> kvstore.v1.ScanRequest
+	37, // 83: kvstore.v1.KvService.Count:input_type -> kvstore.v1.CountRequest
+	39, // 84: kvstore.v1.KvService.Watch:input_type -> kvstore.v1.WatchRequest
+	42, // 85: kvstore.v1.KvService.Poll:input_type -> kvstore.v1.PollRequest
+	44, // 86: kvstore.v1.KvService.GrantLease:input_type -> kvstore.v1.GrantLeaseRequest
+	46, // 87: kvstore.v1.KvService.RenewLeases:input_type -> kvstore.v1.RenewLeasesRequest
+	48, // 88: kvstore.v1.KvService.RevokeLease:input_type -> kvstore.v1.RevokeLeaseRequest
+	50, // 89: kvstore.v1.KvService.GetLease:input_type -> kvstore.v1.GetLeaseRequest
+	52, // 90: kvstore.v1.KvService.ListLeases:input_type -> kvstore.v1.ListLeasesRequest
+	55, // 91: kvstore.v1.KvService.Session:input_type -> kvstore.v1.SessionRequest
+	57, // 92: kvstore.v1.KvService.Stats:input_type -> kvstore.v1.StatsRequest
+	60, // 93: kvstore.v1.KvService.GetRing:input_type -> kvstore.v1.GetRingRequest
+	3,  // 94: kvstore.v1.KvService.Put:output_type -> kvstore.v1.PutResponse
+	5,  // 95: kvstore.v1.KvService.Get:output_type -> kvstore.v1.GetResponse
+	7,  // 96: kvstore.v1.KvService.Delete:output_type -> kvstore.v1.DeleteResponse
+	9,  // 97: kvstore.v1.KvService.Touch:output_type -> kvstore.v1.TouchResponse
+	11, // 98: kvstore.v1.KvService.Patch:output_type -> kvstore.v1.PatchResponse
+	13, // 99: kvstore.v1.KvService.BatchPut:output_type -> kvstore.v1.BatchPutResponse
+	15, // 100: kvstore.v1.KvService.BatchGet:output_type -> kvstore.v1.BatchGetResponse
+	26, // 101: kvstore.v1.KvService.Txn:output_type -> kvstore.v1.TxnResponse
+	31, // 102: kvstore.v1.KvService.DeleteRange:output_type -> kvstore.v1.DeleteRangeResponse
+	34, // 103: kvstore.v1.KvService.Range:output_type -> kvstore.v1.RangeResponse
+	36, // 104: kvstore.v1.KvService.Scan:output_type -> kvstore.v1.ScanResponse
+	38, // 105: kvstore.v1.KvService.Count:output_type -> kvstore.v1.CountResponse
+	40, // 106: kvstore.v1.KvService.Watch:output_type -> kvstore.v1.WatchResponse
+	43, // 107: kvstore.v1.KvService.Poll:output_type -> kvstore.v1.PollResponse
+	45, // 108: kvstore.v1.KvService.GrantLease:output_type -> kvstore.v1.GrantLeaseResponse
+	47, // 109: kvstore.v1.KvService.RenewLeases:output_type -> kvstore.v1.RenewLeasesResponse
+	49, // 110: kvstore.v1.KvService.RevokeLease:output_type -> kvstore.v1.RevokeLeaseResponse
+	51, // 111: kvstore.v1.KvService.GetLease:output_type -> kvstore.v1.GetLeaseResponse
+	53, // 112: kvstore.v1.KvService.ListLeases:output_type -> kvstore.v1.ListLeasesResponse
+	56, // 113: kvstore.v1.KvService.Session:output_type -> kvstore.v1.SessionResponse
+	58, // 114: kvstore.v1.KvService.Stats:output_type -> kvstore.v1.StatsResponse
+	61, // 115: kvstore.v1.KvService.GetRing:output_type -> kvstore.v1.GetRingResponse
+	94, // [94:116] is the sub-list for method output_type
+	72, // [72:94] is the sub-list for method input_type
+	72, // [72:72] is the sub-list for extension type_name
+	72, // [72:72] is the sub-list for extension extendee
+	0,  // [0:72] is the sub-list for field type_name
 }
 
 func init() { file_kvstore_v1_kv_proto_init() }
@@ -4117,49 +6324,79 @@ func file_kvstore_v1_kv_proto_init() {
 		(*PutRequest_Value)(nil),
 		(*PutRequest_Raw)(nil),
 	}
+	file_kvstore_v1_kv_proto_msgTypes[2].OneofWrappers = []any{}
 	file_kvstore_v1_kv_proto_msgTypes[3].OneofWrappers = []any{
 		(*GetResponse_Value)(nil),
 		(*GetResponse_Raw)(nil),
 	}
 	file_kvstore_v1_kv_proto_msgTypes[4].OneofWrappers = []any{}
 	file_kvstore_v1_kv_proto_msgTypes[6].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[8].OneofWrappers = []any{
+		(*PatchRequest_Merge)(nil),
+		(*PatchRequest_JsonPatch)(nil),
+	}
 	file_kvstore_v1_kv_proto_msgTypes[10].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[11].OneofWrappers = []any{
+	file_kvstore_v1_kv_proto_msgTypes[14].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[15].OneofWrappers = []any{
 		(*Condition_Version)(nil),
 		(*Condition_Exists)(nil),
 		(*Condition_Value)(nil),
 		(*Condition_Raw)(nil),
+		(*Condition_Field)(nil),
+		(*Condition_Lease)(nil),
 	}
-	file_kvstore_v1_kv_proto_msgTypes[12].OneofWrappers = []any{
+	file_kvstore_v1_kv_proto_msgTypes[16].OneofWrappers = []any{
+		(*FieldTest_Exists)(nil),
+		(*FieldTest_Equal)(nil),
+		(*FieldTest_NotEqual)(nil),
+		(*FieldTest_Less)(nil),
+		(*FieldTest_LessOrEqual)(nil),
+		(*FieldTest_Greater)(nil),
+		(*FieldTest_GreaterOrEqual)(nil),
+	}
+	file_kvstore_v1_kv_proto_msgTypes[17].OneofWrappers = []any{
 		(*Operation_Put)(nil),
 		(*Operation_Delete)(nil),
 		(*Operation_Get)(nil),
 		(*Operation_Add)(nil),
+		(*Operation_Patch)(nil),
+		(*Operation_Touch)(nil),
 	}
-	file_kvstore_v1_kv_proto_msgTypes[13].OneofWrappers = []any{
+	file_kvstore_v1_kv_proto_msgTypes[18].OneofWrappers = []any{
 		(*PutOperation_Value)(nil),
 		(*PutOperation_Raw)(nil),
 	}
-	file_kvstore_v1_kv_proto_msgTypes[18].OneofWrappers = []any{
+	file_kvstore_v1_kv_proto_msgTypes[21].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[22].OneofWrappers = []any{
+		(*PatchOperation_Merge)(nil),
+		(*PatchOperation_JsonPatch)(nil),
+	}
+	file_kvstore_v1_kv_proto_msgTypes[23].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[25].OneofWrappers = []any{
 		(*OperationResult_Put)(nil),
 		(*OperationResult_Delete)(nil),
 		(*OperationResult_Get)(nil),
 		(*OperationResult_Add)(nil),
+		(*OperationResult_Patch)(nil),
+		(*OperationResult_Touch)(nil),
 	}
-	file_kvstore_v1_kv_proto_msgTypes[21].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[23].OneofWrappers = []any{
+	file_kvstore_v1_kv_proto_msgTypes[28].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[30].OneofWrappers = []any{
 		(*Item_Value)(nil),
 		(*Item_Raw)(nil),
 	}
-	file_kvstore_v1_kv_proto_msgTypes[24].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[25].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[26].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[27].OneofWrappers = []any{
+	file_kvstore_v1_kv_proto_msgTypes[31].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[32].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[33].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[34].OneofWrappers = []any{
 		(*ScanResponse_Value)(nil),
 		(*ScanResponse_Raw)(nil),
 	}
-	file_kvstore_v1_kv_proto_msgTypes[31].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[33].OneofWrappers = []any{
+	file_kvstore_v1_kv_proto_msgTypes[35].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[40].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[42].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[50].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[53].OneofWrappers = []any{
 		(*SessionRequest_Get)(nil),
 		(*SessionRequest_Put)(nil),
 		(*SessionRequest_Delete)(nil),
@@ -4167,8 +6404,16 @@ func file_kvstore_v1_kv_proto_init() {
 		(*SessionRequest_BatchGet)(nil),
 		(*SessionRequest_Range)(nil),
 		(*SessionRequest_Txn)(nil),
+		(*SessionRequest_Patch)(nil),
+		(*SessionRequest_Touch)(nil),
+		(*SessionRequest_Count)(nil),
+		(*SessionRequest_GrantLease)(nil),
+		(*SessionRequest_RenewLeases)(nil),
+		(*SessionRequest_RevokeLease)(nil),
+		(*SessionRequest_GetLease)(nil),
+		(*SessionRequest_ListLeases)(nil),
 	}
-	file_kvstore_v1_kv_proto_msgTypes[34].OneofWrappers = []any{
+	file_kvstore_v1_kv_proto_msgTypes[54].OneofWrappers = []any{
 		(*SessionResponse_Get)(nil),
 		(*SessionResponse_Put)(nil),
 		(*SessionResponse_Delete)(nil),
@@ -4177,15 +6422,23 @@ func file_kvstore_v1_kv_proto_init() {
 		(*SessionResponse_Range)(nil),
 		(*SessionResponse_Status)(nil),
 		(*SessionResponse_Txn)(nil),
+		(*SessionResponse_Patch)(nil),
+		(*SessionResponse_Touch)(nil),
+		(*SessionResponse_Count)(nil),
+		(*SessionResponse_GrantLease)(nil),
+		(*SessionResponse_RenewLeases)(nil),
+		(*SessionResponse_RevokeLease)(nil),
+		(*SessionResponse_GetLease)(nil),
+		(*SessionResponse_ListLeases)(nil),
 	}
-	file_kvstore_v1_kv_proto_msgTypes[42].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[62].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvstore_v1_kv_proto_rawDesc), len(file_kvstore_v1_kv_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   45,
+			NumMessages:   65,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -32,14 +32,22 @@ const (
 	KvService_Put_FullMethodName         = "/kvstore.v1.KvService/Put"
 	KvService_Get_FullMethodName         = "/kvstore.v1.KvService/Get"
 	KvService_Delete_FullMethodName      = "/kvstore.v1.KvService/Delete"
+	KvService_Touch_FullMethodName       = "/kvstore.v1.KvService/Touch"
+	KvService_Patch_FullMethodName       = "/kvstore.v1.KvService/Patch"
 	KvService_BatchPut_FullMethodName    = "/kvstore.v1.KvService/BatchPut"
 	KvService_BatchGet_FullMethodName    = "/kvstore.v1.KvService/BatchGet"
 	KvService_Txn_FullMethodName         = "/kvstore.v1.KvService/Txn"
 	KvService_DeleteRange_FullMethodName = "/kvstore.v1.KvService/DeleteRange"
 	KvService_Range_FullMethodName       = "/kvstore.v1.KvService/Range"
 	KvService_Scan_FullMethodName        = "/kvstore.v1.KvService/Scan"
+	KvService_Count_FullMethodName       = "/kvstore.v1.KvService/Count"
 	KvService_Watch_FullMethodName       = "/kvstore.v1.KvService/Watch"
 	KvService_Poll_FullMethodName        = "/kvstore.v1.KvService/Poll"
+	KvService_GrantLease_FullMethodName  = "/kvstore.v1.KvService/GrantLease"
+	KvService_RenewLeases_FullMethodName = "/kvstore.v1.KvService/RenewLeases"
+	KvService_RevokeLease_FullMethodName = "/kvstore.v1.KvService/RevokeLease"
+	KvService_GetLease_FullMethodName    = "/kvstore.v1.KvService/GetLease"
+	KvService_ListLeases_FullMethodName  = "/kvstore.v1.KvService/ListLeases"
 	KvService_Session_FullMethodName     = "/kvstore.v1.KvService/Session"
 	KvService_Stats_FullMethodName       = "/kvstore.v1.KvService/Stats"
 	KvService_GetRing_FullMethodName     = "/kvstore.v1.KvService/GetRing"
@@ -59,6 +67,10 @@ const (
 // If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
 // may or may not have been applied. Retry it with the same `request_id`, which ensures that it is
 // applied only once.
+//
+// Touch, Patch, Count, leases and the request fields marked "Needs cluster version 3" fail in an
+// older cluster. However, a node of release 0.2.0 or earlier ignores gRPC fields that it does not
+// know, so check `cluster_version` in GetRing before you first use these fields.
 type KvServiceClient interface {
 	// Stores a value under a key, replacing any existing value and its TTL.
 	Put(ctx context.Context, in *PutRequest, opts ...grpc.CallOption) (*PutResponse, error)
@@ -67,6 +79,14 @@ type KvServiceClient interface {
 	Get(ctx context.Context, in *GetRequest, opts ...grpc.CallOption) (*GetResponse, error)
 	// Deletes one key. A missing key is not an error: `deleted` is false.
 	Delete(ctx context.Context, in *DeleteRequest, opts ...grpc.CallOption) (*DeleteResponse, error)
+	// Sets or removes a key's TTL, and detaches the key from its lease. The value and the version do
+	// not change, and watchers receive no event. Returns NOT_FOUND with reason KEY_NOT_FOUND if the
+	// key is missing.
+	Touch(ctx context.Context, in *TouchRequest, opts ...grpc.CallOption) (*TouchResponse, error)
+	// Changes part of a JSON document atomically. All other bytes of the document are preserved, and
+	// the key keeps its TTL or lease. Needs both read and write permission. If the patch does not
+	// apply, the call returns FAILED_PRECONDITION with reason PATCH_FAILED and changes nothing.
+	Patch(ctx context.Context, in *PatchRequest, opts ...grpc.CallOption) (*PatchResponse, error)
 	// Stores multiple JSON values atomically. In REST, the body is a flat map from key to JSON text,
 	// and the other fields are query parameters.
 	BatchPut(ctx context.Context, in *BatchPutRequest, opts ...grpc.CallOption) (*BatchPutResponse, error)
@@ -96,6 +116,9 @@ type KvServiceClient interface {
 	// events (Accept: text/event-stream). An error in mid-stream aborts the body, so that a partial
 	// response never looks complete.
 	Scan(ctx context.Context, in *ScanRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ScanResponse], error)
+	// Counts the keys in a range. One call examines a bounded number of keys, so add up the counts
+	// until `next_page_token` is empty.
+	Count(ctx context.Context, in *CountRequest, opts ...grpc.CallOption) (*CountResponse, error)
 	// Streams changes to keys: puts, deletes and expirations. Changes to the same key arrive in
 	// order, and each change is delivered once between two resume tokens. The first token is sent as
 	// soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
@@ -112,6 +135,21 @@ type KvServiceClient interface {
 	// TOKEN_EXPIRED if the changes are no longer retained; in that case, get a new token and then
 	// read the keys again.
 	Poll(ctx context.Context, in *PollRequest, opts ...grpc.CallOption) (*PollResponse, error)
+	// Creates a lease. Keys that are attached to the lease are removed after it expires or is
+	// revoked, and never earlier. A lease lasts at least its TTL, measured from when the client sent
+	// the grant or the last successful renewal. Only the user who was granted a lease and
+	// administrators may use it.
+	GrantLease(ctx context.Context, in *GrantLeaseRequest, opts ...grpc.CallOption) (*GrantLeaseResponse, error)
+	// Restarts the TTLs of leases. After an error, some leases may have been renewed, and the call
+	// can be retried.
+	RenewLeases(ctx context.Context, in *RenewLeasesRequest, opts ...grpc.CallOption) (*RenewLeasesResponse, error)
+	// Ends a lease, and returns after its keys are deleted. A missing lease is not an error, so the
+	// call can be retried.
+	RevokeLease(ctx context.Context, in *RevokeLeaseRequest, opts ...grpc.CallOption) (*RevokeLeaseResponse, error)
+	// Describes a lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has ended.
+	GetLease(ctx context.Context, in *GetLeaseRequest, opts ...grpc.CallOption) (*GetLeaseResponse, error)
+	// Reads one page of the user's leases. Administrators see all leases.
+	ListLeases(ctx context.Context, in *ListLeasesRequest, opts ...grpc.CallOption) (*ListLeasesResponse, error)
 	// Pipelines operations over one bidirectional stream, which costs much less per operation than
 	// unary calls. Responses may arrive in any order; match them to requests by `id`. Available over
 	// gRPC only, because browsers cannot stream requests.
@@ -168,6 +206,26 @@ func (c *kvServiceClient) Delete(ctx context.Context, in *DeleteRequest, opts ..
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DeleteResponse)
 	err := c.cc.Invoke(ctx, KvService_Delete_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kvServiceClient) Touch(ctx context.Context, in *TouchRequest, opts ...grpc.CallOption) (*TouchResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TouchResponse)
+	err := c.cc.Invoke(ctx, KvService_Touch_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kvServiceClient) Patch(ctx context.Context, in *PatchRequest, opts ...grpc.CallOption) (*PatchResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PatchResponse)
+	err := c.cc.Invoke(ctx, KvService_Patch_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -243,6 +301,16 @@ func (c *kvServiceClient) Scan(ctx context.Context, in *ScanRequest, opts ...grp
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type KvService_ScanClient = grpc.ServerStreamingClient[ScanResponse]
 
+func (c *kvServiceClient) Count(ctx context.Context, in *CountRequest, opts ...grpc.CallOption) (*CountResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CountResponse)
+	err := c.cc.Invoke(ctx, KvService_Count_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *kvServiceClient) Watch(ctx context.Context, in *WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &KvService_ServiceDesc.Streams[1], KvService_Watch_FullMethodName, cOpts...)
@@ -266,6 +334,56 @@ func (c *kvServiceClient) Poll(ctx context.Context, in *PollRequest, opts ...grp
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(PollResponse)
 	err := c.cc.Invoke(ctx, KvService_Poll_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kvServiceClient) GrantLease(ctx context.Context, in *GrantLeaseRequest, opts ...grpc.CallOption) (*GrantLeaseResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GrantLeaseResponse)
+	err := c.cc.Invoke(ctx, KvService_GrantLease_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kvServiceClient) RenewLeases(ctx context.Context, in *RenewLeasesRequest, opts ...grpc.CallOption) (*RenewLeasesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RenewLeasesResponse)
+	err := c.cc.Invoke(ctx, KvService_RenewLeases_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kvServiceClient) RevokeLease(ctx context.Context, in *RevokeLeaseRequest, opts ...grpc.CallOption) (*RevokeLeaseResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RevokeLeaseResponse)
+	err := c.cc.Invoke(ctx, KvService_RevokeLease_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kvServiceClient) GetLease(ctx context.Context, in *GetLeaseRequest, opts ...grpc.CallOption) (*GetLeaseResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetLeaseResponse)
+	err := c.cc.Invoke(ctx, KvService_GetLease_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kvServiceClient) ListLeases(ctx context.Context, in *ListLeasesRequest, opts ...grpc.CallOption) (*ListLeasesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListLeasesResponse)
+	err := c.cc.Invoke(ctx, KvService_ListLeases_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -319,6 +437,10 @@ func (c *kvServiceClient) GetRing(ctx context.Context, in *GetRingRequest, opts 
 // If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
 // may or may not have been applied. Retry it with the same `request_id`, which ensures that it is
 // applied only once.
+//
+// Touch, Patch, Count, leases and the request fields marked "Needs cluster version 3" fail in an
+// older cluster. However, a node of release 0.2.0 or earlier ignores gRPC fields that it does not
+// know, so check `cluster_version` in GetRing before you first use these fields.
 type KvServiceServer interface {
 	// Stores a value under a key, replacing any existing value and its TTL.
 	Put(context.Context, *PutRequest) (*PutResponse, error)
@@ -327,6 +449,14 @@ type KvServiceServer interface {
 	Get(context.Context, *GetRequest) (*GetResponse, error)
 	// Deletes one key. A missing key is not an error: `deleted` is false.
 	Delete(context.Context, *DeleteRequest) (*DeleteResponse, error)
+	// Sets or removes a key's TTL, and detaches the key from its lease. The value and the version do
+	// not change, and watchers receive no event. Returns NOT_FOUND with reason KEY_NOT_FOUND if the
+	// key is missing.
+	Touch(context.Context, *TouchRequest) (*TouchResponse, error)
+	// Changes part of a JSON document atomically. All other bytes of the document are preserved, and
+	// the key keeps its TTL or lease. Needs both read and write permission. If the patch does not
+	// apply, the call returns FAILED_PRECONDITION with reason PATCH_FAILED and changes nothing.
+	Patch(context.Context, *PatchRequest) (*PatchResponse, error)
 	// Stores multiple JSON values atomically. In REST, the body is a flat map from key to JSON text,
 	// and the other fields are query parameters.
 	BatchPut(context.Context, *BatchPutRequest) (*BatchPutResponse, error)
@@ -356,6 +486,9 @@ type KvServiceServer interface {
 	// events (Accept: text/event-stream). An error in mid-stream aborts the body, so that a partial
 	// response never looks complete.
 	Scan(*ScanRequest, grpc.ServerStreamingServer[ScanResponse]) error
+	// Counts the keys in a range. One call examines a bounded number of keys, so add up the counts
+	// until `next_page_token` is empty.
+	Count(context.Context, *CountRequest) (*CountResponse, error)
 	// Streams changes to keys: puts, deletes and expirations. Changes to the same key arrive in
 	// order, and each change is delivered once between two resume tokens. The first token is sent as
 	// soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
@@ -372,6 +505,21 @@ type KvServiceServer interface {
 	// TOKEN_EXPIRED if the changes are no longer retained; in that case, get a new token and then
 	// read the keys again.
 	Poll(context.Context, *PollRequest) (*PollResponse, error)
+	// Creates a lease. Keys that are attached to the lease are removed after it expires or is
+	// revoked, and never earlier. A lease lasts at least its TTL, measured from when the client sent
+	// the grant or the last successful renewal. Only the user who was granted a lease and
+	// administrators may use it.
+	GrantLease(context.Context, *GrantLeaseRequest) (*GrantLeaseResponse, error)
+	// Restarts the TTLs of leases. After an error, some leases may have been renewed, and the call
+	// can be retried.
+	RenewLeases(context.Context, *RenewLeasesRequest) (*RenewLeasesResponse, error)
+	// Ends a lease, and returns after its keys are deleted. A missing lease is not an error, so the
+	// call can be retried.
+	RevokeLease(context.Context, *RevokeLeaseRequest) (*RevokeLeaseResponse, error)
+	// Describes a lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has ended.
+	GetLease(context.Context, *GetLeaseRequest) (*GetLeaseResponse, error)
+	// Reads one page of the user's leases. Administrators see all leases.
+	ListLeases(context.Context, *ListLeasesRequest) (*ListLeasesResponse, error)
 	// Pipelines operations over one bidirectional stream, which costs much less per operation than
 	// unary calls. Responses may arrive in any order; match them to requests by `id`. Available over
 	// gRPC only, because browsers cannot stream requests.
@@ -413,6 +561,12 @@ func (UnimplementedKvServiceServer) Get(context.Context, *GetRequest) (*GetRespo
 func (UnimplementedKvServiceServer) Delete(context.Context, *DeleteRequest) (*DeleteResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method Delete not implemented")
 }
+func (UnimplementedKvServiceServer) Touch(context.Context, *TouchRequest) (*TouchResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method Touch not implemented")
+}
+func (UnimplementedKvServiceServer) Patch(context.Context, *PatchRequest) (*PatchResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method Patch not implemented")
+}
 func (UnimplementedKvServiceServer) BatchPut(context.Context, *BatchPutRequest) (*BatchPutResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method BatchPut not implemented")
 }
@@ -431,11 +585,29 @@ func (UnimplementedKvServiceServer) Range(context.Context, *RangeRequest) (*Rang
 func (UnimplementedKvServiceServer) Scan(*ScanRequest, grpc.ServerStreamingServer[ScanResponse]) error {
 	return status.Errorf(codes.Unimplemented, "method Scan not implemented")
 }
+func (UnimplementedKvServiceServer) Count(context.Context, *CountRequest) (*CountResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method Count not implemented")
+}
 func (UnimplementedKvServiceServer) Watch(*WatchRequest, grpc.ServerStreamingServer[WatchResponse]) error {
 	return status.Errorf(codes.Unimplemented, "method Watch not implemented")
 }
 func (UnimplementedKvServiceServer) Poll(context.Context, *PollRequest) (*PollResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method Poll not implemented")
+}
+func (UnimplementedKvServiceServer) GrantLease(context.Context, *GrantLeaseRequest) (*GrantLeaseResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method GrantLease not implemented")
+}
+func (UnimplementedKvServiceServer) RenewLeases(context.Context, *RenewLeasesRequest) (*RenewLeasesResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method RenewLeases not implemented")
+}
+func (UnimplementedKvServiceServer) RevokeLease(context.Context, *RevokeLeaseRequest) (*RevokeLeaseResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method RevokeLease not implemented")
+}
+func (UnimplementedKvServiceServer) GetLease(context.Context, *GetLeaseRequest) (*GetLeaseResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method GetLease not implemented")
+}
+func (UnimplementedKvServiceServer) ListLeases(context.Context, *ListLeasesRequest) (*ListLeasesResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ListLeases not implemented")
 }
 func (UnimplementedKvServiceServer) Session(grpc.BidiStreamingServer[SessionRequest, SessionResponse]) error {
 	return status.Errorf(codes.Unimplemented, "method Session not implemented")
@@ -517,6 +689,42 @@ func _KvService_Delete_Handler(srv interface{}, ctx context.Context, dec func(in
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(KvServiceServer).Delete(ctx, req.(*DeleteRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KvService_Touch_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TouchRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KvServiceServer).Touch(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KvService_Touch_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KvServiceServer).Touch(ctx, req.(*TouchRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KvService_Patch_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PatchRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KvServiceServer).Patch(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KvService_Patch_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KvServiceServer).Patch(ctx, req.(*PatchRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -622,6 +830,24 @@ func _KvService_Scan_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type KvService_ScanServer = grpc.ServerStreamingServer[ScanResponse]
 
+func _KvService_Count_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CountRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KvServiceServer).Count(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KvService_Count_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KvServiceServer).Count(ctx, req.(*CountRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _KvService_Watch_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(WatchRequest)
 	if err := stream.RecvMsg(m); err != nil {
@@ -647,6 +873,96 @@ func _KvService_Poll_Handler(srv interface{}, ctx context.Context, dec func(inte
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(KvServiceServer).Poll(ctx, req.(*PollRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KvService_GrantLease_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GrantLeaseRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KvServiceServer).GrantLease(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KvService_GrantLease_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KvServiceServer).GrantLease(ctx, req.(*GrantLeaseRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KvService_RenewLeases_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RenewLeasesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KvServiceServer).RenewLeases(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KvService_RenewLeases_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KvServiceServer).RenewLeases(ctx, req.(*RenewLeasesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KvService_RevokeLease_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RevokeLeaseRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KvServiceServer).RevokeLease(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KvService_RevokeLease_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KvServiceServer).RevokeLease(ctx, req.(*RevokeLeaseRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KvService_GetLease_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetLeaseRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KvServiceServer).GetLease(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KvService_GetLease_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KvServiceServer).GetLease(ctx, req.(*GetLeaseRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KvService_ListLeases_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListLeasesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KvServiceServer).ListLeases(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KvService_ListLeases_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KvServiceServer).ListLeases(ctx, req.(*ListLeasesRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -714,6 +1030,14 @@ var KvService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _KvService_Delete_Handler,
 		},
 		{
+			MethodName: "Touch",
+			Handler:    _KvService_Touch_Handler,
+		},
+		{
+			MethodName: "Patch",
+			Handler:    _KvService_Patch_Handler,
+		},
+		{
 			MethodName: "BatchPut",
 			Handler:    _KvService_BatchPut_Handler,
 		},
@@ -734,8 +1058,32 @@ var KvService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _KvService_Range_Handler,
 		},
 		{
+			MethodName: "Count",
+			Handler:    _KvService_Count_Handler,
+		},
+		{
 			MethodName: "Poll",
 			Handler:    _KvService_Poll_Handler,
+		},
+		{
+			MethodName: "GrantLease",
+			Handler:    _KvService_GrantLease_Handler,
+		},
+		{
+			MethodName: "RenewLeases",
+			Handler:    _KvService_RenewLeases_Handler,
+		},
+		{
+			MethodName: "RevokeLease",
+			Handler:    _KvService_RevokeLease_Handler,
+		},
+		{
+			MethodName: "GetLease",
+			Handler:    _KvService_GetLease_Handler,
+		},
+		{
+			MethodName: "ListLeases",
+			Handler:    _KvService_ListLeases_Handler,
 		},
 		{
 			MethodName: "Stats",

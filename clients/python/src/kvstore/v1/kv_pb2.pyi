@@ -42,8 +42,8 @@ class _ConsistencyEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._En
     CONSISTENCY_STALE: _Consistency.ValueType  # 2
     """Served by any replica without contacting the leader, so the result may be out of date."""
     CONSISTENCY_LEASE: _Consistency.ValueType  # 3
-    """Served by the leader under its lease, without a quorum round trip. Returns INVALID_ARGUMENT
-    unless the operator has enabled lease reads.
+    """Served by the leader under its leader lease, without a quorum round trip. Returns
+    INVALID_ARGUMENT unless the operator has enabled lease reads.
     """
     CONSISTENCY_SNAPSHOT: _Consistency.ValueType  # 4
     """Linearizable, and reads one point-in-time snapshot across all shards and all pages of a Range
@@ -62,8 +62,8 @@ CONSISTENCY_LINEARIZABLE: Consistency.ValueType  # 1
 CONSISTENCY_STALE: Consistency.ValueType  # 2
 """Served by any replica without contacting the leader, so the result may be out of date."""
 CONSISTENCY_LEASE: Consistency.ValueType  # 3
-"""Served by the leader under its lease, without a quorum round trip. Returns INVALID_ARGUMENT
-unless the operator has enabled lease reads.
+"""Served by the leader under its leader lease, without a quorum round trip. Returns
+INVALID_ARGUMENT unless the operator has enabled lease reads.
 """
 CONSISTENCY_SNAPSHOT: Consistency.ValueType  # 4
 """Linearizable, and reads one point-in-time snapshot across all shards and all pages of a Range
@@ -86,7 +86,11 @@ class _EventKindEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._Enum
     EVENT_KIND_DELETED: _EventKind.ValueType  # 2
     """The key was deleted."""
     EVENT_KIND_EXPIRED: _EventKind.ValueType  # 3
-    """The key's TTL expired."""
+    """The key's TTL or lease expired."""
+    EVENT_KIND_UNMATCHED: _EventKind.ValueType  # 4
+    """A value was stored that fails the watch's `filter`. Only the key and the version are set. A
+    cache must drop the key.
+    """
 
 class EventKind(_EventKind, metaclass=_EventKindEnumTypeWrapper):
     """The kind of a change."""
@@ -98,7 +102,11 @@ EVENT_KIND_PUT: EventKind.ValueType  # 1
 EVENT_KIND_DELETED: EventKind.ValueType  # 2
 """The key was deleted."""
 EVENT_KIND_EXPIRED: EventKind.ValueType  # 3
-"""The key's TTL expired."""
+"""The key's TTL or lease expired."""
+EVENT_KIND_UNMATCHED: EventKind.ValueType  # 4
+"""A value was stored that fails the watch's `filter`. Only the key and the version are set. A
+cache must drop the key.
+"""
 global___EventKind = EventKind
 
 @typing.final
@@ -113,6 +121,8 @@ class PutRequest(google.protobuf.message.Message):
     TTL_FIELD_NUMBER: builtins.int
     IF_VERSION_FIELD_NUMBER: builtins.int
     REQUEST_ID_FIELD_NUMBER: builtins.int
+    KEEP_TTL_FIELD_NUMBER: builtins.int
+    LEASE_FIELD_NUMBER: builtins.int
     key: builtins.str
     """The key, 1 to 4096 bytes of UTF-8."""
     value: builtins.str
@@ -135,6 +145,14 @@ class PutRequest(google.protobuf.message.Message):
     unique id for each write: a shard rejects a different write that reuses an id with
     INVALID_REQUEST_ID.
     """
+    keep_ttl: builtins.bool
+    """Keeps the key's current TTL or lease. Cannot be combined with `ttl` or `lease`.
+    Needs cluster version 3.
+    """
+    lease: builtins.int
+    """Attaches the key to this lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has
+    ended. Cannot be combined with `ttl`. Needs cluster version 3.
+    """
     def __init__(
         self,
         *,
@@ -144,11 +162,15 @@ class PutRequest(google.protobuf.message.Message):
         ttl: builtins.int | None = ...,
         if_version: builtins.int | None = ...,
         request_id: builtins.str | None = ...,
+        keep_ttl: builtins.bool = ...,
+        lease: builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_if_version", b"_if_version", "_request_id", b"_request_id", "_ttl", b"_ttl", "content", b"content", "if_version", b"if_version", "raw", b"raw", "request_id", b"request_id", "ttl", b"ttl", "value", b"value"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_if_version", b"_if_version", "_request_id", b"_request_id", "_ttl", b"_ttl", "content", b"content", "if_version", b"if_version", "key", b"key", "raw", b"raw", "request_id", b"request_id", "ttl", b"ttl", "value", b"value"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_if_version", b"_if_version", "_lease", b"_lease", "_request_id", b"_request_id", "_ttl", b"_ttl", "content", b"content", "if_version", b"if_version", "lease", b"lease", "raw", b"raw", "request_id", b"request_id", "ttl", b"ttl", "value", b"value"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_if_version", b"_if_version", "_lease", b"_lease", "_request_id", b"_request_id", "_ttl", b"_ttl", "content", b"content", "if_version", b"if_version", "keep_ttl", b"keep_ttl", "key", b"key", "lease", b"lease", "raw", b"raw", "request_id", b"request_id", "ttl", b"ttl", "value", b"value"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_if_version", b"_if_version"]) -> typing.Literal["if_version"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_lease", b"_lease"]) -> typing.Literal["lease"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_request_id", b"_request_id"]) -> typing.Literal["request_id"] | None: ...
     @typing.overload
@@ -186,17 +208,25 @@ class GetRequest(google.protobuf.message.Message):
 
     KEY_FIELD_NUMBER: builtins.int
     CONSISTENCY_FIELD_NUMBER: builtins.int
+    POINTER_FIELD_NUMBER: builtins.int
     key: builtins.str
     """The key, 1 to 4096 bytes of UTF-8."""
     consistency: global___Consistency.ValueType
     """The consistency level. Defaults to linearizable."""
+    pointer: builtins.str
+    """Returns only the part of the document at this JSON Pointer (RFC 6901), or NOT_FOUND with reason
+    FIELD_NOT_FOUND. Needs cluster version 3.
+    """
     def __init__(
         self,
         *,
         key: builtins.str = ...,
         consistency: global___Consistency.ValueType = ...,
+        pointer: builtins.str | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["consistency", b"consistency", "key", b"key"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_pointer", b"_pointer", "pointer", b"pointer"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_pointer", b"_pointer", "consistency", b"consistency", "key", b"key", "pointer", b"pointer"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_pointer", b"_pointer"]) -> typing.Literal["pointer"] | None: ...
 
 global___GetRequest = GetRequest
 
@@ -211,6 +241,7 @@ class GetResponse(google.protobuf.message.Message):
     RAW_FIELD_NUMBER: builtins.int
     VERSION_FIELD_NUMBER: builtins.int
     TTL_FIELD_NUMBER: builtins.int
+    LEASE_FIELD_NUMBER: builtins.int
     key: builtins.str
     """The key."""
     value: builtins.str
@@ -221,6 +252,8 @@ class GetResponse(google.protobuf.message.Message):
     """The version of the write that stored the value. In REST: a JSON string."""
     ttl: builtins.int
     """Seconds left until the key expires, rounded up. Absent if the key does not expire."""
+    lease: builtins.int
+    """The lease to which the key is attached, if any. In REST: a JSON string."""
     def __init__(
         self,
         *,
@@ -229,9 +262,12 @@ class GetResponse(google.protobuf.message.Message):
         raw: builtins.bytes = ...,
         version: builtins.int = ...,
         ttl: builtins.int | None = ...,
+        lease: builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_ttl", b"_ttl", "content", b"content", "raw", b"raw", "ttl", b"ttl", "value", b"value"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_ttl", b"_ttl", "content", b"content", "key", b"key", "raw", b"raw", "ttl", b"ttl", "value", b"value", "version", b"version"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "key", b"key", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value", "version", b"version"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_lease", b"_lease"]) -> typing.Literal["lease"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_ttl", b"_ttl"]) -> typing.Literal["ttl"] | None: ...
     @typing.overload
@@ -290,6 +326,124 @@ class DeleteResponse(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["deleted", b"deleted"]) -> None: ...
 
 global___DeleteResponse = DeleteResponse
+
+@typing.final
+class TouchRequest(google.protobuf.message.Message):
+    """Sets or removes a key's TTL."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: builtins.int
+    TTL_FIELD_NUMBER: builtins.int
+    IF_VERSION_FIELD_NUMBER: builtins.int
+    REQUEST_ID_FIELD_NUMBER: builtins.int
+    key: builtins.str
+    """The key."""
+    ttl: builtins.int
+    """Seconds until the key expires, at least 1. If absent, the key no longer expires."""
+    if_version: builtins.int
+    """Write only if the key has this version; see PutRequest."""
+    request_id: builtins.str
+    """An idempotency key; see PutRequest. If absent, retries are not deduplicated."""
+    def __init__(
+        self,
+        *,
+        key: builtins.str = ...,
+        ttl: builtins.int | None = ...,
+        if_version: builtins.int | None = ...,
+        request_id: builtins.str | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_if_version", b"_if_version", "_request_id", b"_request_id", "_ttl", b"_ttl", "if_version", b"if_version", "request_id", b"request_id", "ttl", b"ttl"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_if_version", b"_if_version", "_request_id", b"_request_id", "_ttl", b"_ttl", "if_version", b"if_version", "key", b"key", "request_id", b"request_id", "ttl", b"ttl"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_if_version", b"_if_version"]) -> typing.Literal["if_version"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_request_id", b"_request_id"]) -> typing.Literal["request_id"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_ttl", b"_ttl"]) -> typing.Literal["ttl"] | None: ...
+
+global___TouchRequest = TouchRequest
+
+@typing.final
+class TouchResponse(google.protobuf.message.Message):
+    """The outcome of a Touch."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    VERSION_FIELD_NUMBER: builtins.int
+    version: builtins.int
+    """The key's unchanged version. In REST: a JSON string."""
+    def __init__(
+        self,
+        *,
+        version: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["version", b"version"]) -> None: ...
+
+global___TouchResponse = TouchResponse
+
+@typing.final
+class PatchRequest(google.protobuf.message.Message):
+    """Changes part of a JSON document."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: builtins.int
+    MERGE_FIELD_NUMBER: builtins.int
+    JSON_PATCH_FIELD_NUMBER: builtins.int
+    IF_VERSION_FIELD_NUMBER: builtins.int
+    REQUEST_ID_FIELD_NUMBER: builtins.int
+    CREATE_FIELD_NUMBER: builtins.int
+    key: builtins.str
+    """The key."""
+    merge: builtins.str
+    """A JSON Merge Patch (RFC 7396), as JSON text."""
+    json_patch: builtins.str
+    """A JSON Patch (RFC 6902) of at most 1,000 operations, as JSON text."""
+    if_version: builtins.int
+    """Write only if the key has this version; see PutRequest."""
+    request_id: builtins.str
+    """An idempotency key; see PutRequest. If absent, retries are not deduplicated."""
+    create: builtins.bool
+    """Treats a missing key as `{}`. By default, a missing key fails with KEY_NOT_FOUND."""
+    def __init__(
+        self,
+        *,
+        key: builtins.str = ...,
+        merge: builtins.str = ...,
+        json_patch: builtins.str = ...,
+        if_version: builtins.int | None = ...,
+        request_id: builtins.str | None = ...,
+        create: builtins.bool = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_if_version", b"_if_version", "_request_id", b"_request_id", "if_version", b"if_version", "json_patch", b"json_patch", "merge", b"merge", "patch", b"patch", "request_id", b"request_id"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_if_version", b"_if_version", "_request_id", b"_request_id", "create", b"create", "if_version", b"if_version", "json_patch", b"json_patch", "key", b"key", "merge", b"merge", "patch", b"patch", "request_id", b"request_id"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_if_version", b"_if_version"]) -> typing.Literal["if_version"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_request_id", b"_request_id"]) -> typing.Literal["request_id"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["patch", b"patch"]) -> typing.Literal["merge", "json_patch"] | None: ...
+
+global___PatchRequest = PatchRequest
+
+@typing.final
+class PatchResponse(google.protobuf.message.Message):
+    """The outcome of a Patch."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    VERSION_FIELD_NUMBER: builtins.int
+    version: builtins.int
+    """The key's new version. In REST: a JSON string."""
+    def __init__(
+        self,
+        *,
+        version: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["version", b"version"]) -> None: ...
+
+global___PatchResponse = PatchResponse
 
 @typing.final
 class BatchPutRequest(google.protobuf.message.Message):
@@ -467,6 +621,8 @@ class Condition(google.protobuf.message.Message):
     EXISTS_FIELD_NUMBER: builtins.int
     VALUE_FIELD_NUMBER: builtins.int
     RAW_FIELD_NUMBER: builtins.int
+    FIELD_FIELD_NUMBER: builtins.int
+    LEASE_FIELD_NUMBER: builtins.int
     key: builtins.str
     """The key."""
     version: builtins.int
@@ -477,6 +633,12 @@ class Condition(google.protobuf.message.Message):
     """The key holds this JSON text, byte for byte."""
     raw: builtins.bytes
     """The key holds these bytes. In REST: base64."""
+    lease: builtins.int
+    """The key exists and is attached to this lease. Needs cluster version 3."""
+    @property
+    def field(self) -> global___FieldTest:
+        """The key's document passes this test. Needs cluster version 3."""
+
     def __init__(
         self,
         *,
@@ -485,12 +647,65 @@ class Condition(google.protobuf.message.Message):
         exists: builtins.bool = ...,
         value: builtins.str = ...,
         raw: builtins.bytes = ...,
+        field: global___FieldTest | None = ...,
+        lease: builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["exists", b"exists", "raw", b"raw", "test", b"test", "value", b"value", "version", b"version"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["exists", b"exists", "key", b"key", "raw", b"raw", "test", b"test", "value", b"value", "version", b"version"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["test", b"test"]) -> typing.Literal["version", "exists", "value", "raw"] | None: ...
+    def HasField(self, field_name: typing.Literal["exists", b"exists", "field", b"field", "lease", b"lease", "raw", b"raw", "test", b"test", "value", b"value", "version", b"version"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["exists", b"exists", "field", b"field", "key", b"key", "lease", b"lease", "raw", b"raw", "test", b"test", "value", b"value", "version", b"version"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["test", b"test"]) -> typing.Literal["version", "exists", "value", "raw", "field", "lease"] | None: ...
 
 global___Condition = Condition
+
+@typing.final
+class FieldTest(google.protobuf.message.Message):
+    """A test of one part of a JSON document. Operands are JSON text. Numbers compare exactly as
+    decimals, and strings by code point. Only two numbers or two strings have an order. A missing
+    part, a missing key and a raw value fail every test except `exists: false`.
+    """
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    POINTER_FIELD_NUMBER: builtins.int
+    EXISTS_FIELD_NUMBER: builtins.int
+    EQUAL_FIELD_NUMBER: builtins.int
+    NOT_EQUAL_FIELD_NUMBER: builtins.int
+    LESS_FIELD_NUMBER: builtins.int
+    LESS_OR_EQUAL_FIELD_NUMBER: builtins.int
+    GREATER_FIELD_NUMBER: builtins.int
+    GREATER_OR_EQUAL_FIELD_NUMBER: builtins.int
+    pointer: builtins.str
+    """The part, as a JSON Pointer (RFC 6901) such as `/address/city`. Empty for the whole document."""
+    exists: builtins.bool
+    """The part exists (true) or does not exist (false)."""
+    equal: builtins.str
+    """The part equals this value."""
+    not_equal: builtins.str
+    """The part exists and differs from this value."""
+    less: builtins.str
+    """The part is less than this value."""
+    less_or_equal: builtins.str
+    """The part is at most this value."""
+    greater: builtins.str
+    """The part is greater than this value."""
+    greater_or_equal: builtins.str
+    """The part is at least this value."""
+    def __init__(
+        self,
+        *,
+        pointer: builtins.str = ...,
+        exists: builtins.bool = ...,
+        equal: builtins.str = ...,
+        not_equal: builtins.str = ...,
+        less: builtins.str = ...,
+        less_or_equal: builtins.str = ...,
+        greater: builtins.str = ...,
+        greater_or_equal: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["equal", b"equal", "exists", b"exists", "greater", b"greater", "greater_or_equal", b"greater_or_equal", "less", b"less", "less_or_equal", b"less_or_equal", "not_equal", b"not_equal", "test", b"test"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["equal", b"equal", "exists", b"exists", "greater", b"greater", "greater_or_equal", b"greater_or_equal", "less", b"less", "less_or_equal", b"less_or_equal", "not_equal", b"not_equal", "pointer", b"pointer", "test", b"test"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["test", b"test"]) -> typing.Literal["exists", "equal", "not_equal", "less", "less_or_equal", "greater", "greater_or_equal"] | None: ...
+
+global___FieldTest = FieldTest
 
 @typing.final
 class Operation(google.protobuf.message.Message):
@@ -502,6 +717,8 @@ class Operation(google.protobuf.message.Message):
     DELETE_FIELD_NUMBER: builtins.int
     GET_FIELD_NUMBER: builtins.int
     ADD_FIELD_NUMBER: builtins.int
+    PATCH_FIELD_NUMBER: builtins.int
+    TOUCH_FIELD_NUMBER: builtins.int
     @property
     def put(self) -> global___PutOperation:
         """Stores a value."""
@@ -518,6 +735,14 @@ class Operation(google.protobuf.message.Message):
     def add(self) -> global___AddOperation:
         """Adds to an integer value."""
 
+    @property
+    def patch(self) -> global___PatchOperation:
+        """Changes part of a document. Needs cluster version 3."""
+
+    @property
+    def touch(self) -> global___TouchOperation:
+        """Sets or removes a key's TTL. Needs cluster version 3."""
+
     def __init__(
         self,
         *,
@@ -525,10 +750,12 @@ class Operation(google.protobuf.message.Message):
         delete: global___DeleteOperation | None = ...,
         get: global___GetOperation | None = ...,
         add: global___AddOperation | None = ...,
+        patch: global___PatchOperation | None = ...,
+        touch: global___TouchOperation | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["add", b"add", "delete", b"delete", "get", b"get", "kind", b"kind", "put", b"put"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["add", b"add", "delete", b"delete", "get", b"get", "kind", b"kind", "put", b"put"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["kind", b"kind"]) -> typing.Literal["put", "delete", "get", "add"] | None: ...
+    def HasField(self, field_name: typing.Literal["add", b"add", "delete", b"delete", "get", b"get", "kind", b"kind", "patch", b"patch", "put", b"put", "touch", b"touch"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["add", b"add", "delete", b"delete", "get", b"get", "kind", b"kind", "patch", b"patch", "put", b"put", "touch", b"touch"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["kind", b"kind"]) -> typing.Literal["put", "delete", "get", "add", "patch", "touch"] | None: ...
 
 global___Operation = Operation
 
@@ -542,6 +769,8 @@ class PutOperation(google.protobuf.message.Message):
     VALUE_FIELD_NUMBER: builtins.int
     RAW_FIELD_NUMBER: builtins.int
     TTL_FIELD_NUMBER: builtins.int
+    KEEP_TTL_FIELD_NUMBER: builtins.int
+    LEASE_FIELD_NUMBER: builtins.int
     key: builtins.str
     """The key."""
     value: builtins.str
@@ -550,6 +779,14 @@ class PutOperation(google.protobuf.message.Message):
     """Arbitrary bytes. In REST: base64."""
     ttl: builtins.int
     """Seconds until the key expires, at least 1. If absent, the key does not expire."""
+    keep_ttl: builtins.bool
+    """Keeps the key's current TTL or lease. Cannot be combined with `ttl` or `lease`.
+    Needs cluster version 3.
+    """
+    lease: builtins.int
+    """Attaches the key to this lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has
+    ended. Cannot be combined with `ttl`. Needs cluster version 3.
+    """
     def __init__(
         self,
         *,
@@ -557,9 +794,13 @@ class PutOperation(google.protobuf.message.Message):
         value: builtins.str = ...,
         raw: builtins.bytes = ...,
         ttl: builtins.int | None = ...,
+        keep_ttl: builtins.bool = ...,
+        lease: builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_ttl", b"_ttl", "content", b"content", "raw", b"raw", "ttl", b"ttl", "value", b"value"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_ttl", b"_ttl", "content", b"content", "key", b"key", "raw", b"raw", "ttl", b"ttl", "value", b"value"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "keep_ttl", b"keep_ttl", "key", b"key", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_lease", b"_lease"]) -> typing.Literal["lease"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_ttl", b"_ttl"]) -> typing.Literal["ttl"] | None: ...
     @typing.overload
@@ -614,19 +855,94 @@ class AddOperation(google.protobuf.message.Message):
 
     KEY_FIELD_NUMBER: builtins.int
     BY_FIELD_NUMBER: builtins.int
+    POINTER_FIELD_NUMBER: builtins.int
+    TTL_FIELD_NUMBER: builtins.int
     key: builtins.str
     """The key."""
     by: builtins.int
     """The number to add. In REST: a number or a JSON string."""
+    pointer: builtins.str
+    """Adds to the integer at this JSON Pointer. A missing key counts as `{}` and a missing object
+    member as 0, but the member's parent must exist. Needs cluster version 3.
+    """
+    ttl: builtins.int
+    """Seconds until the key expires, at least 1. Applies only if this operation creates the key.
+    Needs cluster version 3.
+    """
     def __init__(
         self,
         *,
         key: builtins.str = ...,
         by: builtins.int = ...,
+        pointer: builtins.str | None = ...,
+        ttl: builtins.int | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["by", b"by", "key", b"key"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_pointer", b"_pointer", "_ttl", b"_ttl", "pointer", b"pointer", "ttl", b"ttl"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_pointer", b"_pointer", "_ttl", b"_ttl", "by", b"by", "key", b"key", "pointer", b"pointer", "ttl", b"ttl"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_pointer", b"_pointer"]) -> typing.Literal["pointer"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_ttl", b"_ttl"]) -> typing.Literal["ttl"] | None: ...
 
 global___AddOperation = AddOperation
+
+@typing.final
+class PatchOperation(google.protobuf.message.Message):
+    """Changes part of a JSON document. If the patch does not apply, the whole transaction fails."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: builtins.int
+    MERGE_FIELD_NUMBER: builtins.int
+    JSON_PATCH_FIELD_NUMBER: builtins.int
+    CREATE_FIELD_NUMBER: builtins.int
+    key: builtins.str
+    """The key."""
+    merge: builtins.str
+    """A JSON Merge Patch (RFC 7396), as JSON text."""
+    json_patch: builtins.str
+    """A JSON Patch (RFC 6902) of at most 1,000 operations, as JSON text."""
+    create: builtins.bool
+    """Treats a missing key as `{}`. By default, a missing key fails with KEY_NOT_FOUND."""
+    def __init__(
+        self,
+        *,
+        key: builtins.str = ...,
+        merge: builtins.str = ...,
+        json_patch: builtins.str = ...,
+        create: builtins.bool = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["json_patch", b"json_patch", "merge", b"merge", "patch", b"patch"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["create", b"create", "json_patch", b"json_patch", "key", b"key", "merge", b"merge", "patch", b"patch"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["patch", b"patch"]) -> typing.Literal["merge", "json_patch"] | None: ...
+
+global___PatchOperation = PatchOperation
+
+@typing.final
+class TouchOperation(google.protobuf.message.Message):
+    """Sets or removes a key's TTL. If the key is missing, the whole transaction fails with
+    KEY_NOT_FOUND.
+    """
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: builtins.int
+    TTL_FIELD_NUMBER: builtins.int
+    key: builtins.str
+    """The key."""
+    ttl: builtins.int
+    """Seconds until the key expires, at least 1. If absent, the key no longer expires."""
+    def __init__(
+        self,
+        *,
+        key: builtins.str = ...,
+        ttl: builtins.int | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_ttl", b"_ttl", "ttl", b"ttl"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_ttl", b"_ttl", "key", b"key", "ttl", b"ttl"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_ttl", b"_ttl"]) -> typing.Literal["ttl"] | None: ...
+
+global___TouchOperation = TouchOperation
 
 @typing.final
 class TxnResponse(google.protobuf.message.Message):
@@ -668,6 +984,8 @@ class OperationResult(google.protobuf.message.Message):
     DELETE_FIELD_NUMBER: builtins.int
     GET_FIELD_NUMBER: builtins.int
     ADD_FIELD_NUMBER: builtins.int
+    PATCH_FIELD_NUMBER: builtins.int
+    TOUCH_FIELD_NUMBER: builtins.int
     @property
     def put(self) -> global___PutResponse:
         """The result of a put."""
@@ -684,6 +1002,14 @@ class OperationResult(google.protobuf.message.Message):
     def add(self) -> global___AddResult:
         """The result of an add."""
 
+    @property
+    def patch(self) -> global___PatchResponse:
+        """The result of a patch."""
+
+    @property
+    def touch(self) -> global___TouchResponse:
+        """The result of a touch."""
+
     def __init__(
         self,
         *,
@@ -691,10 +1017,12 @@ class OperationResult(google.protobuf.message.Message):
         delete: global___DeleteResponse | None = ...,
         get: global___GetResult | None = ...,
         add: global___AddResult | None = ...,
+        patch: global___PatchResponse | None = ...,
+        touch: global___TouchResponse | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["add", b"add", "delete", b"delete", "get", b"get", "kind", b"kind", "put", b"put"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["add", b"add", "delete", b"delete", "get", b"get", "kind", b"kind", "put", b"put"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["kind", b"kind"]) -> typing.Literal["put", "delete", "get", "add"] | None: ...
+    def HasField(self, field_name: typing.Literal["add", b"add", "delete", b"delete", "get", b"get", "kind", b"kind", "patch", b"patch", "put", b"put", "touch", b"touch"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["add", b"add", "delete", b"delete", "get", b"get", "kind", b"kind", "patch", b"patch", "put", b"put", "touch", b"touch"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["kind", b"kind"]) -> typing.Literal["put", "delete", "get", "add", "patch", "touch"] | None: ...
 
 global___OperationResult = OperationResult
 
@@ -806,6 +1134,7 @@ class Item(google.protobuf.message.Message):
     RAW_FIELD_NUMBER: builtins.int
     VERSION_FIELD_NUMBER: builtins.int
     TTL_FIELD_NUMBER: builtins.int
+    LEASE_FIELD_NUMBER: builtins.int
     key: builtins.str
     """The key."""
     value: builtins.str
@@ -816,6 +1145,8 @@ class Item(google.protobuf.message.Message):
     """The version of the write that stored the value. In REST: a JSON string."""
     ttl: builtins.int
     """Seconds left until the key expires, rounded up. Absent if the key does not expire."""
+    lease: builtins.int
+    """The lease to which the key is attached, if any. In REST: a JSON string."""
     def __init__(
         self,
         *,
@@ -824,9 +1155,12 @@ class Item(google.protobuf.message.Message):
         raw: builtins.bytes = ...,
         version: builtins.int = ...,
         ttl: builtins.int | None = ...,
+        lease: builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_ttl", b"_ttl", "content", b"content", "raw", b"raw", "ttl", b"ttl", "value", b"value"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_ttl", b"_ttl", "content", b"content", "key", b"key", "raw", b"raw", "ttl", b"ttl", "value", b"value", "version", b"version"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "key", b"key", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value", "version", b"version"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_lease", b"_lease"]) -> typing.Literal["lease"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_ttl", b"_ttl"]) -> typing.Literal["ttl"] | None: ...
     @typing.overload
@@ -848,6 +1182,9 @@ class RangeRequest(google.protobuf.message.Message):
     KEYS_ONLY_FIELD_NUMBER: builtins.int
     PAGE_TOKEN_FIELD_NUMBER: builtins.int
     CONSISTENCY_FIELD_NUMBER: builtins.int
+    FILTER_FIELD_NUMBER: builtins.int
+    FIELDS_FIELD_NUMBER: builtins.int
+    DELIMITER_FIELD_NUMBER: builtins.int
     start_key: builtins.str
     """The start of the range, inclusive. If empty, the range has no lower bound."""
     end_key: builtins.str
@@ -870,6 +1207,21 @@ class RangeRequest(google.protobuf.message.Message):
     """
     consistency: global___Consistency.ValueType
     """The consistency level. Defaults to linearizable."""
+    delimiter: builtins.str
+    """Lists one folder level: keys that contain this text after `prefix` are reported in `prefixes`
+    instead of `items`. `filter` applies only to the items. Needs cluster version 3.
+    """
+    @property
+    def filter(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FieldTest]:
+        """Selects only the documents that pass all of these tests. Needs cluster version 3."""
+
+    @property
+    def fields(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Replaces each value with an object that maps these JSON Pointers to their parts, such as
+        `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
+        with `keys_only`. Needs cluster version 3.
+        """
+
     def __init__(
         self,
         *,
@@ -881,9 +1233,12 @@ class RangeRequest(google.protobuf.message.Message):
         keys_only: builtins.bool = ...,
         page_token: builtins.str = ...,
         consistency: global___Consistency.ValueType = ...,
+        filter: collections.abc.Iterable[global___FieldTest] | None = ...,
+        fields: collections.abc.Iterable[builtins.str] | None = ...,
+        delimiter: builtins.str = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_limit", b"_limit", "_prefix", b"_prefix", "limit", b"limit", "prefix", b"prefix"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_limit", b"_limit", "_prefix", b"_prefix", "consistency", b"consistency", "end_key", b"end_key", "keys_only", b"keys_only", "limit", b"limit", "page_token", b"page_token", "prefix", b"prefix", "reverse", b"reverse", "start_key", b"start_key"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_limit", b"_limit", "_prefix", b"_prefix", "consistency", b"consistency", "delimiter", b"delimiter", "end_key", b"end_key", "fields", b"fields", "filter", b"filter", "keys_only", b"keys_only", "limit", b"limit", "page_token", b"page_token", "prefix", b"prefix", "reverse", b"reverse", "start_key", b"start_key"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_limit", b"_limit"]) -> typing.Literal["limit"] | None: ...
     @typing.overload
@@ -900,8 +1255,11 @@ class RangeResponse(google.protobuf.message.Message):
     ITEMS_FIELD_NUMBER: builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
     WATCH_TOKEN_FIELD_NUMBER: builtins.int
+    PREFIXES_FIELD_NUMBER: builtins.int
     next_page_token: builtins.str
-    """An opaque token for the next page, valid only for the same query. Empty on the last page."""
+    """An opaque token for the next page, valid only for the same query. Empty on the last page. A
+    page with a `filter` may be empty and still have a token.
+    """
     watch_token: builtins.str
     """A resume token from which Watch or Poll, with the same prefix or bounds, delivers every change
     after this snapshot. Set only on the first page of a CONSISTENCY_SNAPSHOT read. Absent if the
@@ -911,15 +1269,22 @@ class RangeResponse(google.protobuf.message.Message):
     def items(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Item]:
         """The items, in key order (descending if `reverse` was set)."""
 
+    @property
+    def prefixes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """With a `delimiter`, the distinct key prefixes up to and including the delimiter, in key order.
+        Each counts as one item towards `limit`.
+        """
+
     def __init__(
         self,
         *,
         items: collections.abc.Iterable[global___Item] | None = ...,
         next_page_token: builtins.str = ...,
         watch_token: builtins.str | None = ...,
+        prefixes: collections.abc.Iterable[builtins.str] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_watch_token", b"_watch_token", "watch_token", b"watch_token"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_watch_token", b"_watch_token", "items", b"items", "next_page_token", b"next_page_token", "watch_token", b"watch_token"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_watch_token", b"_watch_token", "items", b"items", "next_page_token", b"next_page_token", "prefixes", b"prefixes", "watch_token", b"watch_token"]) -> None: ...
     def WhichOneof(self, oneof_group: typing.Literal["_watch_token", b"_watch_token"]) -> typing.Literal["watch_token"] | None: ...
 
 global___RangeResponse = RangeResponse
@@ -937,6 +1302,8 @@ class ScanRequest(google.protobuf.message.Message):
     REVERSE_FIELD_NUMBER: builtins.int
     KEYS_ONLY_FIELD_NUMBER: builtins.int
     CONSISTENCY_FIELD_NUMBER: builtins.int
+    FILTER_FIELD_NUMBER: builtins.int
+    FIELDS_FIELD_NUMBER: builtins.int
     start_key: builtins.str
     """The start of the range, inclusive. If empty, the range has no lower bound."""
     end_key: builtins.str
@@ -953,6 +1320,17 @@ class ScanRequest(google.protobuf.message.Message):
     """Omit the values. Defaults to false."""
     consistency: global___Consistency.ValueType
     """The consistency level. Defaults to linearizable."""
+    @property
+    def filter(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FieldTest]:
+        """Selects only the documents that pass all of these tests. Needs cluster version 3."""
+
+    @property
+    def fields(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Replaces each value with an object that maps these JSON Pointers to their parts, such as
+        `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
+        with `keys_only`. Needs cluster version 3.
+        """
+
     def __init__(
         self,
         *,
@@ -963,9 +1341,11 @@ class ScanRequest(google.protobuf.message.Message):
         reverse: builtins.bool = ...,
         keys_only: builtins.bool = ...,
         consistency: global___Consistency.ValueType = ...,
+        filter: collections.abc.Iterable[global___FieldTest] | None = ...,
+        fields: collections.abc.Iterable[builtins.str] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_limit", b"_limit", "_prefix", b"_prefix", "limit", b"limit", "prefix", b"prefix"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_limit", b"_limit", "_prefix", b"_prefix", "consistency", b"consistency", "end_key", b"end_key", "keys_only", b"keys_only", "limit", b"limit", "prefix", b"prefix", "reverse", b"reverse", "start_key", b"start_key"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_limit", b"_limit", "_prefix", b"_prefix", "consistency", b"consistency", "end_key", b"end_key", "fields", b"fields", "filter", b"filter", "keys_only", b"keys_only", "limit", b"limit", "prefix", b"prefix", "reverse", b"reverse", "start_key", b"start_key"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_limit", b"_limit"]) -> typing.Literal["limit"] | None: ...
     @typing.overload
@@ -984,6 +1364,7 @@ class ScanResponse(google.protobuf.message.Message):
     RAW_FIELD_NUMBER: builtins.int
     VERSION_FIELD_NUMBER: builtins.int
     TTL_FIELD_NUMBER: builtins.int
+    LEASE_FIELD_NUMBER: builtins.int
     key: builtins.str
     """The key."""
     value: builtins.str
@@ -994,6 +1375,8 @@ class ScanResponse(google.protobuf.message.Message):
     """The version of the write that stored the value. In REST: a JSON string."""
     ttl: builtins.int
     """Seconds left until the key expires, rounded up. Absent if the key does not expire."""
+    lease: builtins.int
+    """The lease to which the key is attached, if any. In REST: a JSON string."""
     def __init__(
         self,
         *,
@@ -1002,15 +1385,84 @@ class ScanResponse(google.protobuf.message.Message):
         raw: builtins.bytes = ...,
         version: builtins.int = ...,
         ttl: builtins.int | None = ...,
+        lease: builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_ttl", b"_ttl", "content", b"content", "raw", b"raw", "ttl", b"ttl", "value", b"value"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_ttl", b"_ttl", "content", b"content", "key", b"key", "raw", b"raw", "ttl", b"ttl", "value", b"value", "version", b"version"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "key", b"key", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value", "version", b"version"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_lease", b"_lease"]) -> typing.Literal["lease"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_ttl", b"_ttl"]) -> typing.Literal["ttl"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["content", b"content"]) -> typing.Literal["value", "raw"] | None: ...
 
 global___ScanResponse = ScanResponse
+
+@typing.final
+class CountRequest(google.protobuf.message.Message):
+    """Selects the keys to count."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    START_KEY_FIELD_NUMBER: builtins.int
+    END_KEY_FIELD_NUMBER: builtins.int
+    PREFIX_FIELD_NUMBER: builtins.int
+    FILTER_FIELD_NUMBER: builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    CONSISTENCY_FIELD_NUMBER: builtins.int
+    start_key: builtins.str
+    """The start of the range, inclusive. If empty, the range has no lower bound."""
+    end_key: builtins.str
+    """The end of the range, exclusive. Must not sort before `start_key`. If empty, the range has no
+    upper bound.
+    """
+    prefix: builtins.str
+    """Restricts the range to keys with this prefix. If absent or empty, only the bounds apply."""
+    page_token: builtins.str
+    """The `next_page_token` of the previous page. Empty for the first page."""
+    consistency: global___Consistency.ValueType
+    """The consistency level. Defaults to linearizable."""
+    @property
+    def filter(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FieldTest]:
+        """Counts only the documents that pass all of these tests."""
+
+    def __init__(
+        self,
+        *,
+        start_key: builtins.str = ...,
+        end_key: builtins.str = ...,
+        prefix: builtins.str | None = ...,
+        filter: collections.abc.Iterable[global___FieldTest] | None = ...,
+        page_token: builtins.str = ...,
+        consistency: global___Consistency.ValueType = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_prefix", b"_prefix", "prefix", b"prefix"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_prefix", b"_prefix", "consistency", b"consistency", "end_key", b"end_key", "filter", b"filter", "page_token", b"page_token", "prefix", b"prefix", "start_key", b"start_key"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+
+global___CountRequest = CountRequest
+
+@typing.final
+class CountResponse(google.protobuf.message.Message):
+    """The count of one page."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    COUNT_FIELD_NUMBER: builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    count: builtins.int
+    """The number of matching keys in this page. In REST: a JSON string."""
+    next_page_token: builtins.str
+    """An opaque token for the next page. Empty on the last page."""
+    def __init__(
+        self,
+        *,
+        count: builtins.int = ...,
+        next_page_token: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["count", b"count", "next_page_token", b"next_page_token"]) -> None: ...
+
+global___CountResponse = CountResponse
 
 @typing.final
 class WatchRequest(google.protobuf.message.Message):
@@ -1026,6 +1478,8 @@ class WatchRequest(google.protobuf.message.Message):
     STATE_FIELD_NUMBER: builtins.int
     KEYS_ONLY_FIELD_NUMBER: builtins.int
     HEARTBEATS_FIELD_NUMBER: builtins.int
+    FILTER_FIELD_NUMBER: builtins.int
+    FIELDS_FIELD_NUMBER: builtins.int
     start_key: builtins.str
     """The inclusive start of a range to watch, in addition to `keys` and `prefixes`."""
     end_key: builtins.str
@@ -1051,6 +1505,19 @@ class WatchRequest(google.protobuf.message.Message):
     def prefixes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """Key prefixes to watch."""
 
+    @property
+    def filter(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FieldTest]:
+        """Reports a put that fails any of these tests as EVENT_KIND_UNMATCHED. The current state omits
+        such keys. Needs cluster version 3.
+        """
+
+    @property
+    def fields(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Replaces each value with an object that maps these JSON Pointers to their parts, such as
+        `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
+        with `keys_only`. Needs cluster version 3.
+        """
+
     def __init__(
         self,
         *,
@@ -1062,8 +1529,10 @@ class WatchRequest(google.protobuf.message.Message):
         state: builtins.bool = ...,
         keys_only: builtins.bool = ...,
         heartbeats: builtins.bool = ...,
+        filter: collections.abc.Iterable[global___FieldTest] | None = ...,
+        fields: collections.abc.Iterable[builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["end_key", b"end_key", "heartbeats", b"heartbeats", "keys", b"keys", "keys_only", b"keys_only", "prefixes", b"prefixes", "start_key", b"start_key", "state", b"state", "token", b"token"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["end_key", b"end_key", "fields", b"fields", "filter", b"filter", "heartbeats", b"heartbeats", "keys", b"keys", "keys_only", b"keys_only", "prefixes", b"prefixes", "start_key", b"start_key", "state", b"state", "token", b"token"]) -> None: ...
 
 global___WatchRequest = WatchRequest
 
@@ -1139,6 +1608,8 @@ class PollRequest(google.protobuf.message.Message):
     TOKEN_FIELD_NUMBER: builtins.int
     KEYS_ONLY_FIELD_NUMBER: builtins.int
     WAIT_FIELD_NUMBER: builtins.int
+    FILTER_FIELD_NUMBER: builtins.int
+    FIELDS_FIELD_NUMBER: builtins.int
     start_key: builtins.str
     """The inclusive start of a range to watch, in addition to `keys` and `prefixes`."""
     end_key: builtins.str
@@ -1159,6 +1630,19 @@ class PollRequest(google.protobuf.message.Message):
     def prefixes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """Key prefixes to watch."""
 
+    @property
+    def filter(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FieldTest]:
+        """Reports a put that fails any of these tests as EVENT_KIND_UNMATCHED. The current state omits
+        such keys. Needs cluster version 3.
+        """
+
+    @property
+    def fields(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Replaces each value with an object that maps these JSON Pointers to their parts, such as
+        `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
+        with `keys_only`. Needs cluster version 3.
+        """
+
     def __init__(
         self,
         *,
@@ -1169,9 +1653,11 @@ class PollRequest(google.protobuf.message.Message):
         token: builtins.str = ...,
         keys_only: builtins.bool = ...,
         wait: builtins.int | None = ...,
+        filter: collections.abc.Iterable[global___FieldTest] | None = ...,
+        fields: collections.abc.Iterable[builtins.str] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_wait", b"_wait", "wait", b"wait"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_wait", b"_wait", "end_key", b"end_key", "keys", b"keys", "keys_only", b"keys_only", "prefixes", b"prefixes", "start_key", b"start_key", "token", b"token", "wait", b"wait"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_wait", b"_wait", "end_key", b"end_key", "fields", b"fields", "filter", b"filter", "keys", b"keys", "keys_only", b"keys_only", "prefixes", b"prefixes", "start_key", b"start_key", "token", b"token", "wait", b"wait"]) -> None: ...
     def WhichOneof(self, oneof_group: typing.Literal["_wait", b"_wait"]) -> typing.Literal["wait"] | None: ...
 
 global___PollRequest = PollRequest
@@ -1201,6 +1687,260 @@ class PollResponse(google.protobuf.message.Message):
 global___PollResponse = PollResponse
 
 @typing.final
+class GrantLeaseRequest(google.protobuf.message.Message):
+    """Creates a lease."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TTL_FIELD_NUMBER: builtins.int
+    REQUEST_ID_FIELD_NUMBER: builtins.int
+    ttl: builtins.int
+    """Seconds until the lease expires unless it is renewed, at least 1."""
+    request_id: builtins.str
+    """An idempotency key; see PutRequest. If absent, retries are not deduplicated."""
+    def __init__(
+        self,
+        *,
+        ttl: builtins.int = ...,
+        request_id: builtins.str | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_request_id", b"_request_id", "request_id", b"request_id"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_request_id", b"_request_id", "request_id", b"request_id", "ttl", b"ttl"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_request_id", b"_request_id"]) -> typing.Literal["request_id"] | None: ...
+
+global___GrantLeaseRequest = GrantLeaseRequest
+
+@typing.final
+class GrantLeaseResponse(google.protobuf.message.Message):
+    """The new lease."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    id: builtins.int
+    """The lease's id, from 1 to 2^63 - 1. In REST: a JSON string."""
+    def __init__(
+        self,
+        *,
+        id: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["id", b"id"]) -> None: ...
+
+global___GrantLeaseResponse = GrantLeaseResponse
+
+@typing.final
+class RenewLeasesRequest(google.protobuf.message.Message):
+    """Renews leases."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    IDS_FIELD_NUMBER: builtins.int
+    @property
+    def ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """The ids of the leases, at most 10,000 by default."""
+
+    def __init__(
+        self,
+        *,
+        ids: collections.abc.Iterable[builtins.int] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["ids", b"ids"]) -> None: ...
+
+global___RenewLeasesRequest = RenewLeasesRequest
+
+@typing.final
+class RenewLeasesResponse(google.protobuf.message.Message):
+    """The outcome of a renewal."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ENDED_FIELD_NUMBER: builtins.int
+    @property
+    def ended(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """The leases that have ended or never existed. All other leases have their full TTL again."""
+
+    def __init__(
+        self,
+        *,
+        ended: collections.abc.Iterable[builtins.int] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["ended", b"ended"]) -> None: ...
+
+global___RenewLeasesResponse = RenewLeasesResponse
+
+@typing.final
+class RevokeLeaseRequest(google.protobuf.message.Message):
+    """Ends a lease."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    id: builtins.int
+    """The lease's id. In REST: a JSON string."""
+    def __init__(
+        self,
+        *,
+        id: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["id", b"id"]) -> None: ...
+
+global___RevokeLeaseRequest = RevokeLeaseRequest
+
+@typing.final
+class RevokeLeaseResponse(google.protobuf.message.Message):
+    """The outcome of a revocation."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    REVOKED_FIELD_NUMBER: builtins.int
+    revoked: builtins.bool
+    """False if the lease had already ended or never existed."""
+    def __init__(
+        self,
+        *,
+        revoked: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["revoked", b"revoked"]) -> None: ...
+
+global___RevokeLeaseResponse = RevokeLeaseResponse
+
+@typing.final
+class GetLeaseRequest(google.protobuf.message.Message):
+    """Selects a lease."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    KEYS_FIELD_NUMBER: builtins.int
+    id: builtins.int
+    """The lease's id. In REST: a JSON string."""
+    keys: builtins.bool
+    """Also lists the attached keys, which reads every shard."""
+    def __init__(
+        self,
+        *,
+        id: builtins.int = ...,
+        keys: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["id", b"id", "keys", b"keys"]) -> None: ...
+
+global___GetLeaseRequest = GetLeaseRequest
+
+@typing.final
+class GetLeaseResponse(google.protobuf.message.Message):
+    """The state of a lease."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    GRANTED_TTL_FIELD_NUMBER: builtins.int
+    TTL_FIELD_NUMBER: builtins.int
+    OWNER_FIELD_NUMBER: builtins.int
+    KEYS_FIELD_NUMBER: builtins.int
+    MORE_KEYS_FIELD_NUMBER: builtins.int
+    granted_ttl: builtins.int
+    """The seconds that the grant and each renewal allow."""
+    ttl: builtins.int
+    """Seconds left, rounded up. 0 if the lease is about to expire."""
+    owner: builtins.str
+    """The user who was granted the lease. Empty without authentication."""
+    more_keys: builtins.bool
+    """True if `keys` may be incomplete because of that limit."""
+    @property
+    def keys(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """If requested, up to 1,000 attached keys that the user may read, in key order."""
+
+    def __init__(
+        self,
+        *,
+        granted_ttl: builtins.int = ...,
+        ttl: builtins.int = ...,
+        owner: builtins.str = ...,
+        keys: collections.abc.Iterable[builtins.str] | None = ...,
+        more_keys: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["granted_ttl", b"granted_ttl", "keys", b"keys", "more_keys", b"more_keys", "owner", b"owner", "ttl", b"ttl"]) -> None: ...
+
+global___GetLeaseResponse = GetLeaseResponse
+
+@typing.final
+class ListLeasesRequest(google.protobuf.message.Message):
+    """Requests one page of leases."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    LIMIT_FIELD_NUMBER: builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    limit: builtins.int
+    """The maximum number of leases in the page, from 1 to 10,000 by default. Defaults to 1,000."""
+    page_token: builtins.str
+    """The `next_page_token` of the previous page. Empty for the first page."""
+    def __init__(
+        self,
+        *,
+        limit: builtins.int | None = ...,
+        page_token: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_limit", b"_limit", "limit", b"limit"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_limit", b"_limit", "limit", b"limit", "page_token", b"page_token"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_limit", b"_limit"]) -> typing.Literal["limit"] | None: ...
+
+global___ListLeasesRequest = ListLeasesRequest
+
+@typing.final
+class ListLeasesResponse(google.protobuf.message.Message):
+    """One page of leases."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    LEASES_FIELD_NUMBER: builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    next_page_token: builtins.str
+    """An opaque token for the next page. Empty on the last page."""
+    @property
+    def leases(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Lease]:
+        """The leases. The list may be empty although another page follows."""
+
+    def __init__(
+        self,
+        *,
+        leases: collections.abc.Iterable[global___Lease] | None = ...,
+        next_page_token: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["leases", b"leases", "next_page_token", b"next_page_token"]) -> None: ...
+
+global___ListLeasesResponse = ListLeasesResponse
+
+@typing.final
+class Lease(google.protobuf.message.Message):
+    """A lease in a listing."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    GRANTED_TTL_FIELD_NUMBER: builtins.int
+    TTL_FIELD_NUMBER: builtins.int
+    OWNER_FIELD_NUMBER: builtins.int
+    id: builtins.int
+    """The lease's id. In REST: a JSON string."""
+    granted_ttl: builtins.int
+    """The seconds that the grant and each renewal allow."""
+    ttl: builtins.int
+    """Seconds left, rounded up. 0 if the lease is about to expire."""
+    owner: builtins.str
+    """The user who was granted the lease. Empty without authentication."""
+    def __init__(
+        self,
+        *,
+        id: builtins.int = ...,
+        granted_ttl: builtins.int = ...,
+        ttl: builtins.int = ...,
+        owner: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["granted_ttl", b"granted_ttl", "id", b"id", "owner", b"owner", "ttl", b"ttl"]) -> None: ...
+
+global___Lease = Lease
+
+@typing.final
 class SessionRequest(google.protobuf.message.Message):
     """One operation of a session."""
 
@@ -1214,6 +1954,14 @@ class SessionRequest(google.protobuf.message.Message):
     BATCH_GET_FIELD_NUMBER: builtins.int
     RANGE_FIELD_NUMBER: builtins.int
     TXN_FIELD_NUMBER: builtins.int
+    PATCH_FIELD_NUMBER: builtins.int
+    TOUCH_FIELD_NUMBER: builtins.int
+    COUNT_FIELD_NUMBER: builtins.int
+    GRANT_LEASE_FIELD_NUMBER: builtins.int
+    RENEW_LEASES_FIELD_NUMBER: builtins.int
+    REVOKE_LEASE_FIELD_NUMBER: builtins.int
+    GET_LEASE_FIELD_NUMBER: builtins.int
+    LIST_LEASES_FIELD_NUMBER: builtins.int
     id: builtins.int
     """An id chosen by the client to match the response. It can be reused once the response has
     arrived.
@@ -1246,6 +1994,38 @@ class SessionRequest(google.protobuf.message.Message):
     def txn(self) -> global___TxnRequest:
         """A Txn request."""
 
+    @property
+    def patch(self) -> global___PatchRequest:
+        """A Patch request."""
+
+    @property
+    def touch(self) -> global___TouchRequest:
+        """A Touch request."""
+
+    @property
+    def count(self) -> global___CountRequest:
+        """A Count request."""
+
+    @property
+    def grant_lease(self) -> global___GrantLeaseRequest:
+        """A GrantLease request."""
+
+    @property
+    def renew_leases(self) -> global___RenewLeasesRequest:
+        """A RenewLeases request."""
+
+    @property
+    def revoke_lease(self) -> global___RevokeLeaseRequest:
+        """A RevokeLease request."""
+
+    @property
+    def get_lease(self) -> global___GetLeaseRequest:
+        """A GetLease request."""
+
+    @property
+    def list_leases(self) -> global___ListLeasesRequest:
+        """A ListLeases request."""
+
     def __init__(
         self,
         *,
@@ -1257,10 +2037,18 @@ class SessionRequest(google.protobuf.message.Message):
         batch_get: global___BatchGetRequest | None = ...,
         range: global___RangeRequest | None = ...,
         txn: global___TxnRequest | None = ...,
+        patch: global___PatchRequest | None = ...,
+        touch: global___TouchRequest | None = ...,
+        count: global___CountRequest | None = ...,
+        grant_lease: global___GrantLeaseRequest | None = ...,
+        renew_leases: global___RenewLeasesRequest | None = ...,
+        revoke_lease: global___RevokeLeaseRequest | None = ...,
+        get_lease: global___GetLeaseRequest | None = ...,
+        list_leases: global___ListLeasesRequest | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["batch_get", b"batch_get", "batch_put", b"batch_put", "delete", b"delete", "get", b"get", "operation", b"operation", "put", b"put", "range", b"range", "txn", b"txn"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["batch_get", b"batch_get", "batch_put", b"batch_put", "delete", b"delete", "get", b"get", "id", b"id", "operation", b"operation", "put", b"put", "range", b"range", "txn", b"txn"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["operation", b"operation"]) -> typing.Literal["get", "put", "delete", "batch_put", "batch_get", "range", "txn"] | None: ...
+    def HasField(self, field_name: typing.Literal["batch_get", b"batch_get", "batch_put", b"batch_put", "count", b"count", "delete", b"delete", "get", b"get", "get_lease", b"get_lease", "grant_lease", b"grant_lease", "list_leases", b"list_leases", "operation", b"operation", "patch", b"patch", "put", b"put", "range", b"range", "renew_leases", b"renew_leases", "revoke_lease", b"revoke_lease", "touch", b"touch", "txn", b"txn"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["batch_get", b"batch_get", "batch_put", b"batch_put", "count", b"count", "delete", b"delete", "get", b"get", "get_lease", b"get_lease", "grant_lease", b"grant_lease", "id", b"id", "list_leases", b"list_leases", "operation", b"operation", "patch", b"patch", "put", b"put", "range", b"range", "renew_leases", b"renew_leases", "revoke_lease", b"revoke_lease", "touch", b"touch", "txn", b"txn"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["operation", b"operation"]) -> typing.Literal["get", "put", "delete", "batch_put", "batch_get", "range", "txn", "patch", "touch", "count", "grant_lease", "renew_leases", "revoke_lease", "get_lease", "list_leases"] | None: ...
 
 global___SessionRequest = SessionRequest
 
@@ -1279,6 +2067,14 @@ class SessionResponse(google.protobuf.message.Message):
     RANGE_FIELD_NUMBER: builtins.int
     STATUS_FIELD_NUMBER: builtins.int
     TXN_FIELD_NUMBER: builtins.int
+    PATCH_FIELD_NUMBER: builtins.int
+    TOUCH_FIELD_NUMBER: builtins.int
+    COUNT_FIELD_NUMBER: builtins.int
+    GRANT_LEASE_FIELD_NUMBER: builtins.int
+    RENEW_LEASES_FIELD_NUMBER: builtins.int
+    REVOKE_LEASE_FIELD_NUMBER: builtins.int
+    GET_LEASE_FIELD_NUMBER: builtins.int
+    LIST_LEASES_FIELD_NUMBER: builtins.int
     id: builtins.int
     """The id of the request."""
     @property
@@ -1313,6 +2109,38 @@ class SessionResponse(google.protobuf.message.Message):
     def txn(self) -> global___TxnResponse:
         """The result of a Txn."""
 
+    @property
+    def patch(self) -> global___PatchResponse:
+        """The result of a Patch."""
+
+    @property
+    def touch(self) -> global___TouchResponse:
+        """The result of a Touch."""
+
+    @property
+    def count(self) -> global___CountResponse:
+        """The result of a Count."""
+
+    @property
+    def grant_lease(self) -> global___GrantLeaseResponse:
+        """The result of a GrantLease."""
+
+    @property
+    def renew_leases(self) -> global___RenewLeasesResponse:
+        """The result of a RenewLeases."""
+
+    @property
+    def revoke_lease(self) -> global___RevokeLeaseResponse:
+        """The result of a RevokeLease."""
+
+    @property
+    def get_lease(self) -> global___GetLeaseResponse:
+        """The result of a GetLease."""
+
+    @property
+    def list_leases(self) -> global___ListLeasesResponse:
+        """The result of a ListLeases."""
+
     def __init__(
         self,
         *,
@@ -1325,10 +2153,18 @@ class SessionResponse(google.protobuf.message.Message):
         range: global___RangeResponse | None = ...,
         status: google.rpc.status_pb2.Status | None = ...,
         txn: global___TxnResponse | None = ...,
+        patch: global___PatchResponse | None = ...,
+        touch: global___TouchResponse | None = ...,
+        count: global___CountResponse | None = ...,
+        grant_lease: global___GrantLeaseResponse | None = ...,
+        renew_leases: global___RenewLeasesResponse | None = ...,
+        revoke_lease: global___RevokeLeaseResponse | None = ...,
+        get_lease: global___GetLeaseResponse | None = ...,
+        list_leases: global___ListLeasesResponse | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["batch_get", b"batch_get", "batch_put", b"batch_put", "delete", b"delete", "get", b"get", "put", b"put", "range", b"range", "result", b"result", "status", b"status", "txn", b"txn"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["batch_get", b"batch_get", "batch_put", b"batch_put", "delete", b"delete", "get", b"get", "id", b"id", "put", b"put", "range", b"range", "result", b"result", "status", b"status", "txn", b"txn"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["result", b"result"]) -> typing.Literal["get", "put", "delete", "batch_put", "batch_get", "range", "status", "txn"] | None: ...
+    def HasField(self, field_name: typing.Literal["batch_get", b"batch_get", "batch_put", b"batch_put", "count", b"count", "delete", b"delete", "get", b"get", "get_lease", b"get_lease", "grant_lease", b"grant_lease", "list_leases", b"list_leases", "patch", b"patch", "put", b"put", "range", b"range", "renew_leases", b"renew_leases", "result", b"result", "revoke_lease", b"revoke_lease", "status", b"status", "touch", b"touch", "txn", b"txn"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["batch_get", b"batch_get", "batch_put", b"batch_put", "count", b"count", "delete", b"delete", "get", b"get", "get_lease", b"get_lease", "grant_lease", b"grant_lease", "id", b"id", "list_leases", b"list_leases", "patch", b"patch", "put", b"put", "range", b"range", "renew_leases", b"renew_leases", "result", b"result", "revoke_lease", b"revoke_lease", "status", b"status", "touch", b"touch", "txn", b"txn"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["result", b"result"]) -> typing.Literal["get", "put", "delete", "batch_put", "batch_get", "range", "status", "txn", "patch", "touch", "count", "grant_lease", "renew_leases", "revoke_lease", "get_lease", "list_leases"] | None: ...
 
 global___SessionResponse = SessionResponse
 
@@ -1487,6 +2323,7 @@ class GetRingResponse(google.protobuf.message.Message):
     NODES_FIELD_NUMBER: builtins.int
     PLACEMENTS_FIELD_NUMBER: builtins.int
     KEY_GROUPS_FIELD_NUMBER: builtins.int
+    CLUSTER_VERSION_FIELD_NUMBER: builtins.int
     epoch: builtins.int
     """Increases whenever the nodes or the replica placement change. A leader change does not increase
     it. In REST: a JSON string.
@@ -1497,6 +2334,8 @@ class GetRingResponse(google.protobuf.message.Message):
     the key's UTF-8 bytes and the product is an unsigned 128-bit integer. With `key_groups`, the
     hash covers only the key's group.
     """
+    cluster_version: builtins.int
+    """The cluster version, which all nodes support. Releases up to 0.2.0 report 0."""
     @property
     def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RingNode]:
         """The cluster's nodes, ordered by id."""
@@ -1519,9 +2358,10 @@ class GetRingResponse(google.protobuf.message.Message):
         nodes: collections.abc.Iterable[global___RingNode] | None = ...,
         placements: collections.abc.Iterable[global___RingShard] | None = ...,
         key_groups: global___KeyGroups | None = ...,
+        cluster_version: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["key_groups", b"key_groups"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["epoch", b"epoch", "key_groups", b"key_groups", "nodes", b"nodes", "placements", b"placements", "shards", b"shards"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["cluster_version", b"cluster_version", "epoch", b"epoch", "key_groups", b"key_groups", "nodes", b"nodes", "placements", b"placements", "shards", b"shards"]) -> None: ...
 
 global___GetRingResponse = GetRingResponse
 

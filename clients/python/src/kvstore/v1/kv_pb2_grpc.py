@@ -16,6 +16,10 @@ class KvServiceStub(object):
     If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
     may or may not have been applied. Retry it with the same `request_id`, which ensures that it is
     applied only once.
+
+    Touch, Patch, Count, leases and the request fields marked "Needs cluster version 3" fail in an
+    older cluster. However, a node of release 0.2.0 or earlier ignores gRPC fields that it does not
+    know, so check `cluster_version` in GetRing before you first use these fields.
     """
 
     def __init__(self, channel):
@@ -38,6 +42,16 @@ class KvServiceStub(object):
                 '/kvstore.v1.KvService/Delete',
                 request_serializer=kvstore_dot_v1_dot_kv__pb2.DeleteRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_kv__pb2.DeleteResponse.FromString,
+                )
+        self.Touch = channel.unary_unary(
+                '/kvstore.v1.KvService/Touch',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.TouchRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.TouchResponse.FromString,
+                )
+        self.Patch = channel.unary_unary(
+                '/kvstore.v1.KvService/Patch',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.PatchRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.PatchResponse.FromString,
                 )
         self.BatchPut = channel.unary_unary(
                 '/kvstore.v1.KvService/BatchPut',
@@ -69,6 +83,11 @@ class KvServiceStub(object):
                 request_serializer=kvstore_dot_v1_dot_kv__pb2.ScanRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_kv__pb2.ScanResponse.FromString,
                 )
+        self.Count = channel.unary_unary(
+                '/kvstore.v1.KvService/Count',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.CountRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.CountResponse.FromString,
+                )
         self.Watch = channel.unary_stream(
                 '/kvstore.v1.KvService/Watch',
                 request_serializer=kvstore_dot_v1_dot_kv__pb2.WatchRequest.SerializeToString,
@@ -78,6 +97,31 @@ class KvServiceStub(object):
                 '/kvstore.v1.KvService/Poll',
                 request_serializer=kvstore_dot_v1_dot_kv__pb2.PollRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_kv__pb2.PollResponse.FromString,
+                )
+        self.GrantLease = channel.unary_unary(
+                '/kvstore.v1.KvService/GrantLease',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.GrantLeaseRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.GrantLeaseResponse.FromString,
+                )
+        self.RenewLeases = channel.unary_unary(
+                '/kvstore.v1.KvService/RenewLeases',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.RenewLeasesRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.RenewLeasesResponse.FromString,
+                )
+        self.RevokeLease = channel.unary_unary(
+                '/kvstore.v1.KvService/RevokeLease',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.RevokeLeaseRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.RevokeLeaseResponse.FromString,
+                )
+        self.GetLease = channel.unary_unary(
+                '/kvstore.v1.KvService/GetLease',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.GetLeaseRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.GetLeaseResponse.FromString,
+                )
+        self.ListLeases = channel.unary_unary(
+                '/kvstore.v1.KvService/ListLeases',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.ListLeasesRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.ListLeasesResponse.FromString,
                 )
         self.Session = channel.stream_stream(
                 '/kvstore.v1.KvService/Session',
@@ -107,6 +151,10 @@ class KvServiceServicer(object):
     If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
     may or may not have been applied. Retry it with the same `request_id`, which ensures that it is
     applied only once.
+
+    Touch, Patch, Count, leases and the request fields marked "Needs cluster version 3" fail in an
+    older cluster. However, a node of release 0.2.0 or earlier ignores gRPC fields that it does not
+    know, so check `cluster_version` in GetRing before you first use these fields.
     """
 
     def Put(self, request, context):
@@ -126,6 +174,24 @@ class KvServiceServicer(object):
 
     def Delete(self, request, context):
         """Deletes one key. A missing key is not an error: `deleted` is false.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Touch(self, request, context):
+        """Sets or removes a key's TTL, and detaches the key from its lease. The value and the version do
+        not change, and watchers receive no event. Returns NOT_FOUND with reason KEY_NOT_FOUND if the
+        key is missing.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Patch(self, request, context):
+        """Changes part of a JSON document atomically. All other bytes of the document are preserved, and
+        the key keeps its TTL or lease. Needs both read and write permission. If the patch does not
+        apply, the call returns FAILED_PRECONDITION with reason PATCH_FAILED and changes nothing.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -190,6 +256,14 @@ class KvServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Count(self, request, context):
+        """Counts the keys in a range. One call examines a bounded number of keys, so add up the counts
+        until `next_page_token` is empty.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Watch(self, request, context):
         """Streams changes to keys: puts, deletes and expirations. Changes to the same key arrive in
         order, and each change is delivered once between two resume tokens. The first token is sent as
@@ -211,6 +285,46 @@ class KvServiceServicer(object):
         token, it returns a token for the current position. Returns FAILED_PRECONDITION with reason
         TOKEN_EXPIRED if the changes are no longer retained; in that case, get a new token and then
         read the keys again.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GrantLease(self, request, context):
+        """Creates a lease. Keys that are attached to the lease are removed after it expires or is
+        revoked, and never earlier. A lease lasts at least its TTL, measured from when the client sent
+        the grant or the last successful renewal. Only the user who was granted a lease and
+        administrators may use it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RenewLeases(self, request, context):
+        """Restarts the TTLs of leases. After an error, some leases may have been renewed, and the call
+        can be retried.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RevokeLease(self, request, context):
+        """Ends a lease, and returns after its keys are deleted. A missing lease is not an error, so the
+        call can be retried.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetLease(self, request, context):
+        """Describes a lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has ended.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListLeases(self, request, context):
+        """Reads one page of the user's leases. Administrators see all leases.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -271,6 +385,16 @@ def add_KvServiceServicer_to_server(servicer, server):
                     request_deserializer=kvstore_dot_v1_dot_kv__pb2.DeleteRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_kv__pb2.DeleteResponse.SerializeToString,
             ),
+            'Touch': grpc.unary_unary_rpc_method_handler(
+                    servicer.Touch,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.TouchRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.TouchResponse.SerializeToString,
+            ),
+            'Patch': grpc.unary_unary_rpc_method_handler(
+                    servicer.Patch,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.PatchRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.PatchResponse.SerializeToString,
+            ),
             'BatchPut': grpc.unary_unary_rpc_method_handler(
                     servicer.BatchPut,
                     request_deserializer=kvstore_dot_v1_dot_kv__pb2.BatchPutRequest.FromString,
@@ -301,6 +425,11 @@ def add_KvServiceServicer_to_server(servicer, server):
                     request_deserializer=kvstore_dot_v1_dot_kv__pb2.ScanRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_kv__pb2.ScanResponse.SerializeToString,
             ),
+            'Count': grpc.unary_unary_rpc_method_handler(
+                    servicer.Count,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.CountRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.CountResponse.SerializeToString,
+            ),
             'Watch': grpc.unary_stream_rpc_method_handler(
                     servicer.Watch,
                     request_deserializer=kvstore_dot_v1_dot_kv__pb2.WatchRequest.FromString,
@@ -310,6 +439,31 @@ def add_KvServiceServicer_to_server(servicer, server):
                     servicer.Poll,
                     request_deserializer=kvstore_dot_v1_dot_kv__pb2.PollRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_kv__pb2.PollResponse.SerializeToString,
+            ),
+            'GrantLease': grpc.unary_unary_rpc_method_handler(
+                    servicer.GrantLease,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.GrantLeaseRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.GrantLeaseResponse.SerializeToString,
+            ),
+            'RenewLeases': grpc.unary_unary_rpc_method_handler(
+                    servicer.RenewLeases,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.RenewLeasesRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.RenewLeasesResponse.SerializeToString,
+            ),
+            'RevokeLease': grpc.unary_unary_rpc_method_handler(
+                    servicer.RevokeLease,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.RevokeLeaseRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.RevokeLeaseResponse.SerializeToString,
+            ),
+            'GetLease': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetLease,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.GetLeaseRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.GetLeaseResponse.SerializeToString,
+            ),
+            'ListLeases': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListLeases,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.ListLeasesRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.ListLeasesResponse.SerializeToString,
             ),
             'Session': grpc.stream_stream_rpc_method_handler(
                     servicer.Session,
@@ -344,6 +498,10 @@ class KvService(object):
     If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
     may or may not have been applied. Retry it with the same `request_id`, which ensures that it is
     applied only once.
+
+    Touch, Patch, Count, leases and the request fields marked "Needs cluster version 3" fail in an
+    older cluster. However, a node of release 0.2.0 or earlier ignores gRPC fields that it does not
+    know, so check `cluster_version` in GetRing before you first use these fields.
     """
 
     @staticmethod
@@ -394,6 +552,40 @@ class KvService(object):
         return grpc.experimental.unary_unary(request, target, '/kvstore.v1.KvService/Delete',
             kvstore_dot_v1_dot_kv__pb2.DeleteRequest.SerializeToString,
             kvstore_dot_v1_dot_kv__pb2.DeleteResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def Touch(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.KvService/Touch',
+            kvstore_dot_v1_dot_kv__pb2.TouchRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.TouchResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def Patch(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.KvService/Patch',
+            kvstore_dot_v1_dot_kv__pb2.PatchRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.PatchResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 
@@ -500,6 +692,23 @@ class KvService(object):
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 
     @staticmethod
+    def Count(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.KvService/Count',
+            kvstore_dot_v1_dot_kv__pb2.CountRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.CountResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
     def Watch(request,
             target,
             options=(),
@@ -530,6 +739,91 @@ class KvService(object):
         return grpc.experimental.unary_unary(request, target, '/kvstore.v1.KvService/Poll',
             kvstore_dot_v1_dot_kv__pb2.PollRequest.SerializeToString,
             kvstore_dot_v1_dot_kv__pb2.PollResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def GrantLease(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.KvService/GrantLease',
+            kvstore_dot_v1_dot_kv__pb2.GrantLeaseRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.GrantLeaseResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def RenewLeases(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.KvService/RenewLeases',
+            kvstore_dot_v1_dot_kv__pb2.RenewLeasesRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.RenewLeasesResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def RevokeLease(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.KvService/RevokeLease',
+            kvstore_dot_v1_dot_kv__pb2.RevokeLeaseRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.RevokeLeaseResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def GetLease(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.KvService/GetLease',
+            kvstore_dot_v1_dot_kv__pb2.GetLeaseRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.GetLeaseResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListLeases(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.KvService/ListLeases',
+            kvstore_dot_v1_dot_kv__pb2.ListLeasesRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.ListLeasesResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -37,6 +37,10 @@ class KvServiceStub:
     If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
     may or may not have been applied. Retry it with the same `request_id`, which ensures that it is
     applied only once.
+
+    Touch, Patch, Count, leases and the request fields marked "Needs cluster version 3" fail in an
+    older cluster. However, a node of release 0.2.0 or earlier ignores gRPC fields that it does not
+    know, so check `cluster_version` in GetRing before you first use these fields.
     """
 
     def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
@@ -59,6 +63,24 @@ class KvServiceStub:
         kvstore.v1.kv_pb2.DeleteResponse,
     ]
     """Deletes one key. A missing key is not an error: `deleted` is false."""
+
+    Touch: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.TouchRequest,
+        kvstore.v1.kv_pb2.TouchResponse,
+    ]
+    """Sets or removes a key's TTL, and detaches the key from its lease. The value and the version do
+    not change, and watchers receive no event. Returns NOT_FOUND with reason KEY_NOT_FOUND if the
+    key is missing.
+    """
+
+    Patch: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.PatchRequest,
+        kvstore.v1.kv_pb2.PatchResponse,
+    ]
+    """Changes part of a JSON document atomically. All other bytes of the document are preserved, and
+    the key keeps its TTL or lease. Needs both read and write permission. If the patch does not
+    apply, the call returns FAILED_PRECONDITION with reason PATCH_FAILED and changes nothing.
+    """
 
     BatchPut: grpc.UnaryUnaryMultiCallable[
         kvstore.v1.kv_pb2.BatchPutRequest,
@@ -118,6 +140,14 @@ class KvServiceStub:
     response never looks complete.
     """
 
+    Count: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.CountRequest,
+        kvstore.v1.kv_pb2.CountResponse,
+    ]
+    """Counts the keys in a range. One call examines a bounded number of keys, so add up the counts
+    until `next_page_token` is empty.
+    """
+
     Watch: grpc.UnaryStreamMultiCallable[
         kvstore.v1.kv_pb2.WatchRequest,
         kvstore.v1.kv_pb2.WatchResponse,
@@ -143,6 +173,44 @@ class KvServiceStub:
     TOKEN_EXPIRED if the changes are no longer retained; in that case, get a new token and then
     read the keys again.
     """
+
+    GrantLease: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.GrantLeaseRequest,
+        kvstore.v1.kv_pb2.GrantLeaseResponse,
+    ]
+    """Creates a lease. Keys that are attached to the lease are removed after it expires or is
+    revoked, and never earlier. A lease lasts at least its TTL, measured from when the client sent
+    the grant or the last successful renewal. Only the user who was granted a lease and
+    administrators may use it.
+    """
+
+    RenewLeases: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.RenewLeasesRequest,
+        kvstore.v1.kv_pb2.RenewLeasesResponse,
+    ]
+    """Restarts the TTLs of leases. After an error, some leases may have been renewed, and the call
+    can be retried.
+    """
+
+    RevokeLease: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.RevokeLeaseRequest,
+        kvstore.v1.kv_pb2.RevokeLeaseResponse,
+    ]
+    """Ends a lease, and returns after its keys are deleted. A missing lease is not an error, so the
+    call can be retried.
+    """
+
+    GetLease: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.GetLeaseRequest,
+        kvstore.v1.kv_pb2.GetLeaseResponse,
+    ]
+    """Describes a lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has ended."""
+
+    ListLeases: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.ListLeasesRequest,
+        kvstore.v1.kv_pb2.ListLeasesResponse,
+    ]
+    """Reads one page of the user's leases. Administrators see all leases."""
 
     Session: grpc.StreamStreamMultiCallable[
         kvstore.v1.kv_pb2.SessionRequest,
@@ -192,6 +260,10 @@ class KvServiceAsyncStub:
     If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
     may or may not have been applied. Retry it with the same `request_id`, which ensures that it is
     applied only once.
+
+    Touch, Patch, Count, leases and the request fields marked "Needs cluster version 3" fail in an
+    older cluster. However, a node of release 0.2.0 or earlier ignores gRPC fields that it does not
+    know, so check `cluster_version` in GetRing before you first use these fields.
     """
 
     Put: grpc.aio.UnaryUnaryMultiCallable[
@@ -213,6 +285,24 @@ class KvServiceAsyncStub:
         kvstore.v1.kv_pb2.DeleteResponse,
     ]
     """Deletes one key. A missing key is not an error: `deleted` is false."""
+
+    Touch: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.TouchRequest,
+        kvstore.v1.kv_pb2.TouchResponse,
+    ]
+    """Sets or removes a key's TTL, and detaches the key from its lease. The value and the version do
+    not change, and watchers receive no event. Returns NOT_FOUND with reason KEY_NOT_FOUND if the
+    key is missing.
+    """
+
+    Patch: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.PatchRequest,
+        kvstore.v1.kv_pb2.PatchResponse,
+    ]
+    """Changes part of a JSON document atomically. All other bytes of the document are preserved, and
+    the key keeps its TTL or lease. Needs both read and write permission. If the patch does not
+    apply, the call returns FAILED_PRECONDITION with reason PATCH_FAILED and changes nothing.
+    """
 
     BatchPut: grpc.aio.UnaryUnaryMultiCallable[
         kvstore.v1.kv_pb2.BatchPutRequest,
@@ -272,6 +362,14 @@ class KvServiceAsyncStub:
     response never looks complete.
     """
 
+    Count: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.CountRequest,
+        kvstore.v1.kv_pb2.CountResponse,
+    ]
+    """Counts the keys in a range. One call examines a bounded number of keys, so add up the counts
+    until `next_page_token` is empty.
+    """
+
     Watch: grpc.aio.UnaryStreamMultiCallable[
         kvstore.v1.kv_pb2.WatchRequest,
         kvstore.v1.kv_pb2.WatchResponse,
@@ -297,6 +395,44 @@ class KvServiceAsyncStub:
     TOKEN_EXPIRED if the changes are no longer retained; in that case, get a new token and then
     read the keys again.
     """
+
+    GrantLease: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.GrantLeaseRequest,
+        kvstore.v1.kv_pb2.GrantLeaseResponse,
+    ]
+    """Creates a lease. Keys that are attached to the lease are removed after it expires or is
+    revoked, and never earlier. A lease lasts at least its TTL, measured from when the client sent
+    the grant or the last successful renewal. Only the user who was granted a lease and
+    administrators may use it.
+    """
+
+    RenewLeases: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.RenewLeasesRequest,
+        kvstore.v1.kv_pb2.RenewLeasesResponse,
+    ]
+    """Restarts the TTLs of leases. After an error, some leases may have been renewed, and the call
+    can be retried.
+    """
+
+    RevokeLease: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.RevokeLeaseRequest,
+        kvstore.v1.kv_pb2.RevokeLeaseResponse,
+    ]
+    """Ends a lease, and returns after its keys are deleted. A missing lease is not an error, so the
+    call can be retried.
+    """
+
+    GetLease: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.GetLeaseRequest,
+        kvstore.v1.kv_pb2.GetLeaseResponse,
+    ]
+    """Describes a lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has ended."""
+
+    ListLeases: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.ListLeasesRequest,
+        kvstore.v1.kv_pb2.ListLeasesResponse,
+    ]
+    """Reads one page of the user's leases. Administrators see all leases."""
 
     Session: grpc.aio.StreamStreamMultiCallable[
         kvstore.v1.kv_pb2.SessionRequest,
@@ -346,6 +482,10 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
     If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
     may or may not have been applied. Retry it with the same `request_id`, which ensures that it is
     applied only once.
+
+    Touch, Patch, Count, leases and the request fields marked "Needs cluster version 3" fail in an
+    older cluster. However, a node of release 0.2.0 or earlier ignores gRPC fields that it does not
+    know, so check `cluster_version` in GetRing before you first use these fields.
     """
 
     @abc.abstractmethod
@@ -373,6 +513,28 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[kvstore.v1.kv_pb2.DeleteResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.DeleteResponse]]:
         """Deletes one key. A missing key is not an error: `deleted` is false."""
+
+    @abc.abstractmethod
+    def Touch(
+        self,
+        request: kvstore.v1.kv_pb2.TouchRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.TouchResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.TouchResponse]]:
+        """Sets or removes a key's TTL, and detaches the key from its lease. The value and the version do
+        not change, and watchers receive no event. Returns NOT_FOUND with reason KEY_NOT_FOUND if the
+        key is missing.
+        """
+
+    @abc.abstractmethod
+    def Patch(
+        self,
+        request: kvstore.v1.kv_pb2.PatchRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.PatchResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.PatchResponse]]:
+        """Changes part of a JSON document atomically. All other bytes of the document are preserved, and
+        the key keeps its TTL or lease. Needs both read and write permission. If the patch does not
+        apply, the call returns FAILED_PRECONDITION with reason PATCH_FAILED and changes nothing.
+        """
 
     @abc.abstractmethod
     def BatchPut(
@@ -445,6 +607,16 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
         """
 
     @abc.abstractmethod
+    def Count(
+        self,
+        request: kvstore.v1.kv_pb2.CountRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.CountResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.CountResponse]]:
+        """Counts the keys in a range. One call examines a bounded number of keys, so add up the counts
+        until `next_page_token` is empty.
+        """
+
+    @abc.abstractmethod
     def Watch(
         self,
         request: kvstore.v1.kv_pb2.WatchRequest,
@@ -473,6 +645,54 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
         TOKEN_EXPIRED if the changes are no longer retained; in that case, get a new token and then
         read the keys again.
         """
+
+    @abc.abstractmethod
+    def GrantLease(
+        self,
+        request: kvstore.v1.kv_pb2.GrantLeaseRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.GrantLeaseResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.GrantLeaseResponse]]:
+        """Creates a lease. Keys that are attached to the lease are removed after it expires or is
+        revoked, and never earlier. A lease lasts at least its TTL, measured from when the client sent
+        the grant or the last successful renewal. Only the user who was granted a lease and
+        administrators may use it.
+        """
+
+    @abc.abstractmethod
+    def RenewLeases(
+        self,
+        request: kvstore.v1.kv_pb2.RenewLeasesRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.RenewLeasesResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.RenewLeasesResponse]]:
+        """Restarts the TTLs of leases. After an error, some leases may have been renewed, and the call
+        can be retried.
+        """
+
+    @abc.abstractmethod
+    def RevokeLease(
+        self,
+        request: kvstore.v1.kv_pb2.RevokeLeaseRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.RevokeLeaseResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.RevokeLeaseResponse]]:
+        """Ends a lease, and returns after its keys are deleted. A missing lease is not an error, so the
+        call can be retried.
+        """
+
+    @abc.abstractmethod
+    def GetLease(
+        self,
+        request: kvstore.v1.kv_pb2.GetLeaseRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.GetLeaseResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.GetLeaseResponse]]:
+        """Describes a lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has ended."""
+
+    @abc.abstractmethod
+    def ListLeases(
+        self,
+        request: kvstore.v1.kv_pb2.ListLeasesRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.ListLeasesResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.ListLeasesResponse]]:
+        """Reads one page of the user's leases. Administrators see all leases."""
 
     @abc.abstractmethod
     def Session(

@@ -23,7 +23,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file kvstore/v1/kv.proto.
  */
 export const file_kvstore_v1_kv: GenFile = /*@__PURE__*/
-  fileDesc("ChNrdnN0b3JlL3YxL2t2LnByb3RvEgprdnN0b3JlLnYxIq4BCgpQdXRSZXF1ZXN0EgsKA2tleRgBIAEoCRIPCgV2YWx1ZRgCIAEoCUgAEg0KA3JhdxgDIAEoDEgAEhAKA3R0bBgEIAEoDUgBiAEBEhcKCmlmX3ZlcnNpb24YBSABKARIAogBARIXCgpyZXF1ZXN0X2lkGAYgASgJSAOIAQFCCQoHY29udGVudEIGCgRfdHRsQg0KC19pZl92ZXJzaW9uQg0KC19yZXF1ZXN0X2lkIh4KC1B1dFJlc3BvbnNlEg8KB3ZlcnNpb24YASABKAQiRwoKR2V0UmVxdWVzdBILCgNrZXkYASABKAkSLAoLY29uc2lzdGVuY3kYAiABKA4yFy5rdnN0b3JlLnYxLkNvbnNpc3RlbmN5InAKC0dldFJlc3BvbnNlEgsKA2tleRgBIAEoCRIPCgV2YWx1ZRgCIAEoCUgAEg0KA3JhdxgDIAEoDEgAEg8KB3ZlcnNpb24YBCABKAQSEAoDdHRsGAUgASgNSAGIAQFCCQoHY29udGVudEIGCgRfdHRsImwKDURlbGV0ZVJlcXVlc3QSCwoDa2V5GAEgASgJEhcKCmlmX3ZlcnNpb24YAiABKARIAIgBARIXCgpyZXF1ZXN0X2lkGAMgASgJSAGIAQFCDQoLX2lmX3ZlcnNpb25CDQoLX3JlcXVlc3RfaWQiIQoORGVsZXRlUmVzcG9uc2USDwoHZGVsZXRlZBgBIAEoCCLRAQoPQmF0Y2hQdXRSZXF1ZXN0EjkKB2VudHJpZXMYASADKAsyKC5rdnN0b3JlLnYxLkJhdGNoUHV0UmVxdWVzdC5FbnRyaWVzRW50cnkSEAoDdHRsGAIgASgNSACIAQESFwoKcmVxdWVzdF9pZBgDIAEoCUgBiAEBEhEKCXBlcl9zaGFyZBgEIAEoCBouCgxFbnRyaWVzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4AUIGCgRfdHRsQg0KC19yZXF1ZXN0X2lkIiEKEEJhdGNoUHV0UmVzcG9uc2USDQoFY291bnQYASABKA0iTQoPQmF0Y2hHZXRSZXF1ZXN0EgwKBGtleXMYASADKAkSLAoLY29uc2lzdGVuY3kYAiABKA4yFy5rdnN0b3JlLnYxLkNvbnNpc3RlbmN5IjMKEEJhdGNoR2V0UmVzcG9uc2USHwoFaXRlbXMYASADKAsyEC5rdnN0b3JlLnYxLkl0ZW0itAEKClR4blJlcXVlc3QSKQoKY29uZGl0aW9ucxgBIAMoCzIVLmt2c3RvcmUudjEuQ29uZGl0aW9uEikKCm9wZXJhdGlvbnMYAiADKAsyFS5rdnN0b3JlLnYxLk9wZXJhdGlvbhIoCglvdGhlcndpc2UYAyADKAsyFS5rdnN0b3JlLnYxLk9wZXJhdGlvbhIXCgpyZXF1ZXN0X2lkGAQgASgJSACIAQFCDQoLX3JlcXVlc3RfaWQiZQoJQ29uZGl0aW9uEgsKA2tleRgBIAEoCRIRCgd2ZXJzaW9uGAIgASgESAASEAoGZXhpc3RzGAMgASgISAASDwoFdmFsdWUYBCABKAlIABINCgNyYXcYBSABKAxIAEIGCgR0ZXN0Ir0BCglPcGVyYXRpb24SJwoDcHV0GAEgASgLMhgua3ZzdG9yZS52MS5QdXRPcGVyYXRpb25IABItCgZkZWxldGUYAiABKAsyGy5rdnN0b3JlLnYxLkRlbGV0ZU9wZXJhdGlvbkgAEicKA2dldBgDIAEoCzIYLmt2c3RvcmUudjEuR2V0T3BlcmF0aW9uSAASJwoDYWRkGAQgASgLMhgua3ZzdG9yZS52MS5BZGRPcGVyYXRpb25IAEIGCgRraW5kImAKDFB1dE9wZXJhdGlvbhILCgNrZXkYASABKAkSDwoFdmFsdWUYAiABKAlIABINCgNyYXcYAyABKAxIABIQCgN0dGwYBCABKA1IAYgBAUIJCgdjb250ZW50QgYKBF90dGwiHgoPRGVsZXRlT3BlcmF0aW9uEgsKA2tleRgBIAEoCSIbCgxHZXRPcGVyYXRpb24SCwoDa2V5GAEgASgJIicKDEFkZE9wZXJhdGlvbhILCgNrZXkYASABKAkSCgoCYnkYAiABKBIiaQoLVHhuUmVzcG9uc2USEQoJc3VjY2VlZGVkGAEgASgIEhkKEWZhaWxlZF9jb25kaXRpb25zGAIgAygNEiwKB3Jlc3VsdHMYAyADKAsyGy5rdnN0b3JlLnYxLk9wZXJhdGlvblJlc3VsdCK7AQoPT3BlcmF0aW9uUmVzdWx0EiYKA3B1dBgBIAEoCzIXLmt2c3RvcmUudjEuUHV0UmVzcG9uc2VIABIsCgZkZWxldGUYAiABKAsyGi5rdnN0b3JlLnYxLkRlbGV0ZVJlc3BvbnNlSAASJAoDZ2V0GAMgASgLMhUua3ZzdG9yZS52MS5HZXRSZXN1bHRIABIkCgNhZGQYBCABKAsyFS5rdnN0b3JlLnYxLkFkZFJlc3VsdEgAQgYKBGtpbmQiKwoJR2V0UmVzdWx0Eh4KBGl0ZW0YASABKAsyEC5rdnN0b3JlLnYxLkl0ZW0iKQoJQWRkUmVzdWx0EgsKA3N1bRgBIAEoEhIPCgd2ZXJzaW9uGAIgASgEImUKEkRlbGV0ZVJhbmdlUmVxdWVzdBIRCglzdGFydF9rZXkYASABKAkSDwoHZW5kX2tleRgCIAEoCRITCgZwcmVmaXgYAyABKAlIAIgBARILCgNhbGwYBCABKAhCCQoHX3ByZWZpeCImChNEZWxldGVSYW5nZVJlc3BvbnNlEg8KB2RlbGV0ZWQYASABKAQiaQoESXRlbRILCgNrZXkYASABKAkSDwoFdmFsdWUYAiABKAlIABINCgNyYXcYAyABKAxIABIPCgd2ZXJzaW9uGAQgASgEEhAKA3R0bBgFIAEoDUgBiAEBQgkKB2NvbnRlbnRCBgoEX3R0bCLWAQoMUmFuZ2VSZXF1ZXN0EhEKCXN0YXJ0X2tleRgBIAEoCRIPCgdlbmRfa2V5GAIgASgJEhMKBnByZWZpeBgDIAEoCUgAiAEBEhIKBWxpbWl0GAQgASgNSAGIAQESDwoHcmV2ZXJzZRgFIAEoCBIRCglrZXlzX29ubHkYBiABKAgSEgoKcGFnZV90b2tlbhgHIAEoCRIsCgtjb25zaXN0ZW5jeRgIIAEoDjIXLmt2c3RvcmUudjEuQ29uc2lzdGVuY3lCCQoHX3ByZWZpeEIICgZfbGltaXQicwoNUmFuZ2VSZXNwb25zZRIfCgVpdGVtcxgBIAMoCzIQLmt2c3RvcmUudjEuSXRlbRIXCg9uZXh0X3BhZ2VfdG9rZW4YAiABKAkSGAoLd2F0Y2hfdG9rZW4YAyABKAlIAIgBAUIOCgxfd2F0Y2hfdG9rZW4iwQEKC1NjYW5SZXF1ZXN0EhEKCXN0YXJ0X2tleRgBIAEoCRIPCgdlbmRfa2V5GAIgASgJEhMKBnByZWZpeBgDIAEoCUgAiAEBEhIKBWxpbWl0GAQgASgESAGIAQESDwoHcmV2ZXJzZRgFIAEoCBIRCglrZXlzX29ubHkYBiABKAgSLAoLY29uc2lzdGVuY3kYByABKA4yFy5rdnN0b3JlLnYxLkNvbnNpc3RlbmN5QgkKB19wcmVmaXhCCAoGX2xpbWl0InEKDFNjYW5SZXNwb25zZRILCgNrZXkYASABKAkSDwoFdmFsdWUYAiABKAlIABINCgNyYXcYAyABKAxIABIPCgd2ZXJzaW9uGAQgASgEEhAKA3R0bBgFIAEoDUgBiAEBQgkKB2NvbnRlbnRCBgoEX3R0bCKXAQoMV2F0Y2hSZXF1ZXN0EgwKBGtleXMYASADKAkSEAoIcHJlZml4ZXMYAiADKAkSEQoJc3RhcnRfa2V5GAMgASgJEg8KB2VuZF9rZXkYBCABKAkSDQoFdG9rZW4YBSABKAkSDQoFc3RhdGUYBiABKAgSEQoJa2V5c19vbmx5GAcgASgIEhIKCmhlYXJ0YmVhdHMYCCABKAgiUAoNV2F0Y2hSZXNwb25zZRINCgVyZXNldBgBIAEoCBIhCgZldmVudHMYAiADKAsyES5rdnN0b3JlLnYxLkV2ZW50Eg0KBXRva2VuGAMgASgJIkwKBUV2ZW50EiMKBGtpbmQYASABKA4yFS5rdnN0b3JlLnYxLkV2ZW50S2luZBIeCgRpdGVtGAIgASgLMhAua3ZzdG9yZS52MS5JdGVtIo8BCgtQb2xsUmVxdWVzdBIMCgRrZXlzGAEgAygJEhAKCHByZWZpeGVzGAIgAygJEhEKCXN0YXJ0X2tleRgDIAEoCRIPCgdlbmRfa2V5GAQgASgJEg0KBXRva2VuGAUgASgJEhEKCWtleXNfb25seRgHIAEoCBIRCgR3YWl0GAggASgNSACIAQFCBwoFX3dhaXQiQAoMUG9sbFJlc3BvbnNlEiEKBmV2ZW50cxgBIAMoCzIRLmt2c3RvcmUudjEuRXZlbnQSDQoFdG9rZW4YAiABKAki2gIKDlNlc3Npb25SZXF1ZXN0EgoKAmlkGAEgASgEEiUKA2dldBgCIAEoCzIWLmt2c3RvcmUudjEuR2V0UmVxdWVzdEgAEiUKA3B1dBgDIAEoCzIWLmt2c3RvcmUudjEuUHV0UmVxdWVzdEgAEisKBmRlbGV0ZRgEIAEoCzIZLmt2c3RvcmUudjEuRGVsZXRlUmVxdWVzdEgAEjAKCWJhdGNoX3B1dBgFIAEoCzIbLmt2c3RvcmUudjEuQmF0Y2hQdXRSZXF1ZXN0SAASMAoJYmF0Y2hfZ2V0GAYgASgLMhsua3ZzdG9yZS52MS5CYXRjaEdldFJlcXVlc3RIABIpCgVyYW5nZRgHIAEoCzIYLmt2c3RvcmUudjEuUmFuZ2VSZXF1ZXN0SAASJQoDdHhuGAggASgLMhYua3ZzdG9yZS52MS5UeG5SZXF1ZXN0SABCCwoJb3BlcmF0aW9uIoUDCg9TZXNzaW9uUmVzcG9uc2USCgoCaWQYASABKAQSJgoDZ2V0GAIgASgLMhcua3ZzdG9yZS52MS5HZXRSZXNwb25zZUgAEiYKA3B1dBgDIAEoCzIXLmt2c3RvcmUudjEuUHV0UmVzcG9uc2VIABIsCgZkZWxldGUYBCABKAsyGi5rdnN0b3JlLnYxLkRlbGV0ZVJlc3BvbnNlSAASMQoJYmF0Y2hfcHV0GAUgASgLMhwua3ZzdG9yZS52MS5CYXRjaFB1dFJlc3BvbnNlSAASMQoJYmF0Y2hfZ2V0GAYgASgLMhwua3ZzdG9yZS52MS5CYXRjaEdldFJlc3BvbnNlSAASKgoFcmFuZ2UYByABKAsyGS5rdnN0b3JlLnYxLlJhbmdlUmVzcG9uc2VIABIkCgZzdGF0dXMYCCABKAsyEi5nb29nbGUucnBjLlN0YXR1c0gAEiYKA3R4bhgJIAEoCzIXLmt2c3RvcmUudjEuVHhuUmVzcG9uc2VIAEIICgZyZXN1bHQiDgoMU3RhdHNSZXF1ZXN0IqUCCg1TdGF0c1Jlc3BvbnNlEgwKBGtleXMYASABKAESDQoFYnl0ZXMYAiABKAESEgoKZGlza19ieXRlcxgDIAEoARIUCgxtZW1vcnlfYnl0ZXMYBCABKAESPQoKb3BlcmF0aW9ucxgFIAMoCzIpLmt2c3RvcmUudjEuU3RhdHNSZXNwb25zZS5PcGVyYXRpb25zRW50cnkSJgoGc2hhcmRzGAYgAygLMhYua3ZzdG9yZS52MS5TaGFyZFN0YXRzEgwKBG5vZGUYByABKAkSFgoOdXB0aW1lX3NlY29uZHMYCCABKAESDQoFZXhhY3QYCSABKAgaMQoPT3BlcmF0aW9uc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoAToCOAEidwoKU2hhcmRTdGF0cxINCgVzaGFyZBgBIAEoDRIMCgRrZXlzGAIgASgBEg0KBWJ5dGVzGAMgASgBEg8KB3ZlcnNpb24YBCABKAESDgoGd3JpdGVzGAUgASgBEg0KBXJlYWRzGAYgASgBEg0KBWV4YWN0GAcgASgIIhAKDkdldFJpbmdSZXF1ZXN0IqsBCg9HZXRSaW5nUmVzcG9uc2USDQoFZXBvY2gYASABKAQSDgoGc2hhcmRzGAIgASgNEiMKBW5vZGVzGAMgAygLMhQua3ZzdG9yZS52MS5SaW5nTm9kZRIpCgpwbGFjZW1lbnRzGAQgAygLMhUua3ZzdG9yZS52MS5SaW5nU2hhcmQSKQoKa2V5X2dyb3VwcxgFIAEoCzIVLmt2c3RvcmUudjEuS2V5R3JvdXBzIjAKCUtleUdyb3VwcxIRCglkZWxpbWl0ZXIYASABKAkSEAoIc2VnbWVudHMYAiABKA0iMwoIUmluZ05vZGUSCgoCaWQYASABKAkSDwoHYWRkcmVzcxgCIAEoCRIKCgJ1cBgDIAEoCCJMCglSaW5nU2hhcmQSDQoFc2hhcmQYASABKA0SEwoGbGVhZGVyGAIgASgNSACIAQESEAoIcmVwbGljYXMYAyADKA1CCQoHX2xlYWRlciqQAQoLQ29uc2lzdGVuY3kSGwoXQ09OU0lTVEVOQ1lfVU5TUEVDSUZJRUQQABIcChhDT05TSVNURU5DWV9MSU5FQVJJWkFCTEUQARIVChFDT05TSVNURU5DWV9TVEFMRRACEhUKEUNPTlNJU1RFTkNZX0xFQVNFEAMSGAoUQ09OU0lTVEVOQ1lfU05BUFNIT1QQBCprCglFdmVudEtpbmQSGgoWRVZFTlRfS0lORF9VTlNQRUNJRklFRBAAEhIKDkVWRU5UX0tJTkRfUFVUEAESFgoSRVZFTlRfS0lORF9ERUxFVEVEEAISFgoSRVZFTlRfS0lORF9FWFBJUkVEEAMyyAoKCUt2U2VydmljZRJsCgNQdXQSFi5rdnN0b3JlLnYxLlB1dFJlcXVlc3QaFy5rdnN0b3JlLnYxLlB1dFJlc3BvbnNlIjSC0+STAi46ASpaFzoBKhoSL2FwaS92MS9rZXlzL3trZXl9GhAvYXBpL3YxL2t2L3trZXl9EmYKA0dldBIWLmt2c3RvcmUudjEuR2V0UmVxdWVzdBoXLmt2c3RvcmUudjEuR2V0UmVzcG9uc2UiLoLT5JMCKFoUEhIvYXBpL3YxL2tleXMve2tleX0SEC9hcGkvdjEva3Yve2tleX0SbwoGRGVsZXRlEhkua3ZzdG9yZS52MS5EZWxldGVSZXF1ZXN0Ghoua3ZzdG9yZS52MS5EZWxldGVSZXNwb25zZSIugtPkkwIoWhQqEi9hcGkvdjEva2V5cy97a2V5fSoQL2FwaS92MS9rdi97a2V5fRJoCghCYXRjaFB1dBIbLmt2c3RvcmUudjEuQmF0Y2hQdXRSZXF1ZXN0Ghwua3ZzdG9yZS52MS5CYXRjaFB1dFJlc3BvbnNlIiGC0+STAhs6B2VudHJpZXMiEC9hcGkvdjEva3YvYmF0Y2gSZgoIQmF0Y2hHZXQSGy5rdnN0b3JlLnYxLkJhdGNoR2V0UmVxdWVzdBocLmt2c3RvcmUudjEuQmF0Y2hHZXRSZXNwb25zZSIfgtPkkwIZOgEqIhQvYXBpL3YxL2t2L2JhdGNoLWdldBJOCgNUeG4SFi5rdnN0b3JlLnYxLlR4blJlcXVlc3QaFy5rdnN0b3JlLnYxLlR4blJlc3BvbnNlIhaC0+STAhA6ASoiCy9hcGkvdjEvdHhuEm8KC0RlbGV0ZVJhbmdlEh4ua3ZzdG9yZS52MS5EZWxldGVSYW5nZVJlcXVlc3QaHy5rdnN0b3JlLnYxLkRlbGV0ZVJhbmdlUmVzcG9uc2UiH4LT5JMCGToBKiIUL2FwaS92MS9kZWxldGUtcmFuZ2USVgoFUmFuZ2USGC5rdnN0b3JlLnYxLlJhbmdlUmVxdWVzdBoZLmt2c3RvcmUudjEuUmFuZ2VSZXNwb25zZSIYgtPkkwISEhAvYXBpL3YxL2t2L3JhbmdlElQKBFNjYW4SFy5rdnN0b3JlLnYxLlNjYW5SZXF1ZXN0Ghgua3ZzdG9yZS52MS5TY2FuUmVzcG9uc2UiF4LT5JMCERIPL2FwaS92MS9rdi9zY2FuMAESVQoFV2F0Y2gSGC5rdnN0b3JlLnYxLldhdGNoUmVxdWVzdBoZLmt2c3RvcmUudjEuV2F0Y2hSZXNwb25zZSIVgtPkkwIPEg0vYXBpL3YxL3dhdGNoMAESYgoEUG9sbBIXLmt2c3RvcmUudjEuUG9sbFJlcXVlc3QaGC5rdnN0b3JlLnYxLlBvbGxSZXNwb25zZSIngtPkkwIhWhE6ASoiDC9hcGkvdjEvcG9sbBIML2FwaS92MS9wb2xsEkYKB1Nlc3Npb24SGi5rdnN0b3JlLnYxLlNlc3Npb25SZXF1ZXN0Ghsua3ZzdG9yZS52MS5TZXNzaW9uUmVzcG9uc2UoATABElYKBVN0YXRzEhgua3ZzdG9yZS52MS5TdGF0c1JlcXVlc3QaGS5rdnN0b3JlLnYxLlN0YXRzUmVzcG9uc2UiGILT5JMCEhIQL2FwaS92MS9rdi9zdGF0cxJYCgdHZXRSaW5nEhoua3ZzdG9yZS52MS5HZXRSaW5nUmVxdWVzdBobLmt2c3RvcmUudjEuR2V0UmluZ1Jlc3BvbnNlIhSC0+STAg4SDC9hcGkvdjEvcmluZ0JhChRpby5naXRodWIua3ZzdG9yZS52MUIHS3ZQcm90b1ABWj5naXRodWIuY29tL2t2c3RvcmUva3ZzdG9yZS9jbGllbnRzL2dvL2dlbi9rdnN0b3JlL3YxO2t2c3RvcmV2MWIGcHJvdG8z", [file_google_api_annotations, file_google_rpc_status]);
+  fileDesc("ChNrdnN0b3JlL3YxL2t2LnByb3RvEgprdnN0b3JlLnYxIt4BCgpQdXRSZXF1ZXN0EgsKA2tleRgBIAEoCRIPCgV2YWx1ZRgCIAEoCUgAEg0KA3JhdxgDIAEoDEgAEhAKA3R0bBgEIAEoDUgBiAEBEhcKCmlmX3ZlcnNpb24YBSABKARIAogBARIXCgpyZXF1ZXN0X2lkGAYgASgJSAOIAQESEAoIa2VlcF90dGwYByABKAgSEgoFbGVhc2UYCCABKARIBIgBAUIJCgdjb250ZW50QgYKBF90dGxCDQoLX2lmX3ZlcnNpb25CDQoLX3JlcXVlc3RfaWRCCAoGX2xlYXNlIh4KC1B1dFJlc3BvbnNlEg8KB3ZlcnNpb24YASABKAQiaQoKR2V0UmVxdWVzdBILCgNrZXkYASABKAkSLAoLY29uc2lzdGVuY3kYAiABKA4yFy5rdnN0b3JlLnYxLkNvbnNpc3RlbmN5EhQKB3BvaW50ZXIYAyABKAlIAIgBAUIKCghfcG9pbnRlciKOAQoLR2V0UmVzcG9uc2USCwoDa2V5GAEgASgJEg8KBXZhbHVlGAIgASgJSAASDQoDcmF3GAMgASgMSAASDwoHdmVyc2lvbhgEIAEoBBIQCgN0dGwYBSABKA1IAYgBARISCgVsZWFzZRgGIAEoBEgCiAEBQgkKB2NvbnRlbnRCBgoEX3R0bEIICgZfbGVhc2UibAoNRGVsZXRlUmVxdWVzdBILCgNrZXkYASABKAkSFwoKaWZfdmVyc2lvbhgCIAEoBEgAiAEBEhcKCnJlcXVlc3RfaWQYAyABKAlIAYgBAUINCgtfaWZfdmVyc2lvbkINCgtfcmVxdWVzdF9pZCIhCg5EZWxldGVSZXNwb25zZRIPCgdkZWxldGVkGAEgASgIIoUBCgxUb3VjaFJlcXVlc3QSCwoDa2V5GAEgASgJEhAKA3R0bBgCIAEoDUgAiAEBEhcKCmlmX3ZlcnNpb24YAyABKARIAYgBARIXCgpyZXF1ZXN0X2lkGAQgASgJSAKIAQFCBgoEX3R0bEINCgtfaWZfdmVyc2lvbkINCgtfcmVxdWVzdF9pZCIgCg1Ub3VjaFJlc3BvbnNlEg8KB3ZlcnNpb24YASABKAQiqwEKDFBhdGNoUmVxdWVzdBILCgNrZXkYASABKAkSDwoFbWVyZ2UYAiABKAlIABIUCgpqc29uX3BhdGNoGAMgASgJSAASFwoKaWZfdmVyc2lvbhgEIAEoBEgBiAEBEhcKCnJlcXVlc3RfaWQYBSABKAlIAogBARIOCgZjcmVhdGUYBiABKAhCBwoFcGF0Y2hCDQoLX2lmX3ZlcnNpb25CDQoLX3JlcXVlc3RfaWQiIAoNUGF0Y2hSZXNwb25zZRIPCgd2ZXJzaW9uGAEgASgEItEBCg9CYXRjaFB1dFJlcXVlc3QSOQoHZW50cmllcxgBIAMoCzIoLmt2c3RvcmUudjEuQmF0Y2hQdXRSZXF1ZXN0LkVudHJpZXNFbnRyeRIQCgN0dGwYAiABKA1IAIgBARIXCgpyZXF1ZXN0X2lkGAMgASgJSAGIAQESEQoJcGVyX3NoYXJkGAQgASgIGi4KDEVudHJpZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBQgYKBF90dGxCDQoLX3JlcXVlc3RfaWQiIQoQQmF0Y2hQdXRSZXNwb25zZRINCgVjb3VudBgBIAEoDSJNCg9CYXRjaEdldFJlcXVlc3QSDAoEa2V5cxgBIAMoCRIsCgtjb25zaXN0ZW5jeRgCIAEoDjIXLmt2c3RvcmUudjEuQ29uc2lzdGVuY3kiMwoQQmF0Y2hHZXRSZXNwb25zZRIfCgVpdGVtcxgBIAMoCzIQLmt2c3RvcmUudjEuSXRlbSK0AQoKVHhuUmVxdWVzdBIpCgpjb25kaXRpb25zGAEgAygLMhUua3ZzdG9yZS52MS5Db25kaXRpb24SKQoKb3BlcmF0aW9ucxgCIAMoCzIVLmt2c3RvcmUudjEuT3BlcmF0aW9uEigKCW90aGVyd2lzZRgDIAMoCzIVLmt2c3RvcmUudjEuT3BlcmF0aW9uEhcKCnJlcXVlc3RfaWQYBCABKAlIAIgBAUINCgtfcmVxdWVzdF9pZCKeAQoJQ29uZGl0aW9uEgsKA2tleRgBIAEoCRIRCgd2ZXJzaW9uGAIgASgESAASEAoGZXhpc3RzGAMgASgISAASDwoFdmFsdWUYBCABKAlIABINCgNyYXcYBSABKAxIABImCgVmaWVsZBgGIAEoCzIVLmt2c3RvcmUudjEuRmllbGRUZXN0SAASDwoFbGVhc2UYByABKARIAEIGCgR0ZXN0IrQBCglGaWVsZFRlc3QSDwoHcG9pbnRlchgBIAEoCRIQCgZleGlzdHMYAiABKAhIABIPCgVlcXVhbBgDIAEoCUgAEhMKCW5vdF9lcXVhbBgEIAEoCUgAEg4KBGxlc3MYBSABKAlIABIXCg1sZXNzX29yX2VxdWFsGAYgASgJSAASEQoHZ3JlYXRlchgHIAEoCUgAEhoKEGdyZWF0ZXJfb3JfZXF1YWwYCCABKAlIAEIGCgR0ZXN0IpcCCglPcGVyYXRpb24SJwoDcHV0GAEgASgLMhgua3ZzdG9yZS52MS5QdXRPcGVyYXRpb25IABItCgZkZWxldGUYAiABKAsyGy5rdnN0b3JlLnYxLkRlbGV0ZU9wZXJhdGlvbkgAEicKA2dldBgDIAEoCzIYLmt2c3RvcmUudjEuR2V0T3BlcmF0aW9uSAASJwoDYWRkGAQgASgLMhgua3ZzdG9yZS52MS5BZGRPcGVyYXRpb25IABIrCgVwYXRjaBgFIAEoCzIaLmt2c3RvcmUudjEuUGF0Y2hPcGVyYXRpb25IABIrCgV0b3VjaBgGIAEoCzIaLmt2c3RvcmUudjEuVG91Y2hPcGVyYXRpb25IAEIGCgRraW5kIpABCgxQdXRPcGVyYXRpb24SCwoDa2V5GAEgASgJEg8KBXZhbHVlGAIgASgJSAASDQoDcmF3GAMgASgMSAASEAoDdHRsGAQgASgNSAGIAQESEAoIa2VlcF90dGwYBSABKAgSEgoFbGVhc2UYBiABKARIAogBAUIJCgdjb250ZW50QgYKBF90dGxCCAoGX2xlYXNlIh4KD0RlbGV0ZU9wZXJhdGlvbhILCgNrZXkYASABKAkiGwoMR2V0T3BlcmF0aW9uEgsKA2tleRgBIAEoCSJjCgxBZGRPcGVyYXRpb24SCwoDa2V5GAEgASgJEgoKAmJ5GAIgASgSEhQKB3BvaW50ZXIYAyABKAlIAIgBARIQCgN0dGwYBCABKA1IAYgBAUIKCghfcG9pbnRlckIGCgRfdHRsIl0KDlBhdGNoT3BlcmF0aW9uEgsKA2tleRgBIAEoCRIPCgVtZXJnZRgCIAEoCUgAEhQKCmpzb25fcGF0Y2gYAyABKAlIABIOCgZjcmVhdGUYBCABKAhCBwoFcGF0Y2giNwoOVG91Y2hPcGVyYXRpb24SCwoDa2V5GAEgASgJEhAKA3R0bBgCIAEoDUgAiAEBQgYKBF90dGwiaQoLVHhuUmVzcG9uc2USEQoJc3VjY2VlZGVkGAEgASgIEhkKEWZhaWxlZF9jb25kaXRpb25zGAIgAygNEiwKB3Jlc3VsdHMYAyADKAsyGy5rdnN0b3JlLnYxLk9wZXJhdGlvblJlc3VsdCKTAgoPT3BlcmF0aW9uUmVzdWx0EiYKA3B1dBgBIAEoCzIXLmt2c3RvcmUudjEuUHV0UmVzcG9uc2VIABIsCgZkZWxldGUYAiABKAsyGi5rdnN0b3JlLnYxLkRlbGV0ZVJlc3BvbnNlSAASJAoDZ2V0GAMgASgLMhUua3ZzdG9yZS52MS5HZXRSZXN1bHRIABIkCgNhZGQYBCABKAsyFS5rdnN0b3JlLnYxLkFkZFJlc3VsdEgAEioKBXBhdGNoGAUgASgLMhkua3ZzdG9yZS52MS5QYXRjaFJlc3BvbnNlSAASKgoFdG91Y2gYBiABKAsyGS5rdnN0b3JlLnYxLlRvdWNoUmVzcG9uc2VIAEIGCgRraW5kIisKCUdldFJlc3VsdBIeCgRpdGVtGAEgASgLMhAua3ZzdG9yZS52MS5JdGVtIikKCUFkZFJlc3VsdBILCgNzdW0YASABKBISDwoHdmVyc2lvbhgCIAEoBCJlChJEZWxldGVSYW5nZVJlcXVlc3QSEQoJc3RhcnRfa2V5GAEgASgJEg8KB2VuZF9rZXkYAiABKAkSEwoGcHJlZml4GAMgASgJSACIAQESCwoDYWxsGAQgASgIQgkKB19wcmVmaXgiJgoTRGVsZXRlUmFuZ2VSZXNwb25zZRIPCgdkZWxldGVkGAEgASgEIocBCgRJdGVtEgsKA2tleRgBIAEoCRIPCgV2YWx1ZRgCIAEoCUgAEg0KA3JhdxgDIAEoDEgAEg8KB3ZlcnNpb24YBCABKAQSEAoDdHRsGAUgASgNSAGIAQESEgoFbGVhc2UYBiABKARIAogBAUIJCgdjb250ZW50QgYKBF90dGxCCAoGX2xlYXNlIqACCgxSYW5nZVJlcXVlc3QSEQoJc3RhcnRfa2V5GAEgASgJEg8KB2VuZF9rZXkYAiABKAkSEwoGcHJlZml4GAMgASgJSACIAQESEgoFbGltaXQYBCABKA1IAYgBARIPCgdyZXZlcnNlGAUgASgIEhEKCWtleXNfb25seRgGIAEoCBISCgpwYWdlX3Rva2VuGAcgASgJEiwKC2NvbnNpc3RlbmN5GAggASgOMhcua3ZzdG9yZS52MS5Db25zaXN0ZW5jeRIlCgZmaWx0ZXIYCSADKAsyFS5rdnN0b3JlLnYxLkZpZWxkVGVzdBIOCgZmaWVsZHMYCiADKAkSEQoJZGVsaW1pdGVyGAsgASgJQgkKB19wcmVmaXhCCAoGX2xpbWl0IoUBCg1SYW5nZVJlc3BvbnNlEh8KBWl0ZW1zGAEgAygLMhAua3ZzdG9yZS52MS5JdGVtEhcKD25leHRfcGFnZV90b2tlbhgCIAEoCRIYCgt3YXRjaF90b2tlbhgDIAEoCUgAiAEBEhAKCHByZWZpeGVzGAQgAygJQg4KDF93YXRjaF90b2tlbiL4AQoLU2NhblJlcXVlc3QSEQoJc3RhcnRfa2V5GAEgASgJEg8KB2VuZF9rZXkYAiABKAkSEwoGcHJlZml4GAMgASgJSACIAQESEgoFbGltaXQYBCABKARIAYgBARIPCgdyZXZlcnNlGAUgASgIEhEKCWtleXNfb25seRgGIAEoCBIsCgtjb25zaXN0ZW5jeRgHIAEoDjIXLmt2c3RvcmUudjEuQ29uc2lzdGVuY3kSJQoGZmlsdGVyGAggAygLMhUua3ZzdG9yZS52MS5GaWVsZFRlc3QSDgoGZmllbGRzGAkgAygJQgkKB19wcmVmaXhCCAoGX2xpbWl0Io8BCgxTY2FuUmVzcG9uc2USCwoDa2V5GAEgASgJEg8KBXZhbHVlGAIgASgJSAASDQoDcmF3GAMgASgMSAASDwoHdmVyc2lvbhgEIAEoBBIQCgN0dGwYBSABKA1IAYgBARISCgVsZWFzZRgGIAEoBEgCiAEBQgkKB2NvbnRlbnRCBgoEX3R0bEIICgZfbGVhc2UiuwEKDENvdW50UmVxdWVzdBIRCglzdGFydF9rZXkYASABKAkSDwoHZW5kX2tleRgCIAEoCRITCgZwcmVmaXgYAyABKAlIAIgBARIlCgZmaWx0ZXIYBCADKAsyFS5rdnN0b3JlLnYxLkZpZWxkVGVzdBISCgpwYWdlX3Rva2VuGAUgASgJEiwKC2NvbnNpc3RlbmN5GAYgASgOMhcua3ZzdG9yZS52MS5Db25zaXN0ZW5jeUIJCgdfcHJlZml4IjcKDUNvdW50UmVzcG9uc2USDQoFY291bnQYASABKAQSFwoPbmV4dF9wYWdlX3Rva2VuGAIgASgJIs4BCgxXYXRjaFJlcXVlc3QSDAoEa2V5cxgBIAMoCRIQCghwcmVmaXhlcxgCIAMoCRIRCglzdGFydF9rZXkYAyABKAkSDwoHZW5kX2tleRgEIAEoCRINCgV0b2tlbhgFIAEoCRINCgVzdGF0ZRgGIAEoCBIRCglrZXlzX29ubHkYByABKAgSEgoKaGVhcnRiZWF0cxgIIAEoCBIlCgZmaWx0ZXIYCSADKAsyFS5rdnN0b3JlLnYxLkZpZWxkVGVzdBIOCgZmaWVsZHMYCiADKAkiUAoNV2F0Y2hSZXNwb25zZRINCgVyZXNldBgBIAEoCBIhCgZldmVudHMYAiADKAsyES5rdnN0b3JlLnYxLkV2ZW50Eg0KBXRva2VuGAMgASgJIkwKBUV2ZW50EiMKBGtpbmQYASABKA4yFS5rdnN0b3JlLnYxLkV2ZW50S2luZBIeCgRpdGVtGAIgASgLMhAua3ZzdG9yZS52MS5JdGVtIsYBCgtQb2xsUmVxdWVzdBIMCgRrZXlzGAEgAygJEhAKCHByZWZpeGVzGAIgAygJEhEKCXN0YXJ0X2tleRgDIAEoCRIPCgdlbmRfa2V5GAQgASgJEg0KBXRva2VuGAUgASgJEhEKCWtleXNfb25seRgHIAEoCBIRCgR3YWl0GAggASgNSACIAQESJQoGZmlsdGVyGAkgAygLMhUua3ZzdG9yZS52MS5GaWVsZFRlc3QSDgoGZmllbGRzGAogAygJQgcKBV93YWl0IkAKDFBvbGxSZXNwb25zZRIhCgZldmVudHMYASADKAsyES5rdnN0b3JlLnYxLkV2ZW50Eg0KBXRva2VuGAIgASgJIkgKEUdyYW50TGVhc2VSZXF1ZXN0EgsKA3R0bBgBIAEoDRIXCgpyZXF1ZXN0X2lkGAIgASgJSACIAQFCDQoLX3JlcXVlc3RfaWQiIAoSR3JhbnRMZWFzZVJlc3BvbnNlEgoKAmlkGAEgASgEIiEKElJlbmV3TGVhc2VzUmVxdWVzdBILCgNpZHMYASADKAQiJAoTUmVuZXdMZWFzZXNSZXNwb25zZRINCgVlbmRlZBgBIAMoBCIgChJSZXZva2VMZWFzZVJlcXVlc3QSCgoCaWQYASABKAQiJgoTUmV2b2tlTGVhc2VSZXNwb25zZRIPCgdyZXZva2VkGAEgASgIIisKD0dldExlYXNlUmVxdWVzdBIKCgJpZBgBIAEoBBIMCgRrZXlzGAIgASgIImQKEEdldExlYXNlUmVzcG9uc2USEwoLZ3JhbnRlZF90dGwYASABKA0SCwoDdHRsGAIgASgNEg0KBW93bmVyGAMgASgJEgwKBGtleXMYBCADKAkSEQoJbW9yZV9rZXlzGAUgASgIIkUKEUxpc3RMZWFzZXNSZXF1ZXN0EhIKBWxpbWl0GAEgASgNSACIAQESEgoKcGFnZV90b2tlbhgCIAEoCUIICgZfbGltaXQiUAoSTGlzdExlYXNlc1Jlc3BvbnNlEiEKBmxlYXNlcxgBIAMoCzIRLmt2c3RvcmUudjEuTGVhc2USFwoPbmV4dF9wYWdlX3Rva2VuGAIgASgJIkQKBUxlYXNlEgoKAmlkGAEgASgEEhMKC2dyYW50ZWRfdHRsGAIgASgNEgsKA3R0bBgDIAEoDRINCgVvd25lchgEIAEoCSLpBQoOU2Vzc2lvblJlcXVlc3QSCgoCaWQYASABKAQSJQoDZ2V0GAIgASgLMhYua3ZzdG9yZS52MS5HZXRSZXF1ZXN0SAASJQoDcHV0GAMgASgLMhYua3ZzdG9yZS52MS5QdXRSZXF1ZXN0SAASKwoGZGVsZXRlGAQgASgLMhkua3ZzdG9yZS52MS5EZWxldGVSZXF1ZXN0SAASMAoJYmF0Y2hfcHV0GAUgASgLMhsua3ZzdG9yZS52MS5CYXRjaFB1dFJlcXVlc3RIABIwCgliYXRjaF9nZXQYBiABKAsyGy5rdnN0b3JlLnYxLkJhdGNoR2V0UmVxdWVzdEgAEikKBXJhbmdlGAcgASgLMhgua3ZzdG9yZS52MS5SYW5nZVJlcXVlc3RIABIlCgN0eG4YCCABKAsyFi5rdnN0b3JlLnYxLlR4blJlcXVlc3RIABIpCgVwYXRjaBgJIAEoCzIYLmt2c3RvcmUudjEuUGF0Y2hSZXF1ZXN0SAASKQoFdG91Y2gYCiABKAsyGC5rdnN0b3JlLnYxLlRvdWNoUmVxdWVzdEgAEikKBWNvdW50GAsgASgLMhgua3ZzdG9yZS52MS5Db3VudFJlcXVlc3RIABI0CgtncmFudF9sZWFzZRgMIAEoCzIdLmt2c3RvcmUudjEuR3JhbnRMZWFzZVJlcXVlc3RIABI2CgxyZW5ld19sZWFzZXMYDSABKAsyHi5rdnN0b3JlLnYxLlJlbmV3TGVhc2VzUmVxdWVzdEgAEjYKDHJldm9rZV9sZWFzZRgOIAEoCzIeLmt2c3RvcmUudjEuUmV2b2tlTGVhc2VSZXF1ZXN0SAASMAoJZ2V0X2xlYXNlGA8gASgLMhsua3ZzdG9yZS52MS5HZXRMZWFzZVJlcXVlc3RIABI0CgtsaXN0X2xlYXNlcxgQIAEoCzIdLmt2c3RvcmUudjEuTGlzdExlYXNlc1JlcXVlc3RIAEILCglvcGVyYXRpb24inAYKD1Nlc3Npb25SZXNwb25zZRIKCgJpZBgBIAEoBBImCgNnZXQYAiABKAsyFy5rdnN0b3JlLnYxLkdldFJlc3BvbnNlSAASJgoDcHV0GAMgASgLMhcua3ZzdG9yZS52MS5QdXRSZXNwb25zZUgAEiwKBmRlbGV0ZRgEIAEoCzIaLmt2c3RvcmUudjEuRGVsZXRlUmVzcG9uc2VIABIxCgliYXRjaF9wdXQYBSABKAsyHC5rdnN0b3JlLnYxLkJhdGNoUHV0UmVzcG9uc2VIABIxCgliYXRjaF9nZXQYBiABKAsyHC5rdnN0b3JlLnYxLkJhdGNoR2V0UmVzcG9uc2VIABIqCgVyYW5nZRgHIAEoCzIZLmt2c3RvcmUudjEuUmFuZ2VSZXNwb25zZUgAEiQKBnN0YXR1cxgIIAEoCzISLmdvb2dsZS5ycGMuU3RhdHVzSAASJgoDdHhuGAkgASgLMhcua3ZzdG9yZS52MS5UeG5SZXNwb25zZUgAEioKBXBhdGNoGAogASgLMhkua3ZzdG9yZS52MS5QYXRjaFJlc3BvbnNlSAASKgoFdG91Y2gYCyABKAsyGS5rdnN0b3JlLnYxLlRvdWNoUmVzcG9uc2VIABIqCgVjb3VudBgMIAEoCzIZLmt2c3RvcmUudjEuQ291bnRSZXNwb25zZUgAEjUKC2dyYW50X2xlYXNlGA0gASgLMh4ua3ZzdG9yZS52MS5HcmFudExlYXNlUmVzcG9uc2VIABI3CgxyZW5ld19sZWFzZXMYDiABKAsyHy5rdnN0b3JlLnYxLlJlbmV3TGVhc2VzUmVzcG9uc2VIABI3CgxyZXZva2VfbGVhc2UYDyABKAsyHy5rdnN0b3JlLnYxLlJldm9rZUxlYXNlUmVzcG9uc2VIABIxCglnZXRfbGVhc2UYECABKAsyHC5rdnN0b3JlLnYxLkdldExlYXNlUmVzcG9uc2VIABI1CgtsaXN0X2xlYXNlcxgRIAEoCzIeLmt2c3RvcmUudjEuTGlzdExlYXNlc1Jlc3BvbnNlSABCCAoGcmVzdWx0Ig4KDFN0YXRzUmVxdWVzdCKlAgoNU3RhdHNSZXNwb25zZRIMCgRrZXlzGAEgASgBEg0KBWJ5dGVzGAIgASgBEhIKCmRpc2tfYnl0ZXMYAyABKAESFAoMbWVtb3J5X2J5dGVzGAQgASgBEj0KCm9wZXJhdGlvbnMYBSADKAsyKS5rdnN0b3JlLnYxLlN0YXRzUmVzcG9uc2UuT3BlcmF0aW9uc0VudHJ5EiYKBnNoYXJkcxgGIAMoCzIWLmt2c3RvcmUudjEuU2hhcmRTdGF0cxIMCgRub2RlGAcgASgJEhYKDnVwdGltZV9zZWNvbmRzGAggASgBEg0KBWV4YWN0GAkgASgIGjEKD09wZXJhdGlvbnNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAE6AjgBIncKClNoYXJkU3RhdHMSDQoFc2hhcmQYASABKA0SDAoEa2V5cxgCIAEoARINCgVieXRlcxgDIAEoARIPCgd2ZXJzaW9uGAQgASgBEg4KBndyaXRlcxgFIAEoARINCgVyZWFkcxgGIAEoARINCgVleGFjdBgHIAEoCCIQCg5HZXRSaW5nUmVxdWVzdCLEAQoPR2V0UmluZ1Jlc3BvbnNlEg0KBWVwb2NoGAEgASgEEg4KBnNoYXJkcxgCIAEoDRIjCgVub2RlcxgDIAMoCzIULmt2c3RvcmUudjEuUmluZ05vZGUSKQoKcGxhY2VtZW50cxgEIAMoCzIVLmt2c3RvcmUudjEuUmluZ1NoYXJkEikKCmtleV9ncm91cHMYBSABKAsyFS5rdnN0b3JlLnYxLktleUdyb3VwcxIXCg9jbHVzdGVyX3ZlcnNpb24YBiABKA0iMAoJS2V5R3JvdXBzEhEKCWRlbGltaXRlchgBIAEoCRIQCghzZWdtZW50cxgCIAEoDSIzCghSaW5nTm9kZRIKCgJpZBgBIAEoCRIPCgdhZGRyZXNzGAIgASgJEgoKAnVwGAMgASgIIkwKCVJpbmdTaGFyZBINCgVzaGFyZBgBIAEoDRITCgZsZWFkZXIYAiABKA1IAIgBARIQCghyZXBsaWNhcxgDIAMoDUIJCgdfbGVhZGVyKpABCgtDb25zaXN0ZW5jeRIbChdDT05TSVNURU5DWV9VTlNQRUNJRklFRBAAEhwKGENPTlNJU1RFTkNZX0xJTkVBUklaQUJMRRABEhUKEUNPTlNJU1RFTkNZX1NUQUxFEAISFQoRQ09OU0lTVEVOQ1lfTEVBU0UQAxIYChRDT05TSVNURU5DWV9TTkFQU0hPVBAEKoUBCglFdmVudEtpbmQSGgoWRVZFTlRfS0lORF9VTlNQRUNJRklFRBAAEhIKDkVWRU5UX0tJTkRfUFVUEAESFgoSRVZFTlRfS0lORF9ERUxFVEVEEAISFgoSRVZFTlRfS0lORF9FWFBJUkVEEAMSGAoURVZFTlRfS0lORF9VTk1BVENIRUQQBDKrEQoJS3ZTZXJ2aWNlEmwKA1B1dBIWLmt2c3RvcmUudjEuUHV0UmVxdWVzdBoXLmt2c3RvcmUudjEuUHV0UmVzcG9uc2UiNILT5JMCLjoBKloXOgEqGhIvYXBpL3YxL2tleXMve2tleX0aEC9hcGkvdjEva3Yve2tleX0SZgoDR2V0EhYua3ZzdG9yZS52MS5HZXRSZXF1ZXN0Ghcua3ZzdG9yZS52MS5HZXRSZXNwb25zZSIugtPkkwIoWhQSEi9hcGkvdjEva2V5cy97a2V5fRIQL2FwaS92MS9rdi97a2V5fRJvCgZEZWxldGUSGS5rdnN0b3JlLnYxLkRlbGV0ZVJlcXVlc3QaGi5rdnN0b3JlLnYxLkRlbGV0ZVJlc3BvbnNlIi6C0+STAihaFCoSL2FwaS92MS9rZXlzL3trZXl9KhAvYXBpL3YxL2t2L3trZXl9ElYKBVRvdWNoEhgua3ZzdG9yZS52MS5Ub3VjaFJlcXVlc3QaGS5rdnN0b3JlLnYxLlRvdWNoUmVzcG9uc2UiGILT5JMCEjoBKiINL2FwaS92MS90b3VjaBJWCgVQYXRjaBIYLmt2c3RvcmUudjEuUGF0Y2hSZXF1ZXN0Ghkua3ZzdG9yZS52MS5QYXRjaFJlc3BvbnNlIhiC0+STAhI6ASoiDS9hcGkvdjEvcGF0Y2gSaAoIQmF0Y2hQdXQSGy5rdnN0b3JlLnYxLkJhdGNoUHV0UmVxdWVzdBocLmt2c3RvcmUudjEuQmF0Y2hQdXRSZXNwb25zZSIhgtPkkwIbOgdlbnRyaWVzIhAvYXBpL3YxL2t2L2JhdGNoEmYKCEJhdGNoR2V0Ehsua3ZzdG9yZS52MS5CYXRjaEdldFJlcXVlc3QaHC5rdnN0b3JlLnYxLkJhdGNoR2V0UmVzcG9uc2UiH4LT5JMCGToBKiIUL2FwaS92MS9rdi9iYXRjaC1nZXQSTgoDVHhuEhYua3ZzdG9yZS52MS5UeG5SZXF1ZXN0Ghcua3ZzdG9yZS52MS5UeG5SZXNwb25zZSIWgtPkkwIQOgEqIgsvYXBpL3YxL3R4bhJvCgtEZWxldGVSYW5nZRIeLmt2c3RvcmUudjEuRGVsZXRlUmFuZ2VSZXF1ZXN0Gh8ua3ZzdG9yZS52MS5EZWxldGVSYW5nZVJlc3BvbnNlIh+C0+STAhk6ASoiFC9hcGkvdjEvZGVsZXRlLXJhbmdlEmoKBVJhbmdlEhgua3ZzdG9yZS52MS5SYW5nZVJlcXVlc3QaGS5rdnN0b3JlLnYxLlJhbmdlUmVzcG9uc2UiLILT5JMCJloSOgEqIg0vYXBpL3YxL3JhbmdlEhAvYXBpL3YxL2t2L3JhbmdlEmcKBFNjYW4SFy5rdnN0b3JlLnYxLlNjYW5SZXF1ZXN0Ghgua3ZzdG9yZS52MS5TY2FuUmVzcG9uc2UiKoLT5JMCJFoROgEqIgwvYXBpL3YxL3NjYW4SDy9hcGkvdjEva3Yvc2NhbjABEmcKBUNvdW50Ehgua3ZzdG9yZS52MS5Db3VudFJlcXVlc3QaGS5rdnN0b3JlLnYxLkNvdW50UmVzcG9uc2UiKYLT5JMCI1oSOgEqIg0vYXBpL3YxL2NvdW50Eg0vYXBpL3YxL2NvdW50EmkKBVdhdGNoEhgua3ZzdG9yZS52MS5XYXRjaFJlcXVlc3QaGS5rdnN0b3JlLnYxLldhdGNoUmVzcG9uc2UiKYLT5JMCI1oSOgEqIg0vYXBpL3YxL3dhdGNoEg0vYXBpL3YxL3dhdGNoMAESYgoEUG9sbBIXLmt2c3RvcmUudjEuUG9sbFJlcXVlc3QaGC5rdnN0b3JlLnYxLlBvbGxSZXNwb25zZSIngtPkkwIhWhE6ASoiDC9hcGkvdjEvcG9sbBIML2FwaS92MS9wb2xsEmYKCkdyYW50TGVhc2USHS5rdnN0b3JlLnYxLkdyYW50TGVhc2VSZXF1ZXN0Gh4ua3ZzdG9yZS52MS5HcmFudExlYXNlUmVzcG9uc2UiGYLT5JMCEzoBKiIOL2FwaS92MS9sZWFzZXMSbwoLUmVuZXdMZWFzZXMSHi5rdnN0b3JlLnYxLlJlbmV3TGVhc2VzUmVxdWVzdBofLmt2c3RvcmUudjEuUmVuZXdMZWFzZXNSZXNwb25zZSIfgtPkkwIZOgEqIhQvYXBpL3YxL3JlbmV3LWxlYXNlcxJrCgtSZXZva2VMZWFzZRIeLmt2c3RvcmUudjEuUmV2b2tlTGVhc2VSZXF1ZXN0Gh8ua3ZzdG9yZS52MS5SZXZva2VMZWFzZVJlc3BvbnNlIhuC0+STAhUqEy9hcGkvdjEvbGVhc2VzL3tpZH0SYgoIR2V0TGVhc2USGy5rdnN0b3JlLnYxLkdldExlYXNlUmVxdWVzdBocLmt2c3RvcmUudjEuR2V0TGVhc2VSZXNwb25zZSIbgtPkkwIVEhMvYXBpL3YxL2xlYXNlcy97aWR9EmMKCkxpc3RMZWFzZXMSHS5rdnN0b3JlLnYxLkxpc3RMZWFzZXNSZXF1ZXN0Gh4ua3ZzdG9yZS52MS5MaXN0TGVhc2VzUmVzcG9uc2UiFoLT5JMCEBIOL2FwaS92MS9sZWFzZXMSRgoHU2Vzc2lvbhIaLmt2c3RvcmUudjEuU2Vzc2lvblJlcXVlc3QaGy5rdnN0b3JlLnYxLlNlc3Npb25SZXNwb25zZSgBMAESVgoFU3RhdHMSGC5rdnN0b3JlLnYxLlN0YXRzUmVxdWVzdBoZLmt2c3RvcmUudjEuU3RhdHNSZXNwb25zZSIYgtPkkwISEhAvYXBpL3YxL2t2L3N0YXRzElgKB0dldFJpbmcSGi5rdnN0b3JlLnYxLkdldFJpbmdSZXF1ZXN0Ghsua3ZzdG9yZS52MS5HZXRSaW5nUmVzcG9uc2UiFILT5JMCDhIML2FwaS92MS9yaW5nQmEKFGlvLmdpdGh1Yi5rdnN0b3JlLnYxQgdLdlByb3RvUAFaPmdpdGh1Yi5jb20va3ZzdG9yZS9rdnN0b3JlL2NsaWVudHMvZ28vZ2VuL2t2c3RvcmUvdjE7a3ZzdG9yZXYxYgZwcm90bzM", [file_google_api_annotations, file_google_rpc_status]);
 
 /**
  * Stores one value.
@@ -87,6 +87,22 @@ export type PutRequest = Message<"kvstore.v1.PutRequest"> & {
    * @generated from field: optional string request_id = 6;
    */
   requestId?: string | undefined;
+
+  /**
+   * Keeps the key's current TTL or lease. Cannot be combined with `ttl` or `lease`.
+   * Needs cluster version 3.
+   *
+   * @generated from field: bool keep_ttl = 7;
+   */
+  keepTtl: boolean;
+
+  /**
+   * Attaches the key to this lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has
+   * ended. Cannot be combined with `ttl`. Needs cluster version 3.
+   *
+   * @generated from field: optional uint64 lease = 8;
+   */
+  lease?: bigint | undefined;
 };
 
 /**
@@ -137,6 +153,14 @@ export type GetRequest = Message<"kvstore.v1.GetRequest"> & {
    * @generated from field: kvstore.v1.Consistency consistency = 2;
    */
   consistency: Consistency;
+
+  /**
+   * Returns only the part of the document at this JSON Pointer (RFC 6901), or NOT_FOUND with reason
+   * FIELD_NOT_FOUND. Needs cluster version 3.
+   *
+   * @generated from field: optional string pointer = 3;
+   */
+  pointer?: string | undefined;
 };
 
 /**
@@ -195,6 +219,13 @@ export type GetResponse = Message<"kvstore.v1.GetResponse"> & {
    * @generated from field: optional uint32 ttl = 5;
    */
   ttl?: number | undefined;
+
+  /**
+   * The lease to which the key is attached, if any. In REST: a JSON string.
+   *
+   * @generated from field: optional uint64 lease = 6;
+   */
+  lease?: bigint | undefined;
 };
 
 /**
@@ -263,6 +294,155 @@ export const DeleteResponseSchema: GenMessage<DeleteResponse> = /*@__PURE__*/
   messageDesc(file_kvstore_v1_kv, 5);
 
 /**
+ * Sets or removes a key's TTL.
+ *
+ * @generated from message kvstore.v1.TouchRequest
+ */
+export type TouchRequest = Message<"kvstore.v1.TouchRequest"> & {
+  /**
+   * The key.
+   *
+   * @generated from field: string key = 1;
+   */
+  key: string;
+
+  /**
+   * Seconds until the key expires, at least 1. If absent, the key no longer expires.
+   *
+   * @generated from field: optional uint32 ttl = 2;
+   */
+  ttl?: number | undefined;
+
+  /**
+   * Write only if the key has this version; see PutRequest.
+   *
+   * @generated from field: optional uint64 if_version = 3;
+   */
+  ifVersion?: bigint | undefined;
+
+  /**
+   * An idempotency key; see PutRequest. If absent, retries are not deduplicated.
+   *
+   * @generated from field: optional string request_id = 4;
+   */
+  requestId?: string | undefined;
+};
+
+/**
+ * Describes the message kvstore.v1.TouchRequest.
+ * Use `create(TouchRequestSchema)` to create a new message.
+ */
+export const TouchRequestSchema: GenMessage<TouchRequest> = /*@__PURE__*/
+  messageDesc(file_kvstore_v1_kv, 6);
+
+/**
+ * The outcome of a Touch.
+ *
+ * @generated from message kvstore.v1.TouchResponse
+ */
+export type TouchResponse = Message<"kvstore.v1.TouchResponse"> & {
+  /**
+   * The key's unchanged version. In REST: a JSON string.
+   *
+   * @generated from field: uint64 version = 1;
+   */
+  version: bigint;
+};
+
+/**
+ * Describes the message kvstore.v1.TouchResponse.
+ * Use `create(TouchResponseSchema)` to create a new message.
+ */
+export const TouchResponseSchema: GenMessage<TouchResponse> = /*@__PURE__*/
+  messageDesc(file_kvstore_v1_kv, 7);
+
+/**
+ * Changes part of a JSON document.
+ *
+ * @generated from message kvstore.v1.PatchRequest
+ */
+export type PatchRequest = Message<"kvstore.v1.PatchRequest"> & {
+  /**
+   * The key.
+   *
+   * @generated from field: string key = 1;
+   */
+  key: string;
+
+  /**
+   * The patch. Exactly one field must be set.
+   *
+   * @generated from oneof kvstore.v1.PatchRequest.patch
+   */
+  patch: {
+    /**
+     * A JSON Merge Patch (RFC 7396), as JSON text.
+     *
+     * @generated from field: string merge = 2;
+     */
+    value: string;
+    case: "merge";
+  } | {
+    /**
+     * A JSON Patch (RFC 6902) of at most 1,000 operations, as JSON text.
+     *
+     * @generated from field: string json_patch = 3;
+     */
+    value: string;
+    case: "jsonPatch";
+  } | { case: undefined; value?: undefined };
+
+  /**
+   * Write only if the key has this version; see PutRequest.
+   *
+   * @generated from field: optional uint64 if_version = 4;
+   */
+  ifVersion?: bigint | undefined;
+
+  /**
+   * An idempotency key; see PutRequest. If absent, retries are not deduplicated.
+   *
+   * @generated from field: optional string request_id = 5;
+   */
+  requestId?: string | undefined;
+
+  /**
+   * Treats a missing key as `{}`. By default, a missing key fails with KEY_NOT_FOUND.
+   *
+   * @generated from field: bool create = 6;
+   */
+  create: boolean;
+};
+
+/**
+ * Describes the message kvstore.v1.PatchRequest.
+ * Use `create(PatchRequestSchema)` to create a new message.
+ */
+export const PatchRequestSchema: GenMessage<PatchRequest> = /*@__PURE__*/
+  messageDesc(file_kvstore_v1_kv, 8);
+
+/**
+ * The outcome of a Patch.
+ *
+ * @generated from message kvstore.v1.PatchResponse
+ */
+export type PatchResponse = Message<"kvstore.v1.PatchResponse"> & {
+  /**
+   * The key's new version. In REST: a JSON string.
+   *
+   * @generated from field: uint64 version = 1;
+   */
+  version: bigint;
+};
+
+/**
+ * Describes the message kvstore.v1.PatchResponse.
+ * Use `create(PatchResponseSchema)` to create a new message.
+ */
+export const PatchResponseSchema: GenMessage<PatchResponse> = /*@__PURE__*/
+  messageDesc(file_kvstore_v1_kv, 9);
+
+/**
  * Stores multiple JSON values.
  *
  * @generated from message kvstore.v1.BatchPutRequest
@@ -306,7 +486,7 @@ export type BatchPutRequest = Message<"kvstore.v1.BatchPutRequest"> & {
  * Use `create(BatchPutRequestSchema)` to create a new message.
  */
 export const BatchPutRequestSchema: GenMessage<BatchPutRequest> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 6);
+  messageDesc(file_kvstore_v1_kv, 10);
 
 /**
  * The outcome of a BatchPut.
@@ -327,7 +507,7 @@ export type BatchPutResponse = Message<"kvstore.v1.BatchPutResponse"> & {
  * Use `create(BatchPutResponseSchema)` to create a new message.
  */
 export const BatchPutResponseSchema: GenMessage<BatchPutResponse> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 7);
+  messageDesc(file_kvstore_v1_kv, 11);
 
 /**
  * Reads multiple keys.
@@ -356,7 +536,7 @@ export type BatchGetRequest = Message<"kvstore.v1.BatchGetRequest"> & {
  * Use `create(BatchGetRequestSchema)` to create a new message.
  */
 export const BatchGetRequestSchema: GenMessage<BatchGetRequest> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 8);
+  messageDesc(file_kvstore_v1_kv, 12);
 
 /**
  * The keys that were found.
@@ -377,7 +557,7 @@ export type BatchGetResponse = Message<"kvstore.v1.BatchGetResponse"> & {
  * Use `create(BatchGetResponseSchema)` to create a new message.
  */
 export const BatchGetResponseSchema: GenMessage<BatchGetResponse> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 9);
+  messageDesc(file_kvstore_v1_kv, 13);
 
 /**
  * A transaction. By default, its three lists together may hold at most 10,000 entries and 8 MiB of
@@ -421,7 +601,7 @@ export type TxnRequest = Message<"kvstore.v1.TxnRequest"> & {
  * Use `create(TxnRequestSchema)` to create a new message.
  */
 export const TxnRequestSchema: GenMessage<TxnRequest> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 10);
+  messageDesc(file_kvstore_v1_kv, 14);
 
 /**
  * A condition on one key.
@@ -473,6 +653,22 @@ export type Condition = Message<"kvstore.v1.Condition"> & {
      */
     value: Uint8Array;
     case: "raw";
+  } | {
+    /**
+     * The key's document passes this test. Needs cluster version 3.
+     *
+     * @generated from field: kvstore.v1.FieldTest field = 6;
+     */
+    value: FieldTest;
+    case: "field";
+  } | {
+    /**
+     * The key exists and is attached to this lease. Needs cluster version 3.
+     *
+     * @generated from field: uint64 lease = 7;
+     */
+    value: bigint;
+    case: "lease";
   } | { case: undefined; value?: undefined };
 };
 
@@ -481,7 +677,93 @@ export type Condition = Message<"kvstore.v1.Condition"> & {
  * Use `create(ConditionSchema)` to create a new message.
  */
 export const ConditionSchema: GenMessage<Condition> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 11);
+  messageDesc(file_kvstore_v1_kv, 15);
+
+/**
+ * A test of one part of a JSON document. Operands are JSON text. Numbers compare exactly as
+ * decimals, and strings by code point. Only two numbers or two strings have an order. A missing
+ * part, a missing key and a raw value fail every test except `exists: false`.
+ *
+ * @generated from message kvstore.v1.FieldTest
+ */
+export type FieldTest = Message<"kvstore.v1.FieldTest"> & {
+  /**
+   * The part, as a JSON Pointer (RFC 6901) such as `/address/city`. Empty for the whole document.
+   *
+   * @generated from field: string pointer = 1;
+   */
+  pointer: string;
+
+  /**
+   * The comparison. Exactly one field must be set.
+   *
+   * @generated from oneof kvstore.v1.FieldTest.test
+   */
+  test: {
+    /**
+     * The part exists (true) or does not exist (false).
+     *
+     * @generated from field: bool exists = 2;
+     */
+    value: boolean;
+    case: "exists";
+  } | {
+    /**
+     * The part equals this value.
+     *
+     * @generated from field: string equal = 3;
+     */
+    value: string;
+    case: "equal";
+  } | {
+    /**
+     * The part exists and differs from this value.
+     *
+     * @generated from field: string not_equal = 4;
+     */
+    value: string;
+    case: "notEqual";
+  } | {
+    /**
+     * The part is less than this value.
+     *
+     * @generated from field: string less = 5;
+     */
+    value: string;
+    case: "less";
+  } | {
+    /**
+     * The part is at most this value.
+     *
+     * @generated from field: string less_or_equal = 6;
+     */
+    value: string;
+    case: "lessOrEqual";
+  } | {
+    /**
+     * The part is greater than this value.
+     *
+     * @generated from field: string greater = 7;
+     */
+    value: string;
+    case: "greater";
+  } | {
+    /**
+     * The part is at least this value.
+     *
+     * @generated from field: string greater_or_equal = 8;
+     */
+    value: string;
+    case: "greaterOrEqual";
+  } | { case: undefined; value?: undefined };
+};
+
+/**
+ * Describes the message kvstore.v1.FieldTest.
+ * Use `create(FieldTestSchema)` to create a new message.
+ */
+export const FieldTestSchema: GenMessage<FieldTest> = /*@__PURE__*/
+  messageDesc(file_kvstore_v1_kv, 16);
 
 /**
  * An operation on one key.
@@ -526,6 +808,22 @@ export type Operation = Message<"kvstore.v1.Operation"> & {
      */
     value: AddOperation;
     case: "add";
+  } | {
+    /**
+     * Changes part of a document. Needs cluster version 3.
+     *
+     * @generated from field: kvstore.v1.PatchOperation patch = 5;
+     */
+    value: PatchOperation;
+    case: "patch";
+  } | {
+    /**
+     * Sets or removes a key's TTL. Needs cluster version 3.
+     *
+     * @generated from field: kvstore.v1.TouchOperation touch = 6;
+     */
+    value: TouchOperation;
+    case: "touch";
   } | { case: undefined; value?: undefined };
 };
 
@@ -534,7 +832,7 @@ export type Operation = Message<"kvstore.v1.Operation"> & {
  * Use `create(OperationSchema)` to create a new message.
  */
 export const OperationSchema: GenMessage<Operation> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 12);
+  messageDesc(file_kvstore_v1_kv, 17);
 
 /**
  * Stores a value under a key, replacing any existing value and its TTL.
@@ -578,6 +876,22 @@ export type PutOperation = Message<"kvstore.v1.PutOperation"> & {
    * @generated from field: optional uint32 ttl = 4;
    */
   ttl?: number | undefined;
+
+  /**
+   * Keeps the key's current TTL or lease. Cannot be combined with `ttl` or `lease`.
+   * Needs cluster version 3.
+   *
+   * @generated from field: bool keep_ttl = 5;
+   */
+  keepTtl: boolean;
+
+  /**
+   * Attaches the key to this lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has
+   * ended. Cannot be combined with `ttl`. Needs cluster version 3.
+   *
+   * @generated from field: optional uint64 lease = 6;
+   */
+  lease?: bigint | undefined;
 };
 
 /**
@@ -585,7 +899,7 @@ export type PutOperation = Message<"kvstore.v1.PutOperation"> & {
  * Use `create(PutOperationSchema)` to create a new message.
  */
 export const PutOperationSchema: GenMessage<PutOperation> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 13);
+  messageDesc(file_kvstore_v1_kv, 18);
 
 /**
  * Deletes one key. A missing key is not an error.
@@ -606,7 +920,7 @@ export type DeleteOperation = Message<"kvstore.v1.DeleteOperation"> & {
  * Use `create(DeleteOperationSchema)` to create a new message.
  */
 export const DeleteOperationSchema: GenMessage<DeleteOperation> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 14);
+  messageDesc(file_kvstore_v1_kv, 19);
 
 /**
  * Reads one key. A missing key is not an error.
@@ -627,7 +941,7 @@ export type GetOperation = Message<"kvstore.v1.GetOperation"> & {
  * Use `create(GetOperationSchema)` to create a new message.
  */
 export const GetOperationSchema: GenMessage<GetOperation> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 15);
+  messageDesc(file_kvstore_v1_kv, 20);
 
 /**
  * Adds to a value that is a 64-bit JSON integer. A missing key counts as 0, and an existing key
@@ -650,6 +964,22 @@ export type AddOperation = Message<"kvstore.v1.AddOperation"> & {
    * @generated from field: sint64 by = 2;
    */
   by: bigint;
+
+  /**
+   * Adds to the integer at this JSON Pointer. A missing key counts as `{}` and a missing object
+   * member as 0, but the member's parent must exist. Needs cluster version 3.
+   *
+   * @generated from field: optional string pointer = 3;
+   */
+  pointer?: string | undefined;
+
+  /**
+   * Seconds until the key expires, at least 1. Applies only if this operation creates the key.
+   * Needs cluster version 3.
+   *
+   * @generated from field: optional uint32 ttl = 4;
+   */
+  ttl?: number | undefined;
 };
 
 /**
@@ -657,7 +987,87 @@ export type AddOperation = Message<"kvstore.v1.AddOperation"> & {
  * Use `create(AddOperationSchema)` to create a new message.
  */
 export const AddOperationSchema: GenMessage<AddOperation> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 16);
+  messageDesc(file_kvstore_v1_kv, 21);
+
+/**
+ * Changes part of a JSON document. If the patch does not apply, the whole transaction fails.
+ *
+ * @generated from message kvstore.v1.PatchOperation
+ */
+export type PatchOperation = Message<"kvstore.v1.PatchOperation"> & {
+  /**
+   * The key.
+   *
+   * @generated from field: string key = 1;
+   */
+  key: string;
+
+  /**
+   * The patch. Exactly one field must be set.
+   *
+   * @generated from oneof kvstore.v1.PatchOperation.patch
+   */
+  patch: {
+    /**
+     * A JSON Merge Patch (RFC 7396), as JSON text.
+     *
+     * @generated from field: string merge = 2;
+     */
+    value: string;
+    case: "merge";
+  } | {
+    /**
+     * A JSON Patch (RFC 6902) of at most 1,000 operations, as JSON text.
+     *
+     * @generated from field: string json_patch = 3;
+     */
+    value: string;
+    case: "jsonPatch";
+  } | { case: undefined; value?: undefined };
+
+  /**
+   * Treats a missing key as `{}`. By default, a missing key fails with KEY_NOT_FOUND.
+   *
+   * @generated from field: bool create = 4;
+   */
+  create: boolean;
+};
+
+/**
+ * Describes the message kvstore.v1.PatchOperation.
+ * Use `create(PatchOperationSchema)` to create a new message.
+ */
+export const PatchOperationSchema: GenMessage<PatchOperation> = /*@__PURE__*/
+  messageDesc(file_kvstore_v1_kv, 22);
+
+/**
+ * Sets or removes a key's TTL. If the key is missing, the whole transaction fails with
+ * KEY_NOT_FOUND.
+ *
+ * @generated from message kvstore.v1.TouchOperation
+ */
+export type TouchOperation = Message<"kvstore.v1.TouchOperation"> & {
+  /**
+   * The key.
+   *
+   * @generated from field: string key = 1;
+   */
+  key: string;
+
+  /**
+   * Seconds until the key expires, at least 1. If absent, the key no longer expires.
+   *
+   * @generated from field: optional uint32 ttl = 2;
+   */
+  ttl?: number | undefined;
+};
+
+/**
+ * Describes the message kvstore.v1.TouchOperation.
+ * Use `create(TouchOperationSchema)` to create a new message.
+ */
+export const TouchOperationSchema: GenMessage<TouchOperation> = /*@__PURE__*/
+  messageDesc(file_kvstore_v1_kv, 23);
 
 /**
  * The outcome of a transaction.
@@ -692,7 +1102,7 @@ export type TxnResponse = Message<"kvstore.v1.TxnResponse"> & {
  * Use `create(TxnResponseSchema)` to create a new message.
  */
 export const TxnResponseSchema: GenMessage<TxnResponse> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 17);
+  messageDesc(file_kvstore_v1_kv, 24);
 
 /**
  * The result of one operation in a transaction.
@@ -737,6 +1147,22 @@ export type OperationResult = Message<"kvstore.v1.OperationResult"> & {
      */
     value: AddResult;
     case: "add";
+  } | {
+    /**
+     * The result of a patch.
+     *
+     * @generated from field: kvstore.v1.PatchResponse patch = 5;
+     */
+    value: PatchResponse;
+    case: "patch";
+  } | {
+    /**
+     * The result of a touch.
+     *
+     * @generated from field: kvstore.v1.TouchResponse touch = 6;
+     */
+    value: TouchResponse;
+    case: "touch";
   } | { case: undefined; value?: undefined };
 };
 
@@ -745,7 +1171,7 @@ export type OperationResult = Message<"kvstore.v1.OperationResult"> & {
  * Use `create(OperationResultSchema)` to create a new message.
  */
 export const OperationResultSchema: GenMessage<OperationResult> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 18);
+  messageDesc(file_kvstore_v1_kv, 25);
 
 /**
  * The result of a GetOperation.
@@ -766,7 +1192,7 @@ export type GetResult = Message<"kvstore.v1.GetResult"> & {
  * Use `create(GetResultSchema)` to create a new message.
  */
 export const GetResultSchema: GenMessage<GetResult> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 19);
+  messageDesc(file_kvstore_v1_kv, 26);
 
 /**
  * The result of an AddOperation.
@@ -794,7 +1220,7 @@ export type AddResult = Message<"kvstore.v1.AddResult"> & {
  * Use `create(AddResultSchema)` to create a new message.
  */
 export const AddResultSchema: GenMessage<AddResult> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 20);
+  messageDesc(file_kvstore_v1_kv, 27);
 
 /**
  * Selects the keys to delete.
@@ -838,7 +1264,7 @@ export type DeleteRangeRequest = Message<"kvstore.v1.DeleteRangeRequest"> & {
  * Use `create(DeleteRangeRequestSchema)` to create a new message.
  */
 export const DeleteRangeRequestSchema: GenMessage<DeleteRangeRequest> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 21);
+  messageDesc(file_kvstore_v1_kv, 28);
 
 /**
  * The outcome of a DeleteRange.
@@ -859,7 +1285,7 @@ export type DeleteRangeResponse = Message<"kvstore.v1.DeleteRangeResponse"> & {
  * Use `create(DeleteRangeResponseSchema)` to create a new message.
  */
 export const DeleteRangeResponseSchema: GenMessage<DeleteRangeResponse> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 22);
+  messageDesc(file_kvstore_v1_kv, 29);
 
 /**
  * One key with its value.
@@ -910,6 +1336,13 @@ export type Item = Message<"kvstore.v1.Item"> & {
    * @generated from field: optional uint32 ttl = 5;
    */
   ttl?: number | undefined;
+
+  /**
+   * The lease to which the key is attached, if any. In REST: a JSON string.
+   *
+   * @generated from field: optional uint64 lease = 6;
+   */
+  lease?: bigint | undefined;
 };
 
 /**
@@ -917,7 +1350,7 @@ export type Item = Message<"kvstore.v1.Item"> & {
  * Use `create(ItemSchema)` to create a new message.
  */
 export const ItemSchema: GenMessage<Item> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 23);
+  messageDesc(file_kvstore_v1_kv, 30);
 
 /**
  * Requests one page of a range.
@@ -983,6 +1416,30 @@ export type RangeRequest = Message<"kvstore.v1.RangeRequest"> & {
    * @generated from field: kvstore.v1.Consistency consistency = 8;
    */
   consistency: Consistency;
+
+  /**
+   * Selects only the documents that pass all of these tests. Needs cluster version 3.
+   *
+   * @generated from field: repeated kvstore.v1.FieldTest filter = 9;
+   */
+  filter: FieldTest[];
+
+  /**
+   * Replaces each value with an object that maps these JSON Pointers to their parts, such as
+   * `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
+   * with `keys_only`. Needs cluster version 3.
+   *
+   * @generated from field: repeated string fields = 10;
+   */
+  fields: string[];
+
+  /**
+   * Lists one folder level: keys that contain this text after `prefix` are reported in `prefixes`
+   * instead of `items`. `filter` applies only to the items. Needs cluster version 3.
+   *
+   * @generated from field: string delimiter = 11;
+   */
+  delimiter: string;
 };
 
 /**
@@ -990,7 +1447,7 @@ export type RangeRequest = Message<"kvstore.v1.RangeRequest"> & {
  * Use `create(RangeRequestSchema)` to create a new message.
  */
 export const RangeRequestSchema: GenMessage<RangeRequest> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 24);
+  messageDesc(file_kvstore_v1_kv, 31);
 
 /**
  * One page of a range.
@@ -1006,7 +1463,8 @@ export type RangeResponse = Message<"kvstore.v1.RangeResponse"> & {
   items: Item[];
 
   /**
-   * An opaque token for the next page, valid only for the same query. Empty on the last page.
+   * An opaque token for the next page, valid only for the same query. Empty on the last page. A
+   * page with a `filter` may be empty and still have a token.
    *
    * @generated from field: string next_page_token = 2;
    */
@@ -1020,6 +1478,14 @@ export type RangeResponse = Message<"kvstore.v1.RangeResponse"> & {
    * @generated from field: optional string watch_token = 3;
    */
   watchToken?: string | undefined;
+
+  /**
+   * With a `delimiter`, the distinct key prefixes up to and including the delimiter, in key order.
+   * Each counts as one item towards `limit`.
+   *
+   * @generated from field: repeated string prefixes = 4;
+   */
+  prefixes: string[];
 };
 
 /**
@@ -1027,7 +1493,7 @@ export type RangeResponse = Message<"kvstore.v1.RangeResponse"> & {
  * Use `create(RangeResponseSchema)` to create a new message.
  */
 export const RangeResponseSchema: GenMessage<RangeResponse> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 25);
+  messageDesc(file_kvstore_v1_kv, 32);
 
 /**
  * Requests a whole range as a stream.
@@ -1084,6 +1550,22 @@ export type ScanRequest = Message<"kvstore.v1.ScanRequest"> & {
    * @generated from field: kvstore.v1.Consistency consistency = 7;
    */
   consistency: Consistency;
+
+  /**
+   * Selects only the documents that pass all of these tests. Needs cluster version 3.
+   *
+   * @generated from field: repeated kvstore.v1.FieldTest filter = 8;
+   */
+  filter: FieldTest[];
+
+  /**
+   * Replaces each value with an object that maps these JSON Pointers to their parts, such as
+   * `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
+   * with `keys_only`. Needs cluster version 3.
+   *
+   * @generated from field: repeated string fields = 9;
+   */
+  fields: string[];
 };
 
 /**
@@ -1091,7 +1573,7 @@ export type ScanRequest = Message<"kvstore.v1.ScanRequest"> & {
  * Use `create(ScanRequestSchema)` to create a new message.
  */
 export const ScanRequestSchema: GenMessage<ScanRequest> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 26);
+  messageDesc(file_kvstore_v1_kv, 33);
 
 /**
  * One item of a scan.
@@ -1142,6 +1624,13 @@ export type ScanResponse = Message<"kvstore.v1.ScanResponse"> & {
    * @generated from field: optional uint32 ttl = 5;
    */
   ttl?: number | undefined;
+
+  /**
+   * The lease to which the key is attached, if any. In REST: a JSON string.
+   *
+   * @generated from field: optional uint64 lease = 6;
+   */
+  lease?: bigint | undefined;
 };
 
 /**
@@ -1149,7 +1638,92 @@ export type ScanResponse = Message<"kvstore.v1.ScanResponse"> & {
  * Use `create(ScanResponseSchema)` to create a new message.
  */
 export const ScanResponseSchema: GenMessage<ScanResponse> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 27);
+  messageDesc(file_kvstore_v1_kv, 34);
+
+/**
+ * Selects the keys to count.
+ *
+ * @generated from message kvstore.v1.CountRequest
+ */
+export type CountRequest = Message<"kvstore.v1.CountRequest"> & {
+  /**
+   * The start of the range, inclusive. If empty, the range has no lower bound.
+   *
+   * @generated from field: string start_key = 1;
+   */
+  startKey: string;
+
+  /**
+   * The end of the range, exclusive. Must not sort before `start_key`. If empty, the range has no
+   * upper bound.
+   *
+   * @generated from field: string end_key = 2;
+   */
+  endKey: string;
+
+  /**
+   * Restricts the range to keys with this prefix. If absent or empty, only the bounds apply.
+   *
+   * @generated from field: optional string prefix = 3;
+   */
+  prefix?: string | undefined;
+
+  /**
+   * Counts only the documents that pass all of these tests.
+   *
+   * @generated from field: repeated kvstore.v1.FieldTest filter = 4;
+   */
+  filter: FieldTest[];
+
+  /**
+   * The `next_page_token` of the previous page. Empty for the first page.
+   *
+   * @generated from field: string page_token = 5;
+   */
+  pageToken: string;
+
+  /**
+   * The consistency level. Defaults to linearizable.
+   *
+   * @generated from field: kvstore.v1.Consistency consistency = 6;
+   */
+  consistency: Consistency;
+};
+
+/**
+ * Describes the message kvstore.v1.CountRequest.
+ * Use `create(CountRequestSchema)` to create a new message.
+ */
+export const CountRequestSchema: GenMessage<CountRequest> = /*@__PURE__*/
+  messageDesc(file_kvstore_v1_kv, 35);
+
+/**
+ * The count of one page.
+ *
+ * @generated from message kvstore.v1.CountResponse
+ */
+export type CountResponse = Message<"kvstore.v1.CountResponse"> & {
+  /**
+   * The number of matching keys in this page. In REST: a JSON string.
+   *
+   * @generated from field: uint64 count = 1;
+   */
+  count: bigint;
+
+  /**
+   * An opaque token for the next page. Empty on the last page.
+   *
+   * @generated from field: string next_page_token = 2;
+   */
+  nextPageToken: string;
+};
+
+/**
+ * Describes the message kvstore.v1.CountResponse.
+ * Use `create(CountResponseSchema)` to create a new message.
+ */
+export const CountResponseSchema: GenMessage<CountResponse> = /*@__PURE__*/
+  messageDesc(file_kvstore_v1_kv, 36);
 
 /**
  * Selects the keys to watch. With no keys, prefixes or range, all keys are watched.
@@ -1215,6 +1789,23 @@ export type WatchRequest = Message<"kvstore.v1.WatchRequest"> & {
    * @generated from field: bool heartbeats = 8;
    */
   heartbeats: boolean;
+
+  /**
+   * Reports a put that fails any of these tests as EVENT_KIND_UNMATCHED. The current state omits
+   * such keys. Needs cluster version 3.
+   *
+   * @generated from field: repeated kvstore.v1.FieldTest filter = 9;
+   */
+  filter: FieldTest[];
+
+  /**
+   * Replaces each value with an object that maps these JSON Pointers to their parts, such as
+   * `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
+   * with `keys_only`. Needs cluster version 3.
+   *
+   * @generated from field: repeated string fields = 10;
+   */
+  fields: string[];
 };
 
 /**
@@ -1222,7 +1813,7 @@ export type WatchRequest = Message<"kvstore.v1.WatchRequest"> & {
  * Use `create(WatchRequestSchema)` to create a new message.
  */
 export const WatchRequestSchema: GenMessage<WatchRequest> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 28);
+  messageDesc(file_kvstore_v1_kv, 37);
 
 /**
  * A batch of changes. Changes to the same key are in order.
@@ -1259,7 +1850,7 @@ export type WatchResponse = Message<"kvstore.v1.WatchResponse"> & {
  * Use `create(WatchResponseSchema)` to create a new message.
  */
 export const WatchResponseSchema: GenMessage<WatchResponse> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 29);
+  messageDesc(file_kvstore_v1_kv, 38);
 
 /**
  * A change to one key.
@@ -1288,7 +1879,7 @@ export type Event = Message<"kvstore.v1.Event"> & {
  * Use `create(EventSchema)` to create a new message.
  */
 export const EventSchema: GenMessage<Event> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 30);
+  messageDesc(file_kvstore_v1_kv, 39);
 
 /**
  * Requests the next changes to some keys, which are selected as in WatchRequest.
@@ -1345,6 +1936,23 @@ export type PollRequest = Message<"kvstore.v1.PollRequest"> & {
    * @generated from field: optional uint32 wait = 8;
    */
   wait?: number | undefined;
+
+  /**
+   * Reports a put that fails any of these tests as EVENT_KIND_UNMATCHED. The current state omits
+   * such keys. Needs cluster version 3.
+   *
+   * @generated from field: repeated kvstore.v1.FieldTest filter = 9;
+   */
+  filter: FieldTest[];
+
+  /**
+   * Replaces each value with an object that maps these JSON Pointers to their parts, such as
+   * `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
+   * with `keys_only`. Needs cluster version 3.
+   *
+   * @generated from field: repeated string fields = 10;
+   */
+  fields: string[];
 };
 
 /**
@@ -1352,7 +1960,7 @@ export type PollRequest = Message<"kvstore.v1.PollRequest"> & {
  * Use `create(PollRequestSchema)` to create a new message.
  */
 export const PollRequestSchema: GenMessage<PollRequest> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 31);
+  messageDesc(file_kvstore_v1_kv, 40);
 
 /**
  * The next changes.
@@ -1380,7 +1988,315 @@ export type PollResponse = Message<"kvstore.v1.PollResponse"> & {
  * Use `create(PollResponseSchema)` to create a new message.
  */
 export const PollResponseSchema: GenMessage<PollResponse> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 32);
+  messageDesc(file_kvstore_v1_kv, 41);
+
+/**
+ * Creates a lease.
+ *
+ * @generated from message kvstore.v1.GrantLeaseRequest
+ */
+export type GrantLeaseRequest = Message<"kvstore.v1.GrantLeaseRequest"> & {
+  /**
+   * Seconds until the lease expires unless it is renewed, at least 1.
+   *
+   * @generated from field: uint32 ttl = 1;
+   */
+  ttl: number;
+
+  /**
+   * An idempotency key; see PutRequest. If absent, retries are not deduplicated.
+   *
+   * @generated from field: optional string request_id = 2;
+   */
+  requestId?: string | undefined;
+};
+
+/**
+ * Describes the message kvstore.v1.GrantLeaseRequest.
+ * Use `create(GrantLeaseRequestSchema)` to create a new message.
+ */
+export const GrantLeaseRequestSchema: GenMessage<GrantLeaseRequest> = /*@__PURE__*/
+  messageDesc(file_kvstore_v1_kv, 42);
+
+/**
+ * The new lease.
+ *
+ * @generated from message kvstore.v1.GrantLeaseResponse
+ */
+export type GrantLeaseResponse = Message<"kvstore.v1.GrantLeaseResponse"> & {
+  /**
+   * The lease's id, from 1 to 2^63 - 1. In REST: a JSON string.
+   *
+   * @generated from field: uint64 id = 1;
+   */
+  id: bigint;
+};
+
+/**
+ * Describes the message kvstore.v1.GrantLeaseResponse.
+ * Use `create(GrantLeaseResponseSchema)` to create a new message.
+ */
+export const GrantLeaseResponseSchema: GenMessage<GrantLeaseResponse> = /*@__PURE__*/
+  messageDesc(file_kvstore_v1_kv, 43);
+
+/**
+ * Renews leases.
+ *
+ * @generated from message kvstore.v1.RenewLeasesRequest
+ */
+export type RenewLeasesRequest = Message<"kvstore.v1.RenewLeasesRequest"> & {
+  /**
+   * The ids of the leases, at most 10,000 by default.
+   *
+   * @generated from field: repeated uint64 ids = 1;
+   */
+  ids: bigint[];
+};
+
+/**
+ * Describes the message kvstore.v1.RenewLeasesRequest.
+ * Use `create(RenewLeasesRequestSchema)` to create a new message.
+ */
+export const RenewLeasesRequestSchema: GenMessage<RenewLeasesRequest> = /*@__PURE__*/
+  messageDesc(file_kvstore_v1_kv, 44);
+
+/**
+ * The outcome of a renewal.
+ *
+ * @generated from message kvstore.v1.RenewLeasesResponse
+ */
+export type RenewLeasesResponse = Message<"kvstore.v1.RenewLeasesResponse"> & {
+  /**
+   * The leases that have ended or never existed. All other leases have their full TTL again.
+   *
+   * @generated from field: repeated uint64 ended = 1;
+   */
+  ended: bigint[];
+};
+
+/**
+ * Describes the message kvstore.v1.RenewLeasesResponse.
+ * Use `create(RenewLeasesResponseSchema)` to create a new message.
+ */
+export const RenewLeasesResponseSchema: GenMessage<RenewLeasesResponse> = /*@__PURE__*/
+  messageDesc(file_kvstore_v1_kv, 45);
+
+/**
+ * Ends a lease.
+ *
+ * @generated from message kvstore.v1.RevokeLeaseRequest
+ */
+export type RevokeLeaseRequest = Message<"kvstore.v1.RevokeLeaseRequest"> & {
+  /**
+   * The lease's id. In REST: a JSON string.
+   *
+   * @generated from field: uint64 id = 1;
+   */
+  id: bigint;
+};
+
+/**
+ * Describes the message kvstore.v1.RevokeLeaseRequest.
+ * Use `create(RevokeLeaseRequestSchema)` to create a new message.
+ */
+export const RevokeLeaseRequestSchema: GenMessage<RevokeLeaseRequest> = /*@__PURE__*/
+  messageDesc(file_kvstore_v1_kv, 46);
+
+/**
+ * The outcome of a revocation.
+ *
+ * @generated from message kvstore.v1.RevokeLeaseResponse
+ */
+export type RevokeLeaseResponse = Message<"kvstore.v1.RevokeLeaseResponse"> & {
+  /**
+   * False if the lease had already ended or never existed.
+   *
+   * @generated from field: bool revoked = 1;
+   */
+  revoked: boolean;
+};
+
+/**
+ * Describes the message kvstore.v1.RevokeLeaseResponse.
+ * Use `create(RevokeLeaseResponseSchema)` to create a new message.
+ */
+export const RevokeLeaseResponseSchema: GenMessage<RevokeLeaseResponse> = /*@__PURE__*/
+  messageDesc(file_kvstore_v1_kv, 47);
+
+/**
+ * Selects a lease.
+ *
+ * @generated from message kvstore.v1.GetLeaseRequest
+ */
+export type GetLeaseRequest = Message<"kvstore.v1.GetLeaseRequest"> & {
+  /**
+   * The lease's id. In REST: a JSON string.
+   *
+   * @generated from field: uint64 id = 1;
+   */
+  id: bigint;
+
+  /**
+   * Also lists the attached keys, which reads every shard.
+   *
+   * @generated from field: bool keys = 2;
+   */
+  keys: boolean;
+};
+
+/**
+ * Describes the message kvstore.v1.GetLeaseRequest.
+ * Use `create(GetLeaseRequestSchema)` to create a new message.
+ */
+export const GetLeaseRequestSchema: GenMessage<GetLeaseRequest> = /*@__PURE__*/
+  messageDesc(file_kvstore_v1_kv, 48);
+
+/**
+ * The state of a lease.
+ *
+ * @generated from message kvstore.v1.GetLeaseResponse
+ */
+export type GetLeaseResponse = Message<"kvstore.v1.GetLeaseResponse"> & {
+  /**
+   * The seconds that the grant and each renewal allow.
+   *
+   * @generated from field: uint32 granted_ttl = 1;
+   */
+  grantedTtl: number;
+
+  /**
+   * Seconds left, rounded up. 0 if the lease is about to expire.
+   *
+   * @generated from field: uint32 ttl = 2;
+   */
+  ttl: number;
+
+  /**
+   * The user who was granted the lease. Empty without authentication.
+   *
+   * @generated from field: string owner = 3;
+   */
+  owner: string;
+
+  /**
+   * If requested, up to 1,000 attached keys that the user may read, in key order.
+   *
+   * @generated from field: repeated string keys = 4;
+   */
+  keys: string[];
+
+  /**
+   * True if `keys` may be incomplete because of that limit.
+   *
+   * @generated from field: bool more_keys = 5;
+   */
+  moreKeys: boolean;
+};
+
+/**
+ * Describes the message kvstore.v1.GetLeaseResponse.
+ * Use `create(GetLeaseResponseSchema)` to create a new message.
+ */
+export const GetLeaseResponseSchema: GenMessage<GetLeaseResponse> = /*@__PURE__*/
+  messageDesc(file_kvstore_v1_kv, 49);
+
+/**
+ * Requests one page of leases.
+ *
+ * @generated from message kvstore.v1.ListLeasesRequest
+ */
+export type ListLeasesRequest = Message<"kvstore.v1.ListLeasesRequest"> & {
+  /**
+   * The maximum number of leases in the page, from 1 to 10,000 by default. Defaults to 1,000.
+   *
+   * @generated from field: optional uint32 limit = 1;
+   */
+  limit?: number | undefined;
+
+  /**
+   * The `next_page_token` of the previous page. Empty for the first page.
+   *
+   * @generated from field: string page_token = 2;
+   */
+  pageToken: string;
+};
+
+/**
+ * Describes the message kvstore.v1.ListLeasesRequest.
+ * Use `create(ListLeasesRequestSchema)` to create a new message.
+ */
+export const ListLeasesRequestSchema: GenMessage<ListLeasesRequest> = /*@__PURE__*/
+  messageDesc(file_kvstore_v1_kv, 50);
+
+/**
+ * One page of leases.
+ *
+ * @generated from message kvstore.v1.ListLeasesResponse
+ */
+export type ListLeasesResponse = Message<"kvstore.v1.ListLeasesResponse"> & {
+  /**
+   * The leases. The list may be empty although another page follows.
+   *
+   * @generated from field: repeated kvstore.v1.Lease leases = 1;
+   */
+  leases: Lease[];
+
+  /**
+   * An opaque token for the next page. Empty on the last page.
+   *
+   * @generated from field: string next_page_token = 2;
+   */
+  nextPageToken: string;
+};
+
+/**
+ * Describes the message kvstore.v1.ListLeasesResponse.
+ * Use `create(ListLeasesResponseSchema)` to create a new message.
+ */
+export const ListLeasesResponseSchema: GenMessage<ListLeasesResponse> = /*@__PURE__*/
+  messageDesc(file_kvstore_v1_kv, 51);
+
+/**
+ * A lease in a listing.
+ *
+ * @generated from message kvstore.v1.Lease
+ */
+export type Lease = Message<"kvstore.v1.Lease"> & {
+  /**
+   * The lease's id. In REST: a JSON string.
+   *
+   * @generated from field: uint64 id = 1;
+   */
+  id: bigint;
+
+  /**
+   * The seconds that the grant and each renewal allow.
+   *
+   * @generated from field: uint32 granted_ttl = 2;
+   */
+  grantedTtl: number;
+
+  /**
+   * Seconds left, rounded up. 0 if the lease is about to expire.
+   *
+   * @generated from field: uint32 ttl = 3;
+   */
+  ttl: number;
+
+  /**
+   * The user who was granted the lease. Empty without authentication.
+   *
+   * @generated from field: string owner = 4;
+   */
+  owner: string;
+};
+
+/**
+ * Describes the message kvstore.v1.Lease.
+ * Use `create(LeaseSchema)` to create a new message.
+ */
+export const LeaseSchema: GenMessage<Lease> = /*@__PURE__*/
+  messageDesc(file_kvstore_v1_kv, 52);
 
 /**
  * One operation of a session.
@@ -1457,6 +2373,70 @@ export type SessionRequest = Message<"kvstore.v1.SessionRequest"> & {
      */
     value: TxnRequest;
     case: "txn";
+  } | {
+    /**
+     * A Patch request.
+     *
+     * @generated from field: kvstore.v1.PatchRequest patch = 9;
+     */
+    value: PatchRequest;
+    case: "patch";
+  } | {
+    /**
+     * A Touch request.
+     *
+     * @generated from field: kvstore.v1.TouchRequest touch = 10;
+     */
+    value: TouchRequest;
+    case: "touch";
+  } | {
+    /**
+     * A Count request.
+     *
+     * @generated from field: kvstore.v1.CountRequest count = 11;
+     */
+    value: CountRequest;
+    case: "count";
+  } | {
+    /**
+     * A GrantLease request.
+     *
+     * @generated from field: kvstore.v1.GrantLeaseRequest grant_lease = 12;
+     */
+    value: GrantLeaseRequest;
+    case: "grantLease";
+  } | {
+    /**
+     * A RenewLeases request.
+     *
+     * @generated from field: kvstore.v1.RenewLeasesRequest renew_leases = 13;
+     */
+    value: RenewLeasesRequest;
+    case: "renewLeases";
+  } | {
+    /**
+     * A RevokeLease request.
+     *
+     * @generated from field: kvstore.v1.RevokeLeaseRequest revoke_lease = 14;
+     */
+    value: RevokeLeaseRequest;
+    case: "revokeLease";
+  } | {
+    /**
+     * A GetLease request.
+     *
+     * @generated from field: kvstore.v1.GetLeaseRequest get_lease = 15;
+     */
+    value: GetLeaseRequest;
+    case: "getLease";
+  } | {
+    /**
+     * A ListLeases request.
+     *
+     * @generated from field: kvstore.v1.ListLeasesRequest list_leases = 16;
+     */
+    value: ListLeasesRequest;
+    case: "listLeases";
   } | { case: undefined; value?: undefined };
 };
 
@@ -1465,7 +2445,7 @@ export type SessionRequest = Message<"kvstore.v1.SessionRequest"> & {
  * Use `create(SessionRequestSchema)` to create a new message.
  */
 export const SessionRequestSchema: GenMessage<SessionRequest> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 33);
+  messageDesc(file_kvstore_v1_kv, 53);
 
 /**
  * The response to one operation of a session. Responses may arrive in any order.
@@ -1549,6 +2529,70 @@ export type SessionResponse = Message<"kvstore.v1.SessionResponse"> & {
      */
     value: TxnResponse;
     case: "txn";
+  } | {
+    /**
+     * The result of a Patch.
+     *
+     * @generated from field: kvstore.v1.PatchResponse patch = 10;
+     */
+    value: PatchResponse;
+    case: "patch";
+  } | {
+    /**
+     * The result of a Touch.
+     *
+     * @generated from field: kvstore.v1.TouchResponse touch = 11;
+     */
+    value: TouchResponse;
+    case: "touch";
+  } | {
+    /**
+     * The result of a Count.
+     *
+     * @generated from field: kvstore.v1.CountResponse count = 12;
+     */
+    value: CountResponse;
+    case: "count";
+  } | {
+    /**
+     * The result of a GrantLease.
+     *
+     * @generated from field: kvstore.v1.GrantLeaseResponse grant_lease = 13;
+     */
+    value: GrantLeaseResponse;
+    case: "grantLease";
+  } | {
+    /**
+     * The result of a RenewLeases.
+     *
+     * @generated from field: kvstore.v1.RenewLeasesResponse renew_leases = 14;
+     */
+    value: RenewLeasesResponse;
+    case: "renewLeases";
+  } | {
+    /**
+     * The result of a RevokeLease.
+     *
+     * @generated from field: kvstore.v1.RevokeLeaseResponse revoke_lease = 15;
+     */
+    value: RevokeLeaseResponse;
+    case: "revokeLease";
+  } | {
+    /**
+     * The result of a GetLease.
+     *
+     * @generated from field: kvstore.v1.GetLeaseResponse get_lease = 16;
+     */
+    value: GetLeaseResponse;
+    case: "getLease";
+  } | {
+    /**
+     * The result of a ListLeases.
+     *
+     * @generated from field: kvstore.v1.ListLeasesResponse list_leases = 17;
+     */
+    value: ListLeasesResponse;
+    case: "listLeases";
   } | { case: undefined; value?: undefined };
 };
 
@@ -1557,7 +2601,7 @@ export type SessionResponse = Message<"kvstore.v1.SessionResponse"> & {
  * Use `create(SessionResponseSchema)` to create a new message.
  */
 export const SessionResponseSchema: GenMessage<SessionResponse> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 34);
+  messageDesc(file_kvstore_v1_kv, 54);
 
 /**
  * Requests statistics.
@@ -1572,7 +2616,7 @@ export type StatsRequest = Message<"kvstore.v1.StatsRequest"> & {
  * Use `create(StatsRequestSchema)` to create a new message.
  */
 export const StatsRequestSchema: GenMessage<StatsRequest> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 35);
+  messageDesc(file_kvstore_v1_kv, 55);
 
 /**
  * Key counts and sizes for the whole cluster, in total and per shard, and the responding node's own
@@ -1652,7 +2696,7 @@ export type StatsResponse = Message<"kvstore.v1.StatsResponse"> & {
  * Use `create(StatsResponseSchema)` to create a new message.
  */
 export const StatsResponseSchema: GenMessage<StatsResponse> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 36);
+  messageDesc(file_kvstore_v1_kv, 56);
 
 /**
  * Statistics for one shard.
@@ -1716,7 +2760,7 @@ export type ShardStats = Message<"kvstore.v1.ShardStats"> & {
  * Use `create(ShardStatsSchema)` to create a new message.
  */
 export const ShardStatsSchema: GenMessage<ShardStats> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 37);
+  messageDesc(file_kvstore_v1_kv, 57);
 
 /**
  * Requests the leader of each shard.
@@ -1731,7 +2775,7 @@ export type GetRingRequest = Message<"kvstore.v1.GetRingRequest"> & {
  * Use `create(GetRingRequestSchema)` to create a new message.
  */
 export const GetRingRequestSchema: GenMessage<GetRingRequest> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 38);
+  messageDesc(file_kvstore_v1_kv, 58);
 
 /**
  * The responding node's view of the shards and their leaders.
@@ -1778,6 +2822,13 @@ export type GetRingResponse = Message<"kvstore.v1.GetRingResponse"> & {
    * @generated from field: kvstore.v1.KeyGroups key_groups = 5;
    */
   keyGroups?: KeyGroups | undefined;
+
+  /**
+   * The cluster version, which all nodes support. Releases up to 0.2.0 report 0.
+   *
+   * @generated from field: uint32 cluster_version = 6;
+   */
+  clusterVersion: number;
 };
 
 /**
@@ -1785,7 +2836,7 @@ export type GetRingResponse = Message<"kvstore.v1.GetRingResponse"> & {
  * Use `create(GetRingResponseSchema)` to create a new message.
  */
 export const GetRingResponseSchema: GenMessage<GetRingResponse> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 39);
+  messageDesc(file_kvstore_v1_kv, 59);
 
 /**
  * The rule that assigns keys to groups. A key's group is the part before its `segments`-th
@@ -1814,7 +2865,7 @@ export type KeyGroups = Message<"kvstore.v1.KeyGroups"> & {
  * Use `create(KeyGroupsSchema)` to create a new message.
  */
 export const KeyGroupsSchema: GenMessage<KeyGroups> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 40);
+  messageDesc(file_kvstore_v1_kv, 60);
 
 /**
  * One node.
@@ -1849,7 +2900,7 @@ export type RingNode = Message<"kvstore.v1.RingNode"> & {
  * Use `create(RingNodeSchema)` to create a new message.
  */
 export const RingNodeSchema: GenMessage<RingNode> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 41);
+  messageDesc(file_kvstore_v1_kv, 61);
 
 /**
  * The placement of one shard.
@@ -1884,7 +2935,7 @@ export type RingShard = Message<"kvstore.v1.RingShard"> & {
  * Use `create(RingShardSchema)` to create a new message.
  */
 export const RingShardSchema: GenMessage<RingShard> = /*@__PURE__*/
-  messageDesc(file_kvstore_v1_kv, 42);
+  messageDesc(file_kvstore_v1_kv, 62);
 
 /**
  * The consistency level of a read.
@@ -1914,8 +2965,8 @@ export enum Consistency {
   STALE = 2,
 
   /**
-   * Served by the leader under its lease, without a quorum round trip. Returns INVALID_ARGUMENT
-   * unless the operator has enabled lease reads.
+   * Served by the leader under its leader lease, without a quorum round trip. Returns
+   * INVALID_ARGUMENT unless the operator has enabled lease reads.
    *
    * @generated from enum value: CONSISTENCY_LEASE = 3;
    */
@@ -1966,11 +3017,19 @@ export enum EventKind {
   DELETED = 2,
 
   /**
-   * The key's TTL expired.
+   * The key's TTL or lease expired.
    *
    * @generated from enum value: EVENT_KIND_EXPIRED = 3;
    */
   EXPIRED = 3,
+
+  /**
+   * A value was stored that fails the watch's `filter`. Only the key and the version are set. A
+   * cache must drop the key.
+   *
+   * @generated from enum value: EVENT_KIND_UNMATCHED = 4;
+   */
+  UNMATCHED = 4,
 }
 
 /**
@@ -1990,6 +3049,10 @@ export const EventKindSchema: GenEnum<EventKind> = /*@__PURE__*/
  * If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
  * may or may not have been applied. Retry it with the same `request_id`, which ensures that it is
  * applied only once.
+ *
+ * Touch, Patch, Count, leases and the request fields marked "Needs cluster version 3" fail in an
+ * older cluster. However, a node of release 0.2.0 or earlier ignores gRPC fields that it does not
+ * know, so check `cluster_version` in GetRing before you first use these fields.
  *
  * @generated from service kvstore.v1.KvService
  */
@@ -2024,6 +3087,30 @@ export const KvService: GenService<{
     methodKind: "unary";
     input: typeof DeleteRequestSchema;
     output: typeof DeleteResponseSchema;
+  },
+  /**
+   * Sets or removes a key's TTL, and detaches the key from its lease. The value and the version do
+   * not change, and watchers receive no event. Returns NOT_FOUND with reason KEY_NOT_FOUND if the
+   * key is missing.
+   *
+   * @generated from rpc kvstore.v1.KvService.Touch
+   */
+  touch: {
+    methodKind: "unary";
+    input: typeof TouchRequestSchema;
+    output: typeof TouchResponseSchema;
+  },
+  /**
+   * Changes part of a JSON document atomically. All other bytes of the document are preserved, and
+   * the key keeps its TTL or lease. Needs both read and write permission. If the patch does not
+   * apply, the call returns FAILED_PRECONDITION with reason PATCH_FAILED and changes nothing.
+   *
+   * @generated from rpc kvstore.v1.KvService.Patch
+   */
+  patch: {
+    methodKind: "unary";
+    input: typeof PatchRequestSchema;
+    output: typeof PatchResponseSchema;
   },
   /**
    * Stores multiple JSON values atomically. In REST, the body is a flat map from key to JSON text,
@@ -2103,6 +3190,17 @@ export const KvService: GenService<{
     output: typeof ScanResponseSchema;
   },
   /**
+   * Counts the keys in a range. One call examines a bounded number of keys, so add up the counts
+   * until `next_page_token` is empty.
+   *
+   * @generated from rpc kvstore.v1.KvService.Count
+   */
+  count: {
+    methodKind: "unary";
+    input: typeof CountRequestSchema;
+    output: typeof CountResponseSchema;
+  },
+  /**
    * Streams changes to keys: puts, deletes and expirations. Changes to the same key arrive in
    * order, and each change is delivered once between two resume tokens. The first token is sent as
    * soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
@@ -2133,6 +3231,61 @@ export const KvService: GenService<{
     methodKind: "unary";
     input: typeof PollRequestSchema;
     output: typeof PollResponseSchema;
+  },
+  /**
+   * Creates a lease. Keys that are attached to the lease are removed after it expires or is
+   * revoked, and never earlier. A lease lasts at least its TTL, measured from when the client sent
+   * the grant or the last successful renewal. Only the user who was granted a lease and
+   * administrators may use it.
+   *
+   * @generated from rpc kvstore.v1.KvService.GrantLease
+   */
+  grantLease: {
+    methodKind: "unary";
+    input: typeof GrantLeaseRequestSchema;
+    output: typeof GrantLeaseResponseSchema;
+  },
+  /**
+   * Restarts the TTLs of leases. After an error, some leases may have been renewed, and the call
+   * can be retried.
+   *
+   * @generated from rpc kvstore.v1.KvService.RenewLeases
+   */
+  renewLeases: {
+    methodKind: "unary";
+    input: typeof RenewLeasesRequestSchema;
+    output: typeof RenewLeasesResponseSchema;
+  },
+  /**
+   * Ends a lease, and returns after its keys are deleted. A missing lease is not an error, so the
+   * call can be retried.
+   *
+   * @generated from rpc kvstore.v1.KvService.RevokeLease
+   */
+  revokeLease: {
+    methodKind: "unary";
+    input: typeof RevokeLeaseRequestSchema;
+    output: typeof RevokeLeaseResponseSchema;
+  },
+  /**
+   * Describes a lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has ended.
+   *
+   * @generated from rpc kvstore.v1.KvService.GetLease
+   */
+  getLease: {
+    methodKind: "unary";
+    input: typeof GetLeaseRequestSchema;
+    output: typeof GetLeaseResponseSchema;
+  },
+  /**
+   * Reads one page of the user's leases. Administrators see all leases.
+   *
+   * @generated from rpc kvstore.v1.KvService.ListLeases
+   */
+  listLeases: {
+    methodKind: "unary";
+    input: typeof ListLeasesRequestSchema;
+    output: typeof ListLeasesResponseSchema;
   },
   /**
    * Pipelines operations over one bidirectional stream, which costs much less per operation than
