@@ -6,7 +6,10 @@ use std::error::Error;
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
     println!("cargo:rerun-if-changed=../../proto");
-    let files = protox::compile(["etcd.proto", "kvstore/v1/kv.proto"], ["proto", "../../proto"])?;
+    let files = protox::compile(
+        ["etcd.proto", "etcd_lock.proto", "kvstore/v1/kv.proto"],
+        ["proto", "../../proto"],
+    )?;
     tonic_prost_build::configure()
         .build_server(false)
         .bytes(".")

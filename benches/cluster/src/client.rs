@@ -118,7 +118,7 @@ impl Client {
             Self::Kvstore(client) => {
                 let operation = |(key, value): (String, Bytes)| {
                     let content = Some(kvstore::put_operation::Content::Value(text(value)?));
-                    let put = kvstore::PutOperation { key, content, ttl: None };
+                    let put = kvstore::PutOperation { key, content, ..Default::default() };
                     Ok(kvstore::Operation { kind: Some(kvstore::operation::Kind::Put(put)) })
                 };
                 let test = Some(kvstore::condition::Test::Exists(true));

@@ -7,6 +7,7 @@
 
 #![expect(clippy::cast_precision_loss, reason = "counts of a benchmark, far below 2^53")]
 
+mod apps;
 mod client;
 mod cluster;
 mod idle;
@@ -103,6 +104,9 @@ fn runtime(threads: usize) -> Outcome<Runtime> {
 async fn perform(options: &Options) -> Outcome<()> {
     if let Some(plan) = &options.scaling {
         return scaling::run(plan, options).await;
+    }
+    if options.apps {
+        return apps::run(options).await;
     }
     if let Some(time) = options.idle {
         idle::print_head(time);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::rows::{ROWS, Row, SCALING_ROWS};
 use crate::scaling::Plan;
-use crate::{Outcome, System};
+use crate::{Outcome, System, apps};
 
 /// The help text, including the defaults.
 pub const USAGE: &str = "\
@@ -29,6 +29,10 @@ cluster [quick] [name=value ...]
   idle=SECONDS       measures idle nodes for this long instead of the rows
   watchers=NUMBER    measures watches with this many watchers instead of the rows
   quick              n=2000 rounds=1 seconds=1, for a smoke test
+
+cluster apps [name=value ...]
+  Measures leases, locks, patches and filters. Takes rows, rounds, seconds, warm-up, threads,
+  nodes, dir, kvstore, etcd and set.
 
 cluster scaling [quick] [name=value ...]
   Measures kvstore clusters of several sizes, with a CPU quota for each node. Takes the options
@@ -64,6 +68,7 @@ pub struct Options {
     pub idle: Option<Duration>,
     pub watchers: Option<usize>,
     pub scaling: Option<Plan>,
+    pub apps: bool,
 }
 
 impl Options {
@@ -88,12 +93,15 @@ impl Options {
             idle: None,
             watchers: None,
             scaling: None,
+            apps: false,
         };
         let mut arguments = arguments.peekable();
         if arguments.next_if_eq("scaling").is_some() {
             options.scaling = Some(Plan::new(options.kvstore.clone()));
             (options.keys, options.clients) = (20_000, 128);
             (options.rounds, options.time) = (3, Duration::from_secs(3));
+        } else {
+            options.apps = arguments.next_if_eq("apps").is_some();
         }
         for argument in arguments {
             options.take(&argument).map_err(|error| format!("{argument}: {error}\n{USAGE}"))?;
@@ -126,8 +134,17 @@ impl Options {
             Duration::try_from_secs_f64(value.parse()?).map_err(Into::into)
         };
         match name {
+            "systems" | "clients" | "connections" | "n" | "seed" | "watchers" | "idle"
+                if self.apps =>
+            {
+                return Err("does not apply to `cluster apps`".into());
+            }
+            "rows" if self.apps => self.patterns = patterns(value, &apps::names())?,
             "systems" => self.systems = value.split(',').map(system).collect::<Outcome<_>>()?,
-            "rows" => self.patterns = patterns(value, self.rows())?,
+            "rows" => {
+                let names: Vec<_> = self.rows().iter().map(|row| row.name).collect();
+                self.patterns = patterns(value, &names)?;
+            }
             "rounds" => self.rounds = whole(1_000)?,
             "seconds" => self.time = seconds()?.max(Duration::from_millis(100)),
             "warm-up" => self.warm_up = seconds()?,
@@ -194,11 +211,10 @@ fn system(name: &str) -> Outcome<System> {
         .ok_or_else(|| format!("unknown system {name}; expected etcd or kvstore").into())
 }
 
-fn patterns(list: &str, rows: &[Row]) -> Outcome<Vec<String>> {
+fn patterns(list: &str, names: &[&str]) -> Outcome<Vec<String>> {
     let patterns: Vec<String> = list.split(',').map(str::to_owned).collect();
     for pattern in &patterns {
-        if !rows.iter().any(|row| matches(pattern, row.name)) {
-            let names: Vec<_> = rows.iter().map(|row| row.name).collect();
+        if !names.iter().any(|name| matches(pattern, name)) {
             return Err(format!("no row matches {pattern}; available: {}", names.join(", ")).into());
         }
     }
