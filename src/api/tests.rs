@@ -74,6 +74,7 @@ impl FakeCluster {
             nodes: vec![node(1), node(2)],
             placements: (0..shards).map(placement).collect(),
             key_groups: None,
+            ..Default::default()
         };
         let (users, meta_group, access) = (Arc::default(), Arc::default(), Arc::default());
         let ring = Mutex::new(Arc::new(ring));

@@ -140,7 +140,14 @@ async fn send(
         }
         Action::Put { value, .. } => {
             let content = Some(put_request::Content::Value(encode(value)));
-            let put = PutRequest { key, content, if_version, request_id, ttl: None };
+            let put = PutRequest {
+                key,
+                content,
+                if_version,
+                request_id,
+                ttl: None,
+                ..Default::default()
+            };
             let stored = connection.put(within(deadline, put)).await?;
             Ok(Answer::Stored(Version(stored.into_inner().version)))
         }

@@ -99,7 +99,7 @@ async fn put(grpc: SocketAddr, number: usize, value: &str) -> Result<(), Status>
 }
 
 async fn get(grpc: SocketAddr, number: usize, how: Consistency) -> Result<String, Status> {
-    let request = GetRequest { key: key(number), consistency: how.into() };
+    let request = GetRequest { key: key(number), consistency: how.into(), ..Default::default() };
     match client(grpc).await?.get(within(request)).await?.into_inner().content {
         Some(get_response::Content::Value(text)) => Ok(text),
         other => Err(Status::internal(format!("{other:?}"))),

@@ -80,7 +80,7 @@ async fn node_that_missed_a_revocation_is_named_and_rejects_the_token_after_a_re
     // Returns the error for a STALE read of a missing key on the third node.
     let read = async || {
         let consistency = Consistency::Stale.into();
-        let get = GetRequest { key: "k".to_owned(), consistency };
+        let get = GetRequest { key: "k".to_owned(), consistency, ..Default::default() };
         let mut client = KvServiceClient::new(channel(grpc).await?);
         client.get(with(&authorization, get)).await.err()
     };

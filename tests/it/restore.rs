@@ -42,7 +42,11 @@ async fn assert_version_grows(node: &TestNode, key: &str, newest: &mut u64) {
 
 async fn add(node: &TestNode, keys: &[&str], id: &str) -> TxnResponse {
     let add = |key: &&str| Operation {
-        kind: Some(operation::Kind::Add(AddOperation { key: (*key).to_owned(), by: 1 })),
+        kind: Some(operation::Kind::Add(AddOperation {
+            key: (*key).to_owned(),
+            by: 1,
+            ..Default::default()
+        })),
     };
     let operations = keys.iter().map(add).collect();
     let txn = TxnRequest { operations, request_id: Some(id.to_owned()), ..TxnRequest::default() };

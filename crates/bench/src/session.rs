@@ -250,8 +250,13 @@ mod tests {
         messages.write_value(number, 0, &mut value);
         let content =
             get_response::Content::Value(String::from_utf8(value.to_vec()).expect("text"));
-        let get =
-            GetResponse { key: key.to_owned(), content: Some(content), version: 77, ttl: None };
+        let get = GetResponse {
+            key: key.to_owned(),
+            content: Some(content),
+            version: 77,
+            ttl: None,
+            ..Default::default()
+        };
         SessionResponse { id, result: Some(session_response::Result::Get(get)) }.encode_to_vec()
     }
 

@@ -43,7 +43,10 @@ fn operation<M: prost::Message + Default>(target: Target, id: u64, ask: &BenchOp
 #[test]
 fn requests_are_what_the_generated_code_reads() {
     let get: GetRequest = call(Target::Product, &GET);
-    assert_eq!(get, GetRequest { key: "bench00000000042".to_owned(), consistency: 0 });
+    assert_eq!(
+        get,
+        GetRequest { key: "bench00000000042".to_owned(), consistency: 0, ..Default::default() }
+    );
     let put: PutRequest = call(Target::Product, &PUT);
     assert_eq!((put.key.as_str(), put.if_version), ("bench00000000042", Some(300)));
     let Some(put_request::Content::Value(text)) = put.content else { panic!("no value") };
@@ -101,7 +104,7 @@ fn values_of_every_size_are_json_of_that_size() {
 
 fn found(key: &str, value: String) -> GetResponse {
     let content = Some(get_response::Content::Value(value));
-    GetResponse { key: key.to_owned(), content, version: 9, ttl: None }
+    GetResponse { key: key.to_owned(), content, version: 9, ttl: None, ..Default::default() }
 }
 
 #[test]

@@ -194,7 +194,7 @@ impl<'a> Client<'a> {
     /// Reads one key with Get.
     pub(super) async fn get(&self, key: &str) -> Result<Option<Entry>> {
         let request = v1::GetRequest { key: key.to_owned(), ..Default::default() };
-        let v1::GetResponse { key, version, ttl, content } = match self.send(request).await {
+        let v1::GetResponse { key, version, ttl, content, .. } = match self.send(request).await {
             Err(error) if error.reason() == Reason::KeyNotFound => return Ok(None),
             response => response?,
         };
@@ -207,7 +207,11 @@ impl<'a> Client<'a> {
 
     /// Reads keys with BatchGet.
     pub(super) async fn get_many(&self, keys: &[String], level: Consistency) -> Result<Entries> {
-        let request = v1::BatchGetRequest { keys: keys.to_vec(), consistency: level.into() };
+        let request = v1::BatchGetRequest {
+            keys: keys.to_vec(),
+            consistency: level.into(),
+            ..Default::default()
+        };
         let items = self.send(request).await?.items;
         Ok(items.into_iter().map(|item| self.world.observe(item)).collect())
     }
