@@ -55,7 +55,8 @@ pub(crate) struct MixedLoad {
 fn batch(kind: &str, round: usize, value: &str) -> BatchPutRequest {
     let entry = |key| (format!("{PREFIX}{kind}/{round}/{key}"), json!(value).to_string());
     let request_id = Some(format!("{kind}-{round}-{value}"));
-    BatchPutRequest { entries: (0..4).map(entry).collect(), request_id, ..Default::default() }, ..Default::default() }
+    BatchPutRequest { entries: (0..4).map(entry).collect(), request_id, ..Default::default() }
+}
 
 /// Retries an idempotent request until it succeeds.
 async fn until_ok<T>(attempt: impl AsyncFn() -> Result<T, Failure>) -> T {

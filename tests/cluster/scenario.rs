@@ -218,7 +218,7 @@ async fn copy(address: SocketAddr, keys: &[String]) -> Result<Held, String> {
     let mut copy = Held::new();
     for keys in keys.chunks(KEYS_AT_ONCE) {
         let consistency = Consistency::Stale.into();
-        let request = BatchGetRequest { keys: keys.to_vec(), consistency, ..Default::default() };
+        let request = BatchGetRequest { keys: keys.to_vec(), consistency };
         let found = client.batch_get(request).await.map_err(|status| status.to_string())?;
         copy.extend(found.into_inner().items.into_iter().map(entry));
     }

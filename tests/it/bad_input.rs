@@ -297,7 +297,7 @@ fn batches() -> Vec<Case> {
         ),
         case(
             "10,001 keys to read",
-            Grpc::BatchGet(BatchGetRequest { keys, consistency: 0, ..Default::default() }),
+            Grpc::BatchGet(BatchGetRequest { keys, consistency: 0 }),
             rest(Method::POST, "/api/v1/kv/batch-get", batch_get),
             "LIMIT_EXCEEDED",
         ),

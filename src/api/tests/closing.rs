@@ -16,7 +16,8 @@ fn delete(key: &str) -> DeleteRequest {
 
 fn batch(key: &str) -> BatchPutRequest {
     let entries = [(key.to_owned(), "1".to_owned())].into();
-    BatchPutRequest { entries, ..BatchPutRequest::default() }, ..Default::default() }
+    BatchPutRequest { entries, ..BatchPutRequest::default() }
+}
 
 fn txn(key: &str) -> TxnRequest {
     let kind = Some(operation::Kind::Delete(DeleteOperation { key: key.to_owned() }));

@@ -207,11 +207,7 @@ impl<'a> Client<'a> {
 
     /// Reads keys with BatchGet.
     pub(super) async fn get_many(&self, keys: &[String], level: Consistency) -> Result<Entries> {
-        let request = v1::BatchGetRequest {
-            keys: keys.to_vec(),
-            consistency: level.into(),
-            ..Default::default()
-        };
+        let request = v1::BatchGetRequest { keys: keys.to_vec(), consistency: level.into() };
         let items = self.send(request).await?.items;
         Ok(items.into_iter().map(|item| self.world.observe(item)).collect())
     }

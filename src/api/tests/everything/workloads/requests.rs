@@ -18,14 +18,21 @@ pub(super) fn put(key: &str, value: u64) -> PutRequest {
 /// Returns a batch that stores `value` under all `keys`.
 pub(super) fn batch(keys: &[String], value: u64, request_id: Option<String>) -> BatchPutRequest {
     let entries = keys.iter().map(|key| (key.clone(), value.to_string())).collect();
-    BatchPutRequest { entries, request_id, ..BatchPutRequest::default() }, ..Default::default() }
+    BatchPutRequest { entries, request_id, ..BatchPutRequest::default() }
+}
 
 pub(super) fn txn(operations: impl IntoIterator<Item = Operation>) -> TxnRequest {
     TxnRequest { operations: operations.into_iter().collect(), ..TxnRequest::default() }
 }
 
 pub(super) fn add(key: &str, by: i64) -> Operation {
-    Operation { kind: Some(operation::Kind::Add(AddOperation { key: key.to_owned(), by, ..Default::default() })) }
+    Operation {
+        kind: Some(operation::Kind::Add(AddOperation {
+            key: key.to_owned(),
+            by,
+            ..Default::default()
+        })),
+    }
 }
 
 pub(super) fn get(key: &str) -> Operation {
