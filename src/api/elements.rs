@@ -17,12 +17,18 @@ const ELEMENTS_MIN: usize = 100_000;
 /// The largest number of JSON values in one entry of a batch or transaction.
 const VALUES_PER_ENTRY: usize = 4;
 
+/// The field number of `SessionRequest.renew_leases`.
+const SESSION_RENEWAL: u32 = 13;
+
 /// Counts the fields of a protobuf message, and the fields of its direct submessages if
 /// `is_envelope`. No request has lists at a deeper level. Counting stops at malformed data, where
 /// decoding stops too.
 pub(super) fn in_protobuf(mut message: &[u8], is_envelope: bool) -> usize {
     let mut fields = 0;
-    while let Ok((_, wire_type)) = decode_key(&mut message) {
+    while let Ok((number, wire_type)) = decode_key(&mut message) {
+        if is_envelope && number == SESSION_RENEWAL {
+            return fields + in_packed(message);
+        }
         let length = match wire_type {
             WireType::Varint => decode_varint(&mut message).map(|_| 0),
             WireType::LengthDelimited => decode_varint(&mut message),
@@ -42,6 +48,12 @@ pub(super) fn in_protobuf(mut message: &[u8], is_envelope: bool) -> usize {
         message = rest;
     }
     fields
+}
+
+/// Returns an upper bound for the elements of a message that has a packed list of integers, in
+/// which one field holds any number of elements. Every varint ends with a byte below 0x80.
+pub(super) fn in_packed(message: &[u8]) -> usize {
+    message.iter().filter(|byte| **byte < 0x80).count()
 }
 
 /// Estimates the number of entries in a JSON request from the commas outside its strings.
@@ -78,7 +90,7 @@ mod tests {
 
     use super::*;
     use crate::proto::v1::session_request::Operation;
-    use crate::proto::v1::{SessionRequest, TxnRequest};
+    use crate::proto::v1::{RenewLeasesRequest, SessionRequest, TxnRequest};
 
     fn entries(txn: &TxnRequest) -> usize {
         txn.conditions.len() + txn.operations.len() + txn.otherwise.len()
@@ -116,6 +128,14 @@ mod tests {
                 prop_assert!(entries(&txn) <= in_protobuf(&envelope, true));
             }
         }
+    }
+
+    #[test]
+    fn packed_lease_ids_are_elements() {
+        let renewal = RenewLeasesRequest { ids: [1, u64::MAX].repeat(500) };
+        assert!((1_000..1_010).contains(&in_packed(&renewal.encode_to_vec())));
+        let envelope = SessionRequest { id: 1, operation: Some(Operation::RenewLeases(renewal)) };
+        assert!((1_000..1_010).contains(&in_protobuf(&envelope.encode_to_vec(), true)));
     }
 
     #[test]

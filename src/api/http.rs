@@ -119,6 +119,7 @@ fn cors_layer(origins: &[String]) -> CorsLayer {
             name("grpc-status"),
             name("grpc-message"),
             name("grpc-status-details-bin"),
+            name("accept-patch"),
             header::ETAG,
             header::LINK,
             header::RETRY_AFTER,

@@ -74,6 +74,7 @@ impl FakeCluster {
             nodes: vec![node(1), node(2)],
             placements: (0..shards).map(placement).collect(),
             key_groups: None,
+            cluster_version: 3,
             ..Default::default()
         };
         let (users, meta_group, access) = (Arc::default(), Arc::default(), Arc::default());

@@ -38,6 +38,7 @@ mod process;
 mod public_paths;
 mod released_data;
 mod rest;
+mod rest_documents;
 mod restore;
 mod session;
 mod signals;

@@ -310,10 +310,9 @@ async fn the_description_names_servers_tags_and_operations() {
         let status = request.timeout(Duration::from_secs(10)).send().await.expect(path).status();
         // A GET of a POST-only path may be interpreted as a key lookup.
         let expected = match path.as_str() {
-            "/api/v1/txn" | "/api/v1/delete-range" => 405,
-            "/api/v1/poll" => 200,
-            path if paths[path].get("post").is_some() => 404,
-            _ => 200,
+            path if paths[path].get("get").is_some() => 200,
+            path if path.starts_with("/api/v1/kv/") => 404,
+            _ => 405,
         };
         assert_eq!(status.as_u16(), expected, "{path}");
     }

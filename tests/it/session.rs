@@ -5,7 +5,9 @@ use std::collections::HashMap;
 use kvstore::proto::v1::session_request::Operation;
 use kvstore::proto::v1::session_response::Result as Answer;
 use kvstore::proto::v1::{
-    BatchPutRequest, DeleteRequest, GetResponse, RangeRequest, SessionRequest,
+    BatchPutRequest, CountRequest, DeleteRequest, GetResponse, GrantLeaseRequest, PatchRequest,
+    PutRequest, RangeRequest, RenewLeasesRequest, RevokeLeaseRequest, SessionRequest, TouchRequest,
+    patch_request,
 };
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -230,4 +232,50 @@ async fn write_does_not_overtake_an_earlier_range() {
         }
     }
     assert_eq!(next_write, 200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pipelined_lease_and_patch_operations_keep_their_order() {
+    let node =
+        TestNode::with(&["kvstore.hash-ring.shards=8", "kvstore.hash-ring.split-at-start=true"])
+            .await;
+    let mut client = node.client().await;
+    let grant = GrantLeaseRequest { ttl: 600, request_id: None };
+    let id = client.grant_lease(grant).await.expect("granted").into_inner().id;
+    let leased = |key: &str| Operation::Put(PutRequest { lease: Some(id), ..put(key, "{}") });
+    let mut operations = Vec::new();
+    for number in 0..8 {
+        let [replaced, touched, patched] = ["r", "t", "p"].map(|name| format!("{name}{number}"));
+        let patch = Some(patch_request::Patch::Merge(r#"{"a":1}"#.to_owned()));
+        operations.extend([
+            leased(&replaced),
+            Operation::Put(put(replaced, "1")),
+            leased(&touched),
+            Operation::Touch(TouchRequest { key: touched, ..TouchRequest::default() }),
+            leased(&patched),
+            Operation::Patch(PatchRequest {
+                key: patched.clone(),
+                patch,
+                ..PatchRequest::default()
+            }),
+            Operation::Get(get(patched)),
+            Operation::RenewLeases(RenewLeasesRequest { ids: vec![id] }),
+        ]);
+    }
+    operations.push(Operation::RevokeLease(RevokeLeaseRequest { id }));
+    operations.push(Operation::Count(CountRequest::default()));
+    let requests: Vec<_> = (0..).zip(operations).map(|(id, one)| operation(id, one)).collect();
+    let mut answers =
+        client.session(tokio_stream::iter(requests)).await.expect("open").into_inner();
+    let mut remaining = None;
+    while let Some((id, answer)) = next(&mut answers).await {
+        match answer {
+            Answer::Status(status) => panic!("operation {id} failed: {status:?}"),
+            Answer::Get(found) => assert_eq!(text(found.content), r#"{"a":1}"#),
+            Answer::RenewLeases(renewal) => assert!(renewal.ended.is_empty()),
+            Answer::Count(page) => remaining = Some(page.count),
+            _ => {}
+        }
+    }
+    assert_eq!(remaining, Some(16), "only the patched keys were still attached");
 }

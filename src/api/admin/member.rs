@@ -142,7 +142,9 @@ impl Member {
     }
 
     fn make_ring(&self) -> GetRingResponse {
-        let (Ok(node), Ok(state)) = (self.node(), self.state()) else {
+        // Read the epoch first, so that an outdated state is never cached under a newer epoch.
+        let epoch = self.epoch();
+        let Ok(state) = self.state() else {
             return GetRingResponse { epoch: 1, ..GetRingResponse::default() };
         };
         let seen = self.replica_statuses();
@@ -170,7 +172,8 @@ impl Member {
         });
         let placements: Vec<_> = (0..).zip(state.serving()).map(placement).collect();
         GetRingResponse {
-            epoch: node.meta().version().max(1),
+            epoch,
+            cluster_version: state.version,
             shards: u32::try_from(placements.len()).unwrap_or(u32::MAX),
             nodes: nodes.collect(),
             placements,
@@ -243,7 +246,8 @@ impl ClusterAdmin for Member {
             }
             _ => {
                 let ring = Arc::new(self.make_ring());
-                *kept = Some((Instant::now(), Arc::clone(&ring)));
+                // The empty ring is not cached, because the first state has the same epoch.
+                *kept = (version > 0).then(|| (Instant::now(), Arc::clone(&ring)));
                 ring
             }
         }

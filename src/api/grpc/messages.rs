@@ -41,6 +41,8 @@ pub(super) struct RequestMessages {
     max: usize,
     compression: Option<Compression>,
     kind: Kind,
+    /// True if the request message has a packed list.
+    is_packed: bool,
     /// Received data that has not been parsed yet.
     received: Bytes,
     /// The beginning of a message that spans several frames, with its prefix.
@@ -71,6 +73,7 @@ impl RequestMessages {
             path if streams_requests(path) => Kind::Stream,
             _ => Kind::Single,
         };
+        let is_packed = request.uri().path() == "/kvstore.v1.KvService/RenewLeases";
         let memory = CallMemory::of(request.extensions());
         request.map(|inner| Self {
             inner,
@@ -79,6 +82,7 @@ impl RequestMessages {
             max,
             compression,
             kind,
+            is_packed,
             received: Bytes::new(),
             partial: Vec::new(),
             deadline: ReceiveDeadline::default(),
@@ -160,7 +164,12 @@ impl RequestMessages {
             message = plain.into();
         }
         if message.len() > self.unchecked_bytes() {
-            let count = elements::in_protobuf(&message[PREFIX_BYTES..], self.kind == Kind::Session);
+            let content = &message[PREFIX_BYTES..];
+            let count = if self.is_packed {
+                elements::in_packed(content)
+            } else {
+                elements::in_protobuf(content, self.kind == Kind::Session)
+            };
             elements::check(count, self.api.limits())?;
             self.charge(message.len() + count * ELEMENT_BYTES)?;
         }

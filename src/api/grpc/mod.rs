@@ -3,12 +3,13 @@
 //! This file implements `KvService` as a thin adapter over [`Api`]. `routes` assembles the services
 //! of the gRPC port, `session` multiplexes requests over a bidirectional stream, and `health`
 //! implements `grpc.health.v1`. `messages` and `buffers` bound the memory that tonic uses, and
-//! `encoded` sends responses that are already encoded.
+//! `encoded` sends responses that are already encoded. `ordering` orders a session's operations.
 
 pub(super) mod buffers;
 pub(super) mod encoded;
 pub(super) mod health;
 mod messages;
+mod ordering;
 pub(super) mod routes;
 pub(super) mod session;
 
@@ -24,11 +25,14 @@ use super::{Api, status};
 use crate::error::Error;
 use crate::proto::v1::kv_service_server::KvService;
 use crate::proto::v1::{
-    BatchGetRequest, BatchGetResponse, BatchPutRequest, BatchPutResponse, DeleteRangeRequest,
-    DeleteRangeResponse, DeleteRequest, DeleteResponse, GetRequest, GetResponse, GetRingRequest,
-    GetRingResponse, PollRequest, PollResponse, PutRequest, PutResponse, RangeRequest,
-    RangeResponse, ScanRequest, ScanResponse, SessionRequest, SessionResponse, StatsRequest,
-    StatsResponse, TxnRequest, TxnResponse, WatchRequest, WatchResponse,
+    BatchGetRequest, BatchGetResponse, BatchPutRequest, BatchPutResponse, CountRequest,
+    CountResponse, DeleteRangeRequest, DeleteRangeResponse, DeleteRequest, DeleteResponse,
+    GetLeaseRequest, GetLeaseResponse, GetRequest, GetResponse, GetRingRequest, GetRingResponse,
+    GrantLeaseRequest, GrantLeaseResponse, ListLeasesRequest, ListLeasesResponse, PatchRequest,
+    PatchResponse, PollRequest, PollResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    RenewLeasesRequest, RenewLeasesResponse, RevokeLeaseRequest, RevokeLeaseResponse, ScanRequest,
+    ScanResponse, SessionRequest, SessionResponse, StatsRequest, StatsResponse, TouchRequest,
+    TouchResponse, TxnRequest, TxnResponse, WatchRequest, WatchResponse,
 };
 
 /// The largest buffer that a scan or a session keeps between messages. It is large enough for a
@@ -138,6 +142,70 @@ impl KvService for Api {
     async fn poll(&self, request: Request<PollRequest>) -> Result<Response<PollResponse>, Status> {
         let (message, call) = self.call(request)?;
         answer(Api::poll(self, message, call).await)
+    }
+
+    async fn touch(
+        &self,
+        request: Request<TouchRequest>,
+    ) -> Result<Response<TouchResponse>, Status> {
+        let (message, call) = self.call(request)?;
+        answer(Api::touch(self, message, call).await)
+    }
+
+    async fn patch(
+        &self,
+        request: Request<PatchRequest>,
+    ) -> Result<Response<PatchResponse>, Status> {
+        let (message, call) = self.call(request)?;
+        answer(Api::patch(self, message, call).await)
+    }
+
+    async fn count(
+        &self,
+        request: Request<CountRequest>,
+    ) -> Result<Response<CountResponse>, Status> {
+        let (message, call) = self.call(request)?;
+        answer(Api::count(self, message, call).await)
+    }
+
+    async fn grant_lease(
+        &self,
+        request: Request<GrantLeaseRequest>,
+    ) -> Result<Response<GrantLeaseResponse>, Status> {
+        let (message, call) = self.call(request)?;
+        answer(Api::grant_lease(self, message, call).await)
+    }
+
+    async fn renew_leases(
+        &self,
+        request: Request<RenewLeasesRequest>,
+    ) -> Result<Response<RenewLeasesResponse>, Status> {
+        let (message, call) = self.call(request)?;
+        answer(Api::renew_leases(self, message, call).await)
+    }
+
+    async fn revoke_lease(
+        &self,
+        request: Request<RevokeLeaseRequest>,
+    ) -> Result<Response<RevokeLeaseResponse>, Status> {
+        let (message, call) = self.call(request)?;
+        answer(Api::revoke_lease(self, message, call).await)
+    }
+
+    async fn get_lease(
+        &self,
+        request: Request<GetLeaseRequest>,
+    ) -> Result<Response<GetLeaseResponse>, Status> {
+        let (message, call) = self.call(request)?;
+        answer(Api::get_lease(self, message, call).await)
+    }
+
+    async fn list_leases(
+        &self,
+        request: Request<ListLeasesRequest>,
+    ) -> Result<Response<ListLeasesResponse>, Status> {
+        let (message, call) = self.call(request)?;
+        answer(Api::list_leases(self, message, call).await)
     }
 
     type SessionStream = ResponseStream<SessionResponse>;

@@ -9,15 +9,12 @@
 //! * At most [`RequestLimits::session_operations`](crate::types::RequestLimits) operations and
 //!   `session_bytes` bytes are in flight. At the limit the session stops reading, so HTTP/2 flow
 //!   control applies backpressure to the client.
-//! * Operations on the same key keep their order. The shard's queue orders writes. A read of a key
-//!   with a write in flight waits, and blocks all later operations. The same applies to a write of
-//!   a key with a read or a transaction in flight, because those bypass the shard's queue.
-//!   Multi-key reads wait for all writes in flight, and all writes wait for a range read.
+//! * Operations on the same key keep their order (`ordering`). An operation that must wait blocks
+//!   all later operations.
 //! * When the client half-closes the stream, the session completes the operations in flight and
 //!   ends. When the node stops, the session stops reading, completes the operations in flight, and
 //!   ends with UNAVAILABLE.
 
-use std::collections::HashMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -28,10 +25,10 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::Status;
 
 use super::buffers::RequestStream;
+use super::ordering::{Keys, KeysInFlight};
 use crate::access::{CallPermit, Caller};
 use crate::api::call::Call;
 use crate::api::kv::GetAttempt;
-use crate::api::kv::txn;
 use crate::api::memory::{CallMemory, ELEMENT_BYTES};
 use crate::api::middleware::audit::AuditedCall;
 use crate::api::{Api, status};
@@ -45,9 +42,6 @@ use crate::util::time::{Clock as _, SystemClock};
 /// Memory that an in-flight operation uses in addition to its message: future, queue slot and
 /// response.
 const OPERATION_OVERHEAD_BYTES: usize = 512;
-
-/// A sentinel key hash that means "every key". Range reads use it to block all writes.
-const ALL_KEYS: u64 = 0;
 
 /// Number of consecutive responses after which the task yields to the runtime.
 const RESPONSES_PER_YIELD: u32 = 256;
@@ -71,18 +65,6 @@ struct CompletedOperation {
     _memory: CallMemory,
 }
 
-/// Hashes of the keys of an operation.
-#[derive(Default)]
-struct Keys {
-    written: Vec<u64>,
-    /// The keys of a read or a transaction, which later writes must wait for.
-    guarded: Vec<u64>,
-}
-
-/// The number of in-flight operations for each key hash.
-#[derive(Default)]
-struct InFlight(HashMap<u64, u32>);
-
 /// The stream of responses to one client's operations.
 pub(in crate::api) struct Session {
     api: Api,
@@ -97,10 +79,7 @@ pub(in crate::api) struct Session {
     held: Option<SessionRequest>,
     in_flight: FuturesUnordered<Pin<Box<dyn Future<Output = CompletedOperation> + Send>>>,
     bytes_in_flight: usize,
-    /// Keys with writes in flight.
-    writing: InFlight,
-    /// Keys with reads or transactions in flight.
-    guarded: InFlight,
+    keys: KeysInFlight,
     stopping: Pin<Box<WaitForCancellationFutureOwned>>,
     end: Option<EndReason>,
     in_a_row: u32,
@@ -111,39 +90,6 @@ pub(in crate::api) struct Session {
 enum EndReason {
     HalfClosed,
     Failed(Status),
-}
-
-impl Keys {
-    fn written<'k>(keys: impl IntoIterator<Item = &'k str>) -> Self {
-        Self { written: keys.into_iter().map(hash).collect(), guarded: Vec::new() }
-    }
-
-    fn read<'k>(keys: impl IntoIterator<Item = &'k str>) -> Self {
-        Self { written: Vec::new(), guarded: keys.into_iter().map(hash).collect() }
-    }
-}
-
-impl InFlight {
-    fn has(&self, key: &str) -> bool {
-        !self.0.is_empty() && (self.0.contains_key(&hash(key)) || self.0.contains_key(&ALL_KEYS))
-    }
-
-    fn add(&mut self, keys: &[u64]) {
-        for key in keys {
-            *self.0.entry(*key).or_default() += 1;
-        }
-    }
-
-    fn remove(&mut self, keys: &[u64]) {
-        for key in keys {
-            if let Some(count) = self.0.get_mut(key) {
-                *count -= 1;
-                if *count == 0 {
-                    self.0.remove(key);
-                }
-            }
-        }
-    }
 }
 
 impl Session {
@@ -166,8 +112,7 @@ impl Session {
             held: None,
             in_flight: FuturesUnordered::new(),
             bytes_in_flight: 0,
-            writing: InFlight::default(),
-            guarded: InFlight::default(),
+            keys: KeysInFlight::default(),
             stopping,
             end: None,
             in_a_row: 0,
@@ -220,33 +165,17 @@ impl Session {
                 }
             },
         };
-        if self.must_wait(&request) {
+        if request.operation.as_ref().is_some_and(|operation| self.keys.blocks(operation)) {
             self.held = Some(request);
             return Poll::Pending;
         }
         Poll::Ready(Some(request))
     }
 
-    /// True if `request` would overtake an operation in flight on the same key.
-    fn must_wait(&self, request: &SessionRequest) -> bool {
-        match &request.operation {
-            Some(Operation::Get(get)) => self.writing.has(&get.key),
-            Some(Operation::BatchGet(_) | Operation::Range(_)) => !self.writing.0.is_empty(),
-            _ if self.guarded.0.is_empty() => false,
-            // These writes wait only for reads and transactions, because the shard's queue already
-            // orders them relative to other writes.
-            Some(Operation::Put(put)) => self.guarded.has(&put.key),
-            Some(Operation::Delete(delete)) => self.guarded.has(&delete.key),
-            Some(Operation::BatchPut(batch)) => {
-                batch.entries.keys().any(|key| self.guarded.has(key))
-            }
-            Some(Operation::Txn(txn)) => txn::touched(txn).any(|key| self.guarded.has(key)),
-            None => false,
-        }
-    }
-
     /// Starts an operation. Returns its response if it completes immediately.
     fn start(&mut self, request: SessionRequest) -> Option<SessionResponse> {
+        use session_response::Result as Response;
+
         let SessionRequest { id, operation } = request;
         // Permissions may have changed since the last operation.
         let renewed = self.api.renew(&mut self.caller);
@@ -263,7 +192,8 @@ impl Session {
                 self.running = None;
                 let error = Error::new(
                     Reason::InvalidRequest,
-                    "the operation is missing; set one of get, put, delete, batch_put, batch_get, range, txn",
+                    "the operation is missing; set one of get, put, delete, batch_put, batch_get, range, txn, \
+                     patch, touch, count, grant_lease, renew_leases, revoke_lease, get_lease, list_leases",
                 );
                 return Some(respond(id, Err(error)));
             }
@@ -275,44 +205,55 @@ impl Session {
             Err(error) => return Some(self.reject(id, error)),
         };
         let running = RunningOperation { id, bytes, memory: call.memory.clone() };
+        let keys = Keys::of(&operation);
         match operation {
             Operation::Get(get) => return self.start_get(id, get),
-            Operation::Put(put) => {
-                let written = Keys::written([&*put.key]);
-                let answer = api.put(put, call);
-                self.wait_for(running, written, answer.map_ok(session_response::Result::Put));
+            Operation::Put(request) => {
+                self.wait_for(running, keys, api.put(request, call).map_ok(Response::Put));
             }
-            Operation::Delete(delete) => {
-                let written = Keys::written([&*delete.key]);
-                let answer = api.delete(delete, call);
-                self.wait_for(running, written, answer.map_ok(session_response::Result::Delete));
+            Operation::Delete(request) => {
+                self.wait_for(running, keys, api.delete(request, call).map_ok(Response::Delete));
             }
-            Operation::BatchPut(batch) => {
-                let mut keys = Keys::written(batch.entries.keys().map(String::as_str));
-                // Treat the batch like a transaction for ordering, because it may become a
-                // cross-shard transaction, or be proposed again after a split.
-                keys.guarded.clone_from(&keys.written);
-                let answer = api.batch_put(batch, call);
-                self.wait_for(running, keys, answer.map_ok(session_response::Result::BatchPut));
+            Operation::BatchPut(request) => {
+                self.wait_for(
+                    running,
+                    keys,
+                    api.batch_put(request, call).map_ok(Response::BatchPut),
+                );
             }
-            Operation::Txn(txn) => {
-                let guarded = txn::touched(&txn).map(hash).collect();
-                let keys = Keys { guarded, ..Keys::written(txn::written(&txn)) };
-                let answer = api.txn(txn, call);
-                self.wait_for(running, keys, answer.map_ok(session_response::Result::Txn));
+            Operation::Txn(request) => {
+                self.wait_for(running, keys, api.txn(request, call).map_ok(Response::Txn));
             }
-            Operation::BatchGet(batch) => {
-                let keys = Keys::read(batch.keys.iter().map(String::as_str));
-                self.wait_for(running, keys, async move {
-                    api.batch_get(batch, call).await.map(session_response::Result::BatchGet)
-                });
-            }
-            Operation::Range(range) => {
-                let keys = Keys { written: Vec::new(), guarded: vec![ALL_KEYS] };
-                self.wait_for(running, keys, async move {
-                    api.range(range, call).await.map(session_response::Result::Range)
-                });
-            }
+            Operation::BatchGet(request) => self.wait_for(running, keys, async move {
+                api.batch_get(request, call).await.map(Response::BatchGet)
+            }),
+            Operation::Range(request) => self.wait_for(running, keys, async move {
+                api.range(request, call).await.map(Response::Range)
+            }),
+            Operation::Touch(request) => self.wait_for(running, keys, async move {
+                api.touch(request, call).await.map(Response::Touch)
+            }),
+            Operation::Patch(request) => self.wait_for(running, keys, async move {
+                api.patch(request, call).await.map(Response::Patch)
+            }),
+            Operation::Count(request) => self.wait_for(running, keys, async move {
+                api.count(request, call).await.map(Response::Count)
+            }),
+            Operation::GrantLease(request) => self.wait_for(running, keys, async move {
+                api.grant_lease(request, call).await.map(Response::GrantLease)
+            }),
+            Operation::RenewLeases(request) => self.wait_for(running, keys, async move {
+                api.renew_leases(request, call).await.map(Response::RenewLeases)
+            }),
+            Operation::RevokeLease(request) => self.wait_for(running, keys, async move {
+                api.revoke_lease(request, call).await.map(Response::RevokeLease)
+            }),
+            Operation::GetLease(request) => self.wait_for(running, keys, async move {
+                api.get_lease(request, call).await.map(Response::GetLease)
+            }),
+            Operation::ListLeases(request) => self.wait_for(running, keys, async move {
+                api.list_leases(request, call).await.map(Response::ListLeases)
+            }),
         }
         None
     }
@@ -360,8 +301,7 @@ impl Session {
         answer: impl Future<Output = ResponseFuture> + Send + 'static,
     ) {
         self.bytes_in_flight += bytes;
-        self.writing.add(&keys.written);
-        self.guarded.add(&keys.guarded);
+        self.keys.add(&keys);
         let running = self.running.take();
         // Use `map`, because an async block would store the `answer` future twice and double the
         // allocation.
@@ -373,8 +313,7 @@ impl Session {
 
     fn finish(&mut self, finished: CompletedOperation) -> SessionResponse {
         self.bytes_in_flight -= finished.bytes;
-        self.writing.remove(&finished.keys.written);
-        self.guarded.remove(&finished.keys.guarded);
+        self.keys.remove(&finished.keys);
         self.respond(finished.id, finished.answer)
     }
 
@@ -442,11 +381,18 @@ fn decoded_bytes(operation: &Operation) -> usize {
         Operation::BatchPut(batch) => batch.entries.len(),
         Operation::BatchGet(batch) => batch.keys.len(),
         Operation::Txn(txn) => txn.conditions.len() + txn.operations.len() + txn.otherwise.len(),
-        Operation::Get(_) | Operation::Put(_) | Operation::Delete(_) | Operation::Range(_) => 0,
+        Operation::Range(range) => range.filter.len() + range.fields.len(),
+        Operation::Count(count) => count.filter.len(),
+        Operation::RenewLeases(renewal) => renewal.ids.len(),
+        Operation::Get(_)
+        | Operation::Put(_)
+        | Operation::Delete(_)
+        | Operation::Patch(_)
+        | Operation::Touch(_)
+        | Operation::GrantLease(_)
+        | Operation::RevokeLease(_)
+        | Operation::GetLease(_)
+        | Operation::ListLeases(_) => 0,
     };
     operation.encoded_len() + elements * ELEMENT_BYTES + OPERATION_OVERHEAD_BYTES
-}
-
-fn hash(key: &str) -> u64 {
-    xxhash_rust::xxh3::xxh3_64(key.as_bytes())
 }

@@ -9,9 +9,11 @@
 //! order.
 
 pub(super) mod delete_range;
+mod operation_errors;
 pub(super) mod scan;
 pub(super) mod snapshots;
 pub(super) mod txn;
+mod update;
 pub(super) mod validate;
 pub(super) mod watch;
 
@@ -21,8 +23,8 @@ use std::string::FromUtf8Error;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
+use futures::{FutureExt as _, TryFutureExt as _};
 
 use super::memory::{COVERED_BYTES, CallMemory};
 use super::{Api, call::Call};
@@ -139,11 +141,16 @@ impl Api {
         call: Call,
     ) -> impl Future<Output = Result<PutResponse>> + use<> {
         let started = RunningCall::now(Op::Put, Subject::of(&request.key));
-        let proposed = self.checked_put(request, &call).and_then(|put| {
-            self.router(allow(&call.caller, Permission::Write(&put.key))?).put(put, call.deadline)
-        });
-        // Boxed so that the write's future is not copied into each enclosing future.
-        let (api, proposed) = (self.clone(), proposed.map(Box::pin));
+        let proposed = if request.keep_ttl || request.lease.is_some() {
+            self.put_with_lifetime(request, &call)
+        } else {
+            self.checked_put(request, &call).and_then(|put| {
+                let router = self.router(allow(&call.caller, Permission::Write(&put.key))?);
+                // Boxed so that the write's future is not copied into each enclosing future.
+                Ok(router.put(put, call.deadline)?.boxed())
+            })
+        };
+        let api = self.clone();
         async move {
             let stored = async { Ok(PutResponse { version: proposed?.await?.0 }) };
             api.observed_since(started, stored).await
@@ -153,7 +160,8 @@ impl Api {
     fn checked_put(&self, request: PutRequest, call: &Call) -> Result<Put> {
         self.check_serving()?;
         let limits = &self.0.limits;
-        let PutRequest { key, ttl, if_version, request_id, content } = request;
+        let PutRequest { key, ttl, if_version, request_id, content, keep_ttl: _, lease: _ } =
+            request;
         let key = validate::key(key, limits)?;
         let value = match content {
             Some(put_request::Content::Value(text)) => validate::json(text, limits)?,
@@ -486,6 +494,12 @@ impl Api {
     pub(super) fn ring(&self, caller: &Caller) -> Result<GetRingResponse> {
         self.check_serving()?;
         allow(caller, Permission::Known).map(drop)?;
+        // Fail while the cluster version is unknown, because clients take 0 for an old release.
+        if let Err(error) = self.0.cluster.check_feature(Feature::Documents)
+            && error.reason() == Reason::NotServing
+        {
+            return Err(error);
+        }
         Ok(GetRingResponse::clone(&self.0.cluster.ring()))
     }
 

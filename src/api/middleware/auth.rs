@@ -65,7 +65,9 @@ impl RequiredRole {
         if let Some(method) = path.strip_prefix("/kvstore.v1.KvService/") {
             return match method {
                 "Get" | "Put" | "Delete" | "BatchGet" | "BatchPut" | "Txn" | "DeleteRange"
-                | "Range" | "Scan" | "Watch" | "Poll" | "Session" | "GetRing" => Self::Known,
+                | "Range" | "Scan" | "Watch" | "Poll" | "Session" | "GetRing" | "Touch"
+                | "Patch" | "Count" | "GrantLease" | "RenewLeases" | "RevokeLease" | "GetLease"
+                | "ListLeases" => Self::Known,
                 "Stats" => Self::Observe,
                 _ => Self::Admin,
             };

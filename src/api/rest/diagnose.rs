@@ -35,6 +35,10 @@ pub(in crate::api) fn before(
     content: &[u8],
     limits: &RequestLimits,
 ) -> Result<()> {
+    check_no_filter(path, query)?;
+    if let Some(id) = paths::lease_id(path) {
+        return check_lease_id(id, query);
+    }
     let takes_body = matches!(*method, Method::PUT | Method::PATCH)
         || (*method == Method::POST && paths::takes_post(path));
     if takes_body && content.is_empty() {
@@ -46,8 +50,10 @@ pub(in crate::api) fn before(
     if *method == Method::POST {
         return match path {
             BATCH_PATH => batch(content, limits),
-            // Given two conflicting ranges, the router would pick one and delete its keys.
-            paths::DELETE_RANGE => fields::check_no_conflict(query, content),
+            // Clients of these paths may rely on the query overriding the body.
+            paths::BATCH_GET | paths::TXN | paths::POLL => Ok(()),
+            // Given two conflicting keys or ranges, the router would silently pick one.
+            _ if takes_body && !query.is_empty() => fields::check_no_conflict(query, content),
             _ => Ok(()),
         };
     }
@@ -59,6 +65,30 @@ pub(in crate::api) fn before(
     let names_key = query.contains("key=")
         || (takes_body && std::str::from_utf8(content).is_ok_and(|text| text.contains("\"key\"")));
     if names_key { same_key(method, path, query, content) } else { Ok(()) }
+}
+
+/// Rejects a `filter` in the query, in any of the usual notations for nested parameters.
+fn check_no_filter(path: &str, query: &str) -> Result<()> {
+    let Some(posted) = paths::for_filter(path) else { return Ok(()) };
+    if !fields::parameters(query).any(|(name, _)| name.split(['.', '[']).next() == Some("filter")) {
+        return Ok(());
+    }
+    let message = format!(
+        r#"a query string cannot carry a filter; send POST {posted} with a body such as {{"filter": [{{"pointer": "/age", "greater": "17"}}]}}"#
+    );
+    Err(Error::new(Reason::InvalidRequest, message).with("field", "filter"))
+}
+
+/// Rejects a malformed lease `id` in the path, and a different id in the query.
+fn check_lease_id(id: &str, query: &str) -> Result<()> {
+    let message = if id.parse::<u64>().is_err() {
+        "the lease id in the path is invalid; it must be the decimal number that the grant returned"
+    } else if fields::parameters(query).any(|(name, other)| name == "id" && other != id) {
+        "the id in the request differs from the id in the path; give the id only in the path"
+    } else {
+        return Ok(());
+    };
+    Err(Error::new(Reason::InvalidRequest, message).with("field", "id"))
 }
 
 /// Builds a precise error from the generated router's error response (`refusal`). Returns `None` if
@@ -138,7 +168,7 @@ fn in_body(request: &Message, path: &str, content: &[u8]) -> Option<Error> {
     if is_map(path) {
         let (name, _) = members.0.iter().find(|(_, value)| !value.get().starts_with('"'))?;
         let message = format!(
-            "{name:?} is not a string; a value must be JSON text in a string; send plain documents to {DOCUMENT_PATH}"
+            "{name:?} is not a string; a value must be JSON text in a string, unless the query has values=json; send plain documents to {DOCUMENT_PATH}"
         );
         return Some(Error::new(Reason::InvalidJson, message).with("field", name));
     }

@@ -1,11 +1,11 @@
 //! Plain JSON documents at `/api/v1/json/{key}`, for convenient use with curl and jq.
 //!
-//! PUT stores the body byte for byte, and GET returns it with its version as the ETag. These routes
-//! are not generated, because `google.api.http` cannot pass a body through unchanged. They call the
-//! same operations in `kv` as the other routes.
+//! PUT stores the body byte for byte, and GET returns it with its version as the ETag. PATCH follows
+//! RFC 5789. These routes are not generated, because `google.api.http` cannot pass a body through
+//! unchanged. They call the same operations in `kv` as the other routes.
 
 use bytes::Bytes;
-use http::{Method, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use serde::Serialize;
 
 use crate::api::Api;
@@ -15,26 +15,35 @@ use crate::api::rest::conditions::entity_tag;
 use crate::api::rest::fields;
 use crate::api::rest::paths;
 use crate::api::rest::schema;
-use crate::api::rest::{Body, json_response};
+use crate::api::rest::{Body, error_response, json_response};
 use crate::error::{Error, Reason, Result};
 use crate::proto::v1::{
-    Consistency, DeleteRequest, GetRequest, PutRequest, get_response, put_request,
+    Consistency, DeleteRequest, GetRequest, PatchRequest, PutRequest, get_response, patch_request,
+    put_request,
 };
 
+/// The `Accept-Patch` header: the media types of JSON Merge Patch and JSON Patch.
+const PATCH_TYPES: &str = "application/merge-patch+json, application/json-patch+json";
+
 impl Api {
-    /// Serves a request for the document at `key`. Returns `None` if the method is not GET, PUT or
-    /// DELETE.
+    /// Serves a request for the document at `key`. Returns `None` if the method is not GET, PUT,
+    /// PATCH or DELETE.
     pub(in crate::api) async fn document(
         &self,
         method: &Method,
         key: String,
         query: &str,
+        headers: &HeaderMap,
         call: Call,
         body: Bytes,
     ) -> Option<Result<Response<Body>>> {
         match *method {
             Method::GET => Some(self.get_document(key, query, call).await),
             Method::PUT => Some(self.put_document(key, query, body, call).await),
+            // Boxed, so that the futures of the other methods stay small.
+            Method::PATCH => {
+                Some(Box::pin(self.patch_document(key, query, headers, body, call)).await)
+            }
             Method::DELETE => Some(self.delete_document(key, query, call).await),
             _ => None,
         }
@@ -47,7 +56,8 @@ impl Api {
         body: Bytes,
         call: Call,
     ) -> Result<Response<Body>> {
-        let parameters = Parameters::parse(query, &["ttl", "ifVersion", "requestId"])?;
+        let parameters =
+            Parameters::parse(query, &["ttl", "keepTtl", "lease", "ifVersion", "requestId"])?;
         let text = String::from_utf8(body.into())
             .map_err(|_| Error::new(Reason::InvalidJson, "the document is not UTF-8"))?;
         let request = PutRequest {
@@ -55,15 +65,48 @@ impl Api {
             ttl: parameters.number("ttl", Reason::InvalidTtl)?,
             if_version: parameters.number("ifVersion", Reason::InvalidVersion)?,
             request_id: parameters.text("requestId"),
+            keep_ttl: parameters.flag("keepTtl")?,
+            lease: parameters.number("lease", Reason::InvalidRequest)?,
             content: Some(put_request::Content::Value(text)),
         };
         answer(&self.put(request, call).await.map_err(validate::of_document)?)
     }
 
+    async fn patch_document(
+        &self,
+        key: String,
+        query: &str,
+        headers: &HeaderMap,
+        body: Bytes,
+        call: Call,
+    ) -> Result<Response<Body>> {
+        let content_type = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+        let media_type = content_type.and_then(|text| text.split(';').next()).unwrap_or_default();
+        let text = String::from_utf8(body.into())
+            .map_err(|_| Error::new(Reason::InvalidPatch, "the patch is not UTF-8"))?;
+        let patch = match media_type.trim().to_ascii_lowercase().as_str() {
+            "application/merge-patch+json" => patch_request::Patch::Merge(text),
+            "application/json-patch+json" => patch_request::Patch::JsonPatch(text),
+            _ => return Ok(unsupported_patch(media_type)),
+        };
+        let parameters = Parameters::parse(query, &["create", "ifVersion", "requestId"])?;
+        let request = PatchRequest {
+            key,
+            patch: Some(patch),
+            create: parameters.flag("create")?,
+            if_version: parameters.number("ifVersion", Reason::InvalidVersion)?,
+            request_id: parameters.text("requestId"),
+        };
+        let patched = self.patch(request, call).await.map_err(validate::of_document)?;
+        let mut response = answer(&patched)?;
+        response.headers_mut().insert(header::ETAG, entity_tag(patched.version));
+        Ok(response)
+    }
+
     async fn get_document(&self, key: String, query: &str, call: Call) -> Result<Response<Body>> {
-        let parameters = Parameters::parse(query, &["consistency"])?;
-        let found =
-            self.get(GetRequest { key, consistency: parameters.consistency()? }, call).await?;
+        let parameters = Parameters::parse(query, &["consistency", "pointer"])?;
+        let (consistency, pointer) = (parameters.consistency()?, parameters.text("pointer"));
+        let found = self.get(GetRequest { key, consistency, pointer }, call).await?;
         let Some(get_response::Content::Value(text)) = found.content else {
             let message =
                 "the key holds raw bytes, not a JSON document; read it at /api/v1/kv/{key}";
@@ -90,6 +133,16 @@ impl Api {
     }
 }
 
+/// Builds the 415 response for a patch of an unknown `media_type`.
+fn unsupported_patch(media_type: &str) -> Response<Body> {
+    let message =
+        format!("the Content-Type of the patch is {media_type:?}; it must be one of {PATCH_TYPES}");
+    let mut response = error_response(&Error::new(Reason::InvalidRequest, message));
+    *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
+    response.headers_mut().insert("accept-patch", HeaderValue::from_static(PATCH_TYPES));
+    response
+}
+
 fn answer(message: &impl Serialize) -> Result<Response<Body>> {
     let body = serde_json::to_vec(message)
         .map_err(|error| Error::new(Reason::Internal, error.to_string()))?;
@@ -106,7 +159,11 @@ impl Parameters {
         let mut found: Vec<(&'static str, String)> = Vec::new();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let decoded = paths::decode(name).zip(paths::decode(value));
+            // Form encoders write a space as `+`. A request id keeps its `+`, so that a retry has
+            // the same id on nodes of every release.
+            let spaced = (name == "pointer").then(|| value.replace('+', " "));
+            let decoded =
+                paths::decode(name).zip(paths::decode(spaced.as_deref().unwrap_or(value)));
             let Some((name, value)) = decoded else {
                 let message = format!("the parameter {pair:?} is not percent-encoded UTF-8");
                 return Err(Error::new(Reason::InvalidRequest, message));
@@ -130,6 +187,14 @@ impl Parameters {
 
     fn text(&self, name: &str) -> Option<String> {
         self.0.iter().find(|(other, _)| *other == name).map(|(_, value)| value.clone())
+    }
+
+    fn flag(&self, name: &'static str) -> Result<bool> {
+        let Some(text) = self.text(name) else { return Ok(false) };
+        text.parse().map_err(|_| {
+            let message = format!("{name} is {text:?}; it must be true or false");
+            Error::new(Reason::InvalidRequest, message).with("field", name)
+        })
     }
 
     fn number<T: std::str::FromStr>(

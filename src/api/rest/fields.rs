@@ -17,8 +17,9 @@ use crate::api::rest::paths;
 use crate::error::{Error, Reason, Result};
 
 /// The names of the integer request fields, in lowerCamelCase and snake_case.
-const NUMBERS: [&str; 12] = [
+const NUMBERS: [&str; 13] = [
     "ttl",
+    "lease",
     "limit",
     "ifVersion",
     "if_version",
@@ -103,8 +104,14 @@ pub(in crate::api) fn into_query<'a>(query: &'a str, content: &[u8]) -> Result<C
             continue;
         }
         if text.starts_with(['{', '[']) {
-            let message =
-                format!("{name:?} in the body must be a string, number or boolean for this method");
+            let advice = if name == "filter" || name == "fields" {
+                "; to send a list, use POST with /api/v1/range, scan, count, watch or poll"
+            } else {
+                ""
+            };
+            let message = format!(
+                "{name:?} in the body must be a string, number or boolean for this method{advice}"
+            );
             return Err(Error::new(Reason::InvalidRequest, message).with("field", name));
         }
         if !whole.is_empty() {
@@ -279,7 +286,7 @@ pub(in crate::api) fn strip_zero_fractions(json: &[u8]) -> Vec<u8> {
 
 /// Returns the decoded query parameters. Skips malformed ones, which the query parser rejects
 /// later.
-fn parameters(query: &str) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
+pub(super) fn parameters(query: &str) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
     query.split('&').filter(|pair| !pair.is_empty()).filter_map(|pair| {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         paths::decode(name).zip(paths::decode(value))

@@ -3,13 +3,15 @@
 use http::Method;
 use serde::de::IgnoredAny;
 
+use super::embedded::{self, LineBreaks, ValueForm};
 use super::{diagnose, fields};
+use crate::api::memory::CallMemory;
 use crate::error::Reason;
 use crate::types::RequestLimits;
 
 /// Fuzzes the diagnosis and normalization of a request. Invalid input must never cause a panic or an
 /// internal error. The input has one line each for the method, the path, the query and the generated
-/// router's error message, followed by the body.
+/// router's error message, followed by the body. Embedded documents must survive a round trip.
 pub fn rest_diagnosis(data: &[u8]) {
     let mut lines = data.splitn(5, |byte| *byte == b'\n');
     let mut line = || String::from_utf8_lossy(lines.next().unwrap_or_default());
@@ -25,6 +27,14 @@ pub fn rest_diagnosis(data: &[u8]) {
     let response = serde_json::json!({ "code": code, "message": message }).to_string();
     let error = diagnose::after(response.as_bytes(), &method, &path, &query, body);
     assert_ne!(error.expect("every rejection gets a reason").reason(), Reason::Internal);
+
+    let _ = embedded::take_parameter(&method, &path, &query);
+    let is_map = diagnose::is_map(&path);
+    if let Ok(quoted) = embedded::quote(body, is_map, &CallMemory::default()) {
+        assert!(quoted.len() <= embedded::quoted_bytes_max(body));
+        serde_json::from_slice::<IgnoredAny>(&quoted).expect("the result is JSON");
+        assert!(is_map || ValueForm::Embedded.response(quoted, LineBreaks::Keep) == body);
+    }
 
     let _ = fields::normalize_query(&query);
     if let Some(normalized) = fields::normalize_body(body) {

@@ -10,6 +10,7 @@
 //! * `diagnose`: precise errors for requests that the generated router mishandles.
 //! * `schema`: finds the invalid field of a rejected request.
 //! * `documents`: plain JSON documents.
+//! * `embedded`: documents as plain JSON within the other messages (`values=json`).
 //! * `sse`: watch streams as JSON lines or server-sent events.
 //! * `console`: the static files of the web console.
 
@@ -19,6 +20,7 @@ pub(super) mod conditions;
 pub(super) mod console;
 pub(super) mod diagnose;
 pub(super) mod documents;
+pub(super) mod embedded;
 pub(super) mod fields;
 #[cfg(any(test, feature = "testing"))]
 pub(super) mod fuzzing;
@@ -38,6 +40,7 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 
 use self::body::Incoming;
 use self::conditions::{Conditions, NO_VERSION, version_of};
+use self::embedded::ValueForm;
 use self::paths::Target;
 use self::transcode::TranscodingService;
 use super::call::{self, Call};
@@ -75,9 +78,24 @@ struct BufferedRequest<'a> {
     memory: CallMemory,
     headers: &'a HeaderMap,
     content: Bytes,
+    values: ValueForm,
 }
 
 impl BufferedRequest<'_> {
+    /// Handles `values=json`: removes the parameter, and quotes the documents in the body.
+    fn quote_documents(&mut self) -> Result<()> {
+        let Target::Transcoded(path) = &self.target else { return Ok(()) };
+        let Some(query) = embedded::take_parameter(&self.method, path, &self.query)? else {
+            return Ok(());
+        };
+        (self.query, self.values) = (query.into(), ValueForm::Embedded);
+        if self.method != Method::GET && !self.content.is_empty() {
+            self.content =
+                embedded::quote(&self.content, diagnose::is_map(path), &self.memory)?.into();
+        }
+        Ok(())
+    }
+
     /// Returns a request field from the query or body. A body that is a plain JSON document is not
     /// searched, because it is the value to store.
     fn field(&self, name: &str) -> Option<String> {
@@ -136,7 +154,9 @@ impl Rest {
             memory: CallMemory::of(&head.extensions),
             headers: &head.headers,
             content: charset::utf8(&head.headers, content)?,
+            values: ValueForm::Quoted,
         };
+        asked.quote_documents()?;
         self.charge_fields(&asked)?;
         if matches!(asked.method, Method::GET | Method::DELETE) {
             let content = std::mem::take(&mut asked.content);
@@ -155,8 +175,8 @@ impl Rest {
 
     /// Counts the estimated size of the parsed request body against the client's memory budget.
     fn charge_fields(&self, asked: &BufferedRequest<'_>) -> Result<()> {
-        let is_document =
-            matches!(asked.target, Target::Document(_)) && asked.method == Method::PUT;
+        let is_document = matches!(asked.target, Target::Document(_))
+            && matches!(asked.method, Method::PUT | Method::PATCH);
         if is_document || asked.content.len() <= COVERED_BYTES {
             return Ok(());
         }
@@ -175,6 +195,7 @@ impl Rest {
             Err(error) => return Err(error),
         };
         match asked.method {
+            Method::POST | Method::DELETE if paths::is_of_leases(asked.path) => Err(names_no_key()),
             _ if !paths::is_of_keys(asked.path) => self.run(asked, &asked.query).await,
             Method::GET => {
                 let response = self.run(asked, &asked.query).await?;
@@ -185,11 +206,11 @@ impl Rest {
                 })
             }
             Method::PUT | Method::DELETE => self.write(asked, &conditions).await,
-            _ if !paths::takes_post(asked.path) => self.run(asked, &asked.query).await,
-            _ => {
-                let message = "If-Match and If-None-Match are conditions on one key, but this path does not name a key";
-                Err(Error::new(Reason::InvalidRequest, message))
+            Method::PATCH if matches!(asked.target, Target::Document(_)) => {
+                self.write(asked, &conditions).await
             }
+            _ if !paths::takes_post(asked.path) => self.run(asked, &asked.query).await,
+            _ => Err(names_no_key()),
         }
     }
 
@@ -263,12 +284,13 @@ impl Rest {
         let served = match target {
             Target::Document(key) => {
                 let call = Call::new(caller, headers, self.api.limits()).charged_to(memory.clone());
-                let served = self.api.document(method, key.clone(), query, call, content.clone());
+                let served =
+                    self.api.document(method, key.clone(), query, headers, call, content.clone());
                 served.await.transpose()?
             }
             Target::Transcoded(path) => {
                 TranscodingService::new(self.api.clone(), caller, memory.clone())
-                    .serve(method, path, query, headers, content)
+                    .serve(method, path, query, headers, content, asked.values)
                     .await?
             }
             Target::Unknown => None,
@@ -296,6 +318,12 @@ fn checked(conditions: &Conditions, response: Response<Body>) -> Response<Body> 
         unchanged.headers_mut().insert(header::ETAG, tag.clone());
     }
     unchanged
+}
+
+fn names_no_key() -> Error {
+    let message =
+        "If-Match and If-None-Match are conditions on one key, but this path does not name a key";
+    Error::new(Reason::InvalidRequest, message)
 }
 
 /// Builds a 412 response for a failed precondition.

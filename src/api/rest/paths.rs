@@ -19,9 +19,23 @@ const TRANSCODED: [&str; 2] = ["/api/v1/kv", "/api/v1/keys"];
 /// of the path is a key.
 const DOCUMENTS: &str = "/api/v1/json";
 
-/// Paths that accept POST. The paths under `/api/v1/kv/` also name a key (such as `batch`), so they
-/// accept GET, HEAD, PUT and DELETE too.
-const POSTED: [&str; 5] = ["/api/v1/kv/batch", "/api/v1/kv/batch-get", TXN, DELETE_RANGE, POLL];
+/// Paths that accept POST and also name a key (such as `batch`), so that they accept GET, HEAD, PUT
+/// and DELETE too.
+const POSTED_KEYS: [&str; 2] = ["/api/v1/kv/batch", BATCH_GET];
+
+/// The endpoint that reads several keys.
+pub(super) const BATCH_GET: &str = "/api/v1/kv/batch-get";
+
+/// The endpoint that grants and lists leases. A further segment is a lease id.
+const LEASES: &str = "/api/v1/leases";
+
+/// The endpoint that renews leases.
+const RENEW_LEASES: &str = "/api/v1/renew-leases";
+
+/// The endpoints that take a range query in the request body.
+const RANGE: &str = "/api/v1/range";
+const SCAN: &str = "/api/v1/scan";
+const COUNT: &str = "/api/v1/count";
 
 /// The endpoint that returns each shard's leader. Its path cannot be mistaken for a key.
 const RING: &str = "/api/v1/ring";
@@ -33,10 +47,10 @@ const WHO_AM_I: &str = "/api/v1/whoami";
 const ACCESS: &str = "/api/v1/access";
 
 /// The endpoint that runs transactions. Its path cannot be mistaken for a key.
-const TXN: &str = "/api/v1/txn";
+pub(super) const TXN: &str = "/api/v1/txn";
 
 /// The path that removes the keys of a range.
-pub(in crate::api) const DELETE_RANGE: &str = "/api/v1/delete-range";
+const DELETE_RANGE: &str = "/api/v1/delete-range";
 
 /// The path that streams changes.
 pub(in crate::api) const WATCH: &str = "/api/v1/watch";
@@ -85,9 +99,7 @@ impl<'a> Target<'a> {
     ///
     /// INVALID_KEY if the key is empty, has malformed percent-encoding, or is not UTF-8.
     pub(in crate::api) fn parse(path: &'a str) -> Result<Self> {
-        if [RING, TXN, DELETE_RANGE, WATCH, POLL].contains(&path)
-            || methods_of_users(path).is_some()
-        {
+        if methods_of_endpoint(path).is_some() || methods_of_users(path).is_some() {
             return Ok(Self::Transcoded(path.into()));
         }
         for prefix in TRANSCODED {
@@ -117,6 +129,39 @@ impl<'a> Target<'a> {
     }
 }
 
+/// Returns the allowed methods of a `KvService` path that names no key, or `None` for any other
+/// path.
+fn methods_of_endpoint(path: &str) -> Option<&'static str> {
+    match path {
+        RING => Some(READ_METHODS),
+        WATCH | POLL | COUNT | LEASES => Some("GET, HEAD, POST"),
+        TXN | DELETE_RANGE | RANGE | SCAN | RENEW_LEASES | "/api/v1/touch" | "/api/v1/patch" => {
+            Some("POST")
+        }
+        _ => lease_id(path).map(|_| "GET, HEAD, DELETE"),
+    }
+}
+
+/// Returns the last segment of a path that names one lease.
+pub(super) fn lease_id(path: &str) -> Option<&str> {
+    below(path, LEASES).filter(|id| !id.is_empty() && !id.contains('/'))
+}
+
+/// True if the path addresses one or more leases.
+pub(super) fn is_of_leases(path: &str) -> bool {
+    path == RENEW_LEASES || below(path, LEASES).is_some()
+}
+
+/// If the request message of `path` has a `filter`, returns the path that accepts it in a POST.
+pub(super) fn for_filter(path: &str) -> Option<&str> {
+    match path {
+        "/api/v1/kv/range" => Some(RANGE),
+        "/api/v1/kv/scan" => Some(SCAN),
+        RANGE | SCAN | COUNT | WATCH | POLL => Some(path),
+        _ => None,
+    }
+}
+
 /// Returns the allowed methods of an access control path, or `None` for any other path.
 fn methods_of_users(path: &str) -> Option<&'static str> {
     if path == WHO_AM_I {
@@ -141,18 +186,16 @@ pub(in crate::api) fn is_for_admins(path: &str) -> bool {
 
 /// True if the path addresses one or more keys.
 pub(in crate::api) fn is_of_keys(path: &str) -> bool {
-    ![RING, WATCH, POLL].contains(&path) && methods_of_users(path).is_none()
+    ![RING, WATCH, POLL].contains(&path) && !is_of_leases(path) && methods_of_users(path).is_none()
 }
 
 /// Returns the HTTP methods that `path` supports, as the value of an `Allow` header.
 pub(in crate::api) fn allowed_methods(path: &str) -> String {
-    if let Some(methods) = methods_of_users(path) {
+    if let Some(methods) = methods_of_users(path).or_else(|| methods_of_endpoint(path)) {
         return methods.to_owned();
     }
     match path {
-        RING | WATCH => READ_METHODS.to_owned(),
-        POLL => format!("{READ_METHODS}, POST"),
-        TXN | DELETE_RANGE => "POST".to_owned(),
+        path if below(path, DOCUMENTS).is_some() => format!("{KEY_METHODS}, PATCH"),
         path if takes_post(path) => format!("{KEY_METHODS}, POST"),
         _ => KEY_METHODS.to_owned(),
     }
@@ -171,7 +214,8 @@ pub(in crate::api) fn canonical_key_link(method: &Method, path: &str) -> Option<
 
 /// True if the path accepts POST. Ordinary key paths do not.
 pub(in crate::api) fn takes_post(path: &str) -> bool {
-    POSTED.contains(&path)
+    POSTED_KEYS.contains(&path)
+        || methods_of_endpoint(path).is_some_and(|methods| methods.ends_with("POST"))
 }
 
 /// Returns the rest of `path` after `prefix` and a slash. Returns an empty string if `path` equals
@@ -286,6 +330,8 @@ mod tests {
             "/",
             "/api/v1/ring/",
             "/api/v1/kvs",
+            "/api/v1/leases/",
+            "/api/v1/leases/1/keys",
             "/api/v1/keysx/a",
             "/api/v2/kv/a",
             "/api/v1/access/",

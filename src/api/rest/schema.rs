@@ -14,13 +14,16 @@ use serde_json::value::RawValue;
 
 use crate::api::DOCUMENT_PATH;
 use crate::api::rest::fields::{self, Members};
-use crate::api::rest::paths;
+use crate::api::rest::{embedded, paths};
 use crate::error::{Error, Reason, Result};
 use crate::proto::OPENAPI;
 use crate::proto::v1::TxnRequest;
 
 /// Maximum number of characters of a name or value that an error quotes.
 const SHOWN_CHARACTERS: usize = 64;
+
+/// Describes the values of a field that holds JSON text.
+const JSON_TEXT: &str = "JSON text in a string, unless a REST request has ?values=json";
 
 static DOCUMENT: LazyLock<Value> =
     LazyLock::new(|| serde_json::from_str(OPENAPI).expect("the build generates valid JSON"));
@@ -34,15 +37,10 @@ pub(super) struct Message(Vec<(&'static str, Schema)>);
 impl Message {
     /// Returns the request message of a route, or `None` if there is no such route.
     pub(super) fn of_route(method: &Method, path: &str) -> Option<Self> {
-        let method = method.as_str().to_ascii_lowercase();
-        let routes = DOCUMENT["paths"].as_object()?;
-        let templated = routes.iter().filter(|(template, _)| matches_template(path, template));
-        // A literal route, such as `/api/v1/kv/range`, takes precedence over `/api/v1/kv/{key}`.
-        let mut routes = routes.get(path).into_iter().chain(templated.map(|(_, route)| route));
-        let operation = routes.find_map(|route| route.get(&method))?;
+        let operation = operation(method, path)?;
         let body = &operation["requestBody"]["content"]["application/json"]["schema"];
         let mut message = Self::of_schema(resolve(body));
-        // Headers are references without a name of their own, and are skipped.
+        // Headers and `values` are references without a name of their own, and are skipped.
         for parameter in operation["parameters"].as_array().into_iter().flatten() {
             message.0.extend(parameter["name"].as_str().map(|name| (name, &parameter["schema"])));
         }
@@ -144,7 +142,7 @@ impl Field {
             Some(b'{') => self.invalid("", "an object"),
             Some(b'[') => self.invalid("", "an array"),
             _ if self.name == "raw" => self.invalid("", "invalid"),
-            _ if self.name == "value" => self.invalid("", "not a string"),
+            _ if embedded::FIELDS.contains(&self.name) => self.invalid("", "not a string"),
             _ => self.invalid(json.trim_matches('"'), &shortened(json)),
         };
         let is_valid = match self.schema["type"].as_str() {
@@ -241,8 +239,11 @@ impl Field {
             }
             "value" => (
                 Reason::InvalidJson,
-                format!("JSON text in a string; send plain documents to {DOCUMENT_PATH}"),
+                format!("{JSON_TEXT}; send plain documents to {DOCUMENT_PATH}"),
             ),
+            "merge" | "jsonPatch" => (Reason::InvalidPatch, JSON_TEXT.to_owned()),
+            name if embedded::FIELDS.contains(&name) => (Reason::InvalidJson, JSON_TEXT.to_owned()),
+            "pointer" => (Reason::InvalidPointer, self.allowed()),
             "consistency" => (Reason::InvalidConsistency, self.allowed()),
             "requestId" => (Reason::InvalidRequestId, self.allowed()),
             "key" => (Reason::InvalidKey, self.allowed()),
@@ -289,6 +290,22 @@ pub(crate) fn timestamp_hint(text: &str) -> String {
         _ => return String::new(),
     };
     format!("; this looks like a Unix time in {unit}, so give the seconds from now instead")
+}
+
+/// Returns the description of a route, or `None` if there is no such route.
+fn operation(method: &Method, path: &str) -> Option<&'static Value> {
+    let method = method.as_str().to_ascii_lowercase();
+    let routes = DOCUMENT["paths"].as_object()?;
+    let templated = routes.iter().filter(|(template, _)| matches_template(path, template));
+    // A literal route, such as `/api/v1/kv/range`, takes precedence over `/api/v1/kv/{key}`.
+    let mut routes = routes.get(path).into_iter().chain(templated.map(|(_, route)| route));
+    routes.find_map(|route| route.get(&method))
+}
+
+/// Returns whether a route has the query parameter `name`, or `None` if there is no such route.
+pub(super) fn has_parameter(method: &Method, path: &str, name: &str) -> Option<bool> {
+    let mut parameters = operation(method, path)?["parameters"].as_array().into_iter().flatten();
+    Some(parameters.any(|parameter| resolve(parameter)["name"] == name))
 }
 
 /// Follows the reference in `schema`, if it has one.

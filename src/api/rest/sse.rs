@@ -54,7 +54,7 @@ impl StreamFormat {
     /// browser reconnects.
     pub(in crate::api) fn body(
         self,
-        query: &str,
+        wants_state: bool,
         lines: impl Stream<Item = std::io::Result<Vec<u8>>> + Send + 'static,
     ) -> Body {
         let frames = lines.then(move |line| async move {
@@ -67,7 +67,7 @@ impl StreamFormat {
                 }
             }
         });
-        Body::from_stream(stream::iter(self.opening(query).map(Ok)).chain(frames))
+        Body::from_stream(stream::iter(self.opening(wants_state).map(Ok)).chain(frames))
     }
 
     /// Frames a JSON line as one message in this format.
@@ -84,8 +84,7 @@ impl StreamFormat {
     /// Returns a reset message to send first, if this is an SSE watch that begins with a snapshot.
     /// A browser that disconnects before the first event id requests the snapshot again, and the
     /// reset makes the client discard the partial snapshot that it has already received.
-    fn opening(self, query: &str) -> Option<Vec<u8>> {
-        let wants_state = query.split('&').any(|pair| pair == "state=true");
+    fn opening(self, wants_state: bool) -> Option<Vec<u8>> {
         (self == Self::Events && wants_state).then(|| self.wrap(RESET.to_vec()))
     }
 
@@ -115,7 +114,7 @@ struct EncodedMessage {
 }
 
 /// Rewrites the query of a reconnecting browser to resume from `Last-Event-ID`, which replaces the
-/// original `token` and `state` parameters.
+/// original `token` and `state`. The query overrides these fields in the body of a POST too.
 pub(in crate::api) fn resumed(query: &str, headers: &HeaderMap) -> Option<String> {
     let token = headers.get(LAST_EVENT_ID)?.to_str().ok().filter(|token| !token.is_empty())?;
     let stays = |pair: &&str| {
@@ -123,7 +122,7 @@ pub(in crate::api) fn resumed(query: &str, headers: &HeaderMap) -> Option<String
         !name.is_empty() && !["token", "state"].contains(&name)
     };
     let mut pairs: Vec<_> = query.split('&').filter(stays).map(str::to_owned).collect();
-    pairs.push(format!("token={}", utf8_percent_encode(token, NON_ALPHANUMERIC)));
+    pairs.push(format!("state=false&token={}", utf8_percent_encode(token, NON_ALPHANUMERIC)));
     Some(pairs.join("&"))
 }
 
@@ -147,7 +146,7 @@ mod tests {
         assert_eq!(resumed("prefixes=a", &headers), None);
         headers.insert(LAST_EVENT_ID, HeaderValue::from_static("x_1"));
         let query = resumed("state=true&prefixes=a&token=old", &headers);
-        assert_eq!(query.as_deref(), Some("prefixes=a&token=x%5F1"));
-        assert_eq!(resumed("", &headers).as_deref(), Some("token=x%5F1"));
+        assert_eq!(query.as_deref(), Some("prefixes=a&state=false&token=x%5F1"));
+        assert_eq!(resumed("", &headers).as_deref(), Some("state=false&token=x%5F1"));
     }
 }

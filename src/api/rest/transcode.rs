@@ -16,6 +16,7 @@ use crate::api::call::Call;
 use crate::api::memory::CallMemory;
 use crate::api::rest::conditions::entity_tag;
 use crate::api::rest::diagnose;
+use crate::api::rest::embedded::{LineBreaks, ValueForm};
 use crate::api::rest::fields;
 use crate::api::rest::json_response;
 use crate::api::rest::paths;
@@ -30,11 +31,14 @@ use crate::proto::admin::{
 };
 use crate::proto::rest::Transcoder;
 use crate::proto::v1::{
-    BatchGetRequest, BatchGetResponse, BatchPutRequest, BatchPutResponse, DeleteRangeRequest,
-    DeleteRangeResponse, DeleteRequest, DeleteResponse, GetRequest, GetResponse, GetRingRequest,
-    GetRingResponse, KvService, PollRequest, PollResponse, PutRequest, PutResponse, RangeRequest,
-    RangeResponse, ScanRequest, ScanResponse, StatsRequest, StatsResponse, TxnRequest, TxnResponse,
-    WatchRequest, WatchResponse,
+    BatchGetRequest, BatchGetResponse, BatchPutRequest, BatchPutResponse, CountRequest,
+    CountResponse, DeleteRangeRequest, DeleteRangeResponse, DeleteRequest, DeleteResponse,
+    GetLeaseRequest, GetLeaseResponse, GetRequest, GetResponse, GetRingRequest, GetRingResponse,
+    GrantLeaseRequest, GrantLeaseResponse, KvService, ListLeasesRequest, ListLeasesResponse,
+    PatchRequest, PatchResponse, PollRequest, PollResponse, PutRequest, PutResponse, RangeRequest,
+    RangeResponse, RenewLeasesRequest, RenewLeasesResponse, RevokeLeaseRequest,
+    RevokeLeaseResponse, ScanRequest, ScanResponse, StatsRequest, StatsResponse, TouchRequest,
+    TouchResponse, TxnRequest, TxnResponse, WatchRequest, WatchResponse,
 };
 
 /// Serves the annotated routes for one caller. The caller is stored here because the generated
@@ -59,6 +63,7 @@ impl TranscodingService {
         query: &str,
         headers: &HeaderMap,
         content: &[u8],
+        values: ValueForm,
     ) -> Result<Option<Response<Body>>> {
         diagnose::before(method, path, query, content, self.api.limits())?;
         let (mut query, mut content) = (paths::full_consistency(query), Cow::Borrowed(content));
@@ -77,12 +82,21 @@ impl TranscodingService {
                 Some(TranscodeResponse::Unary(unary)) => unary,
                 Some(TranscodeResponse::Streaming(streaming)) => {
                     let (content_type, _, frames) = streaming.into_parts();
+                    let breaks = if content_type == "application/json" {
+                        LineBreaks::Keep
+                    } else {
+                        LineBreaks::Replace
+                    };
+                    let frames = frames.map_ok(move |frame| values.response(frame, breaks));
                     // An error in mid-stream aborts the connection, so that a truncated response
                     // never looks complete.
                     let frames =
                         frames.map_err(|status| std::io::Error::other(status.message().to_owned()));
                     let mut response = Response::new(match form {
-                        Some(form) => form.body(&query, frames),
+                        Some(form) => {
+                            let state = fields::find("state", &query, &content);
+                            form.body(state.as_deref() == Some("true"), frames)
+                        }
                         None => Body::from_stream(frames),
                     });
                     response.headers_mut().insert(header::CONTENT_TYPE, content_type);
@@ -93,10 +107,10 @@ impl TranscodingService {
                 }
             };
             if unary.status().is_success() {
-                return Ok(Some(answered(path, unary)));
+                return Ok(Some(answered(path, unary, values)));
             }
             let Some(error) = diagnose::after(unary.body(), method, path, &query, &content) else {
-                return Ok(Some(answered(path, unary)));
+                return Ok(Some(answered(path, unary, ValueForm::Quoted)));
             };
             // The generated parser rejected the request before any work was done. It may have
             // failed on a valid proto3 JSON form, so retry once with normalized input.
@@ -106,7 +120,7 @@ impl TranscodingService {
                 || error.kind() != Kind::Invalid
                 || (&plain_query, &plain_body) == (&None, &None)
             {
-                return Err(error);
+                return Err(values.parse_error(error));
             }
             is_plain = true;
             query = plain_query.map_or(query, Cow::Owned);
@@ -116,9 +130,9 @@ impl TranscodingService {
 }
 
 /// Converts a response of the generated router to this API's format.
-fn answered(path: &str, mut unary: HttpResponse) -> Response<Body> {
+fn answered(path: &str, mut unary: HttpResponse, values: ValueForm) -> Response<Body> {
     let (status, headers) = (unary.status(), std::mem::take(unary.headers_mut()));
-    let body = unary.into_body();
+    let body = values.response(unary.into_body(), LineBreaks::Keep);
     let body = if path == paths::STATS { fields::strip_zero_fractions(&body) } else { body };
     let mut response = json_response(status, body);
     response.headers_mut().extend(headers);
@@ -150,8 +164,9 @@ impl KvService for Handlers {
         let call = self.call(context);
         let found = self.0.get(request, call).await.map_err(refuse)?;
         // The response for a key with a TTL contains the remaining seconds. It changes every
-        // second, so it gets no ETag.
-        if found.ttl.is_none() {
+        // second, so it gets no ETag. Nor does a leased key, because Touch detaches the lease
+        // without changing the version.
+        if found.ttl.is_none() && found.lease.is_none() {
             context.insert_response_header(header::ETAG, entity_tag(found.version));
         }
         Ok(found)
@@ -240,6 +255,78 @@ impl KvService for Handlers {
     ) -> Result<PollResponse, Status> {
         let call = self.call(context);
         self.0.poll(request, call).await.map_err(refuse)
+    }
+
+    async fn touch(
+        &self,
+        request: TouchRequest,
+        context: &mut Context,
+    ) -> Result<TouchResponse, Status> {
+        let call = self.call(context);
+        self.0.touch(request, call).await.map_err(refuse)
+    }
+
+    async fn patch(
+        &self,
+        request: PatchRequest,
+        context: &mut Context,
+    ) -> Result<PatchResponse, Status> {
+        let call = self.call(context);
+        self.0.patch(request, call).await.map_err(refuse)
+    }
+
+    async fn count(
+        &self,
+        request: CountRequest,
+        context: &mut Context,
+    ) -> Result<CountResponse, Status> {
+        let call = self.call(context);
+        self.0.count(request, call).await.map_err(refuse)
+    }
+
+    async fn grant_lease(
+        &self,
+        request: GrantLeaseRequest,
+        context: &mut Context,
+    ) -> Result<GrantLeaseResponse, Status> {
+        let call = self.call(context);
+        self.0.grant_lease(request, call).await.map_err(refuse)
+    }
+
+    async fn renew_leases(
+        &self,
+        request: RenewLeasesRequest,
+        context: &mut Context,
+    ) -> Result<RenewLeasesResponse, Status> {
+        let call = self.call(context);
+        self.0.renew_leases(request, call).await.map_err(refuse)
+    }
+
+    async fn revoke_lease(
+        &self,
+        request: RevokeLeaseRequest,
+        context: &mut Context,
+    ) -> Result<RevokeLeaseResponse, Status> {
+        let call = self.call(context);
+        self.0.revoke_lease(request, call).await.map_err(refuse)
+    }
+
+    async fn get_lease(
+        &self,
+        request: GetLeaseRequest,
+        context: &mut Context,
+    ) -> Result<GetLeaseResponse, Status> {
+        let call = self.call(context);
+        self.0.get_lease(request, call).await.map_err(refuse)
+    }
+
+    async fn list_leases(
+        &self,
+        request: ListLeasesRequest,
+        context: &mut Context,
+    ) -> Result<ListLeasesResponse, Status> {
+        let call = self.call(context);
+        self.0.list_leases(request, call).await.map_err(refuse)
     }
 
     async fn stats(&self, _: StatsRequest, _: &mut Context) -> Result<StatsResponse, Status> {

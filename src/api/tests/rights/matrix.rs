@@ -15,8 +15,11 @@ const OPEN: &str = "ncPROWA";
 /// All authenticated users.
 const KNOWN: &str = "PROWA";
 
+/// The users who may write some key.
+const WRITERS: &str = "PWA";
+
 /// The callers allowed to use each gRPC method. Key operations use a key in the prefix.
-pub(super) const METHODS: [(&str, &str); 62] = [
+pub(super) const METHODS: [(&str, &str); 70] = [
     ("/kvstore.v1.KvService/Get", "RA"),
     ("/kvstore.v1.KvService/BatchGet", "RA"),
     ("/kvstore.v1.KvService/Range", "RA"),
@@ -28,6 +31,14 @@ pub(super) const METHODS: [(&str, &str); 62] = [
     ("/kvstore.v1.KvService/BatchPut", "WA"),
     ("/kvstore.v1.KvService/Txn", "WA"),
     ("/kvstore.v1.KvService/DeleteRange", "WA"),
+    ("/kvstore.v1.KvService/Touch", "WA"),
+    ("/kvstore.v1.KvService/Patch", "A"),
+    ("/kvstore.v1.KvService/Count", "RA"),
+    ("/kvstore.v1.KvService/GrantLease", WRITERS),
+    ("/kvstore.v1.KvService/RenewLeases", KNOWN),
+    ("/kvstore.v1.KvService/RevokeLease", KNOWN),
+    ("/kvstore.v1.KvService/GetLease", KNOWN),
+    ("/kvstore.v1.KvService/ListLeases", KNOWN),
     ("/kvstore.v1.KvService/Session", KNOWN),
     ("/kvstore.v1.KvService/GetRing", KNOWN),
     ("/kvstore.v1.KvService/Stats", "OA"),
@@ -85,7 +96,7 @@ pub(super) const METHODS: [(&str, &str); 62] = [
 const TXN: &str = r#"{"conditions": [{"key": "a/1", "version": "0"}], "operations": [{"delete": {"key": "a/1"}}]}"#;
 
 /// The callers allowed to use each HTTP path, with a sample request for a key in the prefix.
-pub(super) const PATHS: [(&str, &str, &str, &str, &str); 48] = [
+pub(super) const PATHS: [(&str, &str, &str, &str, &str); 61] = [
     ("GET", "/api/v1/kv/{key}", "/api/v1/kv/a/1", "", "RA"),
     ("PUT", "/api/v1/kv/{key}", "/api/v1/kv/a/1", r#"{"value": "1"}"#, "WA"),
     ("DELETE", "/api/v1/kv/{key}", "/api/v1/kv/a/2", "", "WA"),
@@ -104,6 +115,19 @@ pub(super) const PATHS: [(&str, &str, &str, &str, &str); 48] = [
     ("GET", "/api/v1/watch", "/api/v1/watch?prefixes=a/&token=x", "", "RA"),
     ("GET", "/api/v1/poll", "/api/v1/poll?prefixes=a/&token=x", "", "RA"),
     ("POST", "/api/v1/poll", "/api/v1/poll", r#"{"prefixes": ["a/"], "token": "x"}"#, "RA"),
+    ("PATCH", "/api/v1/json/{key}", "/api/v1/json/a/1", "{}", "A"),
+    ("POST", "/api/v1/patch", "/api/v1/patch", r#"{"key": "a/1", "merge": "{}"}"#, "A"),
+    ("POST", "/api/v1/touch", "/api/v1/touch", r#"{"key": "a/1"}"#, "WA"),
+    ("POST", "/api/v1/range", "/api/v1/range", r#"{"prefix": "a/"}"#, "RA"),
+    ("POST", "/api/v1/scan", "/api/v1/scan", r#"{"prefix": "a/"}"#, "RA"),
+    ("POST", "/api/v1/count", "/api/v1/count", r#"{"prefix": "a/"}"#, "RA"),
+    ("GET", "/api/v1/count", "/api/v1/count?prefix=a/", "", "RA"),
+    ("POST", "/api/v1/watch", "/api/v1/watch", r#"{"prefixes": ["a/"], "token": "x"}"#, "RA"),
+    ("POST", "/api/v1/leases", "/api/v1/leases", r#"{"ttl": 60}"#, WRITERS),
+    ("GET", "/api/v1/leases", "/api/v1/leases", "", KNOWN),
+    ("GET", "/api/v1/leases/{id}", "/api/v1/leases/7", "", KNOWN),
+    ("DELETE", "/api/v1/leases/{id}", "/api/v1/leases/7", "", KNOWN),
+    ("POST", "/api/v1/renew-leases", "/api/v1/renew-leases", r#"{"ids": ["7"]}"#, KNOWN),
     ("GET", "/api/v1/kv/stats", "/api/v1/kv/stats", "", "OA"),
     ("GET", "/api/v1/ring", "/api/v1/ring", "", KNOWN),
     ("GET", "/api/v1/whoami", "/api/v1/whoami", "", KNOWN),
@@ -136,6 +160,10 @@ pub(super) const PATHS: [(&str, &str, &str, &str, &str); 48] = [
     ("POST", "kvstore.v1.KvService/Get", "/kvstore.v1.KvService//Get", "", "A"),
 ];
 
+fn parse<T: serde::de::DeserializeOwned>(json: &str) -> T {
+    serde_json::from_str(json).expect("a request")
+}
+
 fn operations() -> Vec<(&'static str, Operation)> {
     let key = || "a/1".to_owned();
     let keys = BatchGetRequest { keys: vec![key()], ..BatchGetRequest::default() };
@@ -151,7 +179,15 @@ fn operations() -> Vec<(&'static str, Operation)> {
             "BatchPut",
             Operation::BatchPut(BatchPutRequest { entries, ..BatchPutRequest::default() }),
         ),
-        ("Txn", Operation::Txn(serde_json::from_str(TXN).expect("a transaction"))),
+        ("Txn", Operation::Txn(parse(TXN))),
+        ("Touch", Operation::Touch(parse(r#"{"key": "a/1"}"#))),
+        ("Patch", Operation::Patch(parse(r#"{"key": "a/1", "merge": "{}"}"#))),
+        ("Count", Operation::Count(parse(r#"{"prefix": "a/"}"#))),
+        ("GrantLease", Operation::GrantLease(parse(r#"{"ttl": 60}"#))),
+        ("RenewLeases", Operation::RenewLeases(parse(r#"{"ids": [7]}"#))),
+        ("RevokeLease", Operation::RevokeLease(parse(r#"{"id": 7}"#))),
+        ("GetLease", Operation::GetLease(parse(r#"{"id": 7}"#))),
+        ("ListLeases", Operation::ListLeases(parse("{}"))),
     ]
 }
 
@@ -169,6 +205,14 @@ fn message(method: &str) -> Vec<u8> {
                 Operation::Delete(it) => it.encode_to_vec(),
                 Operation::BatchPut(it) => it.encode_to_vec(),
                 Operation::Txn(it) => it.encode_to_vec(),
+                Operation::Touch(it) => it.encode_to_vec(),
+                Operation::Patch(it) => it.encode_to_vec(),
+                Operation::Count(it) => it.encode_to_vec(),
+                Operation::GrantLease(it) => it.encode_to_vec(),
+                Operation::RenewLeases(it) => it.encode_to_vec(),
+                Operation::RevokeLease(it) => it.encode_to_vec(),
+                Operation::GetLease(it) => it.encode_to_vec(),
+                Operation::ListLeases(it) => it.encode_to_vec(),
             },
         );
     let scan = ScanRequest { prefix: Some("a/".to_owned()), ..ScanRequest::default() };
@@ -249,6 +293,8 @@ async fn every_path_allows_exactly_the_callers_in_its_row() {
     for (method, _, target, body, allowed) in PATHS {
         node.check(&format!("{method} {target}"), allowed, || {
             let request = Request::builder().method(method).uri(target);
+            // Only a document's PATCH depends on the media type.
+            let request = request.header(header::CONTENT_TYPE, "application/merge-patch+json");
             request.body(body.to_owned()).expect("a request")
         })
         .await;
