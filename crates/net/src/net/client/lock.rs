@@ -5,8 +5,9 @@
 //! describes the leader.
 
 use std::pin::pin;
+use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 
 use super::lease::LEASE_NOT_FOUND;
@@ -15,6 +16,12 @@ use crate::proto::v1::{
     Condition, EventKind, Item, Operation, PutOperation, TxnRequest, WatchRequest, condition,
     operation, operation_result, put_operation,
 };
+
+/// Timeout for revoking the lease of an acquisition that failed.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Delay before an acquisition starts over after a transient failure.
+const RESTART_DELAY: Duration = Duration::from_millis(100);
 
 impl Client {
     /// Acquires the lock `key` with a new lease of `ttl` seconds, and stores the JSON text `value`
@@ -30,22 +37,36 @@ impl Client {
         give_up: impl Future<Output = ()>,
     ) -> Result<Option<Lock<'_>>, Failure> {
         let mut give_up = pin!(give_up);
+        let mut granted = Ok(self.lease(ttl).await?);
         loop {
-            let lease = self.lease(ttl).await?;
-            let outcome = Box::pin(self.acquire(key, value, &lease, give_up.as_mut())).await;
-            if let Ok(Some(token)) = outcome {
-                return Ok(Some(Lock { lease, key: key.to_owned(), token }));
-            }
-            // This also undoes a put whose outcome is unknown. If it fails, the lease expires.
-            let _ = lease.revoke().await;
-            match outcome {
-                // A waiter that has lost its lease, for example in an outage, takes a new one.
-                Err(failure) if failure.reason == LEASE_NOT_FOUND => {
-                    if futures::poll!(give_up.as_mut()).is_ready() {
-                        return Err(failure);
+            let failure = match granted {
+                Ok(lease) => {
+                    let outcome =
+                        Box::pin(self.acquire(key, value, &lease, give_up.as_mut())).await;
+                    if let Ok(Some(token)) = outcome {
+                        return Ok(Some(Lock { lease, key: key.to_owned(), token }));
                     }
+                    // This also undoes a put whose outcome is unknown. If it fails, the lease expires.
+                    let _ = timeout(CLEANUP_TIMEOUT, lease.revoke()).await;
+                    let Err(failure) = outcome else { return Ok(None) };
+                    failure
                 }
-                other => return other.map(|_| None),
+                Err(failure) => failure,
+            };
+            // A waiter outlasts an outage by starting over with a new lease.
+            if !(failure.is_transient()
+                || failure.code == Code::DeadlineExceeded
+                || failure.reason == LEASE_NOT_FOUND)
+            {
+                return Err(failure);
+            }
+            let grant = async {
+                sleep(RESTART_DELAY).await;
+                self.lease(ttl).await
+            };
+            tokio::select! {
+                () = &mut give_up => return Err(failure),
+                next = grant => granted = next,
             }
         }
     }
@@ -80,7 +101,9 @@ impl Client {
                 biased;
                 () = &mut give_up => return Ok(None),
                 lost = lease.keep_alive() => return Err(lost),
-                free = holders.until_free() => free?,
+                own = holders.until_available(lease.id()) => if let Some(token) = own? {
+                    return Ok(Some(token));
+                },
             }
         }
     }
@@ -181,8 +204,14 @@ impl LockWatch<'_> {
         }
     }
 
-    async fn until_free(&mut self) -> Result<(), Failure> {
-        while self.next().await?.is_some() {}
-        Ok(())
+    /// Waits until the lock is free. Returns the fencing token instead if the key turns out to have
+    /// the waiter's own `lease`, because a delayed attempt was applied.
+    async fn until_available(&mut self, lease: u64) -> Result<Option<u64>, Failure> {
+        while let Some(holder) = self.next().await? {
+            if holder.lease == Some(lease) {
+                return Ok(Some(holder.version));
+            }
+        }
+        Ok(None)
     }
 }

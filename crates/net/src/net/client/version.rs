@@ -2,8 +2,10 @@
 //! node would, for example, store a leased key permanently or return an unfiltered range.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
+use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use super::call::CallPolicy;
@@ -11,6 +13,11 @@ use super::{Client, Failure, kv};
 use crate::proto::v1::condition::Test;
 use crate::proto::v1::operation::Kind;
 use crate::proto::v1::{GetRingRequest, TxnRequest};
+
+/// How long the check is repeated, because a new cluster briefly reports a lower version.
+const STARTUP_WAIT: Duration = Duration::from_secs(3);
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Client {
     /// Fails if the cluster version is below 3. Only success is cached, so that a running client
@@ -21,15 +28,19 @@ impl Client {
                 return Ok(());
             }
             let (policy, request) = (CallPolicy::read(self.timeout), GetRingRequest {});
-            let ring = self.call(policy, &request, |channel, request| async move {
-                kv(channel).get_ring(request).await
-            });
-            let found = match ring.await?.cluster_version {
-                0 => "a node runs release 0.2.0 or earlier".to_owned(),
-                version @ 1..=2 => format!("the cluster has version {version}"),
-                _ => {
-                    self.has_version_3.store(true, Ordering::Relaxed);
-                    return Ok(());
+            let give_up = Instant::now() + STARTUP_WAIT.min(self.timeout / 2);
+            let found = loop {
+                let ring = self.call(policy, &request, |channel, request| async move {
+                    kv(channel).get_ring(request).await
+                });
+                match ring.await?.cluster_version {
+                    3.. => {
+                        self.has_version_3.store(true, Ordering::Relaxed);
+                        return Ok(());
+                    }
+                    _ if Instant::now() < give_up => sleep(RETRY_INTERVAL).await,
+                    0 => break "a node runs release 0.2.0 or earlier".to_owned(),
+                    version => break format!("the cluster has version {version}"),
                 }
             };
             let message = format!(
