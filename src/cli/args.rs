@@ -170,7 +170,7 @@ pub(super) enum Freshness {
     Snapshot,
     /// Read from a local replica, which may lag behind
     Stale,
-    /// Read under the leader's lease, if lease reads are enabled
+    /// Read under the leader lease, if lease reads are enabled
     Lease,
 }
 
@@ -194,7 +194,7 @@ impl ConsistencyArgs {
 }
 
 /// Parses a timeout: `500ms`, `5s`, `2m`, `1h`, or a bare number of seconds. Rejects zero.
-fn duration(text: &str) -> Result<Duration, String> {
+pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let units = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
     let millis = with_unit(text, &units, 1_000).filter(|millis| *millis > 0);
     let refused = || "expected 500ms, 5s, 2m, 1h or a number of seconds, above 0".to_owned();
@@ -215,6 +215,14 @@ pub(super) fn ttl(text: &str) -> Result<u32, String> {
 /// Parses a duration like [`ttl`], but also accepts 0.
 pub(super) fn seconds(text: &str) -> Result<u32, String> {
     if text == "0" { Ok(0) } else { ttl(text).map_err(|refused| format!("{refused}; or 0")) }
+}
+
+/// Parses a lease id.
+pub(super) fn lease_id(text: &str) -> Result<u64, String> {
+    let id = text.parse::<i64>().ok().filter(|id| *id > 0).map(i64::cast_unsigned);
+    id.ok_or_else(|| {
+        format!("expected a lease id from 1 to {}, as `kvstore lease grant` prints it", i64::MAX)
+    })
 }
 
 /// Parses an integer and multiplies it by its unit suffix, or by `bare` if it has no suffix.

@@ -27,32 +27,40 @@ pub(super) enum Error {
     Failed(String),
     /// The failure has already been printed, so only the exit code remains to be set.
     AlreadyReported,
-    /// A node failed to start or had a fatal error. The exit code indicates whether a restart can
+    /// An error with a specific exit code. For a node, the code indicates whether a restart can
     /// help.
-    Node(u8, Box<Self>),
+    WithCode(u8, Box<Self>),
     /// The reader of standard output closed the pipe.
     ClosedPipe,
 }
 
 impl Error {
+    /// Exit code for a missing key, field or lease.
+    pub(super) const NOT_FOUND: u8 = 3;
+
+    /// Replaces the exit code.
+    pub(super) fn with_code(self, code: u8) -> Self {
+        Self::WithCode(code, Box::new(self))
+    }
+
     /// Converts the server error that stopped a node into a command error with an exit code. If a
     /// component failed at run time, the reason has already been logged and is not printed again.
     pub(super) fn of_node(error: server::Error) -> Self {
         let code = error.exit_code();
         let why =
             if let server::Error::Broken(_) = error { Self::AlreadyReported } else { error.into() };
-        Self::Node(code, Box::new(why))
+        Self::WithCode(code, Box::new(why))
     }
 
     /// Creates the error for an invalid node configuration, which a restart cannot fix.
     pub(super) fn of_settings(error: impl Into<Self>) -> Self {
-        Self::Node(server::NO_RESTART_HELPS, Box::new(error.into()))
+        Self::WithCode(server::NO_RESTART_HELPS, Box::new(error.into()))
     }
 
     /// Returns true if no message should be printed.
     pub(super) fn is_quiet(&self) -> bool {
         match self {
-            Self::Node(_, why) => why.is_quiet(),
+            Self::WithCode(_, why) => why.is_quiet(),
             _ => matches!(self, Self::AlreadyReported | Self::ClosedPipe),
         }
     }
@@ -60,10 +68,11 @@ impl Error {
     pub(super) fn exit_code(&self) -> ExitCode {
         ExitCode::from(match self {
             Self::ClosedPipe => 0,
+            Self::Call(failure) if failure.reason.ends_with("_NOT_FOUND") => Self::NOT_FOUND,
             Self::Call(_) | Self::Config(_) | Self::Failed(_) | Self::AlreadyReported => 1,
             Self::Usage(_) => 2,
-            Self::KeyNotFound(_) => 3,
-            Self::Node(code, _) => *code,
+            Self::KeyNotFound(_) => Self::NOT_FOUND,
+            Self::WithCode(code, _) => *code,
         })
     }
 }
@@ -98,7 +107,7 @@ impl fmt::Display for Error {
                 f.write_str(&lines.join("\n"))
             }
             Self::Failed(message) | Self::Usage(message) => f.write_str(message),
-            Self::Node(_, why) => why.fmt(f),
+            Self::WithCode(_, why) => why.fmt(f),
             Self::AlreadyReported | Self::ClosedPipe => Ok(()),
         }
     }

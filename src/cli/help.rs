@@ -4,9 +4,16 @@ use std::fmt::Write as _;
 
 use clap::Command;
 
-const GROUPS: [(&str, &[&str]); 6] = [
+const GROUPS: [(&str, &[&str]); 7] = [
     ("Run", &["serve", "dev"]),
-    ("Read and write", &["put", "get", "delete", "txn", "batch", "range", "scan", "watch"]),
+    (
+        "Read and write",
+        &[
+            "put", "get", "patch", "touch", "delete", "txn", "batch", "range", "scan", "count",
+            "watch",
+        ],
+    ),
+    ("Coordinate", &["lease", "lock"]),
     ("Monitor", &["status", "health", "top", "doctor", "stats", "slow"]),
     ("Manage the cluster", &["node", "shard", "cluster", "backup", "compact", "flush", "engine"]),
     ("Security", &["user", "role", "token", "whoami", "cert"]),

@@ -8,8 +8,9 @@ use std::path::Path;
 
 use serde_json::json;
 
-use super::args::{Connection, ConsistencyArgs, OutputArgs, ttl};
+use super::args::{Connection, ConsistencyArgs, OutputArgs, lease_id, ttl};
 use super::error::{Error, Result};
+use super::filter::field;
 use super::output::{Content, Item, Output};
 use crate::proto::v1::{GetRequest, PutRequest, put_request};
 use crate::util::text;
@@ -36,6 +37,12 @@ pub(super) struct Put {
     /// Expire the key after this time, in seconds or as 90s, 15m, 12h, 7d
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     ttl: Option<u32>,
+    /// Keep the key's current TTL or lease
+    #[arg(long, conflicts_with_all = ["ttl", "lease"])]
+    keep_ttl: bool,
+    /// Attach the key to this lease, so that it is deleted when the lease ends
+    #[arg(long, value_name = "ID", value_parser = lease_id, conflicts_with = "ttl")]
+    lease: Option<u64>,
     /// Store only if the key has this version; 0 means that it must not exist
     #[arg(long, value_name = "VERSION")]
     if_version: Option<u64>,
@@ -67,15 +74,22 @@ impl Put {
             key: self.key,
             content: Some(content),
             ttl: self.ttl,
+            keep_ttl: self.keep_ttl,
+            lease: self.lease,
             if_version: self.if_version,
             request_id: self.request_id,
         };
         let stored = self.connection.client().put(request).await.map_err(with_hint)?;
-        if self.form.is_json() {
-            return output.json(&json!({ "version": stored.version }));
-        }
-        output.line(&format!("version {}", stored.version))
+        print_version(stored.version, &self.form, output)
     }
+}
+
+/// Prints a key's version after a write.
+pub(super) fn print_version(version: u64, form: &OutputArgs, output: &mut Output) -> Result<()> {
+    if form.is_json() {
+        return output.json(&json!({ "version": version }));
+    }
+    output.line(&format!("version {version}"))
 }
 
 /// Replaces the API-oriented advice in an `INVALID_JSON` error with advice for the command line.
@@ -89,7 +103,7 @@ fn with_hint(mut failure: crate::net::Failure) -> Error {
 
 /// Resolves a value argument: `-` is standard input, `@FILE` is a file, and anything else is
 /// literal.
-fn value(argument: OsString) -> Result<Vec<u8>> {
+pub(super) fn value(argument: OsString) -> Result<Vec<u8>> {
     if argument == "-" {
         return bounded(io::stdin().lock(), "standard input");
     }
@@ -121,6 +135,9 @@ fn bounded(reader: impl Read, name: &str) -> Result<Vec<u8>> {
 pub(super) struct Get {
     /// The key
     key: String,
+    /// Print only this part of the document, such as /address/city or address.city
+    #[arg(long, value_name = "FIELD", value_parser = field)]
+    pointer: Option<String>,
     #[command(flatten)]
     reading: ConsistencyArgs,
     #[command(flatten)]
@@ -132,7 +149,7 @@ pub(super) struct Get {
 impl Get {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         let consistency = self.reading.consistency();
-        let request = GetRequest { key: self.key.clone(), consistency };
+        let request = GetRequest { key: self.key.clone(), consistency, pointer: self.pointer };
         let found = self.connection.client().get(request).await?;
         let Some(found) = found else { return Err(Error::KeyNotFound(self.key)) };
         let item = Item::from(found);

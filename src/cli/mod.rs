@@ -1,7 +1,7 @@
 //! The command-line interface. One binary is the server, the client and the administration tool.
 //!
 //! Data goes to standard output and messages go to standard error. An error is one line,
-//! `kvstore: REASON: message`. Exit codes: 0 success, 1 failure, 2 usage error, 3 key not found. A
+//! `kvstore: REASON: message`. Exit codes: 0 success, 1 failure, 2 usage error, 3 not found. A
 //! closed pipe (`kvstore scan | head`) ends a command silently.
 //!
 //! Each group of commands has its own module, and [`Command`] lists them. Client commands run on a
@@ -22,9 +22,12 @@ mod doctor;
 mod document;
 mod engine;
 mod error;
+mod filter;
 mod findings;
 mod help;
 mod kv;
+mod lease;
+mod lock;
 mod man;
 mod output;
 mod range;
@@ -35,6 +38,7 @@ mod split;
 mod syntax;
 mod top;
 mod txn;
+mod update;
 mod usage;
 mod watch;
 
@@ -51,6 +55,9 @@ use self::args::ConfigArgs;
 #[doc(hidden)]
 pub use self::batch::fuzzing::import as fuzz_import;
 use self::error::{Error, Result};
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub use self::filter::fuzzing::field_syntax as fuzz_field_syntax;
 use self::output::{Output, print_message};
 use crate::bench;
 
@@ -65,7 +72,7 @@ const VERSION: &str = concat!(
 
 const EXIT_CODES: &str = "Aliases: set, del, rm, ls, import, export.
 --endpoint, --security, --timeout and --output may precede the command.
-Exit codes: 0 success, 1 failure, 2 usage error, 3 key not found.
+Exit codes: 0 success, 1 failure, 2 usage error, 3 key, field or lease not found.
 Without a command, kvstore runs `kvstore serve`.";
 
 const SERVE_HELP: &str =
@@ -96,11 +103,15 @@ enum Command {
     Put(kv::Put),
     /// Print the value of a key, byte for byte
     Get(kv::Get),
+    /// Change part of a JSON document atomically
+    Patch(update::Patch),
+    /// Set or remove a key's TTL without rewriting its value
+    Touch(update::Touch),
     /// Delete keys or a range of keys
     #[command(aliases = ["del", "rm"])]
     Delete(delete::Delete),
     /// Check conditions and update several keys atomically
-    Txn(txn::Txn),
+    Txn(Box<txn::Txn>),
     /// Import JSON, CSV or the export of another store
     #[command(alias = "import")]
     Batch(batch::Args),
@@ -112,8 +123,18 @@ enum Command {
     /// List keys
     #[command(hide = true)]
     Ls(range::Scan),
+    /// Count the keys in a range
+    Count(range::Count),
     /// Stream changes to keys
     Watch(watch::Watch),
+    /// Grant, renew, revoke and inspect leases
+    #[command(subcommand)]
+    Lease(lease::Command),
+    /// Run a command while holding a lock
+    Lock(lock::Lock),
+    /// Run the command of `kvstore lock` (internal)
+    #[command(hide = true)]
+    Supervise(lock::Supervisor),
     /// Show a node's key counts, sizes and operation counts
     Stats(admin::InspectArgs),
     /// Show a node's status
@@ -217,10 +238,16 @@ pub fn run() -> ExitCode {
 fn parse() -> Result<(Cli, Result<()>), clap::Error> {
     let mut command = help::grouped(without_empty_variables(Cli::command()));
     let (words, name) = syntax::reorder(&command, env::args_os());
-    let mut matches =
+    let matches =
         command.try_get_matches_from_mut(words).map_err(|error| syntax::with_tip(error, &name))?;
     let usage = usage::check(&command, &matches);
-    Ok((Cli::from_arg_matches_mut(&mut matches)?, usage))
+    let mut line = Cli::from_arg_matches(&matches)?;
+    if let (Some(Command::Lock(lock)), Some((_, matches))) =
+        (&mut line.command, matches.subcommand())
+    {
+        lock.export_connection(matches);
+    }
+    Ok((line, usage))
 }
 
 /// Treats empty environment variables as unset, because `NAME: ${NAME}` in a Compose file sets them
@@ -239,6 +266,8 @@ fn execute(command: Command, output: &mut Output) -> Result<()> {
         Command::Dev(dev) => block_on(dev.run(output)),
         Command::Put(put) => block_on(put.run(output)),
         Command::Get(get) => block_on(get.run(output)),
+        Command::Patch(patch) => block_on(patch.run(output)),
+        Command::Touch(touch) => block_on(touch.run(output)),
         Command::Delete(delete) => block_on(delete.run(output)),
         Command::Txn(txn) => block_on(txn.run(output)),
         Command::Batch(batch) => block_on(batch.run(output)),
@@ -246,6 +275,10 @@ fn execute(command: Command, output: &mut Output) -> Result<()> {
         Command::Scan(scan) => block_on(scan.run(output)),
         Command::Ls(scan) => block_on(scan.keys().run(output)),
         Command::Watch(watch) => block_on(watch.run(output)),
+        Command::Count(count) => block_on(count.run(output)),
+        Command::Lease(lease) => block_on(lease.run(output)),
+        Command::Lock(lock) => block_on(lock.run()),
+        Command::Supervise(supervisor) => block_on(supervisor.run()),
         Command::Stats(look) => block_on(look.stats(output)),
         Command::Status(status) => block_on(status.run(output)),
         Command::Top(top) => block_on(top.run(output)),

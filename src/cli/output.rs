@@ -130,26 +130,27 @@ pub(super) struct Item {
     pub(super) content: Option<Content>,
     pub(super) version: u64,
     pub(super) ttl: Option<u32>,
+    pub(super) lease: Option<u64>,
 }
 
 impl From<crate::proto::v1::GetResponse> for Item {
     fn from(item: crate::proto::v1::GetResponse) -> Self {
         let content = content!(get_response, item.content);
-        Self { key: item.key, content, version: item.version, ttl: item.ttl }
+        Self { key: item.key, content, version: item.version, ttl: item.ttl, lease: item.lease }
     }
 }
 
 impl From<crate::proto::v1::Item> for Item {
     fn from(item: crate::proto::v1::Item) -> Self {
         let content = content!(item, item.content);
-        Self { key: item.key, content, version: item.version, ttl: item.ttl }
+        Self { key: item.key, content, version: item.version, ttl: item.ttl, lease: item.lease }
     }
 }
 
 impl From<crate::proto::v1::ScanResponse> for Item {
     fn from(item: crate::proto::v1::ScanResponse) -> Self {
         let content = content!(scan_response, item.content);
-        Self { key: item.key, content, version: item.version, ttl: item.ttl }
+        Self { key: item.key, content, version: item.version, ttl: item.ttl, lease: item.lease }
     }
 }
 
@@ -184,6 +185,10 @@ impl Item {
         let _ = write!(line, ",\"version\":{}", self.version);
         if let Some(ttl) = self.ttl {
             let _ = write!(line, ",\"ttl\":{ttl}");
+        }
+        if let Some(lease) = self.lease {
+            // A string, because many JSON tools round 63-bit numbers.
+            let _ = write!(line, ",\"lease\":\"{lease}\"");
         }
         line.push('}');
         line
@@ -306,7 +311,13 @@ mod tests {
     use super::*;
 
     fn item(content: Content) -> Item {
-        Item { key: "a\"\n".to_owned(), content: Some(content), version: 7, ttl: Some(60) }
+        Item {
+            key: "a\"\n".to_owned(),
+            content: Some(content),
+            version: 7,
+            ttl: Some(60),
+            lease: None,
+        }
     }
 
     #[test]

@@ -60,6 +60,9 @@ pub(super) fn with_tip(mut error: clap::Error, command: &str) -> clap::Error {
         (ErrorKind::UnknownArgument, "get", _) if RANGE_OPTIONS.contains(&option) => {
             "get reads one key; read several with `kvstore range --prefix PREFIX` or `kvstore scan PREFIX`"
         }
+        (ErrorKind::UnknownArgument, "lock", _) if !option.starts_with('-') => {
+            "put `--` before the command, as in `kvstore lock NAME -- COMMAND`"
+        }
         (ErrorKind::InvalidValue, _, "--prefix") => {
             "write the prefix after the option, as in `--prefix user/`"
         }

@@ -1,15 +1,18 @@
 //! `txn`: checks conditions and updates several keys atomically.
 
+mod changes;
+
 use std::io::{self, Read as _};
 
-use super::args::{Connection, OutputArgs, ttl};
+use self::changes::Changes;
+use super::args::{Connection, OutputArgs};
 use super::document::compact;
 use super::error::{Error, Result};
 use super::output::{Content, Item, Output, print_message};
 use crate::net::Client;
 use crate::proto::v1::{
-    AddOperation, Condition, DeleteOperation, GetOperation, GetRequest, Operation, OperationResult,
-    PutOperation, TxnRequest, TxnResponse, condition, operation, operation_result, put_operation,
+    Condition, GetRequest, Operation, OperationResult, PatchResponse, PutResponse, TouchResponse,
+    TxnRequest, TxnResponse, condition, operation, operation_result,
 };
 
 /// Maximum size of a transaction read from standard input. No node accepts a larger one.
@@ -21,7 +24,8 @@ const EXPLAINED_MAX: usize = 3;
 const HELP: &str = r#"Examples:
   kvstore txn --if-absent lock --put 'lock={"by": "me"}' --ttl 30s --else-get lock
   kvstore txn --if-version account/1=7 --put account/1=20 --put account/2=80
-  kvstore txn --add visits=1
+  kvstore txn --add visits=1 --add-ttl 1m
+  kvstore txn --if-field 'job/1=state=new' --merge 'job/1={"state": "running"}'
   kvstore txn - < transaction.json        (a TxnRequest, as for POST /api/v1/txn)
 
 For keys that contain "=", pass the transaction as JSON on standard input.
@@ -45,51 +49,6 @@ pub(super) struct Txn {
     connection: Connection,
 }
 
-#[derive(clap::Args)]
-#[group(id = "changes", multiple = true)]
-struct Changes {
-    /// Require that this key does not exist
-    #[arg(long, value_name = "KEY")]
-    if_absent: Vec<String>,
-    /// Require that this key exists
-    #[arg(long, value_name = "KEY")]
-    if_exists: Vec<String>,
-    /// Require that the key has this version; 0 means that it must not exist
-    #[arg(long, value_name = "KEY=VERSION", value_parser = version)]
-    if_version: Vec<(String, u64)>,
-    /// Require that the key has this JSON text, byte for byte
-    #[arg(long, value_name = "KEY=JSON", value_parser = pair)]
-    if_value: Vec<(String, String)>,
-    /// Store JSON text
-    #[arg(long, value_name = "KEY=JSON", value_parser = pair)]
-    put: Vec<(String, String)>,
-    /// Delete a key
-    #[arg(long, value_name = "KEY")]
-    delete: Vec<String>,
-    /// Add to a JSON integer; a missing key counts as 0
-    #[arg(long, value_name = "KEY=NUMBER", value_parser = addend)]
-    add: Vec<(String, i64)>,
-    /// Read a key's value from before the transaction
-    #[arg(long, value_name = "KEY")]
-    get: Vec<String>,
-    /// Expire the keys of --put and --else-put (not of --add) after this time: seconds, or 90s,
-    /// 15m, 12h, 7d
-    #[arg(long, value_name = "TIME", value_parser = ttl)]
-    ttl: Option<u32>,
-    /// Like --put, but runs if a condition fails
-    #[arg(long, value_name = "KEY=JSON", value_parser = pair)]
-    else_put: Vec<(String, String)>,
-    /// Like --delete, but runs if a condition fails
-    #[arg(long, value_name = "KEY")]
-    else_delete: Vec<String>,
-    /// Like --add, but runs if a condition fails
-    #[arg(long, value_name = "KEY=NUMBER", value_parser = addend)]
-    else_add: Vec<(String, i64)>,
-    /// Like --get, but runs if a condition fails
-    #[arg(long, value_name = "KEY")]
-    else_get: Vec<String>,
-}
-
 impl Txn {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         let mut request = match self.input {
@@ -97,7 +56,8 @@ impl Txn {
             None => self.changes.into_request(),
         };
         if request.operations.is_empty() && request.otherwise.is_empty() {
-            let message = "the transaction does nothing; specify --put, --delete, --add or --get";
+            let message =
+                "the transaction does nothing; specify an operation such as --put or --get";
             return Err(Error::Usage(message.to_owned()));
         }
         request.request_id = self.request_id.or(request.request_id);
@@ -161,68 +121,6 @@ fn read(input: impl io::Read) -> Result<TxnRequest> {
     })
 }
 
-/// Splits `KEY=VALUE` at the first `=`.
-fn pair(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or("there is no = after the key")?;
-    Ok((key.to_owned(), value.to_owned()))
-}
-
-/// Parses `KEY=VERSION`.
-fn version(text: &str) -> Result<(String, u64), String> {
-    let (key, value) = pair(text)?;
-    let invalid = |_| format!("{value:?} is not a whole number from 0 to {}", u64::MAX);
-    Ok((key, value.parse().map_err(invalid)?))
-}
-
-/// Parses `KEY=NUMBER`.
-fn addend(text: &str) -> Result<(String, i64), String> {
-    let (key, value) = pair(text)?;
-    let invalid = |_| format!("{value:?} is not a whole number from {} to {}", i64::MIN, i64::MAX);
-    Ok((key, value.parse().map_err(invalid)?))
-}
-
-impl Changes {
-    fn into_request(self) -> TxnRequest {
-        use condition::Test;
-        let mut conditions = Vec::new();
-        let mut add = |key, test| conditions.push(Condition { key, test: Some(test) });
-        self.if_absent.into_iter().for_each(|key| add(key, Test::Exists(false)));
-        self.if_exists.into_iter().for_each(|key| add(key, Test::Exists(true)));
-        self.if_version.into_iter().for_each(|(key, version)| add(key, Test::Version(version)));
-        self.if_value.into_iter().for_each(|(key, value)| add(key, Test::Value(value)));
-        TxnRequest {
-            conditions,
-            operations: operations(self.put, self.ttl, self.delete, self.add, self.get),
-            otherwise: operations(
-                self.else_put,
-                self.ttl,
-                self.else_delete,
-                self.else_add,
-                self.else_get,
-            ),
-            request_id: None,
-        }
-    }
-}
-
-fn operations(
-    put: Vec<(String, String)>,
-    ttl: Option<u32>,
-    delete: Vec<String>,
-    add: Vec<(String, i64)>,
-    get: Vec<String>,
-) -> Vec<Operation> {
-    use operation::Kind;
-    let put = put.into_iter().map(|(key, value)| {
-        Kind::Put(PutOperation { key, content: Some(put_operation::Content::Value(value)), ttl })
-    });
-    let delete = delete.into_iter().map(|key| Kind::Delete(DeleteOperation { key }));
-    let add = add.into_iter().map(|(key, by)| Kind::Add(AddOperation { key, by }));
-    let get = get.into_iter().map(|key| Kind::Get(GetOperation { key }));
-    let kinds = put.chain(delete).chain(add).chain(get);
-    kinds.map(|kind| Operation { kind: Some(kind) }).collect()
-}
-
 /// Formats a result for display: the key, a tab, and the effect.
 fn to_text(operation: &Operation, result: OperationResult) -> String {
     use operation::Kind;
@@ -231,12 +129,18 @@ fn to_text(operation: &Operation, result: OperationResult) -> String {
         Some(Kind::Delete(delete)) => &delete.key,
         Some(Kind::Get(get)) => &get.key,
         Some(Kind::Add(add)) => &add.key,
+        Some(Kind::Patch(patch)) => &patch.key,
+        Some(Kind::Touch(touch)) => &touch.key,
         None => "",
     };
-    let absent = Item { key: key.to_owned(), content: None, version: 0, ttl: None };
+    let absent = Item { key: key.to_owned(), content: None, version: 0, ttl: None, lease: None };
     let shown = absent.to_text();
     match result.kind {
-        Some(operation_result::Kind::Put(put)) => format!("{shown}\tversion {}", put.version),
+        Some(
+            operation_result::Kind::Put(PutResponse { version })
+            | operation_result::Kind::Patch(PatchResponse { version })
+            | operation_result::Kind::Touch(TouchResponse { version }),
+        ) => format!("{shown}\tversion {version}"),
         Some(operation_result::Kind::Delete(deleted)) => {
             format!("{shown}\t{}", if deleted.deleted { "deleted" } else { "was absent" })
         }
@@ -251,7 +155,11 @@ fn to_text(operation: &Operation, result: OperationResult) -> String {
 /// Formats the response as one JSON object, with documents as in `kvstore get --output json`.
 fn to_json(response: TxnResponse) -> String {
     let results = response.results.into_iter().map(|result| match result.kind {
-        Some(operation_result::Kind::Put(put)) => format!("{{\"version\":{}}}", put.version),
+        Some(
+            operation_result::Kind::Put(PutResponse { version })
+            | operation_result::Kind::Patch(PatchResponse { version })
+            | operation_result::Kind::Touch(TouchResponse { version }),
+        ) => format!("{{\"version\":{version}}}"),
         Some(operation_result::Kind::Delete(it)) => format!("{{\"deleted\":{}}}", it.deleted),
         Some(operation_result::Kind::Add(added)) => {
             format!("{{\"sum\":{},\"version\":{}}}", added.sum, added.version)

@@ -48,6 +48,7 @@ pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<()> {
     }
     match path.as_slice() {
         ["delete"] => delete(&line)?,
+        ["ls"] => line.reject(&["fields"], "ls prints only keys; use scan")?,
         ["txn"] => txn(&line)?,
         ["batch"] if line.has("dry-run") => {
             line.reject(&["endpoint", "security", "timeout"], "--dry-run contacts no node")?;
@@ -75,13 +76,23 @@ fn delete(line: &Invocation<'_>) -> Result<()> {
 }
 
 fn txn(line: &Invocation<'_>) -> Result<()> {
-    if !line.has("put") && !line.has("else-put") {
-        let why = "it applies only to --put and --else-put; --add keeps the key's current expiry";
-        line.reject(&["ttl"], why)?;
+    let has_operation = |name: &str| line.has(name) || line.has(&format!("else-{name}"));
+    if !has_operation("put") {
+        let why = "it applies only to --put and --else-put";
+        line.reject(&["ttl"], &format!("{why}; for --add, use --add-ttl"))?;
+        line.reject(&["keep-ttl", "lease"], why)?;
     }
-    if !["if-absent", "if-exists", "if-version", "if-value"].iter().any(|name| line.has(name)) {
+    if !has_operation("add") && !has_operation("add-field") {
+        line.reject(&["add-ttl"], "it applies only to --add and --add-field")?;
+    }
+    if !has_operation("merge") && !has_operation("json-patch") {
+        line.reject(&["create"], "it applies only to --merge and --json-patch")?;
+    }
+    let options = || line.command.get_arguments().filter_map(clap::Arg::get_long);
+    if !options().any(|name| name.starts_with("if-") && line.has(name)) {
         let why = "the operation runs only when a condition fails, and there is no --if-... option";
-        line.reject(&["else-put", "else-delete", "else-add", "else-get"], why)?;
+        let otherwise: Vec<_> = options().filter(|name| name.starts_with("else-")).collect();
+        line.reject(&otherwise, why)?;
     }
     Ok(())
 }

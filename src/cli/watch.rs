@@ -2,6 +2,7 @@
 
 use super::args::{Connection, OutputArgs, OutputFormat};
 use super::error::Result;
+use super::filter::{FilterArgs, ProjectionArgs};
 use super::output::{Item, Output, print_message};
 use crate::proto::v1::{EventKind, WatchRequest, WatchResponse};
 
@@ -12,6 +13,7 @@ const HELP: &str = r#"Examples:
 
 Each line is a JSON object: the kind (put, deleted, expired), the key and its value. Lines with
 a "token" are resume points. {"kind":"reset"} means: discard all keys, the full state follows.
+With --where, a put that fails a test has the kind "unmatched" and no value: discard that key.
 With `--output text` each line is the kind, a tab, the key, a tab and its value.
 If the node fails, the watch resumes on another node. Press Ctrl-C to exit."#;
 
@@ -41,6 +43,10 @@ pub(super) struct Watch {
     #[arg(long)]
     keys_only: bool,
     #[command(flatten)]
+    filter: FilterArgs,
+    #[command(flatten)]
+    projection: ProjectionArgs,
+    #[command(flatten)]
     form: OutputArgs,
     #[command(flatten)]
     connection: Connection,
@@ -60,6 +66,8 @@ impl Watch {
             token: self.token,
             state: self.state,
             keys_only: self.keys_only,
+            filter: self.filter.tests,
+            fields: self.projection.pointers(),
             ..WatchRequest::default()
         };
         let client = self.connection.client();
@@ -93,6 +101,7 @@ fn lines(message: WatchResponse, text: bool) -> Vec<String> {
         let kind = match event.kind() {
             EventKind::Deleted => "deleted",
             EventKind::Expired => "expired",
+            EventKind::Unmatched => "unmatched",
             EventKind::Put | EventKind::Unspecified => "put",
         };
         let Some(item) = event.item.map(Item::from) else { continue };
@@ -129,7 +138,8 @@ mod tests {
     #[test]
     fn lines_are_json_and_the_last_has_the_token() {
         let event = |kind: EventKind, content| {
-            let item = v1::Item { key: "a".to_owned(), content, version: 7, ttl: None };
+            let item =
+                v1::Item { key: "a".to_owned(), content, version: 7, ttl: None, lease: None };
             Event { kind: kind.into(), item: Some(item) }
         };
         let stored = Some(item::Content::Value("{}".to_owned()));

@@ -11,6 +11,8 @@ mod batch;
 mod bench;
 mod browsers;
 mod cli;
+mod cli_documents;
+mod cli_lock;
 mod cli_usage;
 mod client;
 mod concurrent_clients;

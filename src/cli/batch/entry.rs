@@ -32,8 +32,8 @@ use crate::cli::document::compact;
 
 /// The fields of a range page. An object with other fields is a user's record, such as an order
 /// with its `items`.
-const PAGE_FIELDS: [&str; 5] =
-    ["items", "nextPageToken", "next_page_token", "watchToken", "watch_token"];
+const PAGE_FIELDS: [&str; 6] =
+    ["items", "prefixes", "nextPageToken", "next_page_token", "watchToken", "watch_token"];
 
 /// A key with its value.
 #[derive(Debug, Clone, PartialEq)]
@@ -54,7 +54,7 @@ pub(super) enum Content {
 enum EntryFormat {
     Entry(Entry),
     Page {
-        items: Vec<Entry>,
+        items: Vec<Result<Entry, String>>,
         /// True if the page is not the last one of its range read.
         more: bool,
     },
@@ -100,6 +100,8 @@ struct Line<'a> {
     ttl: Option<Number>,
     #[serde(default, borrow)]
     version: Option<&'a RawValue>,
+    #[serde(default)]
+    lease: Option<IgnoredAny>,
 }
 
 /// Deserializes a JSON field as `Some` even if its value is `null`, so that `None` means that the
@@ -108,21 +110,22 @@ fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de RawVa
     Deserialize::deserialize(deserializer).map(Some)
 }
 
-/// Reads all objects of the input.
+/// Reads all objects of the input. Leased keys get `lease_ttl`, and are invalid without it.
 pub(super) fn read_all(
     objects: &mut Objects<impl Read>,
+    lease_ttl: Option<u32>,
     sink: &mut Sink<'_>,
 ) -> Result<(), BadLine> {
     let (mut is_first, mut is_incomplete) = (true, false);
     while let Some(object) = objects.next()? {
-        let entries = match read(object.text.get(), object.in_array) {
-            Ok(EntryFormat::Entry(entry)) => Ok(vec![entry]),
+        let entries = match read(object.text.get(), object.in_array, lease_ttl) {
+            Ok(EntryFormat::Entry(entry)) => Ok(vec![Ok(entry)]),
             Ok(EntryFormat::Page { items, more }) => {
                 is_incomplete = more;
                 Ok(items)
             }
             Ok(EntryFormat::Map(entries)) if is_first && objects.peek_token()?.is_none() => {
-                Ok(entries)
+                Ok(entries.into_iter().map(Ok).collect())
             }
             Ok(EntryFormat::Map(_)) => Err(hints::no_key(object.text.get()).into()),
             Err(invalid) => Err(invalid),
@@ -131,7 +134,7 @@ pub(super) fn read_all(
         match entries {
             Ok(entries) => {
                 for entry in entries {
-                    sink(Event::record(object.position(), Ok(entry)))?;
+                    sink(Event::record(object.position(), entry))?;
                 }
             }
             Err(InvalidEntry { at, message }) => sink(Event::Invalid(object.bad(at, &message)))?,
@@ -145,9 +148,9 @@ pub(super) fn read_all(
 }
 
 /// Reads `object`, which is the text of a JSON object.
-fn read(object: &str, in_array: bool) -> Result<EntryFormat, InvalidEntry> {
+fn read(object: &str, in_array: bool, lease_ttl: Option<u32>) -> Result<EntryFormat, InvalidEntry> {
     let error = match serde_json::from_str::<Line<'_>>(object) {
-        Ok(line) => return Ok(EntryFormat::Entry(line.entry()?)),
+        Ok(line) => return Ok(EntryFormat::Entry(line.entry(lease_ttl)?)),
         Err(error) => error,
     };
     let members: BTreeMap<String, &RawValue> = serde_json::from_str(object)?;
@@ -167,7 +170,7 @@ fn read(object: &str, in_array: bool) -> Result<EntryFormat, InvalidEntry> {
             .or_else(|| member("next_page_token"))
             .is_some_and(|token| token.len() > "\"\"".len() && token != "null");
         return Ok(EntryFormat::Page {
-            items: items.into_iter().map(item).collect::<Result<_, _>>()?,
+            items: items.into_iter().map(|object| item(object, lease_ttl)).collect(),
             more,
         });
     }
@@ -191,16 +194,19 @@ fn read(object: &str, in_array: bool) -> Result<EntryFormat, InvalidEntry> {
 }
 
 /// Parses one element of the `items` array in a range page or batch-get response.
-fn item(object: &RawValue) -> Result<Entry, InvalidEntry> {
+fn item(object: &RawValue, lease_ttl: Option<u32>) -> Result<Entry, String> {
     let line: Line<'_> = serde_json::from_str(object.get())
         .map_err(|error| format!("an object in \"items\" cannot be read: {error}"))?;
     let key = line.key.clone();
-    line.entry().map_err(|wrong| format!("the item {key:?}: {wrong}").into())
+    line.entry(lease_ttl).map_err(|wrong| format!("the item {key:?}: {wrong}"))
 }
 
 impl Line<'_> {
-    fn entry(self) -> Result<Entry, String> {
-        let ttl = self.ttl.as_ref().map(seconds).transpose()?;
+    fn entry(self, lease_ttl: Option<u32>) -> Result<Entry, String> {
+        let mut ttl = self.ttl.as_ref().map(seconds).transpose()?;
+        if self.lease.is_some() {
+            ttl = Some(lease_ttl.or(ttl).ok_or_else(|| format!("the key {:?} has a lease, which cannot be imported; give such keys a TTL with --lease-ttl, or leave them out with --skip-invalid", self.key))?);
+        }
         let of_rest = self.version.is_some_and(|version| version.get().starts_with('"'));
         // Some programs write `null` for each JSON field that is not set.
         let unset = |value: &str| value == "null" && (of_rest || self.raw.is_some());
@@ -293,12 +299,12 @@ mod tests {
                 json("k", "1", Some(60)),
             ),
         ] {
-            assert_eq!(read(object, false), Ok(EntryFormat::Entry(entry)), "{object}");
+            assert_eq!(read(object, false, None), Ok(EntryFormat::Entry(entry)), "{object}");
         }
         for object in [r#"{"key":"k","raw":"AP8="}"#, r#"{"key":"k","raw":"AP8=","value":null}"#] {
             let content = Content::Raw(Bytes::from_static(&[0, 255]));
             let entry = Entry { key: "k".to_owned(), content, ttl: None };
-            assert_eq!(read(object, false), Ok(EntryFormat::Entry(entry)));
+            assert_eq!(read(object, false, None), Ok(EntryFormat::Entry(entry)));
         }
     }
 
@@ -314,7 +320,7 @@ mod tests {
         ] {
             let object = format!(r#"{{"key":"k","version":{version},"value":{value}}}"#);
             assert_eq!(
-                read(&object, true),
+                read(&object, true, None),
                 Ok(EntryFormat::Entry(json("k", text, None))),
                 "{object}"
             );
@@ -324,13 +330,15 @@ mod tests {
     #[test]
     fn pages_and_maps_hold_entries() {
         let page = r#"{"items":[{"key":"a","version":"1","value":"[1]"},{"key":"b","value":"x","version":2}],"nextPageToken":"t"}"#;
-        let items = vec![json("a", "[1]", None), json("b", "\"x\"", None)];
-        assert_eq!(read(page, false), Ok(EntryFormat::Page { items, more: true }));
+        let items = vec![Ok(json("a", "[1]", None)), Ok(json("b", "\"x\"", None))];
+        assert_eq!(read(page, false, None), Ok(EntryFormat::Page { items, more: true }));
         let last = EntryFormat::Page { items: Vec::new(), more: false };
-        assert_eq!(read(r#"{"items":[],"nextPageToken":""}"#, false).as_ref(), Ok(&last));
-        assert_eq!(read(r#"{"items":[]}"#, false), Ok(last));
+        assert_eq!(read(r#"{"items":[],"nextPageToken":""}"#, false, None).as_ref(), Ok(&last));
+        assert_eq!(read(r#"{"items":[]}"#, false, None), Ok(last));
+        let invalid = format!("{:?}", read(r#"{"items":[{"key":"k"}]}"#, false, None));
+        assert!(invalid.contains(r#"Err("the item \"k\": there is no value"#), "{invalid}");
         let map = vec![json("items", "[1]", None), json("k", "{ }", None)];
-        assert_eq!(read(r#"{"k":"{ }","items":"[1]"}"#, false), Ok(EntryFormat::Map(map)));
+        assert_eq!(read(r#"{"k":"{ }","items":"[1]"}"#, false, None), Ok(EntryFormat::Map(map)));
     }
 
     #[test]
@@ -344,7 +352,7 @@ mod tests {
                 r#"{"code":5,"message":"no such path","details":[]}"#,
                 "response from a node: \"no such path\"",
             ),
-            (r#"{"items":[{"key":"k"}]}"#, "the item \"k\": there is no value"),
+            (r#"{"key":"k","value":1,"lease":"7"}"#, "--lease-ttl"),
             (r#"{"key":"k"}"#, "there is no value"),
             (r#"{"key":"k","version":"5","value":null}"#, "there is no value"),
             (r#"{"key":"k","version":"5","value":"John"}"#, "leave \"version\" out"),
@@ -360,7 +368,7 @@ mod tests {
             (r#"{"id":1,"items":[]}"#, "--key FIELD"),
             (r#"{"id":1,"items":[{"key":"size","value":4}]}"#, "--key FIELD"),
         ] {
-            let wrong = read(object, false).expect_err(object);
+            let wrong = read(object, false, None).expect_err(object);
             assert!(wrong.message.contains(why), "{object}: {}", wrong.message);
         }
     }

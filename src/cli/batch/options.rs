@@ -71,7 +71,7 @@ pub(super) struct InputOptions {
     /// Number format of CSV cells [default: point, unless a column is ambiguous]
     #[arg(long, value_name = "STYLE")]
     pub(super) numbers: Option<Numbers>,
-    /// TTL for etcd keys whose lease is not in the input
+    /// TTL for leased keys in a kvstore export, and for etcd keys whose lease is not in the input
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     pub(super) lease_ttl: Option<u32>,
     /// What to do if the input repeats a key [default: fail with --key or --from, otherwise last]
@@ -115,7 +115,11 @@ impl InputOptions {
             ),
             (self.records.is_some() && !is(&[Json]), "records", "JSON records with --key"),
             (self.numbers.is_some() && !is(&[Csv]), "numbers", "CSV with --key"),
-            (self.lease_ttl.is_some() && !is(&[Etcd]), "lease-ttl", "--from etcd"),
+            (
+                self.lease_ttl.is_some() && !is(&[Etcd]) && !self.is_native(),
+                "lease-ttl",
+                "kvstore's own exports and --from etcd",
+            ),
         ];
         match unused.into_iter().find(|(is_unused, ..)| *is_unused) {
             Some((_, name, scope)) => Err(Error::Usage(format!(

@@ -1,0 +1,29 @@
+//! The fuzz target for field tests and field lists.
+
+use serde::de::IgnoredAny;
+
+use super::{Test, field, field_list, field_test};
+
+/// No input may cause a panic, or produce an invalid pointer or operand.
+pub fn field_syntax(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    let mut pointers = field_list(&text).unwrap_or_default();
+    pointers.extend(field(&text));
+    if let Ok(parsed) = field_test(&text) {
+        pointers.push(parsed.pointer);
+        match parsed.test.expect("the parser sets the comparison") {
+            Test::Exists(_) => {}
+            Test::Equal(json)
+            | Test::NotEqual(json)
+            | Test::Less(json)
+            | Test::LessOrEqual(json)
+            | Test::Greater(json)
+            | Test::GreaterOrEqual(json) => {
+                assert!(serde_json::from_str::<IgnoredAny>(&json).is_ok(), "{json}");
+            }
+        }
+    }
+    for pointer in pointers {
+        assert_eq!(field(&pointer).as_ref(), Ok(&pointer));
+    }
+}

@@ -1,0 +1,178 @@
+//! Parses the field tests of `--where` and the field lists of `--fields`.
+//!
+//! ```text
+//! test    = field operator operand | ["!"] "exists(" field ")"
+//! fields  = field {"," field}
+//! field   = "." | ["."] name {"." name} | JSON Pointer
+//! name    = word | JSON string
+//! operand = JSON text | word
+//! ```
+//!
+//! Words are narrow on purpose. The syntax of other query languages, such as `a=1 and b=2` or
+//! `tags[*]`, must be an error instead of a test that matches nothing.
+
+#[cfg(any(test, feature = "testing"))]
+pub(super) mod fuzzing;
+#[cfg(test)]
+mod tests;
+
+use serde::de::IgnoredAny;
+
+use crate::proto::v1::FieldTest;
+use crate::proto::v1::field_test::Test;
+
+/// `--where`.
+#[derive(clap::Args)]
+pub(super) struct FilterArgs {
+    /// Select documents that pass this test, such as 'age>=18', 'address.city=Paris' or
+    /// 'exists(email)'; may be repeated, and all tests must hold
+    #[arg(long = "where", value_name = "TEST", value_parser = field_test)]
+    pub(super) tests: Vec<FieldTest>,
+}
+
+/// `--fields`.
+#[derive(clap::Args)]
+pub(super) struct ProjectionArgs {
+    /// Return only these parts of each document, such as name,address.city
+    #[arg(long, value_name = "FIELD,...", value_parser = field_list, conflicts_with = "keys_only")]
+    fields: Vec<Pointers>,
+}
+
+impl ProjectionArgs {
+    pub(super) fn pointers(&self) -> Vec<String> {
+        self.fields.concat()
+    }
+}
+
+/// The value of one `--fields`. Without the alias, clap would expect one pointer per argument.
+type Pointers = Vec<String>;
+
+/// The characters that end a field, apart from white space.
+const FIELD_ENDS: [char; 6] = ['=', '!', '<', '>', ',', ')'];
+
+/// Parses a test such as `age>=18`.
+pub(super) fn field_test(text: &str) -> Result<FieldTest, String> {
+    let text = text.trim();
+    for (opening, exists) in [("exists(", true), ("!exists(", false)] {
+        if let Some(inner) = text.strip_prefix(opening) {
+            let (pointer, ")") = leading_field(inner)? else {
+                return Err(
+                    "expected exists(FIELD) with one field, and nothing after it".to_owned()
+                );
+            };
+            return Ok(FieldTest { pointer, test: Some(Test::Exists(exists)) });
+        }
+    }
+    let (pointer, rest) = leading_field(text)?;
+    let value = rest.trim_start_matches(['=', '!', '<', '>']);
+    let comparison = match &rest[..rest.len() - value.len()] {
+        "=" | "==" => Test::Equal,
+        "!=" => Test::NotEqual,
+        "<" => Test::Less,
+        "<=" => Test::LessOrEqual,
+        ">" => Test::Greater,
+        ">=" => Test::GreaterOrEqual,
+        _ => {
+            let message = "expected =, !=, <, <=, > or >= after the field, or exists(FIELD); quote the test for the shell, as in 'age>=18'";
+            return Err(message.to_owned());
+        }
+    };
+    Ok(FieldTest { pointer, test: Some(comparison(operand(value.trim())?)) })
+}
+
+/// Converts an argument that is exactly one field to a JSON Pointer.
+pub(super) fn field(text: &str) -> Result<String, String> {
+    if text.is_empty() || text.starts_with('/') {
+        return json_pointer(text);
+    }
+    match leading_field(text)? {
+        (pointer, "") => Ok(pointer),
+        (_, rest) => Err(unexpected(rest)),
+    }
+}
+
+fn field_list(mut text: &str) -> Result<Pointers, String> {
+    let mut pointers = Vec::new();
+    loop {
+        let (pointer, rest) = leading_field(text)?;
+        pointers.push(pointer);
+        if rest.is_empty() {
+            return Ok(pointers);
+        }
+        text = rest.strip_prefix(',').ok_or_else(|| unexpected(rest))?;
+    }
+}
+
+/// Returns the field at the start of `text` as a JSON Pointer, and the remaining text.
+fn leading_field(text: &str) -> Result<(String, &str), String> {
+    let text = text.trim_start();
+    if text.starts_with('/') {
+        let (pointer, rest) = text.split_at(text.find(FIELD_ENDS).unwrap_or(text.len()));
+        return Ok((json_pointer(pointer.trim_end())?, rest));
+    }
+    let is_end = |rest: &str| {
+        rest.chars().next().is_none_or(|next| next.is_whitespace() || FIELD_ENDS.contains(&next))
+    };
+    let mut pointer = String::new();
+    let mut rest = match text.strip_prefix('.') {
+        Some(rest) if is_end(rest) => return Ok((pointer, rest.trim_start())),
+        rest => rest.unwrap_or(text),
+    };
+    loop {
+        let (name, after) = leading_name(rest)?;
+        pointer.push('/');
+        pointer.push_str(&name.replace('~', "~0").replace('/', "~1"));
+        if is_end(after) {
+            return Ok((pointer, after.trim_start()));
+        }
+        rest = after.strip_prefix('.').ok_or_else(|| unexpected(after))?;
+    }
+}
+
+fn leading_name(text: &str) -> Result<(String, &str), String> {
+    if text.starts_with('"') {
+        let mut strings = serde_json::Deserializer::from_str(text).into_iter::<String>();
+        let Some(Ok(name)) = strings.next() else {
+            return Err(format!("the quoted name in {text:?} is not a valid JSON string"));
+        };
+        return Ok((name, &text[strings.byte_offset()..]));
+    }
+    let rest =
+        text.trim_start_matches(|next: char| next.is_alphanumeric() || "_-@$".contains(next));
+    match &text[..text.len() - rest.len()] {
+        // `$` is the root in JSONPath.
+        "" | "$" => Err(unexpected(text)),
+        name => Ok((name.to_owned(), rest)),
+    }
+}
+
+fn json_pointer(text: &str) -> Result<String, String> {
+    if text.split('~').skip(1).all(|escape| escape.starts_with(['0', '1'])) {
+        return Ok(text.to_owned());
+    }
+    Err(format!("the JSON Pointer {text:?} has an invalid escape; write ~ as ~0 and / as ~1"))
+}
+
+/// Returns the operand as JSON text. A word that is not JSON is a string.
+fn operand(text: &str) -> Result<String, String> {
+    if serde_json::from_str::<IgnoredAny>(text).is_ok() {
+        return Ok(text.to_owned());
+    }
+    if !text.is_empty()
+        && text.chars().all(|next| next.is_alphanumeric() || "_-@.:/+".contains(next))
+    {
+        return Ok(format!("\"{text}\""));
+    }
+    Err(format!(
+        "the value {text:?} is neither JSON nor a single word; put a string in double quotes, and repeat the option for several tests"
+    ))
+}
+
+fn unexpected(rest: &str) -> String {
+    let problem = if rest.is_empty() {
+        "a field name is missing".to_owned()
+    } else {
+        format!("unexpected {rest:?}")
+    };
+    format!("{problem}; write a field as address.city, tags.0, \"first name\" or /address/city")
+}

@@ -1,0 +1,189 @@
+//! `lease`: grants, renews, revokes and inspects leases.
+//!
+//! Lease ids are strings in JSON output, because many JSON tools round 63-bit numbers.
+
+use serde_json::{Value, json};
+
+use super::args::{Connection, OutputArgs, lease_id, ttl};
+use super::error::{Error, Result};
+use super::output::{Output, print_message, visible};
+use crate::net::Client;
+use crate::proto::v1::{
+    GetLeaseRequest, GrantLeaseRequest, Lease, ListLeasesRequest, RenewLeasesRequest,
+    RevokeLeaseRequest,
+};
+
+/// `kvstore lease`.
+#[derive(clap::Subcommand)]
+pub(super) enum Command {
+    /// Create a lease and print its id
+    Grant {
+        /// Time until the lease expires unless it is renewed, in seconds or as 90s, 15m, 12h, 7d
+        #[arg(value_parser = ttl)]
+        ttl: u32,
+        /// Idempotency key: a retry with the same id within 10 minutes returns the same lease
+        #[arg(long, value_name = "ID")]
+        request_id: Option<String>,
+        #[command(flatten)]
+        form: OutputArgs,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Restart the TTLs of leases once; exit with 3 if any has ended
+    Renew {
+        /// The ids of the leases
+        #[arg(value_name = "ID", required = true, value_parser = lease_id)]
+        ids: Vec<u64>,
+        #[command(flatten)]
+        form: OutputArgs,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Renew a lease until Ctrl-C; exit with 3 if the lease is lost
+    KeepAlive {
+        /// The lease's id
+        #[arg(value_parser = lease_id)]
+        id: u64,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// End a lease and delete its keys
+    Revoke {
+        /// The lease's id
+        #[arg(value_parser = lease_id)]
+        id: u64,
+        #[command(flatten)]
+        form: OutputArgs,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Show a lease's remaining time and its keys
+    Show {
+        /// The lease's id
+        #[arg(value_parser = lease_id)]
+        id: u64,
+        #[command(flatten)]
+        form: OutputArgs,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// List your leases; administrators see all leases
+    List {
+        #[command(flatten)]
+        form: OutputArgs,
+        #[command(flatten)]
+        connection: Connection,
+    },
+}
+
+impl Command {
+    pub(super) async fn run(self, output: &mut Output) -> Result<()> {
+        match self {
+            Self::Grant { ttl, request_id, form, connection } => {
+                let request = GrantLeaseRequest { ttl, request_id };
+                let id = connection.client().grant_lease(request).await?.id.to_string();
+                if form.is_json() { output.json(&json!({ "id": id })) } else { output.line(&id) }
+            }
+            Self::Renew { ids, form, connection } => {
+                renew(&connection.client(), ids, &form, output).await
+            }
+            Self::KeepAlive { id, connection } => {
+                let client = connection.client();
+                let lease = client.resume_lease(id).await?;
+                Err(lease.keep_alive().await.into())
+            }
+            Self::Revoke { id, form, connection } => {
+                let revoked =
+                    connection.client().revoke_lease(RevokeLeaseRequest { id }).await?.revoked;
+                if form.is_json() {
+                    return output.json(&json!({ "revoked": revoked }));
+                }
+                output.line(if revoked { "revoked" } else { "was absent" })
+            }
+            Self::Show { id, form, connection } => {
+                show(&connection.client(), id, &form, output).await
+            }
+            Self::List { form, connection } => list(&connection.client(), &form, output).await,
+        }
+    }
+}
+
+async fn renew(
+    client: &Client,
+    ids: Vec<u64>,
+    form: &OutputArgs,
+    output: &mut Output,
+) -> Result<()> {
+    let response = client.renew_leases(RenewLeasesRequest { ids }).await?;
+    let ended: Vec<_> = response.ended.iter().map(u64::to_string).collect();
+    if form.is_json() {
+        output.json(&json!({ "ended": ended }))?;
+    } else if ended.is_empty() {
+        output.line("renewed")?;
+    }
+    if ended.is_empty() {
+        return Ok(());
+    }
+    let message =
+        format!("LEASE_NOT_FOUND: these leases have ended or never existed: {}", ended.join(", "));
+    Err(Error::Failed(message).with_code(Error::NOT_FOUND))
+}
+
+async fn show(client: &Client, id: u64, form: &OutputArgs, output: &mut Output) -> Result<()> {
+    let found = client.get_lease(GetLeaseRequest { id, keys: true }).await?;
+    let lease = Lease { id, granted_ttl: found.granted_ttl, ttl: found.ttl, owner: found.owner };
+    if form.is_json() {
+        let mut object = to_json(&lease);
+        object["keys"] = found.keys.into();
+        object["moreKeys"] = found.more_keys.into();
+        return output.json(&object);
+    }
+    output.line(&format!("ttl    {}s of {}s", lease.ttl, lease.granted_ttl))?;
+    if !lease.owner.is_empty() {
+        output.line(&format!("owner  {}", visible(&lease.owner, false)))?;
+    }
+    for key in &found.keys {
+        output.line(&format!("key    {}", visible(key, false)))?;
+    }
+    if found.more_keys {
+        output.finish()?;
+        print_message(
+            "the lease may have more keys; `kvstore scan --keys-only` shows each key's lease",
+        );
+    }
+    Ok(())
+}
+
+/// Prints each page as it arrives, so the columns have fixed widths.
+async fn list(client: &Client, form: &OutputArgs, output: &mut Output) -> Result<()> {
+    let row =
+        |[id, ttl, granted, owner]: [&str; 4]| format!("{id:<19}  {ttl:<8}  {granted:<8}  {owner}");
+    let mut page = client.list_leases(ListLeasesRequest::default()).await?;
+    if !form.is_json() {
+        output.line(&row(["ID", "TTL", "GRANTED", "OWNER"]))?;
+    }
+    loop {
+        for lease in &page.leases {
+            if form.is_json() {
+                output.json(&to_json(lease))?;
+            } else {
+                let (ttl, granted) = (format!("{}s", lease.ttl), format!("{}s", lease.granted_ttl));
+                output.line(
+                    row([&lease.id.to_string(), &ttl, &granted, &visible(&lease.owner, false)])
+                        .trim_end(),
+                )?;
+            }
+        }
+        if page.next_page_token.is_empty() {
+            return Ok(());
+        }
+        page = client
+            .list_leases(ListLeasesRequest { limit: None, page_token: page.next_page_token })
+            .await?;
+    }
+}
+
+fn to_json(lease: &Lease) -> Value {
+    let Lease { id, granted_ttl, ttl, owner } = lease;
+    json!({ "id": id.to_string(), "ttl": ttl, "grantedTtl": granted_ttl, "owner": owner })
+}

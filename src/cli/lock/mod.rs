@@ -1,0 +1,211 @@
+//! `lock`: runs a command while holding a lock.
+//!
+//! This process renews the lease. The command runs under a second process, the [`Supervisor`],
+//! which stops the command and its descendants on request, and also if this process is killed.
+//!
+//! Measured from the last successful renewal, the next renewal starts at a third of the TTL, SIGTERM
+//! is sent at 80 % and SIGKILL at 90 %.
+
+mod procfs;
+mod signals;
+mod supervisor;
+
+use std::ffi::{OsStr, OsString};
+use std::future::pending;
+use std::io;
+use std::pin::pin;
+use std::process::{Child, ExitStatus};
+use std::time::Duration;
+
+use clap::ArgMatches;
+use clap::parser::ValueSource;
+use rustix::process::{Pid, kill_process};
+use serde::de::IgnoredAny;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use self::signals::Signals;
+pub(super) use self::supervisor::Supervisor;
+use super::args::{Connection, duration, ttl};
+use super::error::{Error, Result};
+use super::output::print_message;
+use crate::net::Lease;
+
+/// Exit code if `--wait` runs out.
+const NOT_ACQUIRED: u8 = 124;
+
+/// Exit code if the command could not be protected to its end.
+const LOST: u8 = 125;
+
+const HELP: &str = r#"Examples:
+  kvstore lock locks/migrate -- ./migrate.sh
+  kvstore lock locks/report --wait 0 -- ./report.sh      (skip if the lock is held)
+  kvstore lock leader --value '"host-a"' -- ./scheduler  (an election)
+
+The command receives KVSTORE_LOCK_KEY, KVSTORE_LOCK_LEASE and the fencing token KVSTORE_LOCK_TOKEN.
+Guard its writes with: kvstore txn --if-version "$KVSTORE_LOCK_KEY=$KVSTORE_LOCK_TOKEN" ...
+If the lease cannot be renewed, the command and its children receive SIGTERM at 80% of the TTL
+and SIGKILL at 90%. Children that outlive the command are stopped before the lock is released.
+
+Exits with the command's code, or 124 if --wait ran out, 125 if the lock was lost, 126 if the
+command cannot be run, and 127 if it was not found."#;
+
+/// `kvstore lock`.
+#[derive(clap::Args)]
+#[command(after_help = HELP)]
+pub(super) struct Lock {
+    /// The lock's key
+    name: String,
+    /// The program to run, and its arguments
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+    /// Time after which the lock of a crashed holder is freed, in seconds or as 90s, 15m
+    #[arg(long, value_name = "TIME", value_parser = ttl, default_value = "10s")]
+    ttl: u32,
+    /// Give up after this time, such as 500ms or 2m; 0 tries once [default: wait indefinitely]
+    #[arg(long, value_name = "TIME", value_parser = wait)]
+    wait: Option<Duration>,
+    /// JSON text to store in the key, such as the address of an election's leader
+    #[arg(long, value_name = "JSON", value_parser = json, default_value = "null")]
+    value: String,
+    #[command(flatten)]
+    connection: Connection,
+    /// Additional environment variables for the command.
+    #[arg(skip)]
+    variables: Vec<(&'static str, OsString)>,
+}
+
+impl Lock {
+    /// Passes the connection options to the command, so that its own `kvstore` calls reach the
+    /// cluster that has the lock.
+    pub(super) fn export_connection(&mut self, matches: &ArgMatches) {
+        for (id, variable) in
+            [("endpoints", "KVSTORE_ENDPOINTS"), ("security", "KVSTORE_SECURITY_DIR")]
+        {
+            if matches.value_source(id) == Some(ValueSource::CommandLine) {
+                let values: Vec<_> = matches.get_raw(id).into_iter().flatten().collect();
+                self.variables.push((variable, values.join(OsStr::new(","))));
+            }
+        }
+    }
+
+    pub(super) async fn run(self) -> Result<()> {
+        let mut signals = Signals::install().map_err(cannot_supervise)?;
+        let (client, name) = (self.connection.client(), &self.name);
+        let (timer, mut interruption) = (self.wait.map(sleep), None);
+        let give_up = async {
+            let timer = async {
+                match timer {
+                    Some(timer) => timer.await,
+                    None => pending().await,
+                }
+            };
+            tokio::select! {
+                () = timer => {}
+                received = signals.next() => interruption = Some(received),
+            }
+        };
+        let acquired = client.lock(name, &self.value, self.ttl, give_up).await;
+        if let Some(received) = interruption {
+            return exit_with(128 + received.as_raw());
+        }
+        let Some(lock) = acquired? else {
+            let message = format!("the lock {name:?} is held, and --wait has run out");
+            return Err(Error::Failed(message).with_code(NOT_ACQUIRED));
+        };
+
+        let grace = lock.lease().ttl() / 10;
+        let mut child = Supervisor::process(&self.command, grace)
+            .envs(self.variables)
+            .env("KVSTORE_LOCK_KEY", name)
+            .env("KVSTORE_LOCK_LEASE", lock.lease().id().to_string())
+            .env("KVSTORE_LOCK_TOKEN", lock.token().to_string())
+            .spawn()
+            .map_err(cannot_supervise)?;
+        let ended = wait_for(&mut child, &mut signals, keep_alive(lock.lease(), grace)).await;
+        let problem = match ended.map_err(cannot_supervise)? {
+            (_, Some(cause)) => format!("lost the lock {name:?} and stopped the command: {cause}"),
+            (status, None) => match status.code() {
+                Some(code) => {
+                    if let Err(failure) = lock.release().await {
+                        print_message(&format!(
+                            "cannot release the lock {name:?}, so it is left to expire: {failure}"
+                        ));
+                    }
+                    return exit_with(code);
+                }
+                None => format!(
+                    "the supervisor process was killed ({status}), so the command may still be running; the lock {name:?} is left to expire"
+                ),
+            },
+        };
+        Err(Error::Failed(problem).with_code(LOST))
+    }
+}
+
+/// Renews `lease` until it has ended or only `grace` is left of it, and returns the cause.
+async fn keep_alive(lease: &Lease<'_>, grace: Duration) -> String {
+    let nearly_expired = async {
+        while Instant::now() + grace < lease.valid_until() {
+            sleep_until(lease.valid_until() - grace).await;
+        }
+    };
+    match lease.hold(nearly_expired).await {
+        Ok(()) => format!(
+            "lease {} was not renewed in time; check the cluster, or raise --ttl",
+            lease.id()
+        ),
+        Err(lost) => lost.message,
+    }
+}
+
+/// Waits for the supervisor while forwarding signals. If `lost` completes first, stops the command
+/// and also returns that cause.
+async fn wait_for(
+    child: &mut Child,
+    signals: &mut Signals,
+    lost: impl Future<Output = String>,
+) -> io::Result<(ExitStatus, Option<String>)> {
+    let (mut lost, mut cause) = (pin!(lost), None);
+    let (mut exits, pid) = (signal(SignalKind::child())?, Pid::from_child(child));
+    loop {
+        if let Some(status) = child.try_wait()? {
+            return Ok((status, cause));
+        }
+        tokio::select! {
+            biased;
+            why = &mut lost, if cause.is_none() => {
+                cause = Some(why);
+                kill_process(pid, supervisor::STOP)?;
+            }
+            _ = exits.recv() => {}
+            received = signals.next() => signals::forward(received, pid),
+        }
+    }
+}
+
+fn exit_with(code: i32) -> Result<()> {
+    match u8::try_from(code).unwrap_or(u8::MAX) {
+        0 => Ok(()),
+        code => Err(Error::AlreadyReported.with_code(code)),
+    }
+}
+
+fn cannot_supervise(error: io::Error) -> Error {
+    Error::Failed(format!("cannot supervise the command, which needs Linux with /proc: {error}"))
+        .with_code(LOST)
+}
+
+fn wait(text: &str) -> Result<Duration, String> {
+    if matches!(text, "0" | "0s") {
+        return Ok(Duration::ZERO);
+    }
+    duration(text).map_err(|expected| format!("{expected}; or 0"))
+}
+
+fn json(text: &str) -> Result<String, String> {
+    match serde_json::from_str::<IgnoredAny>(text) {
+        Ok(_) => Ok(text.to_owned()),
+        Err(error) => Err(format!(r#"not JSON ({error}); write text as '"hello"'"#)),
+    }
+}

@@ -1,0 +1,146 @@
+//! The process between `kvstore lock` and its command. It exits only after all its descendants.
+//!
+//! The supervisor is a child subreaper, so even daemons remain its descendants. A separate process
+//! group would miss those, and would cut the command off from the terminal.
+
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::process::{CommandExt as _, parent_id};
+use std::process::Command;
+use std::time::Duration;
+
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
+use tokio::signal::unix::{self, SignalKind, signal};
+use tokio::time::timeout;
+
+use super::signals::{Signals, forward};
+use super::{LOST, cannot_supervise, exit_with, procfs};
+use crate::cli::error::{Error, Result};
+use crate::cli::output::print_message;
+
+/// Makes the supervisor stop the command. The kernel also sends it when `kvstore lock` dies.
+pub(super) const STOP: Signal = Signal::ALARM;
+
+/// Time between rounds of SIGKILL. A round misses processes that are forked while it runs.
+const KILL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The hidden command `kvstore supervise`.
+#[derive(clap::Args)]
+pub(in crate::cli) struct Supervisor {
+    /// Process id of `kvstore lock`
+    parent: u32,
+    /// Milliseconds between SIGTERM and SIGKILL
+    grace: u64,
+    /// The program to run, and its arguments
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+}
+
+impl Supervisor {
+    /// Prepares a supervisor process for `command`.
+    pub(super) fn process(command: &[OsString], grace: Duration) -> Command {
+        // This path works even if the binary was replaced during the wait for the lock.
+        let mut process = Command::new("/proc/self/exe");
+        process.arg0("kvstore").arg("supervise").arg(std::process::id().to_string());
+        process.arg(grace.as_millis().to_string()).arg("--").args(command);
+        process
+    }
+
+    pub(in crate::cli) async fn run(self) -> Result<()> {
+        let mut signals = Signals::install().map_err(cannot_supervise)?;
+        let mut stop = signal(SignalKind::from_raw(STOP.as_raw())).map_err(cannot_supervise)?;
+        let exits = signal(SignalKind::child()).map_err(cannot_supervise)?;
+        become_supervisor().map_err(cannot_supervise)?;
+        // The parent may have died before the death signal was set.
+        if parent_id() != self.parent {
+            return exit_with(LOST.into());
+        }
+        let mut tree = ProcessTree { command: self.spawn()?, code: None, exits };
+        while tree.reap() && tree.code.is_none() {
+            tokio::select! {
+                _ = stop.recv() => break,
+                _ = tree.exits.recv() => {}
+                received = signals.next() => forward(received, tree.command),
+            }
+        }
+        tree.stop(Duration::from_millis(self.grace)).await;
+        exit_with(tree.code.unwrap_or(LOST.into()))
+    }
+
+    fn spawn(&self) -> Result<Pid> {
+        let (program, arguments) = self.command.split_first().expect("clap requires a command");
+        let spawned = Command::new(program).args(arguments).spawn();
+        spawned.map(|child| Pid::from_child(&child)).map_err(|error| {
+            let code = if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 };
+            Error::Failed(format!("cannot run {}: {error}", program.display())).with_code(code)
+        })
+    }
+}
+
+/// Adopts orphaned descendants from now on, and requests [`STOP`] when the parent dies.
+fn become_supervisor() -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    {
+        rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
+        rustix::process::set_parent_process_death_signal(Some(STOP))?;
+    }
+    procfs::check_namespace()
+}
+
+/// The command and its descendants.
+struct ProcessTree {
+    command: Pid,
+    /// The command's exit code as a shell reports it, once the command has ended.
+    code: Option<i32>,
+    exits: unix::Signal,
+}
+
+impl ProcessTree {
+    /// Reaps the children that have ended. Returns true if any child is left.
+    fn reap(&mut self) -> bool {
+        loop {
+            match wait(WaitOptions::NOHANG) {
+                Ok(Some((pid, status))) if pid == self.command => {
+                    let signalled = status.terminating_signal().map(|number| 128 + number);
+                    self.code = self.code.or(status.exit_status()).or(signalled);
+                }
+                Ok(Some(_)) => {}
+                Ok(None) => return true,
+                Err(_) => return false,
+            }
+        }
+    }
+
+    /// Sends SIGTERM to all processes, and SIGKILL after `grace`. Returns when none is left.
+    async fn stop(&mut self, grace: Duration) {
+        let (mut next, mut pause, mut has_warned) = (Signal::TERM, grace, false);
+        while self.reap() {
+            if let Err(error) = signal_descendants(next)
+                && !std::mem::replace(&mut has_warned, true)
+            {
+                print_message(&format!(
+                    "cannot stop all of the command's processes, so waiting for them: {error}"
+                ));
+            }
+            let all_ended = async {
+                while self.reap() {
+                    self.exits.recv().await;
+                }
+            };
+            let _ = timeout(pause, all_ended).await;
+            (next, pause) = (Signal::KILL, KILL_INTERVAL);
+        }
+    }
+}
+
+/// Sends `signal` to every descendant. Fails afterwards if one belongs to another user.
+fn signal_descendants(signal: Signal) -> io::Result<()> {
+    let mut outcome = Ok(());
+    for pid in procfs::descendants()? {
+        if kill_process(pid, signal) == Err(Errno::PERM) {
+            outcome = Err(Errno::PERM.into());
+        }
+    }
+    outcome
+}
