@@ -23,13 +23,17 @@ mod delete_range;
 #[doc(hidden)]
 pub mod fuzzing;
 mod gather;
+mod leases;
 pub(crate) mod maintenance;
 mod merge;
 mod query;
 mod reads;
+mod released;
 mod remote;
 mod remote_server;
 mod request_ids;
+mod select;
+mod selection;
 mod shard_map;
 mod snapshot;
 mod statistics;
@@ -48,19 +52,21 @@ use tokio::time::{Instant, timeout_at};
 pub(crate) use self::batch::{Atomicity, Batch};
 use self::cover::CoverCache;
 pub(crate) use self::delete_range::DeleteCommands;
-pub use self::merge::{Item, Page};
+pub(crate) use self::merge::{ReadItem, ReadPage};
 pub use self::query::{PageLimits, Query};
+pub use self::released::{Item, Message, Page};
 pub use self::remote::ShardStatistics;
 pub use self::remote_server::RemoteReadServer;
 use self::request_ids::RequestIds;
+pub(crate) use self::selection::Selection;
 use self::shard_map::ShardMap;
 pub use self::snapshot::Snapshot;
 use self::snapshot::Snapshots;
 pub(crate) use self::statistics::ClusterCounts;
 use self::txn::Transactions;
 use self::watch::Hub;
-pub(crate) use self::watch::{BatchKey, ChangeBatch, WatchUpdate};
-pub use self::watch::{Filter, Message, Start, Watcher};
+pub(crate) use self::watch::{BatchKey, ChangeBatch, WatchMessage, WatchUpdate};
+pub use self::watch::{Filter, Start, Watcher};
 use crate::budget::Account;
 use crate::cluster::{key_hash, slice_of};
 use crate::command::{Change, Command, Outcome, TtlSeconds};
@@ -315,7 +321,7 @@ async fn wait(mut ticket: Ticket, deadline: Instant) -> Result<Outcome> {
 }
 
 /// Converts the outcome of a rejected command with request id `id` into an error.
-fn rejection_error(outcome: Outcome, id: Option<&RequestId>) -> Error {
+pub(crate) fn rejection_error(outcome: Outcome, id: Option<&RequestId>) -> Error {
     match outcome {
         Outcome::Mismatch { expected, actual } => {
             let message = match (expected, actual) {

@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Router;
 use super::gather::is_unreadable;
-use super::merge::{self, Item, Page};
+use super::merge::{self, ReadItem, ReadPage};
 use super::query::{PageLimits, Query};
 use super::remote::{
     KeyBatch, ReadRequest, ReadResponse, ReadResult, ShardChanges, Step, UnservedShard,
@@ -18,7 +18,8 @@ use super::shard_map::ShardMap;
 use super::txn::{decisions_of, encountered_locks};
 use super::typed_read::Read;
 use crate::error::{Error, Reason, Result};
-use crate::shard::{Document, Freshness, ReadHandle, Shard, key_text};
+use crate::shard::leases::{LeaseQuery, LeaseReport};
+use crate::shard::{Freshness, ReadDocument, ReadHandle, Shard, key_text};
 use crate::types::{Key, ShardId};
 
 /// Reads of up to this many documents or changes run inline instead of on the blocking thread pool.
@@ -32,12 +33,12 @@ impl Router {
     /// CORRUPTION or INTERNAL if the document cannot be read. READ_ONLY if it may have been lost in
     /// a disk failure. NO_LEADER, NO_QUORUM or NOT_SERVING if no node can read it before the
     /// deadline.
-    pub async fn get(
+    pub(crate) async fn read_key(
         &self,
         key: &[u8],
         freshness: Freshness,
         deadline: Instant,
-    ) -> Result<Option<Document>> {
+    ) -> Result<Option<ReadDocument>> {
         loop {
             let slices = self.slices();
             let found = self.get_by(slices, key, freshness, deadline).await;
@@ -53,14 +54,14 @@ impl Router {
         key: &[u8],
         freshness: Freshness,
         deadline: Instant,
-    ) -> Result<Option<Document>> {
+    ) -> Result<Option<ReadDocument>> {
         let shard = self.shard_of_id(slices.shard_of(key))?;
         if let Some(handle) = shard.read_handle(freshness) {
             let read = async {
                 prepared(shard, &handle, freshness, deadline).await?;
                 let is_free =
                     freshness == Freshness::Stale || handle.locks_on([key].into_iter())?.is_empty();
-                let found = if is_free { Some(shard.get(&handle, key)?) } else { None };
+                let found = if is_free { Some(shard.read_key(&handle, key)?) } else { None };
                 handle.check_open(freshness).map(|()| found)
             };
             match read.await {
@@ -92,15 +93,19 @@ impl Router {
         outcome.is_err() && slices != self.slices()
     }
 
-    /// Non-waiting fast path of [`Self::get`]. Returns `None` if the read would have to wait.
+    /// Non-waiting fast path of [`Self::read_key`]. Returns `None` if the read would have to wait.
     ///
     /// # Errors
     ///
-    /// As [`Self::get`].
+    /// As [`Self::read_key`].
     #[inline]
-    pub fn get_now(&self, key: &[u8], freshness: Freshness) -> Result<Option<Option<Document>>> {
+    pub(crate) fn read_key_now(
+        &self,
+        key: &[u8],
+        freshness: Freshness,
+    ) -> Result<Option<Option<ReadDocument>>> {
         let shard = self.shard(key);
-        if let Some(found) = shard.get_alone(key) {
+        if let Some(found) = shard.read_key_alone(key) {
             return Ok(Some(found));
         }
         let Some(handle) = shard.read_handle(freshness) else { return Ok(None) };
@@ -110,7 +115,7 @@ impl Router {
         if freshness != Freshness::Stale && !handle.locks_on([key].into_iter())?.is_empty() {
             return Ok(None);
         }
-        match shard.get(&handle, key) {
+        match shard.read_key(&handle, key) {
             Err(error) if should_try_elsewhere(shard, &handle, &error) => Ok(None),
             found => found.map(Some),
         }
@@ -121,14 +126,14 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// As [`Self::get`]; LIMIT_EXCEEDED if the keys and values exceed `bytes_max` bytes.
-    pub async fn batch_get(
+    /// As [`Self::read_key`]; LIMIT_EXCEEDED if the keys and values exceed `bytes_max` bytes.
+    pub(crate) async fn read_keys(
         &self,
         keys: Vec<Key>,
         bytes_max: usize,
         freshness: Freshness,
         deadline: Instant,
-    ) -> Result<Vec<Item>> {
+    ) -> Result<Vec<ReadItem>> {
         let mut keys = keys;
         loop {
             let slices = self.slices();
@@ -139,7 +144,7 @@ impl Router {
         }
     }
 
-    /// As [`Self::batch_get`], using the shard map `slices`. If the read fails, the keys remain in
+    /// As [`Self::read_keys`], using the shard map `slices`. If the read fails, the keys remain in
     /// `unread`, so that the caller can retry.
     pub(super) async fn batch_get_by(
         &self,
@@ -148,7 +153,7 @@ impl Router {
         bytes_max: usize,
         freshness: Freshness,
         deadline: Instant,
-    ) -> Result<Vec<Item>> {
+    ) -> Result<Vec<ReadItem>> {
         let mut positions: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
         for (position, key) in unread.iter().enumerate() {
             positions.entry(slices.shard_of(key.as_bytes())).or_default().push(position);
@@ -159,17 +164,17 @@ impl Router {
         let result = self.gather_resolved(&request, &shards, freshness, deadline).await;
         *unread = request.into_keys();
         let (result, keys) = (result?, unread);
-        let mut found: Vec<Option<Document>> = vec![None; keys.len()];
+        let mut found: Vec<Option<ReadDocument>> = vec![None; keys.len()];
         let mut bytes = 0;
         for (position, document) in result.into_iter().flatten() {
             bytes += keys[position].as_bytes().len() + document.value.bytes().len();
             check_bytes(bytes, bytes_max)?;
             found[position] = Some(document);
         }
-        let items = keys.drain(..).zip(found).filter_map(|(key, document)| {
-            let Document { value, version, ttl_seconds } = document?;
-            Some(Item { key, value: Some(value), version, ttl_seconds })
-        });
+        let items = keys
+            .drain(..)
+            .zip(found)
+            .filter_map(|(key, document)| Some(ReadItem::new(key, document?)));
         Ok(items.collect())
     }
 
@@ -178,14 +183,14 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// As [`Self::get`]; SNAPSHOT_GONE if the query's snapshot has expired.
-    pub async fn page(
+    /// As [`Self::read_key`]; SNAPSHOT_GONE if the query's snapshot has expired.
+    pub(crate) async fn read_page(
         &self,
         query: Query,
         limits: PageLimits,
         freshness: Freshness,
         deadline: Instant,
-    ) -> Result<Page> {
+    ) -> Result<ReadPage> {
         if let Some(id) = query.snapshot() {
             return Box::pin(self.page_of_snapshot(id, query, limits, deadline)).await;
         }
@@ -199,7 +204,7 @@ impl Router {
         }
     }
 
-    /// As [`Self::page`], restricted to the given shards.
+    /// As [`Self::read_page`], restricted to the given shards.
     pub(super) async fn page_of(
         &self,
         shards: (ShardMap, BTreeSet<ShardId>),
@@ -207,11 +212,11 @@ impl Router {
         limits: PageLimits,
         freshness: Freshness,
         deadline: Instant,
-    ) -> Result<Page> {
-        let direction = query.direction();
+    ) -> Result<ReadPage> {
+        let (direction, joined) = (query.direction(), merge::join_limits(&query, limits));
         let request = Read::page(query, limits);
         let pages = self.gather_resolved(&request, &shards, freshness, deadline).await?;
-        Ok(merge::join(pages, direction, limits))
+        Ok(merge::join(pages, direction, joined))
     }
 
     /// Reads `shards` from local replicas. The response lists the shards that this node does not
@@ -219,7 +224,7 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// As [`Self::get`].
+    /// As [`Self::read_key`].
     pub(super) async fn read_local(
         &self,
         request: &Arc<ReadRequest>,
@@ -397,6 +402,13 @@ impl Router {
                 });
                 changes.collect::<Result<_>>().map(ReadResult::Changes)
             }
+            ReadRequest::Leases(query) => {
+                let mut report = LeaseReport::default();
+                for (_, handle) in handles {
+                    report = report.merge(handle.read_leases(query)?);
+                }
+                Ok(ReadResult::Leases(report))
+            }
             ReadRequest::Decisions(ids) => {
                 let told = handles.iter().map(|(id, handle)| decisions_of(*id, handle, ids));
                 told.collect::<Result<_>>().map(ReadResult::Decisions)
@@ -412,14 +424,14 @@ impl Router {
         &self,
         wanted: &KeyBatch,
         handles: &[(ShardId, ReadHandle)],
-    ) -> Result<Vec<(usize, Document)>> {
+    ) -> Result<Vec<(usize, ReadDocument)>> {
         let mut found = Vec::new();
         let mut bytes = 0;
         for (id, handle) in handles {
             let positions = wanted.positions_in(&[*id]);
             let keys: Vec<&[u8]> =
                 positions.iter().map(|&position| wanted.keys[position].as_bytes()).collect();
-            self.shard_of_id(*id)?.get_many(handle, &keys, &mut |index, document| {
+            self.shard_of_id(*id)?.read_keys(handle, &keys, &mut |index, document| {
                 bytes += keys[index].len() + document.value.bytes().len();
                 check_bytes(bytes, wanted.bytes_max)?;
                 found.push((positions[index], document));
@@ -445,8 +457,11 @@ impl ReadRequest {
     fn is_short(&self, mut next_changes: impl Iterator<Item = u64>) -> bool {
         match self {
             Self::Documents(wanted) => wanted.keys.len() <= SHORT_MAX,
-            Self::Page { limits, .. } => limits.items <= SHORT_MAX,
-            Self::Figures | Self::Counts => false,
+            Self::Page { query, limits } => merge::is_short(query, *limits),
+            Self::Leases(LeaseQuery::Find(ids) | LeaseQuery::Unreleased(ids)) => {
+                ids.len() <= SHORT_MAX
+            }
+            Self::Figures | Self::Counts | Self::Leases(_) => false,
             // A watcher that is catching up reads old changes, which may be on disk.
             Self::Changes { from: Some(from), .. } => {
                 next_changes.all(|next| next.saturating_sub(*from) <= SHORT_MAX as u64)
@@ -461,10 +476,11 @@ impl ReadRequest {
     fn empty_result(&self) -> ReadResult {
         match self {
             Self::Documents(_) => ReadResult::Documents(Vec::new()),
-            Self::Page { .. } => ReadResult::Page(Page { items: Vec::new(), more: false }),
+            Self::Page { .. } => ReadResult::Page(ReadPage::default()),
             Self::Figures => ReadResult::Figures(Vec::new()),
             Self::Counts => ReadResult::Counts(Vec::new()),
             Self::Changes { .. } => ReadResult::Changes(Vec::new()),
+            Self::Leases(_) => ReadResult::Leases(LeaseReport::default()),
             Self::Decisions(_) => ReadResult::Decisions(Vec::new()),
             Self::Snapshot { .. } => ReadResult::Taken(Vec::new()),
         }

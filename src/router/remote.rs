@@ -12,7 +12,8 @@
 //! | varint | number of shards |
 //! | each shard | shard id (varint); for documents also the number of its keys (varint), each a slice |
 //! | documents | maximum key and value bytes (varint) |
-//! | page | flags (1): bit 0 reverse, bit 1 keys only, bit 2 has an end; start (slice), end (slice), maximum items (varint), maximum bytes (varint) |
+//! | page | flags (1): bit 0 reverse, bit 1 keys only, bit 2 has an end, bit 3 has a selection; start (slice), end (slice), the selection if any, maximum items (varint), maximum bytes (varint) |
+//! | selection | number of tests (varint), each: pointer (slice), comparison (1), operand (slice); number of fields (varint), each a slice; delimiter (slice), its search offset (varint), is a count (1), maximum rows to examine (varint) |
 //! | changes | first sequence number (varint, 0: only return the next sequence number), maximum bytes (varint) |
 //! | decisions | number of transactions (varint), each an id (16) |
 //! | snapshot step | see `snapshots.rs` |
@@ -26,20 +27,23 @@
 //! | error | reason, message (slices), retry delay in milliseconds (varint, 0: none), number of metadata entries (varint), each name and value (slices) |
 //! | other kinds | number of unserved shards (varint), each: shard id (varint), its leader (slice, empty: unknown); the encountered locks, if any (`locks.rs`); number of results (varint), each as below |
 //! | document | position of its key in the request (varint), version (varint), ttl in seconds (varint, 0: none), value |
-//! | page | more (1), number of items (varint), each: key (slice), version (varint), ttl (varint), value |
+//! | page | form (1): `0` last page, `1` resume after the last item, `2` extended; number of items (varint), each: key (slice), version (varint), ttl (varint), value; if extended: number of common prefixes (varint), each a slice, and the key to resume after (slice, empty: last page) |
 //! | statistics | shard, last version, writes, reads, keys, bytes (varints), leader (slice, empty: none), number of replicas (varint), each a node (slice) |
 //! | counts | as statistics, then whether keys and bytes are exact (1) |
 //! | changes | shard, next sequence number (varint, 0: no change log), first sequence number returned (varint, 0: not retained), number of rows (varint), each a slice |
 //! | decisions | see `locks.rs` |
+//! | leases (kind `8`) | see `leases.rs` |
 //! | views | see `snapshots.rs` |
-//! | value | kind (1): `0` omitted, `1` JSON text, `2` raw; bytes (slice), unless omitted |
+//! | value | kind (1): `0` omitted, `1` JSON text, `2` raw, plus 128 if the key has a lease; the lease (varint), if any; bytes (slice), unless omitted |
 //!
 //! Varints are LEB128. Only ids have a fixed width. Tags and versions are never reused. Decoding
 //! rejects malformed input without panicking, and limits what it preallocates from a count.
 
+mod leases;
 mod locks;
 mod snapshots;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -49,16 +53,18 @@ pub(super) use self::locks::{Decisions, EncounteredLock};
 use self::locks::{put_decisions, put_ids, put_locks, read_decisions, read_ids, read_locks};
 pub(super) use self::snapshots::Step;
 use self::snapshots::{put_step, put_taken, read_step, read_taken};
-use super::merge::{Item, Page};
+use super::merge::{ReadItem, ReadPage};
 use super::query::{PageLimits, Query};
+use super::selection::Selection;
 use crate::cluster::NodeName;
 use crate::command::TxnId;
 use crate::error::{Error, Reason, Result};
 use crate::raft::ask::AskKind;
-use crate::shard::{Document, Freshness, ViewInfo};
+use crate::shard::leases::{LeaseQuery, LeaseReport};
+use crate::shard::{Freshness, ReadDocument, ViewInfo};
 use crate::state_machine::Changes;
 use crate::storage::Direction;
-use crate::types::{Key, ShardId, Value, Version};
+use crate::types::{Key, LeaseId, ShardId, Value, Version};
 use crate::util::coding::{Cursor, put_slice, put_varint};
 
 const VERSION: u8 = AskKind::Read as u8;
@@ -71,6 +77,7 @@ const CHANGES: u8 = 4;
 const DECISIONS: u8 = 5;
 const SNAPSHOT: u8 = 6;
 const COUNTS: u8 = 7;
+const LEASES: u8 = 8;
 
 /// Flag in the kind byte of a response that lists locks.
 const WITH_LOCKS: u8 = 0x80;
@@ -78,10 +85,20 @@ const WITH_LOCKS: u8 = 0x80;
 const REVERSE: u8 = 1;
 const KEYS_ONLY: u8 = 2;
 const BOUNDED: u8 = 4;
+/// Needs `Feature::Documents`. Earlier releases reject a request with this flag.
+const SELECTED: u8 = 8;
+
+const LAST_PAGE: u8 = 0;
+const MORE_ITEMS: u8 = 1;
+/// Only a query with a selection can produce this form.
+const EXTENDED_PAGE: u8 = 2;
 
 const NO_VALUE: u8 = 0;
 const JSON: u8 = 1;
 const RAW: u8 = 2;
+
+/// Flag in the kind byte of a value whose key has a lease.
+const LEASED: u8 = 0x80;
 
 /// Maximum number of items to allocate before they are decoded.
 const PREALLOCATED_MAX: usize = 16;
@@ -115,6 +132,8 @@ pub(super) enum ReadRequest {
     },
     /// Which of these cross-shard transactions the primary shard has committed.
     Decisions(Vec<TxnId>),
+    /// Lease state. Needs `Feature::Leases`.
+    Leases(LeaseQuery),
     /// One step of the protocol that takes, reads and releases a snapshot.
     Snapshot {
         /// The snapshot id.
@@ -175,9 +194,9 @@ impl ReadResponse {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ReadResult {
     /// The documents that exist, with the positions of their keys.
-    Documents(Vec<(usize, Document)>),
+    Documents(Vec<(usize, ReadDocument)>),
     /// One page of a range, merged from the shards that the node serves.
-    Page(Page),
+    Page(ReadPage),
     /// Statistics per shard.
     Figures(Vec<ShardStatistics>),
     /// Statistics per shard, each marked as exact or estimated.
@@ -186,6 +205,8 @@ pub(super) enum ReadResult {
     Changes(Vec<ShardChanges>),
     /// Commit decisions per shard.
     Decisions(Vec<Decisions>),
+    /// Lease state, merged from the shards that the node serves.
+    Leases(LeaseReport),
     /// Metadata of each shard's new point-in-time view. Empty if the snapshot step creates no
     /// views.
     Taken(Vec<(ShardId, ViewInfo)>),
@@ -248,6 +269,7 @@ impl RemoteRead<&ReadRequest> {
             ReadRequest::Counts => COUNTS,
             ReadRequest::Changes { .. } => CHANGES,
             ReadRequest::Decisions(_) => DECISIONS,
+            ReadRequest::Leases(_) => LEASES,
             ReadRequest::Snapshot { .. } => SNAPSHOT,
         };
         let freshness = match self.freshness {
@@ -281,6 +303,10 @@ impl RemoteRead<&ReadRequest> {
                 put_shards(&mut buffer, &self.shards);
                 put_varint(&mut buffer, from.unwrap_or(0));
                 put_count(&mut buffer, *bytes_max);
+            }
+            ReadRequest::Leases(query) => {
+                put_shards(&mut buffer, &self.shards);
+                leases::put_query(&mut buffer, query);
             }
             ReadRequest::Decisions(ids) => {
                 put_shards(&mut buffer, &self.shards);
@@ -331,6 +357,10 @@ impl RemoteRead<ReadRequest> {
                 let bytes_max = read_count(&mut cursor)?;
                 (ReadRequest::Changes { from, bytes_max }, shards)
             }
+            LEASES => {
+                let shards = read_shards(&mut cursor)?;
+                (ReadRequest::Leases(leases::read_query(&mut cursor)?), shards)
+            }
             DECISIONS => {
                 let shards = read_shards(&mut cursor)?;
                 (ReadRequest::Decisions(read_ids(&mut cursor)?), shards)
@@ -363,6 +393,7 @@ pub(super) fn encode_response(answer: &Result<ReadResponse>) -> Bytes {
                 ReadResult::Counts(_) => COUNTS,
                 ReadResult::Changes(_) => CHANGES,
                 ReadResult::Decisions(_) => DECISIONS,
+                ReadResult::Leases(_) => LEASES,
                 ReadResult::Taken(_) => SNAPSHOT,
             };
             buffer.push(if locks.is_empty() { kind } else { kind | WITH_LOCKS });
@@ -420,23 +451,14 @@ fn put_result(buffer: &mut Vec<u8>, result: &ReadResult) {
     match result {
         ReadResult::Documents(documents) => {
             put_count(buffer, documents.len());
-            for (position, Document { value, version, ttl_seconds }) in documents {
+            for (position, ReadDocument { value, version, ttl_seconds, lease }) in documents {
                 put_count(buffer, *position);
                 put_varint(buffer, version.0);
                 put_varint(buffer, ttl_seconds.unwrap_or(0).into());
-                put_value(buffer, Some(value));
+                put_value(buffer, Some(value), *lease);
             }
         }
-        ReadResult::Page(Page { items, more }) => {
-            buffer.push((*more).into());
-            put_count(buffer, items.len());
-            for Item { key, value, version, ttl_seconds } in items {
-                put_slice(buffer, key.as_bytes());
-                put_varint(buffer, version.0);
-                put_varint(buffer, ttl_seconds.unwrap_or(0).into());
-                put_value(buffer, value.as_ref());
-            }
-        }
+        ReadResult::Page(page) => put_page(buffer, page),
         ReadResult::Figures(figures) => {
             put_count(buffer, figures.len());
             for figures in figures {
@@ -463,6 +485,7 @@ fn put_result(buffer: &mut Vec<u8>, result: &ReadResult) {
                 }
             }
         }
+        ReadResult::Leases(report) => leases::put_report(buffer, report),
         ReadResult::Decisions(decisions) => put_decisions(buffer, decisions),
         ReadResult::Taken(taken) => put_taken(buffer, taken),
     }
@@ -473,27 +496,13 @@ fn read_result(kind: u8, bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadR
         DOCUMENTS => ReadResult::Documents(read_many(cursor, |cursor| {
             let position = read_count(cursor)?;
             let (version, seconds) = read_version(cursor)?;
-            let value = read_value(cursor.u8()?, bytes, cursor)?;
-            Some((position, Document { value, version, ttl_seconds: ttl(seconds) }))
+            let (value, lease) = read_value(bytes, cursor)?;
+            Some((
+                position,
+                ReadDocument { value: value?, version, ttl_seconds: ttl(seconds), lease },
+            ))
         })?),
-        PAGE => {
-            let more = read_bool(cursor)?;
-            let items = read_many(cursor, |cursor| {
-                let key = read_key(cursor)?;
-                let (version, seconds) = read_version(cursor)?;
-                let value = match cursor.u8()? {
-                    NO_VALUE => None,
-                    kind => Some(read_value(kind, bytes, cursor)?),
-                };
-                Some(Item { key, value, version, ttl_seconds: ttl(seconds) })
-            })?;
-            // Reject an empty page that claims more items, because the next page resumes after this
-            // page's last key.
-            if more && items.is_empty() {
-                return None;
-            }
-            ReadResult::Page(Page { items, more })
-        }
+        PAGE => ReadResult::Page(read_page(bytes, cursor)?),
         STATISTICS => ReadResult::Figures(read_many(cursor, read_statistics)?),
         COUNTS => ReadResult::Counts(read_many(cursor, |cursor| {
             Some(CountedShard {
@@ -511,10 +520,57 @@ fn read_result(kind: u8, bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadR
             };
             Some(ShardChanges { shard, next, changes })
         })?),
+        LEASES => ReadResult::Leases(leases::read_report(cursor)?),
         DECISIONS => ReadResult::Decisions(read_decisions(cursor)?),
         SNAPSHOT => ReadResult::Taken(read_taken(cursor)?),
         _ => return None,
     })
+}
+
+fn put_page(buffer: &mut Vec<u8>, page: &ReadPage) {
+    let form = match page.resume_after {
+        _ if !page.is_plain() => EXTENDED_PAGE,
+        Some(_) => MORE_ITEMS,
+        None => LAST_PAGE,
+    };
+    buffer.push(form);
+    put_count(buffer, page.items.len());
+    for ReadItem { key, value, version, ttl_seconds, lease } in &page.items {
+        put_slice(buffer, key.as_bytes());
+        put_varint(buffer, version.0);
+        put_varint(buffer, ttl_seconds.unwrap_or(0).into());
+        put_value(buffer, value.as_ref(), *lease);
+    }
+    if form == EXTENDED_PAGE {
+        put_count(buffer, page.prefixes.len());
+        for prefix in &page.prefixes {
+            put_slice(buffer, prefix.as_bytes());
+        }
+        put_slice(buffer, page.resume_after.as_ref().map_or("", Key::as_str).as_bytes());
+    }
+}
+
+fn read_page(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadPage> {
+    let form = cursor.u8()?;
+    let items = read_many(cursor, |cursor| {
+        let key = read_key(cursor)?;
+        let (version, seconds) = read_version(cursor)?;
+        let (value, lease) = read_value(bytes, cursor)?;
+        Some(ReadItem { key, value, version, ttl_seconds: ttl(seconds), lease })
+    })?;
+    match form {
+        LAST_PAGE => Some(ReadPage::plain(items, false)),
+        MORE_ITEMS if !items.is_empty() => Some(ReadPage::plain(items, true)),
+        EXTENDED_PAGE => {
+            let prefixes = read_many(cursor, read_key)?;
+            let resume_after = match read_text(cursor)? {
+                "" => None,
+                key => Some(Key::new(key.to_owned()).ok()?),
+            };
+            Some(ReadPage { items, prefixes, resume_after })
+        }
+        _ => None,
+    }
 }
 
 fn put_statistics(buffer: &mut Vec<u8>, statistics: &ShardStatistics) {
@@ -580,22 +636,27 @@ fn put_query(buffer: &mut Vec<u8>, query: &Query) {
     buffer.push(
         flag(query.direction() == Direction::Reverse, REVERSE)
             | flag(query.keys_only(), KEYS_ONLY)
-            | flag(range.end.is_some(), BOUNDED),
+            | flag(range.end.is_some(), BOUNDED)
+            | flag(query.selection().is_some(), SELECTED),
     );
     put_slice(buffer, range.start);
     put_slice(buffer, range.end.unwrap_or_default());
+    if let Some(selection) = query.selection() {
+        selection.encode(buffer);
+    }
 }
 
 fn read_query(cursor: &mut Cursor<'_>) -> Option<Query> {
     let flags = cursor.u8()?;
-    if flags > (REVERSE | KEYS_ONLY | BOUNDED) {
+    if flags > (REVERSE | KEYS_ONLY | BOUNDED | SELECTED) {
         return None;
     }
     let has = |flag: u8| flags & flag != 0;
     let direction = if has(REVERSE) { Direction::Reverse } else { Direction::Forward };
     let (start, end) = (cursor.slice()?.to_vec(), cursor.slice()?.to_vec());
     let end = if has(BOUNDED) { Some(end) } else { end.is_empty().then_some(None)? };
-    Some(Query::of_bounds(start, end, direction, has(KEYS_ONLY)))
+    let selection = if has(SELECTED) { Some(Arc::new(Selection::decode(cursor)?)) } else { None };
+    Some(Query::of_bounds(start, end, direction, has(KEYS_ONLY)).selecting(selection))
 }
 
 fn read_wanted(cursor: &mut Cursor<'_>) -> Option<KeyBatch> {
@@ -611,29 +672,40 @@ fn read_wanted(cursor: &mut Cursor<'_>) -> Option<KeyBatch> {
     Some(KeyBatch { keys, positions, bytes_max: read_count(cursor)? })
 }
 
-fn put_value(buffer: &mut Vec<u8>, value: Option<&Value>) {
-    let Some(value) = value else { return buffer.push(NO_VALUE) };
-    buffer.push(match value {
-        Value::Json(_) => JSON,
-        Value::Raw(_) => RAW,
-    });
-    put_slice(buffer, value.bytes());
+fn put_value(buffer: &mut Vec<u8>, value: Option<&Value>, lease: Option<LeaseId>) {
+    let kind = match value {
+        None => NO_VALUE,
+        Some(Value::Json(_)) => JSON,
+        Some(Value::Raw(_)) => RAW,
+    };
+    if let Some(lease) = lease {
+        buffer.push(kind | LEASED);
+        put_varint(buffer, lease.get());
+    } else {
+        buffer.push(kind);
+    }
+    if let Some(value) = value {
+        put_slice(buffer, value.bytes());
+    }
 }
 
-fn read_value(kind: u8, bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<Value> {
-    let content = bytes.slice_ref(cursor.slice()?);
-    match kind {
-        JSON => Some(Value::Json(content)),
-        RAW => Some(Value::Raw(content)),
-        _ => None,
-    }
+fn read_value(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<(Option<Value>, Option<LeaseId>)> {
+    let kind = cursor.u8()?;
+    let lease = if kind & LEASED == 0 { None } else { Some(LeaseId::new(cursor.varint()?)?) };
+    let value = match kind & !LEASED {
+        NO_VALUE => None,
+        JSON => Some(Value::Json(bytes.slice_ref(cursor.slice()?))),
+        RAW => Some(Value::Raw(bytes.slice_ref(cursor.slice()?))),
+        _ => return None,
+    };
+    Some((value, lease))
 }
 
 fn put_count(buffer: &mut Vec<u8>, count: usize) {
     put_varint(buffer, count as u64);
 }
 
-fn read_count(cursor: &mut Cursor<'_>) -> Option<usize> {
+pub(super) fn read_count(cursor: &mut Cursor<'_>) -> Option<usize> {
     usize::try_from(cursor.varint()?).ok()
 }
 
@@ -665,7 +737,7 @@ fn read_shard(cursor: &mut Cursor<'_>) -> Option<ShardId> {
     Some(ShardId(u32::try_from(cursor.varint()?).ok()?))
 }
 
-fn read_text<'a>(cursor: &mut Cursor<'a>) -> Option<&'a str> {
+pub(super) fn read_text<'a>(cursor: &mut Cursor<'a>) -> Option<&'a str> {
     std::str::from_utf8(cursor.slice()?).ok()
 }
 
@@ -682,7 +754,7 @@ fn ttl(seconds: u32) -> Option<u32> {
     (seconds > 0).then_some(seconds)
 }
 
-fn read_bool(cursor: &mut Cursor<'_>) -> Option<bool> {
+pub(super) fn read_bool(cursor: &mut Cursor<'_>) -> Option<bool> {
     match cursor.u8()? {
         0 => Some(false),
         1 => Some(true),

@@ -17,11 +17,12 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Router;
 use super::gather::RESPONSE_BYTES_MAX;
-use super::reads::SHORT_MAX;
+use super::merge::is_short;
 use super::remote::{ReadRequest, ReadResponse, RemoteRead, Step, encode_response};
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::peers::RequestHandler;
+use crate::shard::leases::{LISTED_BYTES, LeaseQuery};
 
 /// Memory budget for all responses in progress, before scaling to the node's memory.
 const MEMORY_BUDGET_BYTES: usize = 256 << 20;
@@ -118,12 +119,17 @@ fn size_bytes(request: &ReadRequest, shards: usize) -> usize {
         }
         // A short page is read and encoded without yielding. Reserving its byte limit would only
         // restrict how many pages can share a ReadIndex round.
-        ReadRequest::Page { limits, .. } if limits.items <= SHORT_MAX => {
+        ReadRequest::Page { query, limits } if is_short(query, *limits) => {
             limits.bytes.min(DOCUMENT_BYTES)
         }
         ReadRequest::Page { limits, .. }
         | ReadRequest::Snapshot { step: Step::Page { limits, .. }, .. } => limits.bytes,
         ReadRequest::Figures | ReadRequest::Counts => shards.saturating_mul(STATISTICS_BYTES),
+        ReadRequest::Leases(query) => match query {
+            LeaseQuery::Find(ids) | LeaseQuery::Unreleased(ids) => ids.len() * LISTED_BYTES,
+            LeaseQuery::List { limit, .. } => limit.saturating_mul(LISTED_BYTES),
+            LeaseQuery::Keys(_) => DOCUMENT_BYTES,
+        },
         ReadRequest::Decisions(ids) => ids.len().saturating_mul(DECISION_BYTES),
         // Reserve nothing, because a long poll for changes would hold its share of the budget while
         // it waits, and block other requests.

@@ -7,8 +7,9 @@
 use std::collections::BTreeSet;
 
 use crate::cluster::{KeyGroups, placement_hash, slice_of};
+use crate::command::lease_hash;
 use crate::storage::KeyRange;
-use crate::types::{Key, ShardId};
+use crate::types::{Key, LeaseId, ShardId};
 
 /// The consecutive range of shards that currently own the keys, one shard per hash slice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,6 +36,11 @@ impl ShardMap {
     /// Returns the shard that has `key`.
     pub(super) fn shard_of(self, key: &[u8]) -> ShardId {
         ShardId(self.first + self.slice_of(key))
+    }
+
+    /// Returns the shard that stores a lease.
+    pub(super) fn home_of(self, id: LeaseId) -> ShardId {
+        ShardId(self.first + slice_of(lease_hash(id), self.count))
     }
 
     /// True if one shard has all of `keys`.

@@ -7,14 +7,15 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use super::merge::Page;
+use super::merge::ReadPage;
 use super::query::{PageLimits, Query};
 use super::remote::{
     CountedShard, Decisions, KeyBatch, ReadRequest, ReadResult, ShardChanges, ShardStatistics, Step,
 };
 use crate::command::TxnId;
 use crate::error::{Error, Reason, Result};
-use crate::shard::{Document, ViewInfo};
+use crate::shard::leases::{LeaseQuery, LeaseReport};
+use crate::shard::{ReadDocument, ViewInfo};
 use crate::types::{Key, ShardId};
 
 /// A read request with a typed response: each node that serves a part of the read returns a `T`.
@@ -50,7 +51,7 @@ impl<T> Read<T> {
     }
 }
 
-impl Read<Vec<(usize, Document)>> {
+impl Read<Vec<(usize, ReadDocument)>> {
     /// Reads documents. Each is returned with the position of its key.
     pub(super) fn documents(wanted: KeyBatch) -> Self {
         read!(ReadRequest::Documents(wanted) => Documents)
@@ -65,7 +66,7 @@ impl Read<Vec<(usize, Document)>> {
     }
 }
 
-impl Read<Page> {
+impl Read<ReadPage> {
     pub(super) fn page(query: Query, limits: PageLimits) -> Self {
         read!(ReadRequest::Page { query, limits } => Page)
     }
@@ -92,6 +93,12 @@ impl Read<Vec<ShardChanges>> {
     /// next sequence number.
     pub(super) fn changes(from: Option<u64>, bytes_max: usize) -> Self {
         read!(ReadRequest::Changes { from, bytes_max } => Changes)
+    }
+}
+
+impl Read<LeaseReport> {
+    pub(super) fn leases(query: LeaseQuery) -> Self {
+        read!(ReadRequest::Leases(query) => Leases)
     }
 }
 

@@ -8,6 +8,7 @@
 //! * It has the requested kind, and reports only requested shards as unserved.
 //! * Each document belongs to a requested key, and no key appears twice.
 //! * Page items are in range and in order, and have values if and only if values were requested.
+//! * Common prefixes match the delimiter, and a page resumes in range and after all of its results.
 //! * A page is within its limits, unless it has a single item.
 //! * Statistics, decisions, views and changes appear once per shard, and changes start at the
 //!   requested sequence number.
@@ -17,12 +18,11 @@
 
 use std::collections::BTreeSet;
 
-use super::merge::Page;
+use super::merge::{ReadItem, ReadPage, scan_order};
 use super::query::{PageLimits, Query};
 use super::remote::{ReadRequest, ReadResponse, ReadResult, Step};
 use super::shard_map::ShardMap;
 use crate::state_machine::Changes;
-use crate::storage::{Direction, KeyRange};
 use crate::types::{Key, ShardId};
 
 /// Validates the response to `request` for `shards`, and maps document positions back to the
@@ -70,6 +70,12 @@ pub(super) fn validate_response(
             check_page(page, query, *limits)?;
             if !page.items.iter().all(|item| serves(&item.key)) {
                 return Err("a page item belongs to a shard that was not requested or not served");
+            }
+        }
+        (ReadResult::Leases(report), ReadRequest::Leases(_)) => {
+            let mut homes = report.leases.iter().map(|lease| slices.home_of(lease.id));
+            if !homes.all(|home| served.contains(&home)) || !report.keys.iter().all(serves) {
+                return Err("a lease or key belongs to a shard that was not requested or served");
             }
         }
         (ReadResult::Figures(figures), ReadRequest::Figures) => {
@@ -128,30 +134,42 @@ pub(super) fn validate_response(
     Ok(answer)
 }
 
-fn check_page(page: &Page, query: &Query, limits: PageLimits) -> Result<(), &'static str> {
-    let KeyRange { start, end } = query.range();
-    let mut bytes = 0;
-    let mut last: Option<&Key> = None;
-    for item in &page.items {
-        let key = item.key.as_bytes();
-        if key < start || end.is_some_and(|end| key >= end) {
-            return Err("a page item is outside the requested key range");
-        }
-        let follows = last.is_none_or(|last| match query.direction() {
-            Direction::Forward => *last < item.key,
-            Direction::Reverse => *last > item.key,
-        });
-        if !follows {
-            return Err("the page items are not in the requested key order");
-        }
-        if item.value.is_some() == query.keys_only() {
-            return Err("a page item lacks its value, or has a value in a keys-only read");
-        }
-        bytes += key.len() + item.value.as_ref().map_or(0, |value| value.bytes().len());
-        last = Some(&item.key);
+fn check_page(page: &ReadPage, query: &Query, limits: PageLimits) -> Result<(), &'static str> {
+    let range = query.range();
+    let keys = || page.items.iter().map(|item| &item.key);
+    let precedes = |a: &&Key, b: &&Key| scan_order(query.direction(), a, b).is_lt();
+    let is_item =
+        |key: &Key| range.contains(key.as_bytes()) && query.common_prefix(key.as_bytes()).is_none();
+    // A common prefix sorts before the range if the range starts among the keys with that prefix.
+    let is_prefix = |key: &Key| {
+        let key = key.as_bytes();
+        query.common_prefix(key) == Some(key)
+            && (range.contains(key) || range.start.starts_with(key))
+    };
+    if !keys().all(is_item) {
+        return Err("a page item is outside the requested key range");
     }
-    let full = page.items.len() > limits.items || bytes > limits.bytes;
-    if full && page.items.len() > 1 {
+    if !page.prefixes.iter().all(is_prefix) {
+        return Err("a common prefix does not match the requested key range and delimiter");
+    }
+    if !keys().is_sorted_by(precedes) || !page.prefixes.iter().is_sorted_by(precedes) {
+        return Err("the page items are not in the requested key order");
+    }
+    if page.items.iter().any(|item| item.value.is_some() == query.keys_only()) {
+        return Err("a page item lacks its value, or has a value in a keys-only read");
+    }
+    if let Some(end) = &page.resume_after {
+        let mut last = keys().next_back().into_iter().chain(page.prefixes.last());
+        let is_valid = (is_item(end) || page.prefixes.last() == Some(end))
+            && (query.selection().is_some() || page.is_plain())
+            && !last.any(|key| precedes(&end, &key));
+        if !is_valid {
+            return Err("the next page would repeat or skip keys");
+        }
+    }
+    let prefixes = page.prefixes.iter().map(|prefix| prefix.as_bytes().len());
+    let bytes: usize = page.items.iter().map(ReadItem::bytes).chain(prefixes).sum();
+    if page.len() > 1 && (page.len() > limits.items || bytes > limits.bytes) {
         return Err("the page exceeds the requested item or byte limit");
     }
     Ok(())

@@ -15,7 +15,7 @@ use crate::config::{Config, Engine, SyncMode};
 use crate::error::Reason;
 use crate::router::Router;
 use crate::router::maintenance::{
-    advance_clocks, maintain_change_logs, resolve_orphaned_transactions,
+    advance_clocks, maintain_change_logs, maintain_leases, resolve_orphaned_transactions,
 };
 use crate::shard::ChangeLogLimits;
 use crate::storage::Environment;
@@ -75,6 +75,7 @@ impl Storage {
         let mut tasks = vec![
             tokio::spawn(advance_clocks(self.router.clone(), stopping.clone())),
             tokio::spawn(history),
+            tokio::spawn(maintain_leases(self.router.clone(), stopping.clone())),
             tokio::spawn(resolve_orphaned_transactions(self.router.clone(), stopping.clone())),
             tokio::spawn(scheduler.run(stopping.clone())),
         ];

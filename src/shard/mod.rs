@@ -15,6 +15,7 @@
 //! Used by `router/`, and by `server`, which creates the shards and advances their clocks.
 
 mod change_log;
+pub(crate) mod leases;
 mod locks;
 #[cfg(test)]
 mod tests;
@@ -39,7 +40,7 @@ use crate::state_machine::record::{self, RowKey, StoredDocument};
 use crate::state_machine::{Changes, read_changes};
 use crate::storage::{self, Direction, EntryRef, KeyRange, StorageEngine};
 use crate::ticket::Ticket;
-use crate::types::{Key, ShardId, Value, Version};
+use crate::types::{Key, LeaseId, ShardId, Value, Version};
 use crate::util::time::Timestamp;
 
 /// A document, as a read returns it.
@@ -52,6 +53,15 @@ pub struct Document {
     /// The remaining TTL in seconds, rounded up and at least 1; `None` if the document does not
     /// expire.
     pub ttl_seconds: Option<u32>,
+}
+
+/// A [`Document`] with its lease.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ReadDocument {
+    pub(crate) value: Value,
+    pub(crate) version: Version,
+    pub(crate) ttl_seconds: Option<u32>,
+    pub(crate) lease: Option<LeaseId>,
 }
 
 /// The freshness that a read needs.
@@ -253,7 +263,7 @@ impl Shard {
     /// Fast path for reading `key` from a standalone replica. The outer `None` means that the fast
     /// path does not apply, and the caller must use [`Self::read_handle`].
     #[inline]
-    pub fn get_alone(&self, key: &[u8]) -> Option<Option<Document>> {
+    pub(crate) fn read_key_alone(&self, key: &[u8]) -> Option<Option<ReadDocument>> {
         let read = |replica: &Replica, engine: &dyn StorageEngine| {
             // If the shard has locks, take the slow path, which handles cross-shard transactions.
             let is_free = !replica.state().has_locks();
@@ -269,7 +279,7 @@ impl Shard {
     /// # Errors
     ///
     /// CORRUPTION or INTERNAL if the engine cannot read it.
-    pub fn get(&self, handle: &ReadHandle, key: &[u8]) -> Result<Option<Document>> {
+    pub(crate) fn read_key(&self, handle: &ReadHandle, key: &[u8]) -> Result<Option<ReadDocument>> {
         self.read(handle, |engine| find(&handle.0, engine, key))
     }
 
@@ -278,12 +288,12 @@ impl Shard {
     ///
     /// # Errors
     ///
-    /// As [`Self::get`], or the first error that `visit` returns.
-    pub fn get_many(
+    /// As [`Self::read_key`], or the first error that `visit` returns.
+    pub(crate) fn read_keys(
         &self,
         handle: &ReadHandle,
         keys: &[&[u8]],
-        visit: &mut dyn FnMut(usize, Document) -> Result<()>,
+        visit: &mut dyn FnMut(usize, ReadDocument) -> Result<()>,
     ) -> Result<()> {
         let rows: Vec<_> = keys.iter().map(|key| record::document_key(key)).collect();
         let rows: Vec<&[u8]> = rows.iter().map(RowKey::as_slice).collect();
@@ -360,7 +370,7 @@ impl Shard {
 }
 
 #[inline]
-fn find(replica: &Replica, engine: &dyn StorageEngine, key: &[u8]) -> Result<Option<Document>> {
+fn find(replica: &Replica, engine: &dyn StorageEngine, key: &[u8]) -> Result<Option<ReadDocument>> {
     let mut found = Ok(None);
     engine.get_with(&record::document_key(key), &mut |entry| {
         found = document(replica, entry).map(Some);
@@ -369,10 +379,15 @@ fn find(replica: &Replica, engine: &dyn StorageEngine, key: &[u8]) -> Result<Opt
 }
 
 #[inline]
-fn document(replica: &Replica, entry: EntryRef<'_>) -> Result<Document> {
+fn document(replica: &Replica, entry: EntryRef<'_>) -> Result<ReadDocument> {
     let stored = decode(entry)?;
     let ttl_seconds = entry.expires_at.map(|expires_at| seconds_left(expires_at, replica.now()));
-    Ok(Document { value: stored.value(), version: stored.version, ttl_seconds })
+    Ok(ReadDocument {
+        value: stored.value(),
+        version: stored.version,
+        ttl_seconds,
+        lease: stored.lease,
+    })
 }
 
 /// Scans a shard's current state, or a point-in-time view of it.
@@ -393,7 +408,7 @@ impl ShardReader {
     ///
     /// # Errors
     ///
-    /// As [`Shard::get`].
+    /// As [`Shard::read_key`].
     pub fn scan(&self, range: KeyRange<'_>, direction: Direction) -> Result<DocumentScan<'_>> {
         let start = record::document_key(range.start);
         let end = range.end.map(record::document_key);
@@ -428,6 +443,16 @@ pub struct ScannedDocument<'a> {
 }
 
 impl ScannedDocument<'_> {
+    /// Returns the lease to which the key is attached.
+    pub(crate) fn lease(&self) -> Option<LeaseId> {
+        self.stored.lease
+    }
+
+    /// Returns the JSON text without a copy, or `None` for a raw value.
+    pub(crate) fn json(&self) -> Option<&[u8]> {
+        self.stored.json_text()
+    }
+
     /// Returns the version of the write that stored the document.
     pub fn version(&self) -> Version {
         self.stored.version
@@ -449,7 +474,7 @@ impl DocumentScan<'_> {
     ///
     /// # Errors
     ///
-    /// As [`Shard::get`]. An error ends the scan.
+    /// As [`Shard::read_key`]. An error ends the scan.
     #[expect(clippy::should_implement_trait, reason = "items borrow from the scan")]
     pub fn next(&mut self) -> Result<Option<ScannedDocument<'_>>> {
         let Some(entry) = self.rows.next()? else { return Ok(None) };

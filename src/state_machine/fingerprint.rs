@@ -8,7 +8,7 @@
 
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::command::{Change, TtlSeconds, Txn, TxnStep};
+use crate::command::{Change, LeaseCommand, TtlSeconds, Txn, TxnStep};
 use crate::types::{Key, Value, Version};
 
 /// Size of a fingerprint in bytes.
@@ -23,6 +23,7 @@ const TXN: u8 = 6;
 const HISTORY: u8 = 7;
 const DELETE_MANY: u8 = 9;
 const TXN_STEP: u8 = 8;
+const LEASE: u8 = 11;
 
 const JSON: u8 = 1;
 const RAW: u8 = 2;
@@ -48,6 +49,9 @@ impl Fingerprint {
             Change::Split(_) => (SPLIT, 0, None, None),
             // Change log updates have no request id.
             Change::History(_) => (HISTORY, 0, None, None),
+            // Each attempt of a grant proposes a different id. Other lease commands have no request id.
+            Change::Lease(LeaseCommand::Grant { ttl, .. }) => (LEASE, 0, Some(*ttl), None),
+            Change::Lease(_) => (LEASE, 0, None, None),
             Change::Txn(txn) => return Self::of_txn(txn),
             Change::DeleteMany { keys, upto } => {
                 let hashes = keys.iter().map(|key| xxh3_128(key.as_bytes()));
@@ -70,7 +74,7 @@ impl Fingerprint {
 
     /// The fingerprint of [`Change::Txn`].
     pub(crate) fn of_txn(txn: &Txn) -> Self {
-        Self::new(TXN, xxh3_128(&txn.encode()), None, None)
+        Self::new(TXN, xxh3_128(&txn.fingerprint_input()), None, None)
     }
 
     /// The fingerprint of [`Change::PutMany`].

@@ -8,16 +8,19 @@
 //! `raft/state` uses it to apply committed entries, and `shard/` to decode document rows.
 
 mod change_log;
+pub(crate) mod copied_leases;
 mod delete_many;
 mod entry;
 mod events;
 mod fingerprint;
+pub(crate) mod leases;
 pub(crate) mod locks;
 pub(crate) mod record;
 pub(crate) mod request_rows;
 pub(crate) mod split;
 mod txn;
 mod txn_step;
+mod update;
 
 pub(crate) use self::change_log::read_changes;
 pub use self::change_log::{ChangeLogBounds, Changes};
@@ -36,11 +39,12 @@ use self::change_log::ChangeLogWriter;
 use self::locks::UnresolvedCounts;
 use self::record::{RecordedOutcome, RowKey, StoredDocument};
 use self::split::SplitState;
+use self::update::WorkBudget;
 use crate::command::{Change, Command, CopiedRow, Outcome, Split, TtlSeconds};
 pub use crate::compat::state_machine::*;
 use crate::error::{Error, Reason, Result};
 use crate::storage::{Reader, WriteBatch};
-use crate::types::{Key, REQUEST_ID_KEPT, RequestId, Value, Version};
+use crate::types::{Key, LeaseId, REQUEST_ID_KEPT, RequestId, Value, Version};
 use crate::util::time::Timestamp;
 
 /// Returns the last version that the shard has assigned, according to `engine`.
@@ -71,6 +75,20 @@ struct PendingRow {
     value: Option<Value>,
     answered: Option<RecordedOutcome>,
     expires_at: Option<Timestamp>,
+    lease: Option<LeaseId>,
+}
+
+/// What removes a document: an expiry time, the end of a lease, or neither. Never both.
+#[derive(Debug, Clone, Copy, Default)]
+struct Lifetime {
+    expires_at: Option<Timestamp>,
+    lease: Option<LeaseId>,
+}
+
+impl Lifetime {
+    const fn until(expires_at: Option<Timestamp>) -> Self {
+        Self { expires_at, lease: None }
+    }
 }
 
 /// Builds one engine batch from the commands of one log entry. It does not write to the engine:
@@ -79,13 +97,14 @@ struct CommandBatch<'a> {
     engine: &'a dyn Reader,
     batch: WriteBatch,
     pending: HashMap<RowKey, RowOverlay>,
-    /// Two-phase commit rows that the batch has changed, with their expiry times.
+    /// Two-phase commit and lease rows that the batch has changed, with their expiry times.
     rows: HashMap<RowKey, Option<(Bytes, Option<Timestamp>)>>,
     clock: Timestamp,
     /// The current entry's timestamp, or the shard's clock if that is later.
     now: Timestamp,
     head: ShardHeader,
     writing: ChangeLogWriter,
+    work: WorkBudget,
     /// True if the batch deletes all user keys and recorded request outcomes, so that reads must
     /// ignore `engine`.
     forgets: bool,
@@ -104,6 +123,7 @@ impl<'a> CommandBatch<'a> {
             now: engine.clock(),
             head,
             writing: ChangeLogWriter::new(head.history),
+            work: WorkBudget::default(),
             forgets: false,
         }
     }
@@ -129,7 +149,7 @@ impl<'a> CommandBatch<'a> {
     /// Engine read errors, after which the batch must be discarded.
     fn apply(&mut self, command: &Command) -> Result<Outcome> {
         match &command.change {
-            Change::Split(step) => return Ok(Outcome::Split { done: self.split(step) }),
+            Change::Split(step) => return Ok(Outcome::Split { done: self.split(step)? }),
             Change::Tick | Change::Check { .. } => return Ok(Outcome::Tick),
             Change::History(step) => return self.update_change_log(step).map(|()| Outcome::Tick),
             _ if !self.head.is_open() => return Ok(Outcome::Closed),
@@ -173,7 +193,7 @@ impl<'a> CommandBatch<'a> {
             let expires_at = Some(self.clock.saturating_add(REQUEST_ID_KEPT));
             self.batch.put(&[&key], &[&row], expires_at);
             let (version, answered) = (Version::ABSENT, Some(answered));
-            let row = PendingRow { version, value: None, answered, expires_at };
+            let row = PendingRow { version, value: None, answered, expires_at, lease: None };
             self.pending.insert(key, RowOverlay { row: Some(row) });
         }
     }
@@ -196,14 +216,14 @@ impl<'a> CommandBatch<'a> {
 
     /// Applies a split step. Returns false if the step is rejected because a newer split attempt
     /// has begun.
-    fn split(&mut self, step: &Split) -> bool {
-        let Some(mut mark) = SplitState::after(self.head.mark, step) else { return false };
+    fn split(&mut self, step: &Split) -> Result<bool> {
+        let Some(mut mark) = SplitState::after(self.head.mark, step) else { return Ok(false) };
         if let Split::AlignClock { elapsed_ms, .. } = step {
             let origin = *mark.origin.get_or_insert(self.now);
             self.skip_to(origin.saturating_add(Duration::from_millis(*elapsed_ms)));
         }
         if self.head.mark.replace(mark) == Some(mark) {
-            return true;
+            return Ok(true);
         }
         match step {
             Split::Receive { .. } => {
@@ -216,12 +236,13 @@ impl<'a> CommandBatch<'a> {
                 self.head.unfinished = UnresolvedCounts::default();
                 self.forgets = true;
                 self.forget_expiries();
+                self.forget_leases();
                 self.write_resync_marker();
             }
             Split::Rows { rows, .. } => {
                 let origin = mark.origin.unwrap_or(self.clock);
                 for row in rows {
-                    self.copy(row, origin);
+                    self.copy(row, origin)?;
                 }
             }
             Split::Serve { last_version, .. } => {
@@ -230,11 +251,14 @@ impl<'a> CommandBatch<'a> {
             }
             Split::Begin { .. } | Split::Close { .. } | Split::AlignClock { .. } => {}
         }
-        true
+        Ok(true)
     }
 
     /// Stores a row copied from the source of a split. Its TTL is measured from `origin`.
-    fn copy(&mut self, row: &CopiedRow, origin: Timestamp) {
+    fn copy(&mut self, row: &CopiedRow, origin: Timestamp) -> Result<()> {
+        if let Some(id) = leases::rows::id_of(&row.key) {
+            return self.copy_lease(id, row, origin);
+        }
         let key = RowKey::from_slice(&row.key);
         let row = if let Some(value) = &row.value {
             let lives = row.lives_ms.map(Duration::from_millis);
@@ -248,12 +272,17 @@ impl<'a> CommandBatch<'a> {
             if let (true, Some(expires_at)) = (is_document, expires_at) {
                 self.note_expiry(&key[1..], version, expires_at);
             }
-            Some(PendingRow { version, value: content, answered, expires_at })
+            let lease = stored.and_then(|stored| stored.lease);
+            if let Some(id) = lease {
+                self.attach_copied(&key[1..], id)?;
+            }
+            Some(PendingRow { version, value: content, answered, expires_at, lease })
         } else {
             self.batch.delete(&[&key]);
             None
         };
         self.pending.insert(key, RowOverlay { row });
+        Ok(())
     }
 
     fn change(&mut self, change: &Change) -> Result<Outcome> {
@@ -279,6 +308,7 @@ impl<'a> CommandBatch<'a> {
                 }
                 Ok(Outcome::put_many(entries.len()))
             }
+            Change::Lease(command) => Ok(Outcome::Lease(Box::new(self.lease_command(command)?))),
             Change::DeleteMany { keys, upto } => self.delete_many(keys, *upto),
             Change::Txn(txn) => self.txn(txn).map(|outcome| Outcome::Txn(Box::new(outcome))),
             Change::Tick
@@ -290,7 +320,7 @@ impl<'a> CommandBatch<'a> {
     }
 
     fn put(&mut self, key: &Key, value: &Value, ttl: Option<TtlSeconds>) -> Version {
-        self.store(key, value, self.end_of(ttl))
+        self.store(key, value, Lifetime::until(self.end_of(ttl)))
     }
 
     /// The time when a value with this ttl expires, if it is stored now.
@@ -298,36 +328,29 @@ impl<'a> CommandBatch<'a> {
         ttl.map(|seconds| self.now.saturating_add(Duration::from_secs(u64::from(seconds.get()))))
     }
 
-    fn store(&mut self, key: &Key, value: &Value, expires_at: Option<Timestamp>) -> Version {
+    fn store(&mut self, key: &Key, value: &Value, lifetime: Lifetime) -> Version {
         let version = self.next_version();
-        self.store_as(key, value, expires_at, version);
+        self.store_as(key, value, lifetime, version);
         version
     }
 
     /// Stores a value with an already assigned `version`.
-    fn store_as(
-        &mut self,
-        key: &Key,
-        value: &Value,
-        expires_at: Option<Timestamp>,
-        version: Version,
-    ) {
-        self.put_document(key, value, expires_at, version);
-        self.note_stored(key, value, version, expires_at);
+    fn store_as(&mut self, key: &Key, value: &Value, lifetime: Lifetime, version: Version) {
+        self.put_document(key, value, lifetime, version);
+        self.note_stored(key, value, version, lifetime);
     }
 
     /// Writes the row of a document.
-    fn put_document(
-        &mut self,
-        key: &Key,
-        value: &Value,
-        expires_at: Option<Timestamp>,
-        version: Version,
-    ) {
+    fn put_document(&mut self, key: &Key, value: &Value, lifetime: Lifetime, version: Version) {
+        let Lifetime { expires_at, lease } = lifetime;
         let row_key = record::document_key(key.as_bytes());
-        let header = record::document_header(value, version);
-        self.batch.put(&[&row_key], &[&header, value.bytes()], expires_at);
-        let row = PendingRow { version, value: Some(value.clone()), answered: None, expires_at };
+        let header: &[u8] = match lease {
+            Some(lease) => &record::leased_header(value, version, lease),
+            None => &record::document_header(value, version),
+        };
+        self.batch.put(&[&row_key], &[header, value.bytes()], expires_at);
+        let row =
+            PendingRow { version, value: Some(value.clone()), answered: None, expires_at, lease };
         self.pending.insert(row_key, RowOverlay { row: Some(row) });
     }
 

@@ -2,7 +2,7 @@
 //!
 //! | Row | Key | Value |
 //! |---|---|---|
-//! | document | `01`, document key | kind (1), version (8), content |
+//! | document | `01`, document key | kind (1), version (8), lease (8) if the kind has the flag `80`, content |
 //! | last version | `00 76` | version (8) |
 //! | request | `00 72`, request id | outcome tag (1), outcome fields, fingerprint of the change (16), key hash (8) |
 //! | split state | `00 73` | see `split.rs` |
@@ -10,12 +10,13 @@
 //! | change | `00 68`, change number (8, big-endian) | see `events.rs` |
 //! | expiry index | `00 65`, time (8, big-endian milliseconds), document key | version (8) |
 //! | cross-shard transactions | `00 64`, `00 6b`, `00 6c` | see `locks.rs` |
+//! | leases | `00 4c` to `00 50` | see `leases/rows.rs` |
 //! | applied log id, membership | `00 61`, `00 6d` | Raft state, see `raft/state/rows.rs` |
 //!
 //! Kinds: `1` JSON text, `2` raw bytes. Outcome tags: `1` put, version (8); `2` delete, deleted
 //! (1); `3` put many, count (4); `4` mismatch, expected and actual version (8 each); `5`
 //! transaction, its outcome (slice) without the documents that it read; `6` delete many, keys
-//! processed and keys deleted (4 each), newest version to delete (8).
+//! processed and keys deleted (4 each), newest version to delete (8); `7` lease grant, id (8).
 //!
 //! Numbers are little-endian, and tags are never renumbered. Older request rows lack the
 //! fingerprint or the key hash, and the request rows of batch puts have no key hash. The engine
@@ -26,9 +27,9 @@ use smallvec::SmallVec;
 
 use super::fingerprint::{FINGERPRINT_BYTES, Fingerprint};
 use crate::cluster::key_hash;
-use crate::command::{Change, Outcome, Txn, TxnOutcome};
+use crate::command::{Change, LeaseOutcome, Outcome, Txn, TxnOutcome};
 use crate::storage::RESERVED_PREFIX;
-use crate::types::{RequestId, Value, Version};
+use crate::types::{LeaseId, RequestId, Value, Version};
 use crate::util::coding::{Cursor, put_slice};
 
 /// First byte of document rows.
@@ -57,12 +58,15 @@ pub(super) const EXPIRIES_END: [u8; 2] = [RESERVED_PREFIX, b'e' + 1];
 
 const KIND_JSON: u8 = 1;
 const KIND_RAW: u8 = 2;
+/// A flag in the kind byte: a lease id follows the version.
+const LEASED: u8 = 0x80;
 const OUTCOME_PUT: u8 = 1;
 const OUTCOME_DELETE: u8 = 2;
 const OUTCOME_PUT_MANY: u8 = 3;
 const OUTCOME_MISMATCH: u8 = 4;
 const OUTCOME_TXN: u8 = 5;
 const OUTCOME_DELETE_MANY: u8 = 6;
+const OUTCOME_GRANT: u8 = 7;
 
 /// Size of a key hash in bytes.
 const KEY_HASH_BYTES: usize = 8;
@@ -105,10 +109,32 @@ pub(crate) fn document_header(value: &Value, version: Version) -> [u8; HEADER_BY
     header
 }
 
+/// Encodes the header of a document that is attached to `lease`.
+pub(crate) fn leased_header(
+    value: &Value,
+    version: Version,
+    lease: LeaseId,
+) -> [u8; HEADER_BYTES + 8] {
+    let mut header = [0; HEADER_BYTES + 8];
+    header[..HEADER_BYTES].copy_from_slice(&document_header(value, version));
+    header[0] |= LEASED;
+    header[HEADER_BYTES..].copy_from_slice(&lease.get().to_le_bytes());
+    header
+}
+
+/// Encodes the value of a document's row.
+pub(crate) fn document_row(value: &Value, version: Version, lease: Option<LeaseId>) -> Vec<u8> {
+    match lease {
+        Some(lease) => [&leased_header(value, version, lease)[..], value.bytes()].concat(),
+        None => [&document_header(value, version)[..], value.bytes()].concat(),
+    }
+}
+
 /// A document in its stored encoding, borrowed from the engine.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StoredDocument<'a> {
     pub(crate) version: Version,
+    pub(crate) lease: Option<LeaseId>,
     json: bool,
     content: &'a [u8],
 }
@@ -117,18 +143,25 @@ impl<'a> StoredDocument<'a> {
     /// Decodes a document row. Returns `None` if it is malformed.
     pub(crate) fn decode(value: &'a [u8]) -> Option<Self> {
         let mut cursor = Cursor::new(value);
-        let json = match cursor.u8()? {
+        let kind = cursor.u8()?;
+        let json = match kind & !LEASED {
             KIND_JSON => true,
             KIND_RAW => false,
             _ => return None,
         };
         let version = Version(cursor.u64()?);
-        Some(Self { version, json, content: cursor.rest() })
+        let lease = if kind & LEASED == 0 { None } else { Some(LeaseId::new(cursor.u64()?)?) };
+        Some(Self { version, lease, json, content: cursor.rest() })
     }
 
     /// Returns the size of the document's content in bytes.
     pub(crate) const fn content_bytes(&self) -> usize {
         self.content.len()
+    }
+
+    /// Returns the JSON text without a copy, or `None` for a raw value.
+    pub(crate) fn json_text(&self) -> Option<&'a [u8]> {
+        self.json.then_some(self.content)
     }
 
     /// Returns a copy of the document's value.
@@ -191,6 +224,7 @@ impl RecordedOutcome {
             | Change::DeleteMany { .. }
             | Change::Txn(_)
             | Change::TxnStep(_)
+            | Change::Lease(_)
             | Change::Tick
             | Change::Check { .. }
             | Change::Split(_)
@@ -255,6 +289,11 @@ impl RecordedOutcome {
                 put_slice(&mut tagged, &bytes);
                 row.extend_from_slice(&tagged);
             }
+            Outcome::Lease(outcome) => {
+                let LeaseOutcome::Granted(id) = **outcome else { return None };
+                row.push(OUTCOME_GRANT);
+                row.extend_from_slice(&id.get().to_le_bytes());
+            }
             Outcome::RequestIdReused
             | Outcome::Tick
             | Outcome::Split { .. }
@@ -290,6 +329,9 @@ impl RecordedOutcome {
                 deleted: cursor.u32()?,
                 upto: Version(cursor.u64()?),
             },
+            OUTCOME_GRANT => {
+                Outcome::Lease(Box::new(LeaseOutcome::Granted(LeaseId::new(cursor.u64()?)?)))
+            }
             OUTCOME_TXN => {
                 let mut outcome = Cursor::new(cursor.slice()?);
                 let read = TxnOutcome::read(&mut outcome)?;

@@ -7,10 +7,11 @@
 use bytes::Bytes;
 
 use super::change_log::ChangeLogBounds;
+use super::leases::rows::{self as lease_rows, LeaseRow};
 use super::locks::UnresolvedCounts;
 use super::record::{DOCUMENT, REQUEST, RecordedOutcome, SPLIT, StoredDocument};
 use crate::cluster::{KeyGroups, placement_hash};
-use crate::command::{Outcome, Split};
+use crate::command::{LeaseOutcome, Outcome, Split, lease_hash};
 use crate::error::{Error, Reason, Result};
 use crate::storage::{Reader, WriteBatch};
 use crate::types::Version;
@@ -153,7 +154,8 @@ pub(crate) enum RowDestination {
     At(u64),
     /// Every shard.
     Everywhere,
-    /// The row is not copied, because it is the source shard's own metadata.
+    /// The row is not copied, because it is the source shard's own metadata, or because the child
+    /// shards rebuild it.
     Nowhere,
 }
 
@@ -172,13 +174,22 @@ pub(crate) fn copied(
         || Error::new(Reason::Corruption, "a record to be copied in a shard split is malformed");
     let mut value = Bytes::copy_from_slice(value);
     let needed = match needed_by_key(key, key_groups) {
+        RowDestination::At(hash) if key.starts_with(&lease_rows::LEASE) => {
+            LeaseRow::decode(&value).ok_or_else(malformed)?;
+            RowDestination::At(hash)
+        }
         RowDestination::At(hash) => {
             StoredDocument::decode(&value).ok_or_else(malformed)?;
             RowDestination::At(hash)
         }
         _ if key.starts_with(&REQUEST) => {
             let answered = RecordedOutcome::decode(&value).ok_or_else(malformed)?;
-            if let Some(hash) = answered.key_hash {
+            if let Outcome::Lease(outcome) = &answered.outcome
+                && let LeaseOutcome::Granted(id) = **outcome
+            {
+                // All attempts of a grant go to the same home.
+                RowDestination::At(lease_hash(id))
+            } else if let Some(hash) = answered.key_hash {
                 // The row stores only the hash of the whole key, which does not identify the key's
                 // group. The surplus copies expire with the request id.
                 if key_groups.is_some() {
@@ -206,13 +217,17 @@ pub(crate) fn copied(
 pub(crate) fn needed_by_key(key: &[u8], key_groups: Option<KeyGroups>) -> RowDestination {
     match key.split_first() {
         Some((&DOCUMENT, name)) => RowDestination::At(placement_hash(name, key_groups)),
-        _ => RowDestination::Nowhere,
+        _ => lease_rows::id_of(key)
+            .map(lease_hash)
+            .map_or(RowDestination::Nowhere, RowDestination::At),
     }
 }
 
 /// Returns true if a split copies the row with this key to a child shard.
 pub(crate) fn is_copied(key: &[u8]) -> bool {
-    key.first() == Some(&DOCUMENT) || key.starts_with(&REQUEST)
+    key.first() == Some(&DOCUMENT)
+        || key.starts_with(&REQUEST)
+        || key.starts_with(&lease_rows::LEASE)
 }
 
 #[cfg(test)]

@@ -22,14 +22,14 @@ use super::locks::{
 };
 use super::record::{RecordedOutcome, RowKey};
 use super::txn::{LiveDocument, ValidatedOperation};
-use super::{CommandBatch, RowOverlay, record};
+use super::{CommandBatch, Lifetime, RowOverlay, record};
 use crate::command::{
-    Change, Command, Commit, CommitDecision, Operation, OperationResult, Outcome, Prepare,
+    Change, Command, Commit, CommitDecision, OperationResult, Outcome, Prepare, PrepareNumber,
     PrepareNumbers, TxnId, TxnOutcome, TxnStep, TxnStepResult,
 };
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
-use crate::types::{Key, Value, Version};
+use crate::types::{Key, Version};
 use crate::util::time::Timestamp;
 
 /// Maximum time between the primary shard's current time and a transaction's commit deadline. This
@@ -66,7 +66,7 @@ impl CommandBatch<'_> {
     }
 
     /// Returns true if a cross-shard transaction has locked `key`.
-    fn is_key_locked(&self, key: &[u8]) -> Result<bool> {
+    pub(super) fn is_key_locked(&self, key: &[u8]) -> Result<bool> {
         Ok(self.head.unfinished.held > 0 && self.row(&lock_key(key))?.is_some())
     }
 
@@ -118,30 +118,29 @@ impl CommandBatch<'_> {
         &mut self,
         operation: ValidatedOperation<'_>,
     ) -> Result<(OperationResult, Option<Write>)> {
-        let write = |key: &Key, version, value, expires_at| {
-            Some(Write { key: key.clone(), version, expires_at, value })
+        let write = |key: &Key, version, value, Lifetime { expires_at, lease }| {
+            Some(Write { key: key.clone(), version, expires_at, lease, value })
         };
         Ok(match operation {
-            ValidatedOperation::Get(found) => (OperationResult::Get(found), None),
-            ValidatedOperation::Add { key, sum, expires_at } => {
+            ValidatedOperation::Get(found) => (found, None),
+            ValidatedOperation::Store { key, value, lifetime, kind } => {
+                // Attach the key now, so that a revocation waits for the decision.
+                if let Some(lease) = lifetime.lease {
+                    self.attach(key, lease)?;
+                }
                 let version = self.next_version();
-                let value = Value::Json(sum.to_string().into());
-                let write = write(key, version, Some(value), expires_at);
-                (OperationResult::Add { sum, version }, write)
+                (kind.result(version), write(key, version, Some(value), lifetime))
             }
-            ValidatedOperation::Write(Operation::Put { key, value, ttl }) => {
-                let version = self.next_version();
-                let write = write(key, version, Some(value.clone()), self.end_of(*ttl));
-                (OperationResult::Put(version), write)
+            ValidatedOperation::Touch { key, value, version, expires_at } => {
+                let write = write(key, version, Some(value), Lifetime::until(expires_at));
+                (OperationResult::Touch(version), write)
             }
-            ValidatedOperation::Write(operation)
-                if self.version_of(operation.key())? == Version::ABSENT =>
-            {
+            ValidatedOperation::Delete(key) if self.version_of(key)? == Version::ABSENT => {
                 (OperationResult::Delete(false), None)
             }
-            ValidatedOperation::Write(operation) => {
+            ValidatedOperation::Delete(key) => {
                 let version = self.next_version();
-                (OperationResult::Delete(true), write(operation.key(), version, None, None))
+                (OperationResult::Delete(true), write(key, version, None, Lifetime::default()))
             }
         })
     }
@@ -154,18 +153,8 @@ impl CommandBatch<'_> {
             |it: &CommitDecision| it.vote == held.vote || injected_bugs::is(Bug::UncomparedVote);
         if let Some(decided) = decided.filter(is_named) {
             for write in &held.writes[usize::from(!decided.succeeded)] {
-                let Write { key, version, expires_at, value } = write;
-                match value {
-                    Some(value) => {
-                        // The TTL may already have elapsed. Keep the value for 1 ms, so that
-                        // watchers see the put before the expiry.
-                        let soon = self.clock.saturating_add(Duration::from_millis(1));
-                        let expires_at = expires_at.map(|at| at.max(soon));
-                        self.store_as(key, value, expires_at, *version);
-                    }
-                    None => self.delete_as(key, *version),
-                }
-                written.insert(key);
+                self.apply_intent(write, held.vote)?;
+                written.insert(&write.key);
             }
         }
         for key in &held.keys {
@@ -181,6 +170,27 @@ impl CommandBatch<'_> {
         self.delete_row(prepared_key(id));
         self.head.unfinished.held = self.head.unfinished.held.saturating_sub(1);
         Ok(TxnStepResult::Done)
+    }
+
+    /// Applies a write intent of a committed transaction, whose prepare number is `vote`.
+    fn apply_intent(&mut self, write: &Write, vote: PrepareNumber) -> Result<()> {
+        let &Write { ref key, version, expires_at, lease, ref value } = write;
+        // The TTL may already have elapsed. Keep the value for 1 ms, so that watchers see the put
+        // before the expiry.
+        let soon = self.clock.saturating_add(Duration::from_millis(1));
+        let expires_at = expires_at.map(|at| at.max(soon));
+        match value {
+            None => self.delete_as(key, version),
+            // Only a touch has a version from before the prepare step.
+            Some(value) if version.0 < vote => self.set_expiry(key, value, version, expires_at),
+            Some(value) => self.store_as(key, value, Lifetime { expires_at, lease }, version),
+        }
+        // A decided write cannot fail. If the lease has ended meanwhile, attaching the key makes
+        // the shard remove it.
+        if let Some(lease) = lease {
+            self.attach(key, lease)?;
+        }
+        Ok(())
     }
 
     fn commit_txn(&mut self, command: &Command, commit: &Commit) -> Result<Outcome> {
@@ -331,7 +341,8 @@ impl CommandBatch<'_> {
         Ok(TxnStepResult::Done)
     }
 
-    /// Suspends the expiry of the document under `key`. Returns its original expiry time.
+    /// Suspends the expiry of the document under `key`. Returns its original expiry time. A leased
+    /// document has no expiry time, and is left unchanged.
     fn suspend_expiry(&mut self, key: &Key) -> Result<Option<Timestamp>> {
         let Some((version, Some(expires_at))) = self.version_and_expiry(key)? else {
             return Ok(None);
@@ -339,7 +350,7 @@ impl CommandBatch<'_> {
         if let Some(LiveDocument { value, .. }) = self.current(key)?
             && !injected_bugs::is(Bug::CheckedKeyExpires)
         {
-            self.put_document(key, &value, None, version);
+            self.set_expiry(key, &value, version, None);
         }
         Ok(Some(expires_at))
     }
@@ -349,8 +360,7 @@ impl CommandBatch<'_> {
     fn resume_expiry(&mut self, key: &Key, at: Timestamp) -> Result<()> {
         let Some(LiveDocument { value, version, .. }) = self.current(key)? else { return Ok(()) };
         if at > self.clock {
-            self.put_document(key, &value, Some(at), version);
-            self.note_expiry(key.as_bytes(), version, at);
+            self.set_expiry(key, &value, version, Some(at));
         } else {
             let row_key = record::document_key(key.as_bytes());
             self.batch.delete(&[&row_key]);
@@ -360,8 +370,8 @@ impl CommandBatch<'_> {
         Ok(())
     }
 
-    /// Reads a two-phase commit row, including the effects of earlier commands in the batch.
-    fn row(&self, key: &RowKey) -> Result<Option<Bytes>> {
+    /// Reads a two-phase commit or lease row, including the effects of earlier commands in the batch.
+    pub(super) fn row(&self, key: &RowKey) -> Result<Option<Bytes>> {
         Ok(self.row_with_expiry(key)?.map(|(row, _)| row))
     }
 
@@ -374,12 +384,12 @@ impl CommandBatch<'_> {
         Ok(row.filter(|(_, expires_at)| self.is_live(*expires_at)))
     }
 
-    fn put_row(&mut self, key: RowKey, row: Vec<u8>, expires_at: Option<Timestamp>) {
+    pub(super) fn put_row(&mut self, key: RowKey, row: Vec<u8>, expires_at: Option<Timestamp>) {
         self.batch.put(&[&key], &[&row], expires_at);
         self.rows.insert(key, Some((row.into(), expires_at)));
     }
 
-    fn delete_row(&mut self, key: RowKey) {
+    pub(super) fn delete_row(&mut self, key: RowKey) {
         self.batch.delete(&[&key]);
         self.rows.insert(key, None);
     }

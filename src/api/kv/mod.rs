@@ -1,16 +1,20 @@
 //! The key/value operations, implemented once for all transports. Each operation validates its
 //! request, authorizes it, calls the router and builds the response.
 //!
-//! This file has the basic unary operations. `txn`, `delete_range`, `scan` and `watch` have the
-//! others. `validate` has the request validation that they share, and `snapshots` limits the open
+//! This file has the basic unary operations, and the other operations have modules of their
+//! own. `validate` has the request validation that they share, and `snapshots` limits the open
 //! snapshots. Reads reserve memory for their response before they start.
 //!
 //! Writes are proposed before the first `await`, so that writes started in sequence keep their
 //! order.
 
+mod count;
 pub(super) mod delete_range;
+mod leases;
 mod operation_errors;
+mod range;
 pub(super) mod scan;
+mod selection;
 pub(super) mod snapshots;
 pub(super) mod txn;
 mod update;
@@ -21,10 +25,10 @@ use std::collections::HashMap;
 use std::future::Future;
 use std::string::FromUtf8Error;
 use std::sync::{Arc, Once};
-use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, TryFutureExt as _};
+use kvstore_json::Pointer;
 
 use super::memory::{COVERED_BYTES, CallMemory};
 use super::{Api, call::Call};
@@ -35,20 +39,16 @@ use crate::injected_bugs::{self, Bug};
 use crate::proto::v1::{
     self, BatchGetRequest, BatchGetResponse, BatchPutRequest, BatchPutResponse, DeleteRequest,
     DeleteResponse, GetRequest, GetResponse, GetRingResponse, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, StatsResponse, get_response, item, put_request,
+    StatsResponse, get_response, item, put_request,
 };
 use crate::router::{
-    Atomicity, Batch, ClusterCounts, Filter, Freshness, Item, Put, Query, ShardStatistics,
+    Atomicity, Batch, ClusterCounts, Freshness, Item, Put, Query, ReadItem, ShardStatistics,
 };
-use crate::shard::Document;
+use crate::shard::ReadDocument;
 use crate::storage::Direction;
 use crate::telemetry::slow::FinishedCall;
 use crate::telemetry::{Op, Outcome, Stages, Subject, stages};
-use crate::types::{Key, Value, Version};
-
-/// How long a snapshot is kept after its last page, so that a client that lost the response can
-/// retry.
-const LAST_PAGE_KEPT: Duration = Duration::from_secs(10);
+use crate::types::{Key, LeaseId, Value, Version};
 
 /// A call in progress, for metrics and the slow request log.
 #[derive(Debug, Clone, Copy)]
@@ -294,22 +294,25 @@ impl Api {
         memory: &CallMemory,
     ) -> Result<GetAttempt> {
         let started = std::time::Instant::now();
-        let GetRequest { key, consistency } = request;
+        let GetRequest { key, consistency, pointer } = request;
         let key = self.check_serving().and_then(|()| validate::key(key, &self.0.limits));
         let key = key.inspect_err(|error| {
             self.record_of(Op::Get, started, None, Some(error), || Subject::of(""));
         })?;
         let read = || {
             let freshness = validate::freshness(consistency, &self.0.limits)?;
+            let pointer = pointer.as_deref().map(|text| self.get_pointer(text)).transpose()?;
             let router = self.router(allow(caller, Permission::Read(&key))?);
-            Ok(match router.get_now(key.as_bytes(), freshness)? {
-                Some(document) if has_memory_for(document.as_ref(), memory) => Ok(found(document)?),
-                _ => Err(freshness),
+            Ok(match router.read_key_now(key.as_bytes(), freshness)? {
+                Some(document) if has_memory_for(document.as_ref(), memory) => {
+                    Ok(found(document, pointer.as_deref())?)
+                }
+                _ => Err((freshness, pointer)),
             })
         };
         let response = match read() {
-            Ok(Err(freshness)) => {
-                return Ok(GetAttempt::Wait(WaitingGet { key, freshness, started }));
+            Ok(Err((freshness, pointer))) => {
+                return Ok(GetAttempt::Wait(WaitingGet { key, pointer, freshness, started }));
             }
             Ok(Ok(response)) => Ok(response),
             Err(error) => Err(error),
@@ -320,19 +323,19 @@ impl Api {
     /// Reads one key, after waiting until the read can be served at the requested consistency
     /// level.
     pub(super) async fn get_fresh(&self, read: WaitingGet, call: Call) -> Result<GetResponse> {
-        let WaitingGet { key, freshness, started } = read;
+        let WaitingGet { key, pointer, freshness, started } = read;
         let response = async {
             let router = self.router(allow(&call.caller, Permission::Read(&key))?);
-            let mut document = router.get(key.as_bytes(), freshness, call.deadline).await?;
+            let mut document = router.read_key(key.as_bytes(), freshness, call.deadline).await?;
             let bytes = value_bytes(document.as_ref());
             if !call.memory.try_reserve_response(bytes) {
                 // The value's size is known only after reading it. Drop the value while waiting for
                 // that much memory, and then read the key again.
                 drop(document);
                 call.memory.reserve_response(bytes, call.deadline).await?;
-                document = router.get(key.as_bytes(), freshness, call.deadline).await?;
+                document = router.read_key(key.as_bytes(), freshness, call.deadline).await?;
             }
-            found(document)
+            found(document, pointer.as_deref())
         };
         let response = response.await;
         self.end_get(key, started, response)
@@ -360,11 +363,11 @@ impl Api {
             let key = validate::key(key, &self.0.limits)?;
             let router = || allow(&call.caller, Permission::Write(&key)).map(|it| self.router(it));
             let fresh = Freshness::Linearizable;
-            let now = router()?.get_now(key.as_bytes(), fresh)?;
+            let now = router()?.read_key_now(key.as_bytes(), fresh)?;
             let document = if let Some(document) = now {
                 document
             } else {
-                router()?.get(key.as_bytes(), fresh, call.deadline).await?
+                router()?.read_key(key.as_bytes(), fresh, call.deadline).await?
             };
             Ok(document.map_or(Version::ABSENT, |document| document.version))
         })
@@ -392,76 +395,13 @@ impl Api {
             let items = if validate::is_snapshot(request.consistency) {
                 self.0.cluster.check_feature(Feature::Snapshots)?;
                 let router = router.charging(call.memory.account());
-                Box::pin(router.get_all(keys, limits.page_bytes, call.deadline)).await?
+                Box::pin(router.read_keys_atomically(keys, limits.page_bytes, call.deadline))
+                    .await?
             } else {
-                router.batch_get(keys, limits.page_bytes, freshness, call.deadline).await?
+                router.read_keys(keys, limits.page_bytes, freshness, call.deadline).await?
             };
             let items = items.into_iter().map(v1::Item::from).collect();
             Ok(call.memory.settle(BatchGetResponse { items }))
-        })
-        .await
-    }
-
-    /// Reads one page of a range.
-    pub(super) async fn range(&self, request: RangeRequest, call: Call) -> Result<RangeResponse> {
-        let subject = request.prefix.as_deref().unwrap_or(&request.start_key);
-        self.observed(Op::Range, Subject::of(subject), async {
-            let RangeRequest {
-                start_key,
-                end_key,
-                prefix,
-                limit,
-                reverse,
-                keys_only,
-                page_token,
-                consistency,
-            } = request;
-            let query = self.query(&start_key, &end_key, prefix.as_deref(), reverse, keys_only)?;
-            let limits = validate::page_limits(limit, &self.0.limits)?;
-            let freshness = validate::freshness(consistency, &self.0.limits)?;
-            let is_first = page_token.is_empty();
-            let mut begun = if is_first { query } else { query.resume(&page_token)? };
-            let wants_snapshot = validate::is_snapshot(consistency);
-            if wants_snapshot && !is_first && begun.snapshot().is_none() {
-                let message =
-                    "page_token is from a range read that did not use consistency SNAPSHOT; restart from the first page";
-                return Err(Error::new(Reason::InvalidPageToken, message));
-            }
-            let router = self.router(allow(&call.caller, Permission::ReadRange(begun.range()))?);
-            let mut watch_token = None;
-            if is_first && wants_snapshot {
-                self.0.cluster.check_feature(Feature::Snapshots)?;
-                let snapshot = self.0.snapshots.take(router, &begun, &call.memory, call.deadline);
-                let snapshot = Box::pin(snapshot).await?;
-                let prefix = prefix.unwrap_or_default();
-                let has_bounds = !start_key.is_empty() || !end_key.is_empty();
-                if !has_bounds || prefix.is_empty() {
-                    let prefixes = if prefix.is_empty() { Vec::new() } else { vec![prefix] };
-                    let filter = Filter::new(Vec::new(), &prefixes, &start_key, &end_key);
-                    // An empty range cannot be watched.
-                    watch_token = match filter {
-                        Ok(filter) => snapshot.watch_token(router, &filter)?,
-                        Err(_) => None,
-                    };
-                }
-                begun = begun.within(snapshot.id);
-            }
-            let next = begun.clone();
-            let most = self.read_bytes(limits.items, keys_only);
-            call.memory.reserve_response(most, call.deadline).await?;
-            let page = router.page(begun, limits, freshness, call.deadline).await;
-            let page = page.map_err(|error| self.0.snapshots.explain(next.snapshot(), error))?;
-            let last = page.items.last().filter(|_| page.more);
-            match (next.snapshot(), last) {
-                (Some(id), Some(_)) => self.0.snapshots.expires(id, snapshots::IDLE_MAX),
-                (Some(id), None) if is_first => self.0.snapshots.end(router, id, Duration::ZERO),
-                (Some(id), None) => self.0.snapshots.end(router, id, LAST_PAGE_KEPT),
-                (None, _) => {}
-            }
-            let next_page_token =
-                last.map(|item| next.token(item.key.as_bytes())).unwrap_or_default();
-            let items = page.items.into_iter().map(v1::Item::from).collect();
-            Ok(call.memory.settle(RangeResponse { items, next_page_token, watch_token }))
         })
         .await
     }
@@ -548,6 +488,7 @@ pub(super) enum GetAttempt {
 /// A read that has to wait.
 pub(super) struct WaitingGet {
     key: Key,
+    pointer: Option<Box<Pointer>>,
     freshness: Freshness,
     started: std::time::Instant,
 }
@@ -558,23 +499,26 @@ impl WaitingGet {
     }
 }
 
-fn value_bytes(document: Option<&Document>) -> usize {
+fn value_bytes(document: Option<&ReadDocument>) -> usize {
     document.map_or(0, |document| document.value.bytes().len())
 }
 
 /// True if a response with `document` fits into the client's share of memory.
 #[inline]
-fn has_memory_for(document: Option<&Document>, memory: &CallMemory) -> bool {
+fn has_memory_for(document: Option<&ReadDocument>, memory: &CallMemory) -> bool {
     let bytes = value_bytes(document);
     bytes <= COVERED_BYTES || memory.account().is_none_or(|account| account.can_reserve(bytes))
 }
 
 /// Builds a response with an empty key, which the caller fills in.
 #[inline]
-fn found(document: Option<Document>) -> Result<GetResponse> {
-    let Some(Document { value, version, ttl_seconds }) = document else {
+fn found(document: Option<ReadDocument>, pointer: Option<&Pointer>) -> Result<GetResponse> {
+    let Some(ReadDocument { mut value, version, ttl_seconds, lease }) = document else {
         return Err(Error::new(Reason::KeyNotFound, "the key does not exist"));
     };
+    if let Some(pointer) = pointer {
+        value = selection::part(&value, pointer)?;
+    }
     let content = match value {
         Value::Json(text) => get_response::Content::Value(json_text(text)?),
         Value::Raw(bytes) => get_response::Content::Raw(bytes),
@@ -583,6 +527,7 @@ fn found(document: Option<Document>) -> Result<GetResponse> {
         key: String::new(),
         version: version.0,
         ttl: ttl_seconds,
+        lease: lease.map(LeaseId::get),
         content: Some(content),
     })
 }
@@ -603,6 +548,12 @@ fn lossy_text(text: bytes::Bytes) -> String {
 
 impl From<Item> for v1::Item {
     fn from(item: Item) -> Self {
+        ReadItem::from(item).into()
+    }
+}
+
+impl From<ReadItem> for v1::Item {
+    fn from(item: ReadItem) -> Self {
         let content = item.value.map(|value| match value {
             Value::Json(text) => item::Content::Value(lossy_text(text)),
             Value::Raw(bytes) => item::Content::Raw(bytes),
@@ -611,6 +562,7 @@ impl From<Item> for v1::Item {
             key: item.key.into_string(),
             version: item.version.0,
             ttl: item.ttl_seconds,
+            lease: item.lease.map(LeaseId::get),
             content,
         }
     }

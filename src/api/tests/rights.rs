@@ -1,6 +1,7 @@
 //! Fixtures for the authorization tests: a node with users, its callers, and log capture.
 
 mod enforcement;
+mod leases;
 mod logs;
 mod matrix;
 mod revocation;

@@ -29,6 +29,9 @@ impl ChildRoutes {
             return queued.refuse(ended());
         };
         let slices: BTreeSet<usize> = match &command.change {
+            // The key's child shard may not be the lease's home, and would report a live lease as
+            // missing. The router verifies the lease and retries.
+            Change::Txn(txn) if txn.leases().next().is_some() => return queued.refuse(ended()),
             Change::Put { .. }
             | Change::Delete { .. }
             | Change::PutMany { .. }
@@ -37,6 +40,7 @@ impl ChildRoutes {
             }
             // The router retries these kinds of command on the child shards.
             Change::DeleteMany { .. }
+            | Change::Lease(_)
             | Change::Tick
             | Change::Check { .. }
             | Change::Split(_)

@@ -97,6 +97,15 @@ impl Replica {
         (vote.leader_id.node_id == self.id).then_some(vote.leader_id)
     }
 
+    /// As [`Self::leader_term`], but only while the leader can accept writes: the shard is open, its
+    /// clock is synchronized, and a quorum has responded within the election timeout.
+    pub(crate) fn serving_term(&self) -> Option<LeaderId> {
+        let leader = self.leader_term()?;
+        let has_quorum = || self.last_contact.silence() <= self.settings.election_timeout;
+        let is_ready = self.is_alone() || self.clock_is_ready(leader.term) && has_quorum();
+        (is_ready && !self.state.is_closed()).then_some(leader)
+    }
+
     /// Returns the leader known to this replica.
     pub(crate) fn leader(&self) -> Option<Leader> {
         self.with_server(|metrics| {

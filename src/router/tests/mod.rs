@@ -8,7 +8,9 @@
 //!
 //! * reads of shards on other nodes (`remote_shards`), and the choice of nodes (`covering_reads`)
 //! * all reads against a model while shards move (`scatter_gather`)
+//! * filters, projections and delimiters against a model (`selections`)
 //! * operations within one key group (`key_groups`)
+//! * leases through outages and the split (`leases`)
 //! * partially failed batches (`torn`)
 //! * the split of a cluster's only shard while nodes crash, join and leave (`split`), and requests
 //!   that race with it (`split_races`)
@@ -28,6 +30,7 @@ mod harness;
 mod invalid_responses;
 mod key_groups;
 mod keys;
+mod leases;
 mod lists;
 mod nodes;
 mod pages;
@@ -35,6 +38,7 @@ mod quiescence;
 mod remote_server;
 mod remote_shards;
 mod scatter_gather;
+mod selections;
 mod snapshot;
 mod snapshot_memory;
 mod split;

@@ -27,7 +27,9 @@ use super::super::typed_read::Read;
 use crate::command::{CommitDecision, TxnId};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
+use crate::shard::leases::LeaseQuery;
 use crate::shard::{Freshness, ReadHandle};
+use crate::storage::KeyRange;
 use crate::types::ShardId;
 
 /// Initial backoff before rereading a shard that has yet to apply a decision. It doubles each time.
@@ -154,6 +156,7 @@ pub(in crate::router) fn encountered_locks(
                 handle.locks_on(keys)?
             }
             ReadRequest::Page { query, .. } => handle.locks_in(query.range())?,
+            ReadRequest::Leases(LeaseQuery::Keys(_)) => handle.locks_in(KeyRange::ALL)?,
             _ => Vec::new(),
         };
         met.extend(locks.into_iter().map(|lock| EncounteredLock {

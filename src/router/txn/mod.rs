@@ -24,6 +24,7 @@ pub(super) use self::coordinator::Transactions;
 use self::coordinator::{Coordinator, TxnRequest};
 pub(super) use self::intents::{decisions_of, encountered_locks};
 use self::orphans::COORDINATED_MAX;
+use super::shard_map::ShardMap;
 use super::{Batch, Router, rejection_error, wait};
 use crate::command::{Change, Command, Outcome, Txn, TxnOutcome};
 use crate::error::{Error, Reason, Result};
@@ -51,7 +52,20 @@ impl Router {
         request_id: Option<RequestId>,
         deadline: Instant,
     ) -> Result<impl Future<Output = Result<TxnOutcome>> + use<>> {
-        let slices = self.slices();
+        if txn.leases().next().is_some() {
+            return self.leased_txn(txn, request_id, deadline).map(Either::Left);
+        }
+        self.txn_in(self.slices(), txn, request_id, deadline).map(Either::Right)
+    }
+
+    /// Proposes a transaction to the shards of `slices`, without verifying its leases.
+    pub(super) fn txn_in(
+        &self,
+        slices: ShardMap,
+        txn: Txn,
+        request_id: Option<RequestId>,
+        deadline: Instant,
+    ) -> Result<impl Future<Output = Result<TxnOutcome>> + use<>> {
         let shard = txn.keys().next().map_or(0, |key| slices.position(key.as_bytes()));
         if !slices.is_one_shard(txn.keys()) {
             let fingerprint = Fingerprint::of_txn(&txn);

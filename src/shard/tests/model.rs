@@ -164,6 +164,7 @@ impl Model {
             | Change::Txn(_)
             | Change::TxnStep(_)
             | Change::Split(_)
+            | Change::Lease(_)
             | Change::History(_) => {
                 unreachable!("the model does not generate these commands")
             }

@@ -13,7 +13,7 @@
 //!
 //! | bytes | what |
 //! |---|---|
-//! | 0 | tag: `1` put, `2` delete, `3` put many, `4` tick, `5` split, `6` transaction, `7` change log update, `8` two-phase commit step, `9` delete many, `10` consistency check |
+//! | 0 | tag: `1` put, `2` delete, `3` put many, `4` tick, `5` split, `6` transaction, `7` change log update, `8` two-phase commit step, `9` delete many, `10` consistency check, `11` lease command |
 //! | 1 | flags: bit 0 a request id follows, bit 1 a ttl, bit 2 a condition |
 //! | slice | request id |
 //! | varint | ttl in seconds, at least 1 |
@@ -29,6 +29,7 @@
 //! | transaction | see `txn.rs` |
 //! | two-phase commit step | see `txn_step.rs` |
 //! | consistency check | id (varint) |
+//! | lease command | see `lease.rs` |
 //! | change log update | oldest change to keep (varint), key list is complete (1), number of keys (varint), each a slice |
 //!
 //! Kinds of value: `1` JSON text, `2` raw bytes. A slice is its length as a varint, then the bytes.
@@ -39,7 +40,7 @@
 //! |---|---|
 //! | 0 | version, `1` |
 //! | varint | number of outcomes |
-//! | each | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` put many, count (varint); `4` tick; `5` mismatch, expected and actual version (varints); `6` request id used for another kind of write; `7` split, done (1); `8` closed; `9` transaction, see `txn.rs`; `10` two-phase commit step, see `txn_step.rs`; `11` locked; `12` delete many: keys processed, keys deleted, highest version to delete (varints); `13` deferred; `14` too large; `15` retry too large |
+//! | each | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` put many, count (varint); `4` tick; `5` mismatch, expected and actual version (varints); `6` request id used for another kind of write; `7` split, done (1); `8` closed; `9` transaction, see `txn.rs`; `10` two-phase commit step, see `txn_step.rs`; `11` locked; `12` delete many: keys processed, keys deleted, highest version to delete (varints); `13` deferred; `14` too large; `15` retry too large; `16` lease command, see `lease.rs` |
 //!
 //! Fixed-width numbers are little-endian, varints LEB128. Tags and versions are never reused for
 //! something else. Decoding never panics on invalid input, and never allocates more memory than the
@@ -50,8 +51,8 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::{
-    Change, ChangeLogUpdate, Command, CopiedRow, Outcome, Split, TtlSeconds, Txn, TxnOutcome,
-    TxnStep, TxnStepResult,
+    Change, ChangeLogUpdate, Command, CopiedRow, LeaseCommand, LeaseOutcome, Outcome, Split,
+    TtlSeconds, Txn, TxnOutcome, TxnStep, TxnStepResult,
 };
 use crate::types::{Key, RequestId, Value, Version};
 use crate::util::coding::{Cursor, put_slice, put_varint};
@@ -69,6 +70,7 @@ const HISTORY: u8 = 7;
 const DELETE_MANY: u8 = 9;
 const TXN_STEP: u8 = 8;
 const CHECK: u8 = 10;
+const LEASE: u8 = 11;
 
 const BEGIN: u8 = 1;
 const CLOSE: u8 = 2;
@@ -102,6 +104,7 @@ const OUTCOME_LOCKED: u8 = 11;
 const OUTCOME_DEFERRED: u8 = 13;
 const OUTCOME_TOO_LARGE: u8 = 14;
 const OUTCOME_RETRY_TOO_LARGE: u8 = 15;
+const OUTCOME_LEASE: u8 = 16;
 
 /// The input is not a valid proposal or outcome list in a supported version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -193,6 +196,7 @@ impl Proposal {
             TXN if ttl.is_none() && if_version.is_none() => {
                 Change::Txn(Box::new(Txn::read(&self.0, cursor)?))
             }
+            LEASE if flags <= WITH_REQUEST_ID => Change::Lease(LeaseCommand::read(cursor)?),
             HISTORY if flags == 0 => Change::History(history(cursor)?),
             DELETE_MANY if ttl.is_none() => {
                 Change::DeleteMany { keys: keys(cursor)?, upto: if_version }
@@ -271,6 +275,7 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
         Change::PutMany { ttl, .. } => (PUT_MANY, *ttl, None),
         Change::Tick => (TICK, None, None),
         Change::Check { .. } => (CHECK, None, None),
+        Change::Lease(_) => (LEASE, None, None),
         Change::Split(_) => (SPLIT, None, None),
         Change::Txn(_) => (TXN, None, None),
         Change::TxnStep(_) => (TXN_STEP, None, None),
@@ -303,6 +308,7 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
         Change::Tick => {}
         Change::Check { id } => put_varint(buffer, *id),
         Change::Split(step) => put_split(buffer, step),
+        Change::Lease(command) => command.put(buffer),
         Change::Txn(txn) => txn.put(buffer),
         Change::TxnStep(step) => step.put(buffer),
         Change::History(ChangeLogUpdate { from, expiring, is_whole }) => {
@@ -437,6 +443,10 @@ pub fn encode_outcomes(outcomes: &[Outcome]) -> Bytes {
                 buffer.push(OUTCOME_TXN_STEP);
                 answer.put(&mut buffer);
             }
+            Outcome::Lease(outcome) => {
+                buffer.push(OUTCOME_LEASE);
+                outcome.put(&mut buffer);
+            }
             Outcome::Locked => buffer.push(OUTCOME_LOCKED),
             Outcome::Deferred => buffer.push(OUTCOME_DEFERRED),
             Outcome::TooLarge => buffer.push(OUTCOME_TOO_LARGE),
@@ -486,6 +496,7 @@ fn outcome(cursor: &mut Cursor<'_>) -> Option<Outcome> {
             upto: Version(cursor.varint()?),
         },
         OUTCOME_TXN_STEP => Outcome::TxnStep(Box::new(TxnStepResult::read(cursor)?)),
+        OUTCOME_LEASE => Outcome::Lease(Box::new(LeaseOutcome::read(cursor)?)),
         OUTCOME_LOCKED => Outcome::Locked,
         OUTCOME_DEFERRED => Outcome::Deferred,
         OUTCOME_TOO_LARGE => Outcome::TooLarge,

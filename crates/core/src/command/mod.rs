@@ -5,12 +5,19 @@
 
 mod change_log;
 mod encoding;
+mod lease;
 mod split;
 mod txn;
 mod txn_step;
+mod txn_update;
 
 pub use self::change_log::ChangeLogUpdate;
 pub use self::encoding::{DecodeError, Proposal, decode_outcomes, encode_outcomes};
+#[doc(hidden)]
+pub use self::lease::{
+    LeaseBacklog, LeaseCommand, LeaseError, LeaseOutcome, LeaseRef, LeaseUser, Postponement,
+    lease_hash, new_lease_id, put_lease_ids, read_lease_ids,
+};
 pub use self::split::{CopiedRow, Split};
 pub use self::txn::{
     Condition, FoundValue, Operation, OperationError, OperationResult, Predicate, Txn, TxnOutcome,
@@ -21,6 +28,8 @@ pub use self::txn_step::{
 };
 #[doc(hidden)]
 pub use self::txn_step::{put_votes, read_votes};
+#[doc(hidden)]
+pub use self::txn_update::Update;
 
 pub use crate::compat::command::*;
 use crate::types::{Key, RequestId, Value, Version};
@@ -49,6 +58,8 @@ impl Command {
             | Change::History(_)
             | Change::Tick => true,
             Change::Txn(txn) => txn.is_delete(),
+            // A renewal only replaces a row, and rejecting it would expire the lease.
+            Change::Lease(command) => !command.is_grant(),
             Change::TxnStep(step) => match &**step {
                 TxnStep::Prepare(prepare) => prepare.part.is_delete(),
                 TxnStep::Commit(commit) => commit.part.is_delete(),
@@ -65,6 +76,7 @@ impl Command {
             // Prepare and Commit are not resent automatically, because that would hide from the
             // transaction coordinator that an earlier attempt may still be in flight.
             Change::TxnStep(step) => !matches!(**step, TxnStep::Prepare(_) | TxnStep::Commit(_)),
+            Change::Lease(command) if !command.is_grant() => true,
             _ => self.request_id.is_some(),
         }
     }
@@ -131,6 +143,9 @@ pub enum Change {
         /// Identifies the check.
         id: u64,
     },
+    /// Changes leases. Needs cluster version 3.
+    #[doc(hidden)]
+    Lease(LeaseCommand),
 }
 
 impl Change {
@@ -147,7 +162,11 @@ impl Change {
                 }
                 _ => Vec::new(),
             },
-            Self::Tick | Self::Split(_) | Self::History(_) | Self::Check { .. } => Vec::new(),
+            Self::Tick
+            | Self::Split(_)
+            | Self::History(_)
+            | Self::Check { .. }
+            | Self::Lease(_) => Vec::new(),
         }
     }
 
@@ -165,6 +184,7 @@ impl Change {
             Self::Tick | Self::Check { .. } => 0,
             Self::Split(step) => step.size_bytes(),
             Self::History(step) => step.size_bytes(),
+            Self::Lease(command) => command.size_bytes(),
         }
     }
 }
@@ -230,6 +250,9 @@ pub enum Outcome {
     /// The command is a retry of a transaction that was already applied. A retry executes the
     /// transaction's get operations again, and their results now exceed the size limit.
     RetryTooLarge,
+    /// The outcome of a lease command.
+    #[doc(hidden)]
+    Lease(Box<LeaseOutcome>),
 }
 
 impl Outcome {

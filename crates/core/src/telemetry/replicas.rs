@@ -2,7 +2,9 @@
 //! registers them after it has opened the replicas.
 
 use prometheus::core::Collector;
-use prometheus::{Histogram, HistogramOpts, IntCounter, IntCounterVec, Opts, exponential_buckets};
+use prometheus::{
+    Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, Opts, exponential_buckets,
+};
 
 use super::checks::CheckMetrics;
 use super::metrics::Metrics;
@@ -29,6 +31,12 @@ pub struct ReplicaMetrics {
     pub txn_retries: IntCounter,
     #[doc(hidden)]
     pub checks: CheckMetrics,
+    /// Leases in the shards that this node leads.
+    #[doc(hidden)]
+    pub leases: IntGauge,
+    /// Leases that this node has expired.
+    #[doc(hidden)]
+    pub lease_expirations: IntCounter,
     snapshots: IntCounterVec,
 }
 
@@ -68,6 +76,12 @@ impl Default for ReplicaMetrics {
                 "Retries of cross-shard transactions, mostly because of lock conflicts",
             ),
             checks: CheckMetrics::default(),
+            leases: IntGauge::new("kvstore_leases", "Leases in the shards that this node leads")
+                .expect(valid),
+            lease_expirations: counter(
+                "kvstore_lease_expirations_total",
+                "Leases that this node ended because they were not renewed in time",
+            ),
             snapshots,
         }
     }
@@ -76,7 +90,7 @@ impl Default for ReplicaMetrics {
 impl ReplicaMetrics {
     /// Registers these metrics with `metrics`. Fails if they are already registered.
     pub fn register(&self, metrics: &Metrics) -> prometheus::Result<()> {
-        let collectors: [Box<dyn Collector>; 7] = [
+        let collectors: [Box<dyn Collector>; 9] = [
             Box::new(self.stages.clone()),
             Box::new(self.leader_changes.clone()),
             Box::new(self.snapshots.clone()),
@@ -84,6 +98,8 @@ impl ReplicaMetrics {
             Box::new(self.reads_confirmed.clone()),
             Box::new(self.held.clone()),
             Box::new(self.txn_retries.clone()),
+            Box::new(self.leases.clone()),
+            Box::new(self.lease_expirations.clone()),
         ];
         let mut collectors = collectors.into_iter().chain(self.checks.collectors());
         collectors.try_for_each(|collector| metrics.register(collector))

@@ -17,7 +17,7 @@ use crate::node::sim::{Cluster, NodeIndex, Shape};
 use crate::node::{Node, ShardRoute, SplitPolicy};
 use crate::raft::types::{GroupId, spawn};
 use crate::router::maintenance::{
-    advance_clocks, maintain_change_logs, resolve_orphaned_transactions,
+    advance_clocks, maintain_change_logs, maintain_leases, resolve_orphaned_transactions,
 };
 use crate::router::{RemoteReadServer, Router};
 use crate::shard::{ChangeLogLimits, Shard};
@@ -117,6 +117,7 @@ impl Deployment {
         let of_task = Arc::clone(node);
         let allows = move |feature| of_task.allows(feature);
         spawn(maintain_change_logs(router.clone(), allows, self.history, stopping.clone()));
+        spawn(maintain_leases(router.clone(), stopping.clone()));
         spawn(advance_clocks(router.clone(), stopping.clone()));
         spawn(resolve_orphaned_transactions(router.clone(), stopping.clone()));
 

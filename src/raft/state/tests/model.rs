@@ -275,6 +275,7 @@ impl Model {
             Predicate::Version(version) => self.version(key.as_str()) == *version,
             Predicate::Exists(exists) => self.value(key.as_str()).is_some() == *exists,
             Predicate::Value(value) => self.value(key.as_str()).as_ref() == Some(value),
+            Predicate::Field(_) | Predicate::Lease(_) => unreachable!("not generated"),
         };
         let conditions = (0..).zip(&txn.conditions);
         let failed: Vec<u32> =
@@ -305,6 +306,7 @@ impl Model {
                         Ok(OperationResult::Get(found))
                     }
                 }
+                Operation::Update { .. } => unreachable!("not generated"),
                 Operation::Add { key, by } => match before.value(key.as_str()) {
                     Some(Value::Raw(_)) => Err(OperationError::NoInteger),
                     value => {
@@ -373,7 +375,9 @@ impl Model {
             }
             Change::Txn(txn) => Outcome::Txn(Box::new(self.txn(txn))),
             Change::Tick | Change::Check { .. } | Change::History(_) => Outcome::Tick,
-            Change::TxnStep(_) | Change::Split(_) => unreachable!("this model knows neither"),
+            Change::TxnStep(_) | Change::Split(_) | Change::Lease(_) => {
+                unreachable!("not generated")
+            }
         }
     }
 }

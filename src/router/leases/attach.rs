@@ -1,0 +1,79 @@
+//! Runs transactions that attach keys to leases.
+//!
+//! If a key is in its lease's home, the state machine checks the lease. Otherwise the router first
+//! reads the lease in its home, and marks the put as verified. A put with an ended lease is proposed
+//! unverified, so that a retry gets its recorded outcome and a new request gets LEASE_NOT_FOUND.
+
+use std::collections::BTreeSet;
+
+use futures::future::{BoxFuture, try_join_all};
+use tokio::time::Instant;
+
+use super::super::Router;
+use super::super::shard_map::ShardMap;
+use super::{by_home, lease_error, merged};
+use crate::command::{LeaseOutcome, Txn, TxnOutcome};
+use crate::error::Result;
+use crate::shard::leases::LeaseQuery;
+use crate::types::{Key, LeaseId, RequestId};
+
+impl Router {
+    /// As [`Self::txn`]. If a lease must be verified, the returned future proposes the transaction.
+    pub(in crate::router) fn leased_txn(
+        &self,
+        mut txn: Txn,
+        request_id: Option<RequestId>,
+        deadline: Instant,
+    ) -> Result<BoxFuture<'static, Result<TxnOutcome>>> {
+        let (router, slices) = (self.clone(), self.slices());
+        let mut proposed = None;
+        if !txn.leases().any(|(key, lease)| is_foreign(slices, key, lease.id)) {
+            proposed = Some(self.txn_in(slices, txn.clone(), request_id.clone(), deadline)?);
+        }
+        Ok(Box::pin(async move {
+            if let Some(proposed) = proposed {
+                match proposed.await {
+                    Err(error) if router.was_rejected_by_split(slices, &error) => {}
+                    outcome => return outcome,
+                }
+            }
+            // The cluster is split at this point, so the map is final.
+            let slices = router.slices();
+            router.verify_leases(slices, &mut txn, deadline).await?;
+            router.txn_in(slices, txn, request_id, deadline)?.await
+        }))
+    }
+
+    async fn verify_leases(
+        &self,
+        slices: ShardMap,
+        txn: &mut Txn,
+        deadline: Instant,
+    ) -> Result<()> {
+        let mut ids = BTreeSet::new();
+        for (key, lease) in txn.leases() {
+            if is_foreign(slices, key, lease.id) {
+                ids.insert(lease.id);
+            }
+        }
+        let reads = by_home(slices, ids.into_iter())
+            .into_iter()
+            .map(|(home, ids)| self.read_leases(slices, home, LeaseQuery::Find(ids), deadline));
+        let mut live = merged(try_join_all(reads).await?).leases;
+        live.sort_unstable_by_key(|lease| lease.id);
+        for (key, lease) in txn.leases_mut() {
+            if let Ok(position) = live.binary_search_by_key(&lease.id, |live| live.id) {
+                if !lease.user.may_use(&live[position].owner) {
+                    return Err(lease_error(&LeaseOutcome::NotOwner(lease.id)));
+                }
+                lease.is_verified = is_foreign(slices, key, lease.id);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// True if `key` is not in the home of the lease.
+fn is_foreign(slices: ShardMap, key: &Key, id: LeaseId) -> bool {
+    slices.shard_of(key.as_bytes()) != slices.home_of(id)
+}

@@ -1,0 +1,237 @@
+//! Tests leases on simulated clusters: across shards, through outages, and during the split.
+
+use futures::future::{join, join_all};
+use tokio::time::sleep;
+
+use super::harness::always;
+use super::nodes::within;
+use super::split::{Play, join_fourth};
+use super::*;
+use crate::command::{
+    LeaseCommand, LeaseRef, LeaseUser, Operation, OperationError, TxnOutcome, Update,
+};
+use crate::node::sim::{self, PATIENCE, Shape, Weather, shape, simulate};
+use crate::raft::types::GroupId;
+use crate::router::maintenance::maintain_leases;
+use crate::types::LeaseId;
+
+const KEYS: usize = 12;
+
+struct Scenario(Arc<Play>);
+
+impl Scenario {
+    fn run(shape: &Shape, scenario: impl AsyncFn(&Self)) {
+        for seed in 0..2 {
+            simulate(seed, async || {
+                let shape = Shape { groups: 4, large_memtables: true, ..shape.clone() };
+                let this = Self(Play::start(shape, seed).await);
+                this.0.cluster.present().into_iter().for_each(|node| this.maintain(node));
+                seconds(5).await;
+                scenario(&this).await;
+                this.0.cluster.end().await;
+            });
+        }
+    }
+
+    fn maintain(&self, node: usize) {
+        let crashed = self.0.cluster.running(node).expect("up").crashed.clone();
+        tokio::spawn(maintain_leases(self.router(node), crashed));
+    }
+
+    async fn restart(&self, node: usize) {
+        self.0.cluster.start(node).await.expect("starts");
+        self.maintain(node);
+    }
+
+    fn router(&self, node: usize) -> Router {
+        self.0.routers.lock()[&node].clone()
+    }
+
+    async fn grant(&self, node: usize, ttl: u32, request_id: &str) -> LeaseId {
+        let (ttl, id) = (TtlSeconds::new(ttl).expect("positive"), RequestId::new(request_id));
+        self.router(node).grant_lease(ttl, "", id, within(PATIENCE)).await.expect("granted")
+    }
+
+    async fn attach(
+        &self,
+        keys: &[Key],
+        id: LeaseId,
+        request_id: Option<&str>,
+    ) -> Result<TxnOutcome> {
+        let update =
+            Update::PutLeased { value: json("1"), lease: LeaseRef::new(id, LeaseUser::Any) };
+        let put =
+            |key| Operation::Update { key, if_version: None, update: Box::new(update.clone()) };
+        let txn = always(keys.iter().cloned().map(put).collect());
+        self.router(0).txn(txn, request_id.and_then(RequestId::new), within(PATIENCE))?.await
+    }
+
+    async fn lease_with_keys(&self, ttl: u32) -> LeaseId {
+        let id = self.grant(0, ttl, "grant").await;
+        let attached = self.attach(&keys(), id, Some("attach")).await;
+        assert!(matches!(attached, Ok(TxnOutcome::Done { .. })), "{attached:?}");
+        id
+    }
+
+    async fn renew(&self, id: LeaseId) -> bool {
+        let ended = self.router(0).renew_leases(&[id], &LeaseUser::Any, within(PATIENCE)).await;
+        ended.expect("renews").is_empty()
+    }
+
+    async fn revoke(&self, id: LeaseId) -> bool {
+        self.router(1).revoke_lease(id, &LeaseUser::Any, within(PATIENCE)).await.expect("revokes")
+    }
+
+    async fn count(&self) -> usize {
+        let (router, fresh) = (self.router(0), Freshness::Linearizable);
+        router.batch_get(keys(), 1 << 20, fresh, within(PATIENCE)).await.expect("reads").len()
+    }
+
+    /// Returns the sums of the lease gauge and of the expiration counter.
+    fn metrics(&self) -> (i64, u64) {
+        self.0.routers.lock().values().fold((0, 0), |(leases, expired), router| {
+            let metrics = router.shards()[0].route().metrics().expect("joined");
+            (leases + metrics.leases.get(), expired + metrics.lease_expirations.get())
+        })
+    }
+}
+
+fn keys() -> Vec<Key> {
+    (0..KEYS).map(|number| key(&format!("{number:02}"))).collect()
+}
+
+async fn seconds(count: u64) {
+    sleep(Duration::from_secs(count)).await;
+}
+
+/// Each shard has one replica, so most reads are forwarded.
+fn spread() -> Shape {
+    Shape { replication_factor: 1, ..shape() }
+}
+
+#[test]
+fn keys_live_while_renewed_and_then_expire_even_on_full_disks() {
+    Scenario::run(&shape(), async |it| {
+        let id = it.lease_with_keys(2).await;
+        (0..3).for_each(|node| it.0.cluster.set_disk_full(node, true));
+        for _ in 0..4 {
+            assert!(it.renew(id).await);
+            sleep(Duration::from_millis(1_700)).await;
+            assert_eq!((it.count().await, it.metrics()), (KEYS, (1, 0)));
+        }
+        sleep(Duration::from_millis(1_500)).await;
+        assert_eq!((it.count().await, it.metrics()), (0, (0, 1)));
+        assert!(!it.renew(id).await);
+        (0..3).for_each(|node| it.0.cluster.set_disk_full(node, false));
+        let node = it.0.cluster.running(0).expect("up").node;
+        sim::wait("the shards quiesce", || node.replicas().into_iter().all(|it| it.is_asleep()))
+            .await;
+    });
+}
+
+#[test]
+fn revocation_removes_all_keys_and_retries_keep_their_outcomes() {
+    Scenario::run(&spread(), async |it| {
+        let id = it.lease_with_keys(600).await;
+        assert_eq!(
+            it.router(2).lease_keys(id, within(PATIENCE)).await.expect("reads").keys,
+            keys()
+        );
+        assert!(it.revoke(id).await);
+        assert_eq!(it.count().await, 0);
+        assert_eq!(it.grant(2, 600, "grant").await, id);
+        assert!(matches!(
+            it.attach(&keys(), id, Some("attach")).await,
+            Ok(TxnOutcome::Done { .. })
+        ));
+        for key in keys() {
+            let outcome = it.attach(&[key], id, None).await.expect("applies");
+            assert!(matches!(
+                outcome,
+                TxnOutcome::Refused { why: OperationError::LeaseNotFound, .. }
+            ));
+        }
+        assert_eq!(it.count().await, 0);
+        assert!(!it.revoke(id).await);
+    });
+}
+
+#[test]
+fn interrupted_revocation_is_completed_by_a_retry_or_by_the_home() {
+    for is_retried in [true, false] {
+        Scenario::run(&spread(), async |it| {
+            let (id, router) = (it.lease_with_keys(600).await, it.router(0));
+            seconds(3).await;
+            let home = router.shard_of_id(router.slices().home_of(id)).expect("exists");
+            let revoke = Change::Lease(LeaseCommand::Revoke { id, user: LeaseUser::Any });
+            home.propose(revoke.into()).expect("queued").await.expect("applies");
+            assert!(it.count().await > 0);
+            if is_retried {
+                assert!(!it.revoke(id).await);
+            } else {
+                seconds(2).await;
+            }
+            assert_eq!(it.count().await, 0);
+        });
+    }
+}
+
+#[test]
+fn lease_survives_a_restart_of_its_home_that_outlasts_the_ttl() {
+    for shape in [spread(), Shape { founders: 1, whole: true, ..spread() }] {
+        Scenario::run(&shape, async |it| {
+            let id = it.lease_with_keys(8).await;
+            let home = GroupId(it.router(0).slices().home_of(id).0);
+            let node = it.0.cluster.leader(home).expect("has a leader");
+            it.0.cluster.crash(node, true);
+            seconds(15).await;
+            it.restart(node).await;
+            seconds(6).await;
+            assert_eq!(it.count().await, KEYS);
+            seconds(8).await;
+            assert_eq!(it.count().await, 0);
+        });
+    }
+}
+
+#[test]
+fn lease_can_be_renewed_after_a_quorum_outage() {
+    Scenario::run(&shape(), async |it| {
+        let id = it.lease_with_keys(8).await;
+        (0..3).for_each(|node| it.0.cluster.network.isolate(node));
+        seconds(7).await;
+        it.0.cluster.network.heal();
+        seconds(6).await;
+        assert!(it.renew(id).await);
+        assert_eq!(it.count().await, KEYS);
+    });
+}
+
+#[test]
+fn calls_that_race_with_the_split_never_report_a_live_lease_as_ended() {
+    Scenario::run(&Shape { spares: 1, whole: true, ..shape() }, async |it| {
+        let id = it.lease_with_keys(600).await;
+        it.0.cluster.network.set_weather(Weather { delay_ms: 1..=25, lost_of_1000: 0 });
+        let client = async |(number, key): (usize, Key)| {
+            while it.router(0).shard_count() == 1 {
+                if number == 0 {
+                    assert!(it.renew(id).await);
+                } else if number == 1 {
+                    let found = it.router(0).get_lease(id, &LeaseUser::Any, within(PATIENCE)).await;
+                    found.expect("the lease is live");
+                } else {
+                    match it.attach(std::slice::from_ref(&key), id, None).await {
+                        Ok(outcome) => assert!(matches!(outcome, TxnOutcome::Done { .. })),
+                        Err(error) => assert_eq!(error.reason(), Reason::OutcomeUnknown),
+                    }
+                }
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        join(join_fourth(&it.0), join_all(keys().into_iter().enumerate().map(client))).await;
+        seconds(3).await;
+        assert_eq!((it.grant(2, 600, "grant").await, it.count().await), (id, KEYS));
+        assert!(it.revoke(id).await);
+        assert_eq!(it.count().await, 0);
+    });
+}
