@@ -17,6 +17,7 @@ use crate::raft::log::ClosedLog;
 use crate::raft::state::{CatchUpReport, catch_up};
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::state_machine::StoredRow;
+use crate::state_machine::record::StoredDocument;
 use crate::storage::lsm::{
     ClosedEngine, EngineStats, Inspection, LevelStats, RawEntry, Verification,
 };
@@ -351,7 +352,8 @@ fn document(name: &str, clock: Timestamp, entry: EntryRef<'_>, output: &mut Outp
     };
     let left = |at: Timestamp| at.as_millis().saturating_sub(clock.as_millis()).div_ceil(1000);
     let ttl = entry.expires_at.map(|at| u32::try_from(left(at)).unwrap_or(u32::MAX));
-    let item = Item { key: key.to_owned(), content: Some(content), version: version.0, ttl };
+    let lease = StoredDocument::decode(entry.value).and_then(|stored| stored.lease).map(u64::from);
+    let item = Item { key: key.to_owned(), content: Some(content), version: version.0, ttl, lease };
     output.line(&item.to_json())
 }
 
