@@ -6,64 +6,41 @@ Start several, and kill the leader.
 
 import sys
 import time
+from contextlib import closing
 
-from kvstore import (
-    Client,
-    DeadlineExceeded,
-    OutcomeUnknown,
-    Overloaded,
-    Unavailable,
-    absent,
-    delete,
-    get,
-    has_value,
-    put,
-)
-
-LEADER, TTL_SECONDS = "examples/leader", 15
+from kvstore import Client, DeadlineExceeded, Election, OutcomeUnknown, Overloaded, Unavailable
 
 
-def campaign(kv: Client, me: str, ttl: int = TTL_SECONDS) -> str:
-    """Returns the leader, which is `me` if there was none. Every process calls it every third of the ttl."""
-    if kv.txn(when=[has_value(LEADER, me)], do=[put(LEADER, me, ttl=ttl)]):
-        return me
-    vote = kv.txn(when=[absent(LEADER)], do=[put(LEADER, me, ttl=ttl)], otherwise=[get(LEADER)])
-    other = None if vote else vote.results[0].entry
-    return str(other.json()) if other else me
-
-
-def resign(kv: Client, me: str) -> None:
-    """Lets another process take over immediately. A killed leader is replaced after the ttl."""
-    kv.txn(when=[has_value(LEADER, me)], do=[delete(LEADER)])
-
-
-def stand(kv: Client, me: str, ttl: int) -> None:
+def run_candidate(election: Election, me: str, ttl: int) -> None:
     """Campaigns until the process ends."""
     while True:
-        # Measure from before the call, because the response may be delayed. Allow 10% for clock drift.
-        until = time.time() + 0.9 * ttl
         try:
-            leader = campaign(kv, me, ttl)
+            if leader := election.leader():
+                print(f"{me} follows {leader.json()}", flush=True)
+            with election.campaign(me, ttl=ttl) as leadership:
+                while not leadership.lease.lost:
+                    now = time.time()
+                    print(f"{me} leads from {now:.3f} until {now + leadership.lease.time_left:.3f}", flush=True)
+                    leadership.lease.wait_lost(timeout=1)
         except (Unavailable, Overloaded, OutcomeUnknown, DeadlineExceeded) as error:
-            # For example, the quorum is lost. A leader must stop working when its last term ends.
+            # A waiting campaign outlasts an outage, but cannot start during one.
             print(f"{me} will retry: {error}", flush=True)
-        else:
-            if leader == me:
-                print(f"{me} leads from {time.time():.3f} until {until:.3f}", flush=True)
-            else:
-                print(f"{me} follows {leader}", flush=True)
-        time.sleep(ttl / 3)
+            time.sleep(ttl / 3)
 
 
 def main() -> None:
     with Client() as kv:
+        election = kv.election("examples/leader")
         if len(sys.argv) > 1:
-            stand(kv, sys.argv[1], int(sys.argv[2]) if len(sys.argv) > 2 else TTL_SECONDS)
+            run_candidate(election, sys.argv[1], int(sys.argv[2]) if len(sys.argv) > 2 else 10)
             return
-        print("leaders seen:", [campaign(kv, me) for me in ("n1", "n2", "n3", "n1")])
-        resign(kv, "n1")
-        print("leaders seen:", [campaign(kv, me) for me in ("n2", "n3", "n1")])
-        resign(kv, "n2")
+        with closing(election.observe()) as leaders:
+            names = (leader.json() if leader else "none" for leader in leaders)
+            for me in ("n1", "n2"):
+                leadership = election.campaign(me)
+                print("leader:", next(names))
+                leadership.resign()
+                print("leader:", next(names))
 
 
 if __name__ == "__main__":

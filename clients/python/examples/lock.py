@@ -1,57 +1,39 @@
-"""A distributed lock that expires if its holder is killed.
+"""A distributed lock with a fencing token. The lock expires if its holder is killed.
 
-Needs a server, by default at 127.0.0.1:9090. `lock.py NAME` waits for the lock and keeps it.
+Needs a server, by default at 127.0.0.1:9090. `lock.py NAME [TTL_SECONDS]` waits for the lock and keeps it.
 Start several, and kill the holder.
 """
 
 import sys
 import time
 
-from kvstore import Client, absent, delete, has_value, put
+from kvstore import Client, put
 
-LOCK, TTL_SECONDS = "examples/lock", 1
-
-
-def take(kv: Client, me: str) -> bool:
-    """Acquires the lock if it is free. `me` must be unique among holders."""
-    return bool(kv.txn(when=[absent(LOCK)], do=[put(LOCK, me, ttl=TTL_SECONDS)]))
+LOCK, REPORT = "examples/lock", "examples/report"
 
 
-def keep(kv: Client, me: str) -> bool:
-    """Renews the lock for another ttl. Call it every ttl/3, and stop working if it returns false."""
-    return bool(kv.txn(when=[has_value(LOCK, me)], do=[put(LOCK, me, ttl=TTL_SECONDS)]))
-
-
-def give_back(kv: Client, me: str) -> None:
-    """Releases the lock, unless another holder has acquired it."""
-    kv.txn(when=[has_value(LOCK, me)], do=[delete(LOCK)])
-
-
-def hold(kv: Client, me: str) -> None:
-    """Waits for the lock, and keeps it until the process ends."""
+def hold(kv: Client, me: str, ttl: int) -> None:
+    """Works while it holds the lock, and waits for the lock again after losing it."""
     while True:
-        # Measure from before the call, because the response may be delayed. Allow 10% for clock drift.
-        until = time.time() + 0.9 * TTL_SECONDS
-        if keep(kv, me) or take(kv, me):
-            print(f"{me} holds the lock from {time.time():.3f} until {until:.3f}", flush=True)
-        else:
-            print(f"{me} waits", flush=True)
-        time.sleep(TTL_SECONDS / 3)
+        print(f"{me} waits", flush=True)
+        with kv.lock(LOCK, ttl=ttl, value=me) as lock:
+            while not lock.lease.lost:
+                now = time.time()
+                print(f"{me} holds the lock from {now:.3f} until {now + lock.lease.time_left:.3f}", flush=True)
+                lock.lease.wait_lost(timeout=1)
 
 
 def main() -> None:
     with Client() as kv:
         if len(sys.argv) > 1:
-            hold(kv, sys.argv[1])
+            hold(kv, sys.argv[1], int(sys.argv[2]) if len(sys.argv) > 2 else 10)
             return
-        print("n1 takes the lock:", take(kv, "n1"))
-        print("n2 takes the lock:", take(kv, "n2"))
-        # Here n1 is killed: it neither renews nor releases the lock.
-        while not take(kv, "n2"):
-            time.sleep(0.05)
-        print("n2 takes the lock after n1 was killed: True")
-        print("n1 keeps the lock:", keep(kv, "n1"))
-        give_back(kv, "n2")
+        with kv.lock(LOCK) as first:
+            print("the lock is taken:", kv.try_lock(LOCK) is None)
+            print("the holder writes:", kv.txn(when=[first.guard], do=[put(REPORT, 1, ttl=60)]).succeeded)
+        with kv.lock(LOCK, timeout=30) as second:
+            print("the next token is greater:", second.token > first.token)
+            print("the former holder writes:", kv.txn(when=[first.guard], do=[put(REPORT, 2, ttl=60)]).succeeded)
 
 
 if __name__ == "__main__":

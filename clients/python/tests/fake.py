@@ -114,6 +114,7 @@ class Fake(kv_pb2_grpc.KvServiceServicer):
         return self.act(request, context)
 
     Get = Delete = DeleteRange = BatchPut = BatchGet = Txn = Range = Stats = Poll = Put
+    Touch = Patch = Count = GrantLease = RenewLeases = RevokeLease = GetLease = ListLeases = Put
 
     def GetRing(self, request: Any, context: Any) -> Any:  # noqa: N802
         with self._lock:
@@ -140,7 +141,7 @@ class Blocking:
     def __getattr__(self, name: str) -> Any:
         def call(*arguments: Any, **options: Any) -> Any:
             result = getattr(self._client, name)(*arguments, **options)
-            return self._items(result) if name in ("range", "scan", "watch") else self._loop.run_until_complete(result)
+            return self._items(result) if hasattr(result, "__aiter__") else self._loop.run_until_complete(result)
 
         return call
 

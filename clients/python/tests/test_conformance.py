@@ -8,6 +8,7 @@ import re
 import secrets
 from concurrent.futures import Future
 from contextlib import AsyncExitStack
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,14 @@ from kvstore import AsyncClient, Client, Entry, KvError, OperationResult
 from kvstore.v1 import kv_pb2
 
 FOLDER = Path(__file__).parents[2] / "conformance"
+COMPARISONS: dict[str, kvstore.Comparison] = {
+    "equal": "==",
+    "not_equal": "!=",
+    "less": "<",
+    "less_or_equal": "<=",
+    "greater": ">",
+    "greater_or_equal": ">=",
+}
 CASES = {
     f"{file.stem}-{case['name']}": case
     for file in sorted(FOLDER.glob("*.json"))
@@ -49,11 +58,11 @@ async def run(case: dict[str, Any], way: str, endpoints: str) -> None:
         kept: dict[str, Any] = {}
         prefix = "p" + secrets.token_hex(8)
         for number, step in enumerate(case["steps"], 1):
-            arguments = expand(step, prefix)
+            arguments = resolve(expand(step, prefix), kept)
             want, error = arguments.pop("expect", {}), arguments.pop("error", None)
             where = f"step {number}, {json.dumps(step)[:300]}"
             try:
-                result = await perform(client, keys, arguments, kept)
+                result = await perform(client, keys, arguments)
             except KvError as failure:
                 assert {"code": failure.code, "reason": failure.reason} == error, f"{where}: {failure}"
             else:
@@ -61,11 +70,11 @@ async def run(case: dict[str, Any], way: str, endpoints: str) -> None:
                 compare(want, result, kept, where)
 
 
-async def perform(client: Any, keys: Any, arguments: dict[str, Any], kept: dict[str, Any]) -> dict[str, Any]:
+async def perform(client: Any, keys: Any, arguments: dict[str, Any]) -> dict[str, Any]:
     """Returns the result of a step, using the suite's field names."""
     op = arguments.pop("op")
-    if isinstance(arguments.get("if_version"), dict):
-        arguments["if_version"] = kept[arguments["if_version"]["saved"]]
+    if "filter" in arguments:
+        arguments["filter"] = [field_test(each) for each in arguments["filter"]]
     match op:
         case "put" if "raw_base64" in arguments:
             raw = base64.b64decode(arguments.pop("raw_base64"))
@@ -84,13 +93,33 @@ async def perform(client: Any, keys: Any, arguments: dict[str, Any], kept: dict[
             return {"count": await settled(keys.batch_put_text(arguments.pop("entries"), **arguments))}
         case "batch_get":
             return listed(await settled(keys.batch_get(**arguments)))
+        case "touch":
+            return {"version": await settled(keys.touch(**{"ttl": None, **arguments}))}
+        case "patch":
+            return {"version": await settled(patch(keys, **arguments))}
+        case "range" if "delimiter" in arguments:
+            items = await collect(client.list_folder(**arguments))
+            prefixes = [item for item in items if isinstance(item, str)]
+            return {**listed([item for item in items if isinstance(item, Entry)]), "prefixes": prefixes}
         case "range" | "scan":
-            items: Any = getattr(client, op)(**arguments)
-            if hasattr(items, "__aiter__"):
-                return listed([item async for item in items])
-            return listed(list(items))
+            return listed(await collect(getattr(client, op)(**arguments)))
+        case "count":
+            return {"count": await settled(client.count(**arguments))}
+        case "grant_lease":
+            return {"id": await settled(keys.grant_lease(**arguments))}
+        case "renew_leases":
+            return {"ended": await settled(keys.renew_leases(**arguments))}
+        case "revoke_lease":
+            return {"revoked": await settled(keys.revoke_lease(**arguments))}
+        case "get_lease":
+            lease = await settled(keys.get_lease(**arguments))
+            return {"missing": True} if lease is None else asdict(lease)
+        case "list_leases":
+            wanted = arguments.pop("id")
+            leases = await collect(client.list_leases(**arguments))
+            return next((asdict(lease) for lease in leases if lease.id == wanted), {"missing": True})
         case "txn":
-            when = [condition(each, kept) for each in arguments.pop("when", ())]
+            when = [condition(each) for each in arguments.pop("when", ())]
             lists = {name: [operation(each) for each in arguments.pop(name, ())] for name in ("do", "otherwise")}
             done = await settled(client.txn(when=when, **lists, **arguments))
             results = [operation_result(result) for result in done.results]
@@ -104,12 +133,31 @@ async def perform(client: Any, keys: Any, arguments: dict[str, Any], kept: dict[
     raise AssertionError(f"operation {op!r} is not one of the suite's")
 
 
-def condition(given: dict[str, Any], kept: dict[str, Any]) -> kv_pb2.Condition:
+async def collect(items: Any) -> list[Any]:
+    return [item async for item in items] if hasattr(items, "__aiter__") else list(items)
+
+
+def patch(target: Any, key: str, merge: str | None = None, json_patch: str | None = None, **options: Any) -> Any:
+    if merge is not None:
+        return target.merge_patch_text(key, merge, **options)
+    return target.json_patch_text(key, json_patch, **options)
+
+
+def field_test(given: dict[str, Any]) -> kv_pb2.FieldTest:
+    if "exists" in given:
+        return kvstore.field_exists(**given)
+    (name,) = given.keys() - {"pointer"}
+    return kvstore.field_text(given["pointer"], COMPARISONS[name], given[name])
+
+
+def condition(given: dict[str, Any]) -> kv_pb2.Condition:
     match given:
         case {"key": key, "exists": there}:
             return kvstore.exists(key) if there else kvstore.absent(key)
-        case {"key": key, "version": {"saved": name}}:
-            return kvstore.has_version(key, kept[name])
+        case {"key": key, "field": test}:
+            return kvstore.has_field(key, field_test(test))
+        case {"key": key, "lease": lease}:
+            return kvstore.has_lease(key, lease)
         case {"key": key, "version": version}:
             return kvstore.has_version(key, version)
         case {"key": key, "value": text}:
@@ -117,17 +165,18 @@ def condition(given: dict[str, Any], kept: dict[str, Any]) -> kv_pb2.Condition:
     return kvstore.has_raw(given["key"], base64.b64decode(given["raw_base64"]))
 
 
-def operation(given: dict[str, Any]) -> kv_pb2.Operation:
-    match given:
-        case {"op": "put", "key": key, "raw_base64": raw}:
-            return kvstore.put_raw(key, base64.b64decode(raw), ttl=given.get("ttl"))
-        case {"op": "put", "key": key, "value": text}:
-            return kvstore.put_text(key, text, ttl=given.get("ttl"))
-        case {"op": "add", "key": key, "by": by}:
-            return kvstore.add(key, by)
-        case {"op": "delete", "key": key}:
-            return kvstore.delete(key)
-    return kvstore.get(given["key"])
+def operation(given: dict[str, Any]) -> Any:
+    match given.pop("op"):
+        case "put" if "raw_base64" in given:
+            return kvstore.put_raw(raw=base64.b64decode(given.pop("raw_base64")), **given)
+        case "put":
+            return kvstore.put_text(text=given.pop("value"), **given)
+        case "touch":
+            return kvstore.touch(given["key"], given.get("ttl"))
+        case "patch":
+            return patch(kvstore, **given)
+        case op:
+            return getattr(kvstore, op)(**given)
 
 
 def operation_result(result: OperationResult) -> dict[str, Any]:
@@ -167,7 +216,14 @@ async def settled(result: Any) -> Any:
 
 def fields(entry: Entry) -> dict[str, Any]:
     raw = None if entry.raw is None else base64.b64encode(entry.raw).decode()
-    return {"key": entry.key, "value": entry.text, "raw_base64": raw, "version": entry.version, "ttl": entry.ttl}
+    return {
+        "key": entry.key,
+        "value": entry.text,
+        "raw_base64": raw,
+        "version": entry.version,
+        "ttl": entry.ttl,
+        "lease": entry.lease,
+    }
 
 
 def listed(entries: list[Entry]) -> dict[str, Any]:
@@ -188,6 +244,13 @@ def expand(value: Any, prefix: str) -> Any:
     if entries := re.fullmatch(r"\$ENTRIES\(([^,]*),(\d+),(.*)\)", value, re.DOTALL):
         return {f"{entries[1]}{number:06}": entries[3] for number in range(int(entries[2]))}
     return value
+
+
+def resolve(value: Any, kept: dict[str, Any]) -> Any:
+    """Substitutes saved values in `value`."""
+    if isinstance(value, dict):
+        return kept[value["saved"]] if "saved" in value else {name: resolve(each, kept) for name, each in value.items()}
+    return [resolve(each, kept) for each in value] if isinstance(value, list) else value
 
 
 def compare(want: Any, got: Any, kept: dict[str, Any], where: str) -> None:

@@ -25,12 +25,18 @@ PRINTED = {
         "['examples/b', 'examples/a']",
     ],
     "lock": [
-        "n1 takes the lock: True",
-        "n2 takes the lock: False",
-        "n2 takes the lock after n1 was killed: True",
-        "n1 keeps the lock: False",
+        "the lock is taken: True",
+        "the holder writes: True",
+        "the next token is greater: True",
+        "the former holder writes: False",
     ],
-    "election": ["leaders seen: ['n1', 'n1', 'n1', 'n1']", "leaders seen: ['n2', 'n2', 'n2']"],
+    "election": ["leader: n1", "leader: none", "leader: n2", "leader: none"],
+    "documents": [
+        'tags: ["admin"]',
+        'adult: {"/name":"Ada","/age":36}',
+        "people: 2",
+        "folders: examples/people/guests/",
+    ],
     "counter": ["visits: 100", "every visit has a number of its own: True"],
     "transfer": ["refused: examples/account/ada has less than 50", "balances: [40, 60]"],
     "cache": ["at first: {'color': 'red'}", "changed: {'color': 'blue', 'size': 7}", "expired: {'size': 7}"],
@@ -85,7 +91,7 @@ class Candidate(subprocess.Popen[str]):
 
 @pytest.mark.parametrize("example", ["election", "lock"])
 def test_winner_killed_another_follows_without_overlap(example: str, endpoints: str) -> None:
-    key, *ttl = {"election": ["examples/leader", "1"], "lock": ["examples/lock"]}[example]
+    key, *ttl = {"election": ["examples/leader", "1"], "lock": ["examples/lock", "1"]}[example]
     with Candidate(endpoints, example, "n1", *ttl) as first:
         first.wins_after(0)
         with Candidate(endpoints, example, "n2", *ttl) as second:

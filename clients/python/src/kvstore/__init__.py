@@ -9,8 +9,13 @@
 """
 
 from kvstore._aio_client import AsyncClient
+from kvstore._aio_lock import AsyncElection, AsyncLeadership, AsyncLock
 from kvstore._aio_session import AsyncSession
 from kvstore._client import Client
+from kvstore._fields import Comparison, field, field_exists, field_text
+from kvstore._keep_alive import AsyncLease, Lease
+from kvstore._leases import LeaseInfo
+from kvstore._lock import Election, Leadership, Lock
 from kvstore._operations import Consistency, Entry, ShardStats, Stats
 from kvstore._session import Session
 from kvstore._transact import AsyncTransaction, Transaction
@@ -22,25 +27,37 @@ from kvstore._txn import (
     delete,
     exists,
     get,
+    has_field,
+    has_lease,
     has_raw,
     has_text,
     has_value,
     has_version,
+    json_patch,
+    json_patch_text,
+    merge_patch,
+    merge_patch_text,
     put,
     put_raw,
     put_text,
+    touch,
 )
 from kvstore._watch import Change, ChangeKind
 from kvstore.errors import (
     Corruption,
     DeadlineExceeded,
+    FieldNotFound,
     InvalidArgument,
+    KeyNotFound,
     KvError,
+    LeaseNotFound,
     OutcomeUnknown,
     Overloaded,
+    PatchFailed,
     PermissionDenied,
     Unauthenticated,
     Unavailable,
+    Unsupported,
     VersionMismatch,
 )
 
@@ -48,20 +65,34 @@ __version__ = "0.3.0"
 
 __all__ = [
     "AsyncClient",
+    "AsyncElection",
+    "AsyncLeadership",
+    "AsyncLease",
+    "AsyncLock",
     "AsyncSession",
     "AsyncTransaction",
     "Change",
     "ChangeKind",
     "Client",
+    "Comparison",
     "Consistency",
     "Corruption",
     "DeadlineExceeded",
+    "Election",
     "Entry",
+    "FieldNotFound",
     "InvalidArgument",
+    "KeyNotFound",
     "KvError",
+    "Leadership",
+    "Lease",
+    "LeaseInfo",
+    "LeaseNotFound",
+    "Lock",
     "OperationResult",
     "OutcomeUnknown",
     "Overloaded",
+    "PatchFailed",
     "PermissionDenied",
     "Session",
     "ShardStats",
@@ -70,18 +101,29 @@ __all__ = [
     "TxnResult",
     "Unauthenticated",
     "Unavailable",
+    "Unsupported",
     "VersionMismatch",
     "__version__",
     "absent",
     "add",
     "delete",
     "exists",
+    "field",
+    "field_exists",
+    "field_text",
     "get",
+    "has_field",
+    "has_lease",
     "has_raw",
     "has_text",
     "has_value",
     "has_version",
+    "json_patch",
+    "json_patch_text",
+    "merge_patch",
+    "merge_patch_text",
     "put",
     "put_raw",
     "put_text",
+    "touch",
 ]

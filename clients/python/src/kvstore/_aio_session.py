@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import grpc
 
+from kvstore import _arguments as arguments
+from kvstore import _leases as leases
 from kvstore import _operations as operations
 from kvstore._arguments import Ttl
 from kvstore._endpoints import Headers
+from kvstore._leases import LeaseInfo
 from kvstore._operations import Consistency, Entry, Operation
-from kvstore._session import broken, refusal, request, result
+from kvstore._session import broken, refusal, request, result, unchecked
 from kvstore.errors import KvError
 from kvstore.v1.kv_pb2 import SessionRequest, SessionResponse
 
@@ -39,9 +42,14 @@ class AsyncSession:
         on_broken: Callable[[KvError], None],
         headers: Headers = (),
         on_ended: Callable[[], None] = lambda: None,
+        check_version: Callable[[], Awaitable[object]] = unchecked,
     ) -> None:
         self._on_broken = on_broken
         self._on_ended = on_ended
+        self._check_version = check_version
+        #: A FIFO lock that keeps later operations behind an operation that waits for the version check.
+        self._order = asyncio.Lock()
+        self._check_error: KvError | None = None
         self._window = asyncio.Semaphore(window)
         self._outgoing: asyncio.Queue[SessionRequest | None] = asyncio.Queue()
         self._in_flight: dict[int, tuple[Operation[Any], asyncio.Future[Any]]] = {}
@@ -66,7 +74,8 @@ class AsyncSession:
 
     async def close(self) -> None:
         """Waits for all responses and closes the stream. Raises the stream's error, if any."""
-        self._half_close()
+        async with self._order:
+            self._half_close()
         await self._reader
         if self._broken is not None:
             raise self._broken
@@ -77,11 +86,17 @@ class AsyncSession:
         value: object,
         *,
         ttl: Ttl | None = None,
+        keep_ttl: bool = False,
+        lease: int | None = None,
         if_version: int | None = None,
         request_id: str | None = None,
     ) -> int:
         """Stores a JSON-serializable value, like `AsyncClient.put`. Returns the key's new version."""
-        return await self._run(operations.put(key, value, ttl=ttl, if_version=if_version, request_id=request_id))
+        return await self._run(
+            operations.put(
+                key, value, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
+            )
+        )
 
     async def put_text(
         self,
@@ -89,11 +104,17 @@ class AsyncSession:
         text: str,
         *,
         ttl: Ttl | None = None,
+        keep_ttl: bool = False,
+        lease: int | None = None,
         if_version: int | None = None,
         request_id: str | None = None,
     ) -> int:
         """Stores encoded JSON text, like `AsyncClient.put_text`. Returns the key's new version."""
-        return await self._run(operations.put_text(key, text, ttl=ttl, if_version=if_version, request_id=request_id))
+        return await self._run(
+            operations.put_text(
+                key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
+            )
+        )
 
     async def put_raw(
         self,
@@ -101,15 +122,67 @@ class AsyncSession:
         raw: bytes,
         *,
         ttl: Ttl | None = None,
+        keep_ttl: bool = False,
+        lease: int | None = None,
         if_version: int | None = None,
         request_id: str | None = None,
     ) -> int:
         """Stores arbitrary bytes, like `AsyncClient.put_raw`. Returns the key's new version."""
-        return await self._run(operations.put_raw(key, raw, ttl=ttl, if_version=if_version, request_id=request_id))
+        return await self._run(
+            operations.put_raw(
+                key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
+            )
+        )
 
-    async def get(self, key: str, *, consistency: Consistency = "linearizable") -> Entry | None:
+    async def get(
+        self, key: str, *, pointer: str | None = None, consistency: Consistency = "linearizable"
+    ) -> Entry | None:
         """Reads one key, like `AsyncClient.get`. Returns its entry, or `None` if it does not exist."""
-        return await self._run(operations.get(key, consistency))
+        return await self._run(operations.get(key, consistency, pointer))
+
+    async def touch(
+        self, key: str, ttl: Ttl | None, *, if_version: int | None = None, request_id: str | None = None
+    ) -> int:
+        """Sets a key's TTL, or removes it with `None`, like `AsyncClient.touch`."""
+        return await self._run(operations.touch(key, ttl, if_version, request_id))
+
+    async def merge_patch(
+        self,
+        key: str,
+        patch: object,
+        *,
+        create: bool = False,
+        if_version: int | None = None,
+        request_id: str | None = None,
+    ) -> int:
+        """Atomically applies a JSON Merge Patch (RFC 7396), like `AsyncClient.merge_patch`."""
+        text = arguments.json_text("patch", patch)
+        return await self._run(operations.patch(key, "merge", text, create, if_version, request_id))
+
+    async def merge_patch_text(
+        self, key: str, text: str, *, create: bool = False, if_version: int | None = None, request_id: str | None = None
+    ) -> int:
+        """Applies an already encoded JSON Merge Patch (RFC 7396), like `AsyncClient.merge_patch_text`."""
+        return await self._run(operations.patch(key, "merge", text, create, if_version, request_id))
+
+    async def json_patch(
+        self,
+        key: str,
+        patch: Sequence[Mapping[str, object]],
+        *,
+        create: bool = False,
+        if_version: int | None = None,
+        request_id: str | None = None,
+    ) -> int:
+        """Atomically applies a JSON Patch (RFC 6902), like `AsyncClient.json_patch`."""
+        text = arguments.json_text("patch", patch)
+        return await self._run(operations.patch(key, "json_patch", text, create, if_version, request_id))
+
+    async def json_patch_text(
+        self, key: str, text: str, *, create: bool = False, if_version: int | None = None, request_id: str | None = None
+    ) -> int:
+        """Applies an already encoded JSON Patch (RFC 6902), like `AsyncClient.json_patch_text`."""
+        return await self._run(operations.patch(key, "json_patch", text, create, if_version, request_id))
 
     async def delete(self, key: str, *, if_version: int | None = None, request_id: str | None = None) -> bool:
         """Deletes one key, like `AsyncClient.delete`. Returns whether it existed."""
@@ -141,7 +214,24 @@ class AsyncSession:
         """Reads multiple keys, like `AsyncClient.batch_get`. Returns their entries in request order."""
         return await self._run(operations.batch_get(keys, consistency))
 
+    async def grant_lease(self, ttl: Ttl, *, request_id: str | None = None) -> int:
+        """Creates a lease that the caller must renew, like `AsyncClient.grant_lease`."""
+        return await self._run(leases.grant(ttl, request_id))
+
+    async def renew_leases(self, ids: Iterable[int]) -> list[int]:
+        """Restarts the TTLs of leases, like `AsyncClient.renew_leases`."""
+        return await self._run(leases.renew(ids))
+
+    async def revoke_lease(self, id: int) -> bool:
+        """Ends a lease and deletes its keys, like `AsyncClient.revoke_lease`."""
+        return await self._run(leases.revoke(id))
+
+    async def get_lease(self, id: int, *, keys: bool = False) -> LeaseInfo | None:
+        """Describes a lease, like `AsyncClient.get_lease`."""
+        return await self._run(leases.get(id, keys))
+
     async def _run(self, operation: Operation[T]) -> T:
+        await self._admit(operation)
         await self._window.acquire()  # Released when the response arrives, even if the caller has stopped waiting.
         if why := refusal(self._closed, self._broken):
             self._window.release()
@@ -151,6 +241,21 @@ class AsyncSession:
         self._in_flight[self._started] = (operation, future)
         self._outgoing.put_nowait(request(self._started, operation))
         return await future
+
+    async def _admit(self, operation: Operation[Any]) -> None:
+        """Runs the cluster version check if the operation needs it, without reordering operations."""
+        earlier_error = self._check_error
+        async with self._order:
+            if not operation.needs_v3:
+                return
+            # Queued operations share a failed check, because repeating it would take seconds for each of them.
+            if self._check_error is not None and self._check_error is not earlier_error:
+                raise self._check_error.with_traceback(None)
+            try:
+                await self._check_version()
+            except KvError as error:
+                self._check_error = error
+                raise
 
     def _half_close(self) -> None:
         self._closed = True

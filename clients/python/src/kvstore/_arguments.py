@@ -66,6 +66,26 @@ def ttl(value: object) -> int | None:
         raise wrong_type("ttl", "a number of seconds or a timedelta", value) from None
 
 
+def required_ttl(value: object) -> int:
+    """Like `ttl`, but rejects `None`."""
+    seconds = ttl(value)
+    if seconds is None:
+        raise wrong_type("ttl", "a number of seconds or a timedelta", value)
+    return seconds
+
+
+def lease_id(name: str, value: object) -> int:
+    """Validates and returns a lease id."""
+    return number(name, value, 0, U64_MAX)
+
+
+def expiry(seconds: object, keep_ttl: object, lease: object) -> dict[str, Any]:
+    """Validates the lifetime options of a put, and returns them as request fields."""
+    if keep_ttl is False and lease is None:
+        return {"ttl": ttl(seconds)}
+    return {"ttl": ttl(seconds), "keep_ttl": flag("keep_ttl", keep_ttl), "lease": whole("lease", lease, U64_MAX)}
+
+
 def number(name: str, value: object, smallest: int, largest: int) -> int:
     """Validates and returns an integer from `smallest` to `largest`."""
     try:

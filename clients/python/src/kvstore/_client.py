@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import time
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
@@ -11,11 +12,16 @@ from typing import Any, TypeVar, cast
 import grpc
 
 from kvstore import _arguments as arguments
+from kvstore import _leases as leases
 from kvstore import _operations as operations
 from kvstore._arguments import Ttl
 from kvstore._channels import THREAD_INTERCEPTORS, ThreadConnector, certificates
 from kvstore._fork import FORKS
-from kvstore._operations import Consistency, Entry, Operation, Stats, Walk
+from kvstore._keep_alive import BaseLease, Lease
+from kvstore._leases import LeaseInfo
+from kvstore._lock import Election, Lock, acquire
+from kvstore._locking import LOCK_TTL_SECONDS, Acquisition
+from kvstore._operations import Consistency, CountPages, Entry, FolderPages, Operation, Pages, Stats, Walk
 from kvstore._retry import Attempts
 from kvstore._routing import ThreadRouter
 from kvstore._security import security_of
@@ -23,10 +29,11 @@ from kvstore._session import Session
 from kvstore._streams import Slot, StreamPool
 from kvstore._transact import Runs, Transaction
 from kvstore._txn import TxnResult, txn
+from kvstore._version import CLUSTER_VERSION, REQUIRED_VERSION, VersionCheck
 from kvstore._watch import SILENCE_SECONDS, Change, Watching
 from kvstore._watchdog import ThreadWatchdog
-from kvstore.errors import DeadlineExceeded, KvError, from_rpc, from_transport, metadata_of
-from kvstore.v1.kv_pb2 import Condition, ScanRequest
+from kvstore.errors import DeadlineExceeded, KvError, VersionMismatch, from_rpc, from_transport, metadata_of
+from kvstore.v1.kv_pb2 import Condition, FieldTest, ScanRequest
 from kvstore.v1.kv_pb2 import Operation as TxnOperation
 from kvstore.v1.kv_pb2_grpc import KvServiceStub
 
@@ -82,6 +89,9 @@ class Client:
             security=directory,
         )
         self._streams = StreamPool(connect.for_streams, KvServiceStub)
+        self._version_checked = False
+        #: The leases that are being renewed.
+        self._leases: set[BaseLease] = set()
         if root_certificates is not None and not self._endpoints.secure:
             raise ValueError("root_certificates is for https endpoints, and there is none")
 
@@ -94,8 +104,11 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Closes all connections. Calls in flight fail, and watches end without an error."""
-        for channel in self._endpoints.close() + self._streams.close():
+        """Closes all connections. Calls in flight fail, watches end without an error, and leases are left to expire."""
+        channels = self._endpoints.close() + self._streams.close()
+        for lease in self._leases.copy():
+            lease._stop()
+        for channel in channels:
             channel.close()
 
     def put(
@@ -104,6 +117,8 @@ class Client:
         value: object,
         *,
         ttl: Ttl | None = None,
+        keep_ttl: bool = False,
+        lease: int | None = None,
         if_version: int | None = None,
         request_id: str | None = None,
         timeout: float | None = None,
@@ -112,13 +127,17 @@ class Client:
 
         ttl: seconds until the key expires, or a `timedelta`, rounded up to whole seconds. Without it, the key does not
         expire, and any previous TTL is removed.
+        keep_ttl: keep the key's current TTL or lease instead.
+        lease: attach the key to the lease with this id instead. Raises `LeaseNotFound` if the lease has ended.
         if_version: write only if the key has this version; 0 means only if the key does not exist. Otherwise raises
         `VersionMismatch`.
         request_id: an idempotency key. Retries with the same id are applied only once. Reusing the id of a different
         write raises `InvalidArgument` with reason INVALID_REQUEST_ID.
         timeout: the time limit in seconds for this call, including its retries.
         """
-        operation = operations.put(key, value, ttl=ttl, if_version=if_version, request_id=request_id)
+        operation = operations.put(
+            key, value, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
+        )
         return self._run(operation, timeout)
 
     def put_text(
@@ -127,12 +146,16 @@ class Client:
         text: str,
         *,
         ttl: Ttl | None = None,
+        keep_ttl: bool = False,
+        lease: int | None = None,
         if_version: int | None = None,
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Like `put`, but stores already encoded JSON text byte for byte."""
-        operation = operations.put_text(key, text, ttl=ttl, if_version=if_version, request_id=request_id)
+        operation = operations.put_text(
+            key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
+        )
         return self._run(operation, timeout)
 
     def put_raw(
@@ -141,21 +164,112 @@ class Client:
         raw: bytes,
         *,
         ttl: Ttl | None = None,
+        keep_ttl: bool = False,
+        lease: int | None = None,
         if_version: int | None = None,
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Like `put`, but stores arbitrary bytes."""
-        operation = operations.put_raw(key, raw, ttl=ttl, if_version=if_version, request_id=request_id)
+        operation = operations.put_raw(
+            key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
+        )
         return self._run(operation, timeout)
 
-    def get(self, key: str, *, consistency: Consistency = "linearizable", timeout: float | None = None) -> Entry | None:
+    def get(
+        self,
+        key: str,
+        *,
+        pointer: str | None = None,
+        consistency: Consistency = "linearizable",
+        timeout: float | None = None,
+    ) -> Entry | None:
         """Reads one key. Returns `None` if the key does not exist.
 
+        pointer: return only the part at this JSON Pointer, such as "/address/city", or raise `FieldNotFound`.
         consistency: "linearizable" sees every previously acknowledged write. "stale" reads from any replica and may
-        be out of date. "lease" reads under the leader's lease, if the operator has enabled lease reads.
+        be out of date. "lease" reads under the leader lease, if the operator has enabled lease reads.
         """
-        return self._run(operations.get(key, consistency), timeout)
+        return self._run(operations.get(key, consistency, pointer), timeout)
+
+    def touch(
+        self,
+        key: str,
+        ttl: Ttl | None,
+        *,
+        if_version: int | None = None,
+        request_id: str | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Sets a key's TTL, or removes it with `None`. Returns the key's unchanged version.
+
+        It detaches the key from its lease, and watchers receive no event. A missing key raises `KeyNotFound`.
+        """
+        return self._run(operations.touch(key, ttl, if_version, request_id), timeout)
+
+    def merge_patch(
+        self,
+        key: str,
+        patch: object,
+        *,
+        create: bool = False,
+        if_version: int | None = None,
+        request_id: str | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Atomically applies a JSON Merge Patch (RFC 7396). Returns the key's new version.
+
+        The key keeps its TTL or lease. A member that is `None` in the patch is removed.
+
+        create: treat a missing key as `{}` instead of raising `KeyNotFound`.
+        """
+        text = arguments.json_text("patch", patch)
+        return self._run(operations.patch(key, "merge", text, create, if_version, request_id), timeout)
+
+    def merge_patch_text(
+        self,
+        key: str,
+        text: str,
+        *,
+        create: bool = False,
+        if_version: int | None = None,
+        request_id: str | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Applies an already encoded JSON Merge Patch (RFC 7396). See `merge_patch`."""
+        return self._run(operations.patch(key, "merge", text, create, if_version, request_id), timeout)
+
+    def json_patch(
+        self,
+        key: str,
+        patch: Sequence[Mapping[str, object]],
+        *,
+        create: bool = False,
+        if_version: int | None = None,
+        request_id: str | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Atomically applies a JSON Patch (RFC 6902). Returns the key's new version.
+
+        The key keeps its TTL or lease. If an operation does not apply, it raises `PatchFailed`.
+
+        create: treat a missing key as `{}` instead of raising `KeyNotFound`.
+        """
+        text = arguments.json_text("patch", patch)
+        return self._run(operations.patch(key, "json_patch", text, create, if_version, request_id), timeout)
+
+    def json_patch_text(
+        self,
+        key: str,
+        text: str,
+        *,
+        create: bool = False,
+        if_version: int | None = None,
+        request_id: str | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Applies an already encoded JSON Patch (RFC 6902). See `json_patch`."""
+        return self._run(operations.patch(key, "json_patch", text, create, if_version, request_id), timeout)
 
     def delete(
         self, key: str, *, if_version: int | None = None, request_id: str | None = None, timeout: float | None = None
@@ -266,6 +380,8 @@ class Client:
         limit: int | None = None,
         reverse: bool = False,
         keys_only: bool = False,
+        filter: Iterable[FieldTest] = (),
+        fields: Iterable[str] = (),
         page_size: int | None = None,
         consistency: Consistency = "linearizable",
         timeout: float | None = None,
@@ -276,18 +392,60 @@ class Client:
         limit: the maximum total number of entries.
         reverse: return keys in descending order.
         keys_only: omit the values.
+        filter: return only the documents that pass all of these tests, such as `[field("/age", ">=", 18)]`.
+        fields: replace each value with an object that maps these JSON Pointers to their parts.
         page_size: the number of entries per page. Defaults to the server's page size.
         consistency: with "snapshot", all pages are read at one point in time.
         timeout: the time limit in seconds for each page.
         """
-        walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, page_size)
-        return self._range(walk, self._timeout if timeout is None else arguments.timeout(timeout))
+        walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, page_size, filter=filter, fields=fields)
+        return self._items(walk, self._call_timeout(timeout))
 
-    def _range(self, walk: Walk, timeout: float) -> Generator[Entry, None, None]:
-        while not walk.finished:
-            for entry in self._run(walk.page(), timeout):
+    def list_folder(
+        self,
+        *,
+        prefix: str | None = None,
+        start: str | None = None,
+        end: str | None = None,
+        delimiter: str = "/",
+        limit: int | None = None,
+        reverse: bool = False,
+        keys_only: bool = False,
+        filter: Iterable[FieldTest] = (),
+        fields: Iterable[str] = (),
+        page_size: int | None = None,
+        consistency: Consistency = "linearizable",
+        timeout: float | None = None,
+    ) -> Generator[Entry | str, None, None]:
+        """Like `range`, but lists one folder level.
+
+        Keys that contain `delimiter` after `prefix` are replaced by their common prefix, a `str` that ends with the
+        delimiter. Prefixes count towards `limit`, and `filter` applies only to entries.
+        """
+        walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, page_size, filter=filter, fields=fields)
+        return self._items(FolderPages(walk, delimiter), self._call_timeout(timeout))
+
+    def count(
+        self,
+        *,
+        prefix: str | None = None,
+        start: str | None = None,
+        end: str | None = None,
+        filter: Iterable[FieldTest] = (),
+        consistency: Consistency = "linearizable",
+        timeout: float | None = None,
+    ) -> int:
+        """Counts the keys that `range` would return. The server counts in pages, and `timeout` applies to each page."""
+        pages, total = CountPages(prefix, start, end, filter, consistency), 0
+        while not pages.finished:
+            total += self._run(pages.page(), timeout)
+        return total
+
+    def _items(self, pages: Pages[T], timeout: float) -> Generator[T, None, None]:
+        while not pages.finished:
+            for item in self._run(pages.page(), timeout):
                 self._endpoints.check()
-                yield entry
+                yield item
 
     def scan(
         self,
@@ -298,22 +456,27 @@ class Client:
         limit: int | None = None,
         reverse: bool = False,
         keys_only: bool = False,
+        filter: Iterable[FieldTest] = (),
+        fields: Iterable[str] = (),
         consistency: Consistency = "linearizable",
         timeout: float | None = None,
     ) -> Generator[Entry, None, None]:
         """Like `range`, but uses one stream. Leaving the loop closes the stream, and a broken stream is resumed.
 
+        filter: with a filter, it reads pages like `range`, because a filtered stream can be silent for long.
         consistency: with "snapshot", it reads pages instead, because a paged snapshot survives a broken connection.
         timeout: the time limit in seconds for the whole scan. Without it, the client's timeout applies to each entry.
         """
-        walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency)
-        if consistency == "snapshot":
-            return self._range(walk, self._timeout if timeout is None else arguments.timeout(timeout))
+        walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, filter=filter, fields=fields)
+        if not walk.streamable:
+            return self._items(walk, self._call_timeout(timeout))
         return self._scan(walk, None if timeout is None else arguments.timeout(timeout))
 
     def _scan(self, walk: Walk, timeout: float | None) -> Generator[Entry, None, None]:
         wait = self._timeout if timeout is None else timeout
         attempts = Attempts(wait, endpoints=len(self._endpoints), renewed=timeout is None)
+        if walk.needs_v3:
+            self._check_version(wait)
         while True:
             with FORKS:
                 forks = FORKS.count
@@ -367,6 +530,8 @@ class Client:
         token: str | None = None,
         state: bool = False,
         keys_only: bool = False,
+        filter: Iterable[FieldTest] = (),
+        fields: Iterable[str] = (),
         progress: bool = False,
     ) -> Generator[Change, None, None]:
         """Streams changes to keys indefinitely: puts, deletes and expirations.
@@ -379,19 +544,31 @@ class Client:
         token: resume after a `Change` from an earlier watch of the same keys.
         state: first send the current state of the keys as puts. Cannot be combined with a token.
         keys_only: omit the values.
+        filter: report a put that fails any of these tests as "unmatched". The initial state omits such keys.
+        fields: replace each value with an object that maps these JSON Pointers to their parts.
         progress: also yield a "progress" change when the initial state is complete and for each new token.
         """
         self._endpoints.check()
-        return self._watch(Watching(keys, prefix, start, end, token, state, keys_only, progress))
+        return self._watch(
+            Watching(keys, prefix, start, end, token, state, keys_only, progress, filter=filter, fields=fields)
+        )
 
     def _watch(self, watching: Watching) -> Generator[Change, None, None]:
+        if watching.needs_v3:
+            try:
+                self._check_version()
+            except (KvError, RuntimeError):
+                if self._endpoints.closed:
+                    return
+                raise
         watching.begins(len(self._endpoints))
         while True:
+            timeout = watching.time_left()
             with FORKS:
                 forks = FORKS.count
                 try:
                     number, slot = self._stream_slot()
-                    call = slot.stub.Watch(watching.request(), metadata=self._endpoints.headers)
+                    call = slot.stub.Watch(watching.request(), timeout=timeout, metadata=self._endpoints.headers)
                 except (RuntimeError, ValueError):
                     if self._endpoints.closed:
                         return
@@ -421,10 +598,67 @@ class Client:
                     slot.release()
             if FORKS.count != forks and not watchdog.barked:
                 continue  # A fork has ended the stream.
+            left = (
+                watching.time_left() or math.inf
+            )  # Raises first, because the caller's timeout is no reason to fail over.
             self._endpoints.failed(number, error)
             if self._endpoints.closed:
                 return
-            time.sleep(watching.wait_after(error, number))
+            time.sleep(min(watching.wait_after(error, number), left))
+
+    def grant_lease(self, ttl: Ttl, *, request_id: str | None = None, timeout: float | None = None) -> int:
+        """Creates a lease that the caller must renew. Returns its id. See `lease` for automatic renewal."""
+        return self._run(leases.grant(ttl, request_id), timeout)
+
+    def renew_leases(self, ids: Iterable[int], *, timeout: float | None = None) -> list[int]:
+        """Restarts the TTLs of leases. Returns the ids of the leases that have ended."""
+        return self._run(leases.renew(ids), timeout)
+
+    def revoke_lease(self, id: int, *, timeout: float | None = None) -> bool:
+        """Ends a lease and deletes its keys. Returns false if the lease had already ended."""
+        return self._run(leases.revoke(id), timeout)
+
+    def get_lease(self, id: int, *, keys: bool = False, timeout: float | None = None) -> LeaseInfo | None:
+        """Describes a lease, and with `keys` lists its keys. Returns `None` if the lease has ended."""
+        return self._run(leases.get(id, keys), timeout)
+
+    def list_leases(
+        self, *, page_size: int | None = None, timeout: float | None = None
+    ) -> Generator[LeaseInfo, None, None]:
+        """Iterates over the user's leases, or all leases for an administrator. `timeout` applies to each page."""
+        return self._items(leases.LeasePages(page_size), self._call_timeout(timeout))
+
+    def lease(self, ttl: Ttl, *, timeout: float | None = None) -> Lease:
+        """Grants a lease, and renews it in the background until it is closed or lost."""
+        seconds = arguments.required_ttl(ttl)
+        # Check first, so that waiting for a node that has just started does not use up the TTL.
+        timeout = self._check_version(timeout)
+        sent = time.monotonic()
+        return Lease(self, self.grant_lease(seconds, timeout=timeout), seconds, sent)
+
+    def lock(
+        self, name: str, *, ttl: Ttl = LOCK_TTL_SECONDS, value: object = None, timeout: float | None = None
+    ) -> Lock:
+        """Waits for the lock whose key is `name`, and acquires it. Locks are neither reentrant nor fair.
+
+        ttl: how long the lock outlasts a holder that has crashed or cannot reach the cluster.
+        value: any JSON-serializable description of the holder.
+        timeout: the seconds to wait before raising `DeadlineExceeded`. Without it, the call waits indefinitely.
+        """
+        return acquire(self, Acquisition(name, ttl, value, timeout, self._timeout, waits=True))
+
+    def try_lock(
+        self, name: str, *, ttl: Ttl = LOCK_TTL_SECONDS, value: object = None, timeout: float | None = None
+    ) -> Lock | None:
+        """Like `lock`, but returns `None` if the lock is held. `timeout` defaults to the client's timeout."""
+        try:
+            return acquire(self, Acquisition(name, ttl, value, timeout, self._timeout, waits=False))
+        except VersionMismatch:
+            return None
+
+    def election(self, name: str) -> Election:
+        """Returns the leader election whose key is `name`, without sending a request."""
+        return Election(self, name)
 
     def stats(self, *, timeout: float | None = None) -> Stats:
         """Returns the statistics of the responding node."""
@@ -440,6 +674,7 @@ class Client:
             lambda error: self._endpoints.failed(number, error),
             self._endpoints.headers,
             slot.release,
+            self._check_version,
         )
 
     def _stream_slot(self) -> tuple[int, Slot[KvServiceStub]]:
@@ -447,7 +682,22 @@ class Client:
         number, address = self._endpoints.current_address()
         return number, self._streams.acquire(address)
 
+    def _call_timeout(self, timeout: float | None) -> float:
+        return self._timeout if timeout is None else arguments.timeout(timeout)
+
+    def _check_version(self, timeout: float | None = None) -> float | None:
+        """Raises `Unsupported` if the cluster version is too low. Returns the rest of the call's timeout."""
+        if self._version_checked:
+            return timeout
+        check = VersionCheck(self._call_timeout(timeout))
+        while (version := self._run(CLUSTER_VERSION, check.time_left())) < REQUIRED_VERSION:
+            time.sleep(check.wait_after(version))
+        self._version_checked = True
+        return check.time_left()
+
     def _run(self, operation: Operation[T], timeout: float | None) -> T:
+        if operation.needs_v3:
+            timeout = self._check_version(timeout)
         with self._endpoints.spreading(operation) as spread:
             return self._retry(operation, timeout, spread)
 
@@ -475,7 +725,7 @@ class Client:
                         # The client was closed just now, before anything was sent.
                         raise RuntimeError("the client is closed") from failure
                     raise
-            if error.reason == "KEY_NOT_FOUND":
+            if (error.reason or error.code) == operation.missing:
                 return operation.decode(None)
             self._endpoints.failed(asked, error)
             if self._endpoints.closed:

@@ -9,7 +9,7 @@ import json
 import secrets
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, Generic, Literal, TypeVar
+from typing import Any, Generic, Literal, Protocol, TypeVar
 
 from google.protobuf.message import Message
 
@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 #: A consistency level. "linearizable" sees every write acknowledged before it began. "snapshot"
 #: does too, and reads one point in time. "stale" reads from any replica. "lease" trusts
-#: the leader's lease, if the operator has enabled leases.
+#: the leader lease, if the operator has enabled lease reads.
 Consistency = Literal["linearizable", "snapshot", "stale", "lease"]
 
 _CONSISTENCY = {
@@ -52,6 +52,8 @@ class Entry:
     text: str | None = None
     #: The bytes; `None` when the value is JSON.
     raw: bytes | None = None
+    #: The id of the lease to which the key is attached, if any.
+    lease: int | None = None
 
     def json(self) -> Any:
         """The value, decoded from its JSON text."""
@@ -95,13 +97,17 @@ class Operation(Generic[T]):
 
     name: str
     request: Message
-    #: Decodes a response. It receives `None` if the key does not exist.
+    #: Decodes a response. It receives `None` after the error in `missing`.
     decode: Callable[[Any], T]
     write: bool = False
     #: The key by which the call is routed: any of its keys, or the lower bound of its range, so that a call within
     #: one key group reaches that group's shard. With `None`, the call goes to an endpoint.
     key: str | None = None
     policy: RoutePolicy = "leader-unless-busy"
+    #: The reason, or the code of an error without a reason, that is a result and not a failure.
+    missing: str | None = None
+    #: True if the request may be sent only after the cluster version check.
+    needs_v3: bool = False
 
     @property
     def method(self) -> str:
@@ -109,61 +115,158 @@ class Operation(Generic[T]):
         return self.name.title().replace("_", "")
 
 
+class Pages(Protocol[T]):
+    """A cursor over the results of a paged call."""
+
+    @property
+    def finished(self) -> bool:
+        """True after the last page."""
+
+    def page(self) -> Operation[list[T]]:
+        """Reads the next page, which may be empty although more pages follow."""
+
+
 def put(
-    key: str, value: object, *, ttl: Ttl | None = None, if_version: int | None = None, request_id: str | None = None
+    key: str,
+    value: object,
+    *,
+    ttl: Ttl | None = None,
+    keep_ttl: bool = False,
+    lease: int | None = None,
+    if_version: int | None = None,
+    request_id: str | None = None,
 ) -> Operation[int]:
     """Stores one value as JSON. The result is the new version."""
-    return _put(key, {"value": arguments.json_text("value", value)}, ttl, if_version, request_id)
+    return _put(
+        key,
+        {"value": arguments.json_text("value", value)},
+        arguments.expiry(ttl, keep_ttl, lease),
+        if_version,
+        request_id,
+    )
 
 
 def put_text(
-    key: str, text: str, *, ttl: Ttl | None = None, if_version: int | None = None, request_id: str | None = None
+    key: str,
+    text: str,
+    *,
+    ttl: Ttl | None = None,
+    keep_ttl: bool = False,
+    lease: int | None = None,
+    if_version: int | None = None,
+    request_id: str | None = None,
 ) -> Operation[int]:
     """Stores already encoded JSON text. The result is the new version."""
-    return _put(key, {"value": arguments.text("text", text)}, ttl, if_version, request_id)
+    return _put(
+        key, {"value": arguments.text("text", text)}, arguments.expiry(ttl, keep_ttl, lease), if_version, request_id
+    )
 
 
 def put_raw(
-    key: str, raw: bytes, *, ttl: Ttl | None = None, if_version: int | None = None, request_id: str | None = None
+    key: str,
+    raw: bytes,
+    *,
+    ttl: Ttl | None = None,
+    keep_ttl: bool = False,
+    lease: int | None = None,
+    if_version: int | None = None,
+    request_id: str | None = None,
 ) -> Operation[int]:
     """Stores bytes. The result is the new version."""
-    return _put(key, {"raw": arguments.raw_bytes("raw", raw)}, ttl, if_version, request_id)
+    return _put(
+        key, {"raw": arguments.raw_bytes("raw", raw)}, arguments.expiry(ttl, keep_ttl, lease), if_version, request_id
+    )
 
 
 def _put(
-    key: str, content: dict[str, Any], ttl: Ttl | None, if_version: int | None, request_id: str | None
+    key: str, content: dict[str, Any], expiry: dict[str, Any], if_version: int | None, request_id: str | None
 ) -> Operation[int]:
     request = kv_pb2.PutRequest(
+        key=arguments.text("key", key),
+        if_version=arguments.whole("if_version", if_version, arguments.U64_MAX),
+        request_id=new_request_id(request_id),
+        **content,
+        **expiry,
+    )
+    return Operation("put", request, _version, write=True, key=key, needs_v3=put_needs_v3(request))
+
+
+def put_needs_v3(put: kv_pb2.PutRequest | kv_pb2.PutOperation) -> bool:
+    """True if the put has a field that an older node would ignore."""
+    return put.keep_ttl or put.HasField("lease")
+
+
+def _version(response: Any) -> int:
+    return int(response.version)
+
+
+def touch(key: str, ttl: Ttl | None, if_version: int | None, request_id: str | None) -> Operation[int]:
+    """Sets or removes a key's TTL. The result is the unchanged version."""
+    request = kv_pb2.TouchRequest(
         key=arguments.text("key", key),
         ttl=arguments.ttl(ttl),
         if_version=arguments.whole("if_version", if_version, arguments.U64_MAX),
         request_id=new_request_id(request_id),
-        **content,
     )
-    return Operation("put", request, lambda answer: int(answer.version), write=True, key=key)
+    return Operation("touch", request, _version, write=True, key=key, needs_v3=True)
 
 
-def get(key: str, consistency: Consistency) -> Operation[Entry | None]:
-    """Reads one key."""
-    request = kv_pb2.GetRequest(key=arguments.text("key", key), consistency=_consistency(consistency))
-    return _read("get", request, lambda answer: None if answer is None else entry(answer), key)
+def patch(
+    key: str,
+    kind: Literal["merge", "json_patch"],
+    text: str,
+    create: bool,
+    if_version: int | None,
+    request_id: str | None,
+) -> Operation[int]:
+    """Changes part of a document. The result is the new version."""
+    request = kv_pb2.PatchRequest(
+        key=arguments.text("key", key),
+        create=arguments.flag("create", create),
+        if_version=arguments.whole("if_version", if_version, arguments.U64_MAX),
+        request_id=new_request_id(request_id),
+    )
+    setattr(request, kind, arguments.text("text", text))
+    return Operation("patch", request, _version, write=True, key=key, needs_v3=True)
+
+
+def get(key: str, consistency: Consistency, pointer: str | None = None) -> Operation[Entry | None]:
+    """Reads one key, or one part of its document."""
+    request = kv_pb2.GetRequest(
+        key=arguments.text("key", key),
+        consistency=_consistency(consistency),
+        pointer=arguments.optional_text("pointer", pointer),
+    )
+    return _read(
+        "get",
+        request,
+        lambda answer: None if answer is None else entry(answer),
+        key,
+        missing="KEY_NOT_FOUND",
+        needs_v3=pointer is not None,
+    )
 
 
 def _read(
     name: str,
-    request: kv_pb2.GetRequest | kv_pb2.BatchGetRequest | kv_pb2.RangeRequest,
+    request: kv_pb2.GetRequest | kv_pb2.BatchGetRequest | kv_pb2.RangeRequest | kv_pb2.CountRequest,
     decode: Callable[[Any], T],
     key: str | None,
+    *,
+    missing: str | None = None,
+    needs_v3: bool = False,
 ) -> Operation[T]:
     """Returns a read that is routed according to its consistency level."""
     if request.consistency == kv_pb2.CONSISTENCY_STALE:
         key = None
     # The leader holds the lease, and one node holds a snapshot's view for all pages.
     pinned = request.consistency in (kv_pb2.CONSISTENCY_LEASE, kv_pb2.CONSISTENCY_SNAPSHOT)
-    return Operation(name, request, decode, key=key, policy="leader" if pinned else "any-replica")
+    return Operation(
+        name, request, decode, key=key, policy="leader" if pinned else "any-replica", missing=missing, needs_v3=needs_v3
+    )
 
 
-def _lower_bound(request: kv_pb2.RangeRequest | kv_pb2.DeleteRangeRequest) -> str:
+def _lower_bound(request: kv_pb2.RangeRequest | kv_pb2.DeleteRangeRequest | kv_pb2.CountRequest) -> str:
     """Returns the first possible key of a non-empty range."""
     return request.start_key if request.start_key.startswith(request.prefix) else request.prefix
 
@@ -247,6 +350,9 @@ class Walk:
         keys_only: bool = False,
         consistency: Consistency = "linearizable",
         page_size: int | None = None,
+        *,
+        filter: Iterable[kv_pb2.FieldTest] = (),
+        fields: Iterable[str] = (),
     ) -> None:
         self._query: dict[str, Any] = {
             "start_key": arguments.optional_text("start", start),
@@ -255,7 +361,13 @@ class Walk:
             "reverse": arguments.flag("reverse", reverse),
             "keys_only": arguments.flag("keys_only", keys_only),
             "consistency": _consistency(consistency),
+            "filter": arguments.instances("filter", filter, kv_pb2.FieldTest),
+            "fields": arguments.texts("fields", fields),
         }
+        self.needs_v3 = bool(self._query["filter"] or self._query["fields"])
+        #: False if a scan must read pages: a broken stream would lose its snapshot, and a filtered stream can be
+        #: silent for longer than any timeout.
+        self.streamable = consistency != "snapshot" and not self._query["filter"]
         self._left = arguments.whole("limit", limit, arguments.U64_MAX)
         self._page_size = arguments.whole("page_size", page_size)
         self._last: str | None = None
@@ -265,19 +377,39 @@ class Walk:
 
     def page(self) -> Operation[list[Entry]]:
         """Reads the next page."""
+        return self._page(lambda response: [entry(item) for item in response.items])
+
+    def folder_page(self, delimiter: str) -> Operation[list[Entry | str]]:
+        """Reads the next page of entries and common prefixes, merged in key order."""
+
+        def merge(response: kv_pb2.RangeResponse) -> list[Entry | str]:
+            items: list[Entry | str] = [*map(entry, response.items), *response.prefixes]
+            # Code point order equals the server's order of UTF-8 bytes.
+            items.sort(key=lambda item: item if isinstance(item, str) else item.key, reverse=self._query["reverse"])
+            return items
+
+        return self._page(merge, delimiter)
+
+    def _page(self, decode: Callable[[kv_pb2.RangeResponse], list[T]], delimiter: str = "") -> Operation[list[T]]:
         size = self._page_size
         if self._left is not None and self._left < (PAGE_SIZE_USUAL if size is None else size):
             size = self._left
-        request = kv_pb2.RangeRequest(**self._query, limit=size, page_token=self._token)
-        return _read("range", request, self._paged, _lower_bound(request))
+        request = kv_pb2.RangeRequest(**self._query, limit=size, page_token=self._token, delimiter=delimiter)
+        return _read(
+            "range",
+            request,
+            lambda response: self._paged(decode(response), response.next_page_token),
+            _lower_bound(request),
+            needs_v3=self.needs_v3 or bool(delimiter),
+        )
 
-    def _paged(self, answer: kv_pb2.RangeResponse) -> list[Entry]:
-        self._token = answer.next_page_token
-        items = answer.items[: self._left]
+    def _paged(self, items: list[T], token: str) -> list[T]:
+        self._token = token
+        items = items[: self._left]
         if self._left is not None:
             self._left -= len(items)
         self.finished = not self._token or self._left == 0
-        return [entry(item) for item in items]
+        return items
 
     def stream(self) -> Operation[Entry | None]:
         """Streams the rest of the range. A duplicate response decodes to `None`.
@@ -301,6 +433,54 @@ class Walk:
         return entry(answer)
 
 
+class FolderPages:
+    """A cursor over one folder level of a range."""
+
+    def __init__(self, walk: Walk, delimiter: str) -> None:
+        if not arguments.text("delimiter", delimiter):
+            raise ValueError("delimiter is empty; use range to list all keys")
+        self._walk, self._delimiter = walk, delimiter
+
+    @property
+    def finished(self) -> bool:
+        """True after the last page."""
+        return self._walk.finished
+
+    def page(self) -> Operation[list[Entry | str]]:
+        """Reads the next page."""
+        return self._walk.folder_page(self._delimiter)
+
+
+class CountPages:
+    """A cursor over the partial counts of a range."""
+
+    def __init__(
+        self,
+        prefix: str | None,
+        start: str | None,
+        end: str | None,
+        filter: Iterable[kv_pb2.FieldTest],
+        consistency: Consistency,
+    ) -> None:
+        self._request = kv_pb2.CountRequest(
+            start_key=arguments.optional_text("start", start) or "",
+            end_key=arguments.optional_text("end", end) or "",
+            prefix=arguments.optional_text("prefix", prefix),
+            filter=arguments.instances("filter", filter, kv_pb2.FieldTest),
+            consistency=_consistency(consistency),
+        )
+        self.finished = False
+
+    def page(self) -> Operation[int]:
+        """Counts the next page."""
+        return _read("count", self._request, self._decode, _lower_bound(self._request), needs_v3=True)
+
+    def _decode(self, response: kv_pb2.CountResponse) -> int:
+        self._request.page_token = response.next_page_token
+        self.finished = not response.next_page_token
+        return response.count
+
+
 def entry(item: Any) -> Entry:
     """Converts a response message that holds a key to an entry."""
     content = item.WhichOneof("content")
@@ -310,6 +490,7 @@ def entry(item: Any) -> Entry:
         ttl=item.ttl if item.HasField("ttl") else None,
         text=item.value if content == "value" else None,
         raw=item.raw if content == "raw" else None,
+        lease=item.lease or None,
     )
 
 

@@ -35,7 +35,7 @@ def settles(error: KvError) -> bool:
     That is the case if the server evaluated the request itself, because it would have recognized the request id.
     """
     return isinstance(error, VersionMismatch) or (
-        error.reason != "" and error.code in ("INVALID_ARGUMENT", "FAILED_PRECONDITION")
+        error.reason != "" and error.code in ("INVALID_ARGUMENT", "NOT_FOUND", "FAILED_PRECONDITION")
     )
 
 

@@ -31,17 +31,35 @@ class Writes:
         #: The last read that failed. The function may have caught the error and treated the key as missing.
         self.failure: KvError | None = None
 
-    def put(self, key: str, value: object, *, ttl: Ttl | None = None) -> None:
+    def put(
+        self, key: str, value: object, *, ttl: Ttl | None = None, keep_ttl: bool = False, lease: int | None = None
+    ) -> None:
         """Stores any JSON-serializable value on commit."""
-        self._writes[key] = txn.put(key, value, ttl=ttl)
+        self._put(txn.put(key, value, ttl=ttl, keep_ttl=keep_ttl, lease=lease))
 
-    def put_text(self, key: str, text: str, *, ttl: Ttl | None = None) -> None:
+    def put_text(
+        self, key: str, text: str, *, ttl: Ttl | None = None, keep_ttl: bool = False, lease: int | None = None
+    ) -> None:
         """Stores already encoded JSON text, byte for byte, on commit."""
-        self._writes[key] = txn.put_text(key, text, ttl=ttl)
+        self._put(txn.put_text(key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease))
 
-    def put_raw(self, key: str, raw: bytes, *, ttl: Ttl | None = None) -> None:
+    def put_raw(
+        self, key: str, raw: bytes, *, ttl: Ttl | None = None, keep_ttl: bool = False, lease: int | None = None
+    ) -> None:
         """Stores arbitrary bytes on commit."""
-        self._writes[key] = txn.put_raw(key, raw, ttl=ttl)
+        self._put(txn.put_raw(key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease))
+
+    def _put(self, operation: kv_pb2.Operation) -> None:
+        put = operation.put
+        earlier = self._writes.get(put.key)
+        if earlier is not None and put.keep_ttl and not (put.HasField("ttl") or put.HasField("lease")):
+            # Only the last write of a key is sent, so it must carry the lifetime that the earlier write set.
+            put.keep_ttl = earlier.put.keep_ttl
+            if earlier.put.HasField("ttl"):
+                put.ttl = earlier.put.ttl
+            if earlier.put.HasField("lease"):
+                put.lease = earlier.put.lease
+        self._writes[put.key] = operation
 
     def delete(self, key: str) -> None:
         """Deletes a key on commit."""
@@ -68,6 +86,7 @@ class Writes:
             ttl=put.ttl if put.HasField("ttl") else None,
             text=put.value if is_text else None,
             raw=None if is_text else put.raw,
+            lease=put.lease or None,
         )
 
     def ended(self, *, well: bool) -> Operation[TxnResult] | None:

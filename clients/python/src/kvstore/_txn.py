@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from kvstore import _arguments as arguments
 from kvstore._arguments import Ttl
-from kvstore._operations import Entry, Operation, entry, new_request_id
+from kvstore._operations import Entry, Operation, entry, new_request_id, put_needs_v3
 from kvstore.v1 import kv_pb2
 
 
@@ -15,7 +15,7 @@ from kvstore.v1 import kv_pb2
 class OperationResult:
     """The result of one operation of a transaction. Only the fields of its kind are set."""
 
-    #: The key's new version, for `put` and `add`.
+    #: The key's version afterwards, for a put, add, patch or touch.
     version: int | None = None
     #: Whether the key existed, for `delete`.
     deleted: bool | None = None
@@ -71,26 +71,77 @@ def has_raw(key: str, raw: bytes) -> kv_pb2.Condition:
     return kv_pb2.Condition(key=arguments.text("key", key), raw=arguments.raw_bytes("raw", raw))
 
 
-def put(key: str, value: object, *, ttl: Ttl | None = None) -> kv_pb2.Operation:
+def has_field(key: str, test: kv_pb2.FieldTest) -> kv_pb2.Condition:
+    """Holds if the key's document passes a test such as `field("/stock", ">", 0)`."""
+    if not isinstance(test, kv_pb2.FieldTest):
+        raise arguments.wrong_type("test", "FieldTest", test)
+    return kv_pb2.Condition(key=arguments.text("key", key), field=test)
+
+
+def has_lease(key: str, lease: int) -> kv_pb2.Condition:
+    """Holds if the key is attached to the lease with this id."""
+    return kv_pb2.Condition(key=arguments.text("key", key), lease=arguments.lease_id("lease", lease))
+
+
+def put(
+    key: str, value: object, *, ttl: Ttl | None = None, keep_ttl: bool = False, lease: int | None = None
+) -> kv_pb2.Operation:
     """Stores any JSON-serializable value, like `Client.put`."""
-    return _put(kv_pb2.PutOperation(key=arguments.text("key", key), value=arguments.json_text("value", value)), ttl)
+    expiry = arguments.expiry(ttl, keep_ttl, lease)
+    return kv_pb2.Operation(
+        put=kv_pb2.PutOperation(key=arguments.text("key", key), value=arguments.json_text("value", value), **expiry)
+    )
 
 
-def put_text(key: str, text: str, *, ttl: Ttl | None = None) -> kv_pb2.Operation:
+def put_text(
+    key: str, text: str, *, ttl: Ttl | None = None, keep_ttl: bool = False, lease: int | None = None
+) -> kv_pb2.Operation:
     """Stores already encoded JSON text byte for byte."""
-    return _put(kv_pb2.PutOperation(key=arguments.text("key", key), value=arguments.text("text", text)), ttl)
+    expiry = arguments.expiry(ttl, keep_ttl, lease)
+    return kv_pb2.Operation(
+        put=kv_pb2.PutOperation(key=arguments.text("key", key), value=arguments.text("text", text), **expiry)
+    )
 
 
-def put_raw(key: str, raw: bytes, *, ttl: Ttl | None = None) -> kv_pb2.Operation:
+def put_raw(
+    key: str, raw: bytes, *, ttl: Ttl | None = None, keep_ttl: bool = False, lease: int | None = None
+) -> kv_pb2.Operation:
     """Stores any bytes."""
-    return _put(kv_pb2.PutOperation(key=arguments.text("key", key), raw=arguments.raw_bytes("raw", raw)), ttl)
+    expiry = arguments.expiry(ttl, keep_ttl, lease)
+    return kv_pb2.Operation(
+        put=kv_pb2.PutOperation(key=arguments.text("key", key), raw=arguments.raw_bytes("raw", raw), **expiry)
+    )
 
 
-def _put(made: kv_pb2.PutOperation, ttl: Ttl | None) -> kv_pb2.Operation:
-    seconds = arguments.ttl(ttl)
-    if seconds is not None:
-        made.ttl = seconds
-    return kv_pb2.Operation(put=made)
+def touch(key: str, ttl: Ttl | None) -> kv_pb2.Operation:
+    """Sets or removes a key's TTL, like `Client.touch`. A missing key fails the transaction."""
+    return kv_pb2.Operation(touch=kv_pb2.TouchOperation(key=arguments.text("key", key), ttl=arguments.ttl(ttl)))
+
+
+def merge_patch(key: str, patch: object, *, create: bool = False) -> kv_pb2.Operation:
+    """Applies a JSON Merge Patch (RFC 7396), like `Client.merge_patch`."""
+    return merge_patch_text(key, arguments.json_text("patch", patch), create=create)
+
+
+def merge_patch_text(key: str, text: str, *, create: bool = False) -> kv_pb2.Operation:
+    """Like `merge_patch`, but takes already encoded JSON text."""
+    patch = kv_pb2.PatchOperation(
+        key=arguments.text("key", key), merge=arguments.text("text", text), create=arguments.flag("create", create)
+    )
+    return kv_pb2.Operation(patch=patch)
+
+
+def json_patch(key: str, patch: Sequence[Mapping[str, object]], *, create: bool = False) -> kv_pb2.Operation:
+    """Applies a JSON Patch (RFC 6902), like `Client.json_patch`."""
+    return json_patch_text(key, arguments.json_text("patch", patch), create=create)
+
+
+def json_patch_text(key: str, text: str, *, create: bool = False) -> kv_pb2.Operation:
+    """Like `json_patch`, but takes already encoded JSON text."""
+    patch = kv_pb2.PatchOperation(
+        key=arguments.text("key", key), json_patch=arguments.text("text", text), create=arguments.flag("create", create)
+    )
+    return kv_pb2.Operation(patch=patch)
 
 
 def get(key: str) -> kv_pb2.Operation:
@@ -103,10 +154,21 @@ def delete(key: str) -> kv_pb2.Operation:
     return kv_pb2.Operation(delete=kv_pb2.DeleteOperation(key=arguments.text("key", key)))
 
 
-def add(key: str, by: int = 1) -> kv_pb2.Operation:
-    """Adds to a 64-bit integer. A missing key counts as 0, and an existing key keeps its TTL."""
+def add(key: str, by: int = 1, *, pointer: str | None = None, ttl: Ttl | None = None) -> kv_pb2.Operation:
+    """Adds to a 64-bit integer. A missing key counts as 0, and an existing key keeps its TTL.
+
+    pointer: add to the integer at this JSON Pointer. A missing key counts as `{}`, and a missing member as 0.
+    ttl: the key's TTL if this operation creates the key.
+    """
     checked = arguments.number("by", by, -(2**63), 2**63 - 1)
-    return kv_pb2.Operation(add=kv_pb2.AddOperation(key=arguments.text("key", key), by=checked))
+    return kv_pb2.Operation(
+        add=kv_pb2.AddOperation(
+            key=arguments.text("key", key),
+            by=checked,
+            pointer=arguments.optional_text("pointer", pointer),
+            ttl=arguments.ttl(ttl),
+        )
+    )
 
 
 def txn(
@@ -122,7 +184,24 @@ def txn(
         otherwise=arguments.instances("otherwise", otherwise, kv_pb2.Operation),
         request_id=new_request_id(request_id),
     )
-    return Operation("txn", request, _result, write=True, key=_some_key(request))
+    return Operation("txn", request, _result, write=True, key=_some_key(request), needs_v3=_needs_v3(request))
+
+
+def _needs_v3(request: kv_pb2.TxnRequest) -> bool:
+    """True if the request has a field that an older node does not know."""
+    return any(condition.WhichOneof("test") in ("field", "lease") for condition in request.conditions) or any(
+        map(_operation_needs_v3, (*request.operations, *request.otherwise))
+    )
+
+
+def _operation_needs_v3(operation: kv_pb2.Operation) -> bool:
+    match operation.WhichOneof("kind"):
+        case "put":
+            return put_needs_v3(operation.put)
+        case "add":
+            return operation.add.HasField("pointer") or operation.add.HasField("ttl")
+        case kind:
+            return kind in ("patch", "touch")
 
 
 def _some_key(request: kv_pb2.TxnRequest) -> str | None:
@@ -144,8 +223,8 @@ def _result(answer: kv_pb2.TxnResponse) -> TxnResult:
 
 def _operation_result(result: kv_pb2.OperationResult) -> OperationResult:
     match result.WhichOneof("kind"):
-        case "put":
-            return OperationResult(version=result.put.version)
+        case "put" | "patch" | "touch" as kind:
+            return OperationResult(version=getattr(result, kind).version)
         case "delete":
             return OperationResult(deleted=result.delete.deleted)
         case "add":

@@ -6,7 +6,9 @@ stream resumes after the last token, so changes since that token are sent again 
 
 from __future__ import annotations
 
+import math
 import random
+import time
 from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from dataclasses import dataclass
 from typing import Any, Literal
@@ -28,12 +30,14 @@ DOUBLINGS_MAX = 10
 
 #: "put", "deleted" and "expired" are about one key. "reset" means discard all cached keys; the state
 #: follows. "progress", if requested, means that all earlier changes have been delivered.
-ChangeKind = Literal["put", "deleted", "expired", "reset", "progress"]
+#: "unmatched" is a put whose value fails the watch's filter, so a cache must drop the key.
+ChangeKind = Literal["put", "deleted", "expired", "unmatched", "reset", "progress"]
 
 _KINDS: dict[int, ChangeKind] = {
     kv_pb2.EVENT_KIND_PUT: "put",
     kv_pb2.EVENT_KIND_DELETED: "deleted",
     kv_pb2.EVENT_KIND_EXPIRED: "expired",
+    kv_pb2.EVENT_KIND_UNMATCHED: "unmatched",
 }
 
 
@@ -77,6 +81,10 @@ class Watching:
         keys_only: bool,
         progress: bool,
         jitter: Callable[[], float] = random.random,
+        *,
+        filter: Iterable[kv_pb2.FieldTest] = (),
+        fields: Iterable[str] = (),
+        deadline: float = math.inf,
     ) -> None:
         prefixes = [] if prefix is None else [prefix] if isinstance(prefix, str) else prefix
         self._filter: dict[str, Any] = {
@@ -85,7 +93,11 @@ class Watching:
             "start_key": arguments.optional_text("start", start),
             "end_key": arguments.optional_text("end", end),
             "keys_only": arguments.flag("keys_only", keys_only),
+            "filter": arguments.instances("filter", filter, kv_pb2.FieldTest),
+            "fields": arguments.texts("fields", fields),
         }
+        self.needs_v3 = bool(self._filter["filter"] or self._filter["fields"])
+        self._deadline = deadline
         self._token = arguments.optional_text("token", token) or ""
         #: True until the state is complete.
         self._state = arguments.flag("state", state)
@@ -110,6 +122,13 @@ class Watching:
         """Limits the watch to the retries of a normal call until one of its `endpoints` responds."""
         # Limit the retry count rather than the time, because a node may be slow to read the initial state.
         self._begin = retry.Attempts(BEGIN_SECONDS, endpoints=endpoints)
+
+    def time_left(self) -> float | None:
+        """Returns the seconds until the deadline, which only lock waiters have. Raises if it has passed."""
+        left = self._deadline - time.monotonic()
+        if left <= 0:
+            raise DeadlineExceeded("the watch timed out", "DEADLINE_EXCEEDED")
+        return None if left == math.inf else left
 
     def request(self) -> kv_pb2.WatchRequest:
         """Returns the request of the next stream."""
@@ -163,7 +182,7 @@ class Watching:
         """
         if self._begin is not None:
             return self._begin.wait_after(error, asked)
-        # A watch has no deadline, so this error came from a proxy.
+        # A timeout before the watch's own deadline came from a proxy.
         if not retry.may_be_retried(error) and not isinstance(error, DeadlineExceeded):
             raise error
         window = min(retry.WAIT_MAX_SECONDS, retry.WAIT_FIRST_SECONDS * (1 << self._retries))

@@ -74,6 +74,26 @@ class VersionMismatch(KvError):
     """`if_version` did not match, or `transact` kept conflicting. Nothing was written. Read the key again."""
 
 
+class KeyNotFound(KvError):
+    """The key of a touch or patch does not exist. Nothing was written."""
+
+
+class FieldNotFound(KvError):
+    """The key exists, but its document has no part at the JSON Pointer."""
+
+
+class LeaseNotFound(KvError):
+    """The lease has expired, was revoked or never existed. Grant a new lease."""
+
+
+class PatchFailed(KvError):
+    """The patch does not apply to the stored document. Nothing was written."""
+
+
+class Unsupported(KvError):
+    """The request was not sent because the cluster version is too low. Upgrade the cluster."""
+
+
 class Overloaded(KvError):
     """The request was not applied because a server limit was reached. Reduce the request rate."""
 
@@ -102,6 +122,12 @@ class Corruption(KvError):
     """Data on the server is corrupt."""
 
 
+_BY_REASON: dict[str, type[KvError]] = {
+    "KEY_NOT_FOUND": KeyNotFound,
+    "FIELD_NOT_FOUND": FieldNotFound,
+    "LEASE_NOT_FOUND": LeaseNotFound,
+    "PATCH_FAILED": PatchFailed,
+}
 _BY_CODE: dict[str, type[KvError]] = {
     "INVALID_ARGUMENT": InvalidArgument,
     "ABORTED": VersionMismatch,
@@ -155,7 +181,7 @@ def _build(code: str, message: str, details: Iterable[Any], *, write: bool) -> K
     unknown = reason == "OUTCOME_UNKNOWN" or (write and not reason and code in _MADE_BY_TRANSPORT)
     if not reason and code in _TRANSPORT:
         code = "UNAVAILABLE"
-    kind = OutcomeUnknown if unknown else _BY_CODE.get(code, KvError)
+    kind = OutcomeUnknown if unknown else _BY_REASON.get(reason) or _BY_CODE.get(code, KvError)
     if kind is VersionMismatch and reason != "VERSION_MISMATCH":
         kind = KvError
     retry_after = retry.retry_delay.seconds + retry.retry_delay.nanos / 1e9

@@ -1,0 +1,136 @@
+"""Locks and leader elections for asyncio."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, suppress
+from typing import TYPE_CHECKING
+
+from kvstore import _arguments as arguments
+from kvstore._arguments import Ttl
+from kvstore._keep_alive import AsyncLease
+from kvstore._locking import CLEANUP_SECONDS, LOCK_TTL_SECONDS, Acquisition, HolderTracker
+from kvstore._operations import Entry
+from kvstore._txn import has_version
+from kvstore.errors import KvError, VersionMismatch
+
+if TYPE_CHECKING:
+    from kvstore._aio_client import AsyncClient
+
+
+class AsyncLock:
+    """A held lock, created by `AsyncClient.lock`. Call `release`, or use `async with`."""
+
+    def __init__(self, client: AsyncClient, name: str, token: int, lease: AsyncLease) -> None:
+        self._client = client
+        #: The lock's key.
+        self.name = name
+        #: The fencing token, which is greater than that of every earlier holder.
+        self.token = token
+        #: A transaction condition that holds only while this lock is held.
+        self.guard = has_version(name, token)
+        #: The lock's own lease. Stop working when it is lost.
+        self.lease = lease
+
+    async def __aenter__(self) -> AsyncLock:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        # The lock expires anyway, and an error here would hide the block's own outcome.
+        with suppress(KvError):
+            await self.release()
+
+    async def release(self, *, timeout: float | None = None) -> None:
+        """Releases the lock if it is still held. After an error, the lock expires with its lease."""
+        if self.lease._closed or self._client._endpoints.closed:
+            return
+        self.lease._stop()
+        try:
+            with suppress(VersionMismatch):
+                await self._client.delete(self.name, if_version=self.token, timeout=timeout)
+        finally:
+            await _discard(self.lease)
+
+
+class AsyncLeadership(AsyncLock):
+    """The lock that an election's leader holds."""
+
+    async def __aenter__(self) -> AsyncLeadership:
+        return self
+
+    async def resign(self, *, timeout: float | None = None) -> None:
+        """Releases the lock, so that another candidate becomes the leader."""
+        await self.release(timeout=timeout)
+
+
+class AsyncElection:
+    """A leader election on one key, created by `AsyncClient.election`."""
+
+    def __init__(self, client: AsyncClient, name: str) -> None:
+        self._client = client
+        #: The election's key.
+        self.name = arguments.text("name", name)
+
+    async def campaign(
+        self, value: object, *, ttl: Ttl = LOCK_TTL_SECONDS, timeout: float | None = None
+    ) -> AsyncLeadership:
+        """Waits to become the leader, like `AsyncClient.lock`, and publishes `value`, such as an address."""
+        lock = await self._client.lock(self.name, ttl=ttl, value=value, timeout=timeout)
+        return AsyncLeadership(self._client, lock.name, lock.token, lock.lease)
+
+    async def leader(self, *, timeout: float | None = None) -> Entry | None:
+        """Returns the leader's entry, whose version is its fencing token, or `None` if there is no leader."""
+        return await self._client.get(self.name, timeout=timeout)
+
+    def observe(self) -> AsyncGenerator[Entry | None, None]:
+        """Yields the current result of `leader`, and then each change."""
+        self._client._endpoints.check()
+        return _holders(self._client, HolderTracker(self.name))
+
+
+async def acquire(client: AsyncClient, acquisition: Acquisition) -> AsyncLock:
+    """Acquires a lock. Raises `VersionMismatch` if the lock is held and the acquisition does not wait."""
+    while True:
+        try:
+            lease = await client.lease(acquisition.ttl, timeout=acquisition.call_timeout())
+            try:
+                acquisition.established = True
+                token = await _compete(client, acquisition, lease)
+                lease.check()
+                return AsyncLock(client, acquisition.name, token, lease)
+            except BaseException:
+                # The put may have been applied, or may still arrive. Ending the lease covers both cases.
+                await _discard(lease)
+                raise
+        except KvError as error:
+            await asyncio.sleep(acquisition.wait_after(error))
+
+
+async def _compete(client: AsyncClient, acquisition: Acquisition, lease: AsyncLease) -> int:
+    """Tries to create the key whenever it is absent. Returns the fencing token."""
+    while True:
+        lease.check()
+        try:
+            return await client._run(acquisition.put(lease.id), acquisition.call_timeout())
+        except VersionMismatch:
+            if not acquisition.waits:
+                raise
+        async with aclosing(_holders(client, HolderTracker(acquisition.name, acquisition.deadline))) as holders:
+            async for holder in holders:
+                if holder is None:
+                    break
+                if holder.lease == lease.id:
+                    return holder.version  # A delayed attempt of the put was applied.
+
+
+async def _holders(client: AsyncClient, tracker: HolderTracker) -> AsyncGenerator[Entry | None, None]:
+    async with aclosing(client._watch(tracker.watching)) as changes:
+        async for change in changes:
+            if tracker.update(change):
+                yield tracker.holder
+
+
+async def _discard(lease: AsyncLease) -> None:
+    with suppress(KvError):
+        await lease.close(timeout=CLEANUP_SECONDS)

@@ -1,0 +1,258 @@
+"""Lease handles, locks and elections in both clients: faults on a scripted server, and contention on a real one."""
+
+import asyncio
+import inspect
+import secrets
+import threading
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from fake import Act, Fake, answer, refuse
+
+from kvstore import AsyncClient, Change, Client, DeadlineExceeded, Entry, LeaseNotFound, OutcomeUnknown
+from kvstore._locking import HolderTracker
+from kvstore.v1 import kv_pb2
+
+Serve = Callable[..., Fake]
+Run = Callable[[str, Callable[[Any], Awaitable[None]]], None]
+PATIENCE_SECONDS = 30
+HELD = refuse("ABORTED", "VERSION_MISMATCH")
+ACQUIRED = answer(kv_pb2.PutResponse(version=9))
+
+
+async def call(method: Any, *arguments: Any, **options: Any) -> Any:
+    """Calls a method of either client without blocking the event loop."""
+    if inspect.iscoroutinefunction(method):
+        return await method(*arguments, **options)
+    return await asyncio.to_thread(method, *arguments, **options)
+
+
+@pytest.fixture(params=[Client, AsyncClient])
+def run(request: pytest.FixtureRequest) -> Run:
+    """Runs a scenario with a client for the given endpoints."""
+
+    async def main(endpoints: str, scenario: Callable[[Any], Awaitable[None]]) -> None:
+        kv = request.param(endpoints, route=False, timeout=PATIENCE_SECONDS)
+        try:
+            await asyncio.wait_for(scenario(kv), PATIENCE_SECONDS)
+        finally:
+            await call(kv.close)
+
+    return lambda endpoints, scenario: asyncio.run(main(endpoints, scenario))
+
+
+def lease_server(serve: Serve, **scripts: list[Act]) -> Fake:
+    """Starts a server that grants leases 1, 2 and so on. Each method follows its script, and repeats the last step."""
+    scripts = {
+        "GrantLease": [lambda *_: kv_pb2.GrantLeaseResponse(id=len(sent(server, "GrantLease")))],
+        "RenewLeases": [answer(kv_pb2.RenewLeasesResponse())],
+        "RevokeLease": [answer(kv_pb2.RevokeLeaseResponse())],
+        **scripts,
+    }
+
+    def dispatch(request: Any, context: Any) -> Any:
+        script = scripts[type(request).__name__.removesuffix("Request")]
+        return (script.pop(0) if len(script) > 1 else script[0])(request, context)
+
+    server = serve(dispatch)
+    server.ring = answer(kv_pb2.GetRingResponse(cluster_version=3))
+    return server
+
+
+def sent(server: Fake, method: str) -> list[Any]:
+    return [request for request in server.requests if type(request).__name__ == f"{method}Request"]
+
+
+def freeze(request: Any, context: Any) -> None:
+    ended = threading.Event()
+    if context.add_callback(ended.set):
+        ended.wait(PATIENCE_SECONDS)
+
+
+def state(*leases: int) -> Act:
+    """A watch that reports the key with the given lease, or no key, and then stays silent."""
+
+    def watch(request: Any, context: Any) -> Iterator[Any]:
+        items = [kv_pb2.Item(key="a", version=5, lease=lease) for lease in leases]
+        yield kv_pb2.WatchResponse(
+            events=[kv_pb2.Event(kind=kv_pb2.EVENT_KIND_PUT, item=item) for item in items], token="t"
+        )
+        freeze(request, context)
+
+    return watch
+
+
+def test_lease_survives_a_frozen_node(run: Run, serve: Serve) -> None:
+    frozen, healthy = lease_server(serve, RenewLeases=[freeze]), lease_server(serve)
+
+    async def scenario(kv: Any) -> None:
+        lease = await call(kv.lease, 3)
+        assert not await call(lease.wait_lost, 3.1)
+        await call(kv.close)
+        assert lease.lost
+
+    run(f"{frozen.endpoint},{healthy.endpoint}", scenario)
+    assert sent(frozen, "RenewLeases")
+
+
+def test_lease_is_lost_without_renewals(run: Run, serve: Serve) -> None:
+    async def scenario(kv: Any) -> None:
+        start = time.monotonic()
+        lease = await call(kv.lease, 1)
+        assert await call(lease.wait_lost)
+        assert time.monotonic() - start >= 1
+        with pytest.raises(LeaseNotFound):
+            lease.check()
+
+    run(lease_server(serve, RenewLeases=[freeze]).endpoint, scenario)
+
+
+def test_deadline_counts_from_sending(run: Run, serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
+    clock: Any = SimpleNamespace(now=0, monotonic=lambda: clock.now)
+    for module in ("_client", "_aio_client", "_keep_alive"):
+        monkeypatch.setattr(f"kvstore.{module}.time", clock)
+
+    def slow(seconds: int, response: Any) -> Act:
+        def respond(request: Any, context: Any) -> Any:
+            clock.now += seconds
+            return response
+
+        return respond
+
+    async def scenario(kv: Any) -> None:
+        lease = await call(kv.lease, 600)
+        # The renewal is sent at 200 s and returns at 250 s.
+        while lease.time_left <= 400:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        assert lease.time_left == 550
+        clock.now = 800
+        assert lease.lost
+
+    server = lease_server(
+        serve,
+        GrantLease=[slow(200, kv_pb2.GrantLeaseResponse(id=1))],
+        RenewLeases=[slow(50, kv_pb2.RenewLeasesResponse())],
+    )
+    run(server.endpoint, scenario)
+
+
+@pytest.mark.usefixtures("no_waits")
+def test_unknown_outcome_revokes_the_lease(run: Run, serve: Serve) -> None:
+    server = lease_server(serve, Put=[refuse("DEADLINE_EXCEEDED", "OUTCOME_UNKNOWN")])
+
+    async def scenario(kv: Any) -> None:
+        with pytest.raises(OutcomeUnknown):
+            await call(kv.try_lock, "a")
+        assert not kv._leases
+
+    run(server.endpoint, scenario)
+    assert sent(server, "RevokeLease")[0].id == 1
+
+
+def test_cancelled_acquisition_revokes_the_lease(serve: Serve) -> None:
+    arrived = threading.Event()
+
+    def put(request: Any, context: Any) -> None:
+        arrived.set()
+        freeze(request, context)
+
+    async def scenario() -> None:
+        async with AsyncClient(server.endpoint, route=False) as kv:
+            task = asyncio.create_task(kv.lock("a"))
+            assert await asyncio.to_thread(arrived.wait, PATIENCE_SECONDS)
+            task.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await task
+            assert not kv._leases
+
+    server = lease_server(serve, Put=[put])
+    asyncio.run(scenario())
+    assert sent(server, "RevokeLease")[0].id == 1
+
+
+def test_waiter_times_out_without_polling(run: Run, serve: Serve) -> None:
+    server = lease_server(serve, Put=[HELD], Watch=[state(77)])
+
+    async def scenario(kv: Any) -> None:
+        with pytest.raises(DeadlineExceeded):
+            await call(kv.lock, "a", timeout=0.5)
+        assert not kv._leases
+
+    run(server.endpoint, scenario)
+    assert len(sent(server, "Put")) <= 1
+
+
+@pytest.mark.parametrize(
+    ("first_put", "watch", "token", "lease"),
+    [
+        pytest.param(HELD, state(), 9, 1, id="released before the watch"),
+        pytest.param(HELD, state(1), 5, 1, id="delayed attempt was applied"),
+        pytest.param(refuse("NOT_FOUND", "LEASE_NOT_FOUND"), state(), 9, 2, id="lease has ended"),
+    ],
+)
+def test_waiter_handles_races(run: Run, serve: Serve, first_put: Act, watch: Act, token: int, lease: int) -> None:
+    server = lease_server(serve, Put=[first_put, ACQUIRED], Watch=[watch])
+
+    async def scenario(kv: Any) -> None:
+        lock = await call(kv.lock, "a")
+        assert (lock.token, lock.lease.id) == (token, lease)
+
+    run(server.endpoint, scenario)
+    assert len({put.request_id for put in sent(server, "Put")}) == len(sent(server, "Put"))
+
+
+def test_reset_reports_only_a_changed_holder() -> None:
+    put, reset, progress = Change("put", "", "a", 5, Entry("a", 5)), Change("reset", ""), Change("progress", "t")
+    tracker = HolderTracker("a")
+    changes = [put, progress, reset, put, progress, reset, progress, progress]
+    assert [tracker.holder for change in changes if tracker.update(change)] == [put.entry, None]
+
+
+def test_contenders_exclude_each_other(run: Run, endpoints: str) -> None:
+    name = secrets.token_hex(8)
+    tokens: list[int] = []
+
+    async def contend(kv: Any) -> None:
+        for _ in range(5):
+            lock = await call(kv.lock, name, ttl=60, timeout=3600)
+            tokens.append(lock.token)
+            assert await call(kv.try_lock, name) is None
+            assert await call(kv.txn, when=[lock.guard])
+            assert tokens[-1] == lock.token
+            await call(lock.release)
+
+    async def scenario(kv: Any) -> None:
+        await asyncio.gather(*(contend(kv) for _ in range(4)))
+        assert not kv._leases
+
+    run(endpoints, scenario)
+    assert tokens == sorted(set(tokens))
+
+
+def test_revoked_leader_is_fenced_and_replaced(run: Run, endpoints: str) -> None:
+    async def scenario(kv: Any) -> None:
+        election = kv.election(secrets.token_hex(8))
+        leaders = election.observe()
+
+        async def observed() -> Any:
+            leader = await (anext(leaders) if isinstance(kv, AsyncClient) else call(next, leaders))
+            return leader and leader.json()
+
+        assert await observed() is None
+        first = await call(election.campaign, "n1", ttl=3)
+        waiting = asyncio.create_task(call(election.campaign, "n2"))
+        await call(kv.revoke_lease, first.lease.id)
+        second = await waiting
+        assert await call(first.lease.wait_lost)
+        assert not await call(kv.txn, when=[first.guard])
+        await call(first.resign)
+        assert (await call(election.leader)).version == second.token
+        await call(second.resign)
+        await call(second.resign)
+        assert [await observed() for _ in range(4)] == ["n1", None, "n2", None]
+        await (leaders.aclose() if isinstance(kv, AsyncClient) else call(leaders.close))
+
+    run(endpoints, scenario)
