@@ -6,45 +6,39 @@ import { setTimeout } from "node:timers/promises";
 import { Client } from "@kvstore/client";
 
 const kv = new Client();
-const key = "example/leader";
-const [name, seconds = "15"] = process.argv.slice(2);
+const election = kv.election("example/leader");
+const [name, seconds = "10"] = process.argv.slice(2);
 const ttl = Number(seconds);
 
-/** Returns the leader, which is `me` if there was none. Every process calls it every third of the ttl. */
-async function campaign(me) {
-  const lead = [{ put: key, value: me, ttl }];
-  if ((await kv.txn({ when: [{ key, value: me }], do: lead })).succeeded) return me;
-  const vote = await kv.txn({ when: [{ key, exists: false }], do: lead, otherwise: [{ get: key }] });
-  return vote.succeeded ? me : vote.results[0].entry.json();
-}
-
-/** Lets another process take over immediately. A killed leader is replaced after the ttl. */
-async function resign(me) {
-  await kv.txn({ when: [{ key, value: me }], do: [{ delete: key }] });
-}
-
 /** Campaigns until the process ends. */
-async function stand(me) {
+async function runCandidate(me) {
   for (;;) {
-    // Measure from before the call, because the response may be delayed. Allow 10% for clock drift.
-    const until = Date.now() + 900 * ttl;
     try {
-      const leader = await campaign(me);
-      if (leader === me) console.log(`${me} leads from ${Date.now()} until ${until}`);
-      else console.log(`${me} follows ${leader}`);
+      const leader = await election.leader();
+      if (leader) console.log(`${me} follows ${leader.json()}`);
+      const { lease } = await election.campaign(me, { ttl });
+      while (!lease.lost) {
+        const now = Date.now();
+        console.log(`${me} leads from ${now} until ${Math.floor(now + lease.timeLeftMs)}`);
+        await setTimeout(1000); // Pass `lease.signal` to real work, so that the work stops with the leadership.
+      }
     } catch (error) {
       if (!["unavailable", "overloaded", "outcome-unknown", "deadline-exceeded"].includes(error.kind)) throw error;
-      // For example, the quorum is lost. A leader must stop working when its last term ends.
+      // A waiting campaign outlasts an outage, but cannot start during one.
       console.log(`${me} will retry: ${error.message}`);
+      await setTimeout((1000 * ttl) / 3);
     }
-    await setTimeout((1000 * ttl) / 3);
   }
 }
 
-if (name !== undefined) await stand(name);
+if (name !== undefined) await runCandidate(name);
 
-for (const names of [["n1", "n2", "n3", "n1"], ["n2", "n3", "n1"]]) {
-  for (const me of names) console.log(`${me} sees that ${await campaign(me)} leads`);
-  await resign(names[0]);
+const leaders = election.observe();
+const printLeader = async () => console.log("leader:", (await leaders.next()).value?.json() ?? "none");
+for (const me of ["n1", "n2"]) {
+  const leadership = await election.campaign(me);
+  await printLeader();
+  await leadership.resign();
+  await printLeader();
 }
 kv.close();

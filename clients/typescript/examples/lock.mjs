@@ -1,49 +1,41 @@
-// A distributed lock that expires if its holder is killed: KVSTORE_ENDPOINTS=http://127.0.0.1:9090 node examples/lock.mjs
+// A distributed lock with a fencing token: KVSTORE_ENDPOINTS=http://127.0.0.1:9090 node examples/lock.mjs
 //
-// `lock.mjs NAME` waits for the lock and keeps it. Start several, and kill the holder.
+// `lock.mjs NAME [TTL_SECONDS]` waits for the lock and keeps it. Start several, and kill the holder.
 import { setTimeout } from "node:timers/promises";
 
 import { Client } from "@kvstore/client";
 
 const kv = new Client();
 const key = "example/lock";
-const ttl = 1;
+const [name, seconds = "10"] = process.argv.slice(2);
 
-/** Acquires the lock if it is free. `me` must be unique among holders. */
-async function take(me) {
-  return (await kv.txn({ when: [{ key, exists: false }], do: [{ put: key, value: me, ttl }] })).succeeded;
-}
-
-/** Renews the lock for another ttl. Call it every ttl/3, and stop working if it returns false. */
-async function keep(me) {
-  return (await kv.txn({ when: [{ key, value: me }], do: [{ put: key, value: me, ttl }] })).succeeded;
-}
-
-/** Releases the lock, unless another holder has acquired it. */
-async function giveBack(me) {
-  await kv.txn({ when: [{ key, value: me }], do: [{ delete: key }] });
-}
-
-/** Waits for the lock, and keeps it until the process ends. */
+/** Works while it holds the lock, and waits for the lock again after losing it. */
 async function hold(me) {
   for (;;) {
-    // Measure from before the call, because the response may be delayed. Allow 10% for clock drift.
-    const until = Date.now() + 900 * ttl;
-    const held = (await keep(me)) || (await take(me));
-    console.log(held ? `${me} holds the lock from ${Date.now()} until ${until}` : `${me} waits`);
-    await setTimeout((1000 * ttl) / 3);
+    console.log(`${me} waits`);
+    const { lease } = await kv.lock(key, { ttl: Number(seconds), value: me });
+    while (!lease.lost) {
+      const now = Date.now();
+      console.log(`${me} holds the lock from ${now} until ${Math.floor(now + lease.timeLeftMs)}`);
+      await setTimeout(1000); // Pass `lease.signal` to real work, so that the work stops when the lock is lost.
+    }
   }
 }
 
-if (process.argv[2] !== undefined) await hold(process.argv[2]);
-
-console.log("n1 takes the lock:", await take("n1"));
-console.log("n2 takes the lock:", await take("n2"));
-// Here n1 is killed: it neither renews nor releases the lock.
-while (!(await take("n2"))) {
-  await setTimeout(50);
+/** Writes only if the lock is still held. */
+async function write(lock, value) {
+  return (await kv.txn({ when: [lock.guard], do: [{ put: "example/report", value, ttl: 60 }] })).succeeded;
 }
-console.log("n2 takes the lock after n1 was killed: true");
-console.log("n1 keeps the lock:", await keep("n1"));
-await giveBack("n2");
+
+if (name !== undefined) await hold(name);
+
+const first = await kv.lock(key);
+console.log("the lock is taken:", (await kv.tryLock(key)) === undefined);
+console.log("the holder writes:", await write(first, 1));
+await first.release();
+
+const second = await kv.lock(key, { timeoutMs: 30_000 });
+console.log("the next token is greater:", second.token > first.token);
+console.log("the former holder writes:", await write(first, 2));
+await second.release();
 kv.close();

@@ -1,6 +1,7 @@
 // Rejects arguments that protobuf cannot encode, with the same error reasons as the server.
 
 import { invalid } from "./errors.js";
+import type { ExpiryOptions } from "./transact.js";
 
 const U32_MAX = 0xffff_ffff;
 const U64_MAX = 0xffff_ffff_ffff_ffffn;
@@ -24,6 +25,25 @@ export function valueText(value: unknown): string {
   return text(value, "a value", "INVALID_JSON");
 }
 
+export function pointerText(pointer: unknown): string {
+  return text(pointer, "a pointer", "INVALID_POINTER");
+}
+
+export function pointerOf({ pointer }: { pointer?: string | undefined }): { pointer?: string } {
+  return pointer === undefined ? {} : { pointer: pointerText(pointer) };
+}
+
+export type Members = Readonly<Record<string, unknown>>;
+
+/** Returns the only one of `names` that is set, or throws. */
+export function only<N extends string>(given: Members, names: readonly N[], what: string): N {
+  const [name, ...more] = names.filter((name) => given[name] !== undefined);
+  if (name === undefined || more.length > 0) {
+    throw invalid("INVALID_REQUEST", `${what} must have one of ${names.join(", ")}`);
+  }
+  return name;
+}
+
 /** Copies the bytes, so that a retry stores the same value as the first attempt. */
 export function rawBytes(value: unknown): Uint8Array {
   if (!(value instanceof Uint8Array)) {
@@ -40,21 +60,41 @@ export function uint(name: string, value: number, reason: string, max = U32_MAX)
 }
 
 export function version(name: string, value: unknown): bigint {
+  return uint64(name, value, "INVALID_VERSION");
+}
+
+export function leaseId(value: unknown): bigint {
+  return uint64("the lease id", value, "INVALID_REQUEST");
+}
+
+function uint64(name: string, value: unknown, reason: string): bigint {
   if (typeof value !== "bigint" || value < 0n || value > U64_MAX) {
-    throw invalid("INVALID_VERSION", `${name} is ${String(value)}; it must be a bigint from 0n to ${U64_MAX}n`);
+    throw invalid(reason, `${name} is ${String(value)}; it must be a bigint from 0n to ${U64_MAX}n`);
   }
   return value;
 }
 
-/** Rounds the ttl up to whole seconds, so that the key never expires early. */
 export function expiry({ ttl }: { ttl?: number | undefined }): { ttl?: number } {
-  if (ttl === undefined) {
-    return {};
-  }
+  return ttl === undefined ? {} : { ttl: ttlSeconds(ttl) };
+}
+
+/** Returns the fields that set the lifetime of a put's key. */
+export function lifetime(options: ExpiryOptions): { ttl?: number; keepTtl: boolean; lease?: bigint } {
+  const { keepTtl, lease } = options;
+  return { ...expiry(options), keepTtl: keepTtl === true, ...(lease !== undefined && { lease: leaseId(lease) }) };
+}
+
+/** Only `null` removes the TTL, so that a forgotten argument does not make a key permanent. */
+export function touchTtl(ttl: unknown): { ttl?: number } {
+  return ttl === null ? {} : { ttl: ttlSeconds(ttl as number) };
+}
+
+/** Rounds the ttl up to whole seconds, so that the key never expires early. */
+export function ttlSeconds(ttl: number): number {
   if (!Number.isFinite(ttl) || ttl < 0 || ttl > U32_MAX) {
     throw invalid("INVALID_TTL", `ttl is ${ttl}; it must be a number of seconds above 0 and at most ${U32_MAX}`);
   }
-  return { ttl: Math.ceil(ttl) };
+  return Math.ceil(ttl);
 }
 
 /**

@@ -9,26 +9,32 @@ import {
   BatchGetRequestSchema,
   BatchPutRequestSchema,
   Consistency as ConsistencyEnum,
+  CountRequestSchema,
   DeleteRangeRequestSchema,
   DeleteRequestSchema,
   GetRequestSchema,
   PutRequestSchema,
   RangeRequestSchema,
+  type RangeResponse,
   type StatsResponse,
   type TxnRequest,
 } from "../gen/kvstore/v1/kv_pb.js";
-import { expiry, idOf, keyText, rawBytes, text, uint, valueText, version } from "./arguments.js";
+import { expiry, idOf, keyText, leaseId, lifetime, pointerOf, rawBytes, text, touchTtl, ttlSeconds, uint, valueText, version } from "./arguments.js";
 import { Calls, SYSTEM_CLOCK, type CallOptions, type Channel, type Clock, type Route } from "./calls.js";
+import { folderItems, queryNeedsV3, queryOf, type JsonPatchOperation, type Query, type QueryOptions } from "./documents.js";
 import { Entry } from "./entry.js";
-import { invalid, KvError } from "./errors.js";
+import { invalid, undefinedOn } from "./errors.js";
 import { jsonText } from "./json.js";
+import { Lease, type GetLeaseOptions, type LeaseDetails, type LeaseInfo, type ListLeasesOptions } from "./lease.js";
+import { Acquisition, Election, type Lock, type LockOptions } from "./lock.js";
 import { checkPrivate, type Token } from "./login.js";
-import { checkOptions, isList, isPlainObject, SCHEMAS } from "./options.js";
+import { checkOptions, isList, isPlainObject, rejectOptions, SCHEMAS } from "./options.js";
 import type { Router } from "./routing.js";
 import { Scan } from "./scan.js";
-import { Runs, Transaction } from "./transact.js";
-import { someKey, txnRequest, txnResult, type TxnOptions, type TxnResult } from "./txn.js";
-import { Watch, type Change, type WatchOptions } from "./watch.js";
+import { Runs, Transaction, type ExpiryOptions } from "./transact.js";
+import { putNeedsV3, someKey, txnNeedsV3, txnRequest, txnResult, type TxnOptions, type TxnResult } from "./txn.js";
+import { VersionCheck } from "./version.js";
+import { Watch, type Change, type FilteredChange, type FilteredWatchOptions, type WatchOptions } from "./watch.js";
 
 export interface ClientOptions {
   /**
@@ -76,9 +82,13 @@ export interface DeleteOptions extends WriteOptions {
   ifVersion?: bigint | undefined;
 }
 
-export interface PutOptions extends DeleteOptions {
-  /** Seconds until the key expires, rounded up. If absent, the key does not expire. */
-  ttl?: number | undefined;
+export interface PutOptions extends DeleteOptions, ExpiryOptions {}
+
+export type TouchOptions = DeleteOptions;
+
+export interface PatchOptions extends DeleteOptions {
+  /** Treat a missing key as `{}` instead of throwing `key-not-found`. */
+  create?: boolean | undefined;
 }
 
 export interface BatchPutOptions extends WriteOptions {
@@ -104,7 +114,12 @@ export interface ReadOptions extends CallOptions {
   consistency?: Consistency | undefined;
 }
 
-export interface ScanOptions extends ReadOptions {
+export interface GetOptions extends ReadOptions {
+  /** Return only the part at this JSON Pointer, such as `/address/city`, or throw `field-not-found`. */
+  pointer?: string | undefined;
+}
+
+export interface ScanOptions extends ReadOptions, QueryOptions {
   /** Restricts the range to keys with this prefix. */
   prefix?: string | undefined;
   /** The start of the range, inclusive. */
@@ -123,6 +138,13 @@ export interface RangeOptions extends ScanOptions {
   /** The number of entries per page, from 1 to 10,000. Defaults to the server's page size (1000). */
   pageSize?: number | undefined;
 }
+
+export interface ListFolderOptions extends RangeOptions {
+  /** The text that separates folder levels. Defaults to `/`. */
+  delimiter?: string | undefined;
+}
+
+export interface CountOptions extends ReadOptions, Pick<ScanOptions, "prefix" | "start" | "end" | "filter"> {}
 
 export interface DeleteRangeOptions extends CallOptions {
   /** Restricts the range to keys with this prefix. */
@@ -151,6 +173,7 @@ const CONSISTENCY = {
 /** The common part of `Client` for Node and `Client` for browsers. */
 export abstract class BaseClient {
   readonly #calls: Calls;
+  readonly #version: VersionCheck;
 
   /** @internal */
   protected constructor(
@@ -170,6 +193,7 @@ export abstract class BaseClient {
       checkPrivate(token, list);
     }
     this.#calls = new Calls(list, options.connect ?? connect, options.timeoutMs ?? TIMEOUT_MS, clock);
+    this.#version = new VersionCheck(this.#calls);
     if (options.routing !== false && options.connect === undefined && list.every((url) => url.startsWith(this.#calls.scheme))) {
       this.#calls.router = route?.(this.#calls);
     }
@@ -198,23 +222,59 @@ export abstract class BaseClient {
     content: MessageInitShape<typeof PutRequestSchema>["content"] & object,
     options: PutOptions,
   ): Promise<bigint> {
-    const request = create(PutRequestSchema, { key: keyText(key), content, ...conditions(options), ...expiry(options) });
-    const answer = await this.#calls.run(true, options, (stub, call) => stub.put(request, call), writeRoute(key));
+    const request = create(PutRequestSchema, { key: keyText(key), content, ...conditions(options), ...lifetime(options) });
+    const checked = putNeedsV3(request) ? await this.#version.require(options) : options;
+    const answer = await this.#calls.run(true, checked, (stub, call) => stub.put(request, call), writeRoute(key));
     return answer.version;
   }
 
   /** Reads one key; `undefined` when it is missing or has expired. */
-  async get(key: string, options: ReadOptions = {}): Promise<Entry | undefined> {
-    checkOptions("get", options, SCHEMAS.read);
-    const request = create(GetRequestSchema, { key: keyText(key), ...freshness(options) });
-    try {
-      return new Entry(await this.#calls.run(false, options, (stub, call) => stub.get(request, call), readRoute(key, options)));
-    } catch (error) {
-      if (error instanceof KvError && error.reason === "KEY_NOT_FOUND") {
-        return undefined;
-      }
-      throw error;
-    }
+  async get(key: string, options: GetOptions = {}): Promise<Entry | undefined> {
+    checkOptions("get", options, SCHEMAS.get);
+    const request = create(GetRequestSchema, { key: keyText(key), ...freshness(options), ...pointerOf(options) });
+    const checked = request.pointer === undefined ? options : await this.#version.require(options);
+    return this.#calls
+      .run(false, checked, (stub, call) => stub.get(request, call), readRoute(key, options))
+      .then((response) => new Entry(response), undefinedOn("key-not-found"));
+  }
+
+  /**
+   * Sets a key's TTL in seconds, or removes it with `null`, and detaches the key from its lease. Returns the unchanged
+   * version. Watchers receive no event. A missing key throws `key-not-found`.
+   */
+  async touch(key: string, ttl: number | null, options: TouchOptions = {}): Promise<bigint> {
+    checkOptions("touch", options, SCHEMAS.delete);
+    const request = { key: keyText(key), ...touchTtl(ttl), ...conditions(options) };
+    return (await this.#runV3(true, options, (stub, call) => stub.touch(request, call), writeRoute(key))).version;
+  }
+
+  /** Atomically applies a JSON Merge Patch (RFC 7396), in which `null` removes a member. Returns the new version. */
+  async mergePatch(key: string, patch: unknown, options: PatchOptions = {}): Promise<bigint> {
+    checkOptions("mergePatch", options, SCHEMAS.patch);
+    return this.#patch(key, "merge", jsonText(patch, "patch"), options);
+  }
+
+  /** Like `mergePatch`, but takes already encoded JSON text. */
+  async mergePatchText(key: string, patch: string, options: PatchOptions = {}): Promise<bigint> {
+    checkOptions("mergePatchText", options, SCHEMAS.patch);
+    return this.#patch(key, "merge", valueText(patch), options);
+  }
+
+  /** Atomically applies a JSON Patch (RFC 6902), or throws `patch-failed`. Returns the new version. */
+  async jsonPatch(key: string, patch: readonly JsonPatchOperation[], options: PatchOptions = {}): Promise<bigint> {
+    checkOptions("jsonPatch", options, SCHEMAS.patch);
+    return this.#patch(key, "jsonPatch", jsonText(patch, "patch"), options);
+  }
+
+  /** Like `jsonPatch`, but takes already encoded JSON text. */
+  async jsonPatchText(key: string, patch: string, options: PatchOptions = {}): Promise<bigint> {
+    checkOptions("jsonPatchText", options, SCHEMAS.patch);
+    return this.#patch(key, "jsonPatch", valueText(patch), options);
+  }
+
+  async #patch(key: string, kind: "merge" | "jsonPatch", value: string, options: PatchOptions): Promise<bigint> {
+    const request = { key: keyText(key), patch: { case: kind, value }, create: options.create === true, ...conditions(options) };
+    return (await this.#runV3(true, options, (stub, call) => stub.patch(request, call), writeRoute(key))).version;
   }
 
   /** Deletes one key. Returns whether it existed. */
@@ -285,7 +345,8 @@ export abstract class BaseClient {
   }
 
   async #txn(request: TxnRequest, options: CallOptions): Promise<TxnResult> {
-    return txnResult(await this.#calls.run(true, options, (stub, call) => stub.txn(request, call), writeRoute(someKey(request))));
+    const checked = txnNeedsV3(request) ? await this.#version.require(options) : options;
+    return txnResult(await this.#calls.run(true, checked, (stub, call) => stub.txn(request, call), writeRoute(someKey(request))));
   }
 
   /**
@@ -326,7 +387,30 @@ export abstract class BaseClient {
    */
   async *range(options: RangeOptions = {}): AsyncGenerator<Entry, void, undefined> {
     checkOptions("range", options, SCHEMAS.range);
-    const request = create(RangeRequestSchema, { ...bounds(options), ...freshness(options) });
+    yield* this.#range(options, queryOf(options), pageEntries);
+  }
+
+  /**
+   * Like `range`, but lists one folder level. Keys that contain the delimiter after `prefix` are replaced by their
+   * common prefix, a string that ends with the delimiter. Prefixes count towards `limit`, and `filter` applies only to
+   * entries.
+   */
+  async *listFolder(options: ListFolderOptions = {}): AsyncGenerator<Entry | string, void, undefined> {
+    checkOptions("listFolder", options, SCHEMAS.listFolder);
+    const delimiter = text(options.delimiter ?? "/", "delimiter", "INVALID_REQUEST");
+    if (delimiter === "") {
+      throw invalid("INVALID_REQUEST", "delimiter is empty; use range to list all keys");
+    }
+    yield* this.#range(options, { ...queryOf(options), delimiter }, (page) => folderItems(page, options.reverse === true));
+  }
+
+  async *#range<T>(
+    options: RangeOptions,
+    query: Query & { delimiter?: string },
+    itemsOf: (page: RangeResponse) => T[],
+  ): AsyncGenerator<T, void, undefined> {
+    const request = create(RangeRequestSchema, { ...bounds(options), ...freshness(options), ...query });
+    const needsV3 = queryNeedsV3(request) || request.delimiter !== "";
     const route = readRoute(lowerBound(options), options);
     const { pageSize } = options;
     const pageMax = pageSize === undefined ? PAGE_SIZE : uint("pageSize", pageSize, "INVALID_LIMIT");
@@ -336,30 +420,50 @@ export abstract class BaseClient {
       if (pageSize !== undefined || left < PAGE_SIZE) {
         request.limit = Math.min(left, pageMax);
       }
-      const page = await this.#calls.run(false, options, (stub, call) => stub.range(request, call), route);
-      const items = page.items.slice(0, left);
+      const checked = needsV3 ? await this.#version.require(options) : options;
+      const page = await this.#calls.run(false, checked, (stub, call) => stub.range(request, call), route);
+      const items = itemsOf(page).slice(0, left);
       for (const item of items) {
         this.#calls.check(options.signal);
-        yield new Entry(item);
+        yield item;
       }
       left -= items.length;
       request.pageToken = page.nextPageToken;
     } while (left > 0 && request.pageToken !== "");
   }
 
+  /** Counts the keys that `range` would return. The server counts in pages, and `timeoutMs` applies to each page. */
+  async count(options: CountOptions = {}): Promise<number> {
+    checkOptions("count", options, SCHEMAS.count);
+    const request = create(CountRequestSchema, { ...bounds(options), ...freshness(options), filter: queryOf(options).filter });
+    const route = readRoute(lowerBound(options), options);
+    let total = 0;
+    do {
+      const page = await this.#runV3(false, options, (stub, call) => stub.count(request, call), route);
+      total += Number(page.count);
+      request.pageToken = page.nextPageToken;
+    } while (request.pageToken !== "");
+    return total;
+  }
+
   /**
    * Iterates over a key range in order, using one stream, which is closed when the loop exits. A broken stream is
    * resumed after its last key. `timeoutMs` covers the whole scan; without it, the client's timeout applies to each
    * entry. With consistency `snapshot`, it reads pages instead, because a paged snapshot survives a broken connection.
+   * It also reads pages with a `filter`, because a filtered stream can be silent for longer than any timeout.
    */
   async *scan(options: ScanOptions = {}): AsyncGenerator<Entry, void, undefined> {
     checkOptions("scan", options, SCHEMAS.scan);
-    if (options.consistency === "snapshot") {
-      return yield* this.range(options);
+    const query = queryOf(options);
+    if (options.consistency === "snapshot" || query.filter.length > 0) {
+      return yield* this.#range(options, query, pageEntries);
     }
     const limit = limitOf(options);
-    const request = { ...bounds(options), ...freshness(options), ...(limit !== undefined && { limit: BigInt(limit) }) };
+    const request = { ...bounds(options), ...freshness(options), ...query, ...(limit !== undefined && { limit: BigInt(limit) }) };
     const scan = new Scan(this.#calls, request, options);
+    if (queryNeedsV3(query)) {
+      await this.#version.require(options);
+    }
     try {
       for (let item = await scan.next(); item !== undefined; item = await scan.next()) {
         yield new Entry(item);
@@ -373,9 +477,15 @@ export abstract class BaseClient {
    * Streams changes to keys: puts, deletes and expirations. A broken stream is resumed, on another endpoint if
    * necessary. The watch runs until the loop exits, `signal` is aborted or a non-retryable error occurs.
    */
-  async *watch(options: WatchOptions = {}): AsyncGenerator<Change, void, undefined> {
+  watch(options?: WatchOptions & { filter?: undefined }): AsyncGenerator<Change, void, undefined>;
+  /** Streams changes to keys, and reports each put that fails the filter as `unmatched`. */
+  watch(options: FilteredWatchOptions): AsyncGenerator<FilteredChange, void, undefined>;
+  async *watch(options: FilteredWatchOptions = {}): AsyncGenerator<FilteredChange, void, undefined> {
     checkOptions("watch", options, SCHEMAS.watch);
     const watch = new Watch(this.#calls, options);
+    if (watch.needsV3) {
+      await this.#version.require(options);
+    }
     try {
       for (;;) {
         for (const change of await watch.next()) {
@@ -388,13 +498,97 @@ export abstract class BaseClient {
     }
   }
 
+  /** Creates a lease of `ttl` seconds that the caller must renew, and returns its id. See `lease` for automatic renewal. */
+  async grantLease(ttl: number, options: WriteOptions = {}): Promise<bigint> {
+    checkOptions("grantLease", options, SCHEMAS.write);
+    const request = { ttl: ttlSeconds(ttl), requestId: idOf(options.requestId) };
+    return (await this.#runV3(true, options, (stub, call) => stub.grantLease(request, call))).id;
+  }
+
+  /** Restarts the TTLs of leases. Returns the ids of the leases that have ended. */
+  async renewLeases(ids: Iterable<bigint>, options: CallOptions = {}): Promise<bigint[]> {
+    checkOptions("renewLeases", options, SCHEMAS.call);
+    if (!isList(ids)) {
+      throw invalid("INVALID_REQUEST", "ids must be a list of lease ids");
+    }
+    const request = { ids: Array.from(ids, leaseId) };
+    return (await this.#runV3(true, options, (stub, call) => stub.renewLeases(request, call))).ended;
+  }
+
+  /** Ends a lease and deletes its keys. Returns false if the lease had already ended. */
+  async revokeLease(id: bigint, options: CallOptions = {}): Promise<boolean> {
+    checkOptions("revokeLease", options, SCHEMAS.call);
+    const request = { id: leaseId(id) };
+    return (await this.#runV3(true, options, (stub, call) => stub.revokeLease(request, call))).revoked;
+  }
+
+  /** Describes a lease. Returns `undefined` if the lease has ended. */
+  async getLease(id: bigint, options: GetLeaseOptions = {}): Promise<LeaseDetails | undefined> {
+    checkOptions("getLease", options, SCHEMAS.getLease);
+    const request = { id: leaseId(id), keys: options.keys === true };
+    return this.#runV3(false, options, (stub, call) => stub.getLease(request, call)).then(
+      ({ grantedTtl, ttl, owner, keys, moreKeys }) => ({ id, grantedTtl, ttl, owner, keys, moreKeys }),
+      undefinedOn("lease-not-found"),
+    );
+  }
+
+  /** Iterates over the user's leases, or all leases for an administrator. `timeoutMs` applies to each page. */
+  async *listLeases(options: ListLeasesOptions = {}): AsyncGenerator<LeaseInfo, void, undefined> {
+    checkOptions("listLeases", options, SCHEMAS.listLeases);
+    const { pageSize } = options;
+    const request = { pageToken: "", ...(pageSize !== undefined && { limit: uint("pageSize", pageSize, "INVALID_LIMIT") }) };
+    do {
+      const page = await this.#runV3(false, options, (stub, call) => stub.listLeases(request, call));
+      for (const { id, grantedTtl, ttl, owner } of page.leases) {
+        this.#calls.check(options.signal);
+        yield { id, grantedTtl, ttl, owner };
+      }
+      request.pageToken = page.nextPageToken;
+    } while (request.pageToken !== "");
+  }
+
+  /**
+   * Grants a lease of `ttl` seconds, and renews it in the background until it is closed or lost. `timeoutMs` and
+   * `signal` apply only to the grant.
+   */
+  async lease(ttl: number, options: CallOptions = {}): Promise<Lease> {
+    checkOptions("lease", options, SCHEMAS.call);
+    const seconds = ttlSeconds(ttl);
+    // Check first, so that waiting for a node that has just started does not use up the TTL.
+    const checked = await this.#version.require(options);
+    const sent = this.#calls.clock.now();
+    return new Lease(this, this.#calls, await this.grantLease(seconds, checked), seconds, sent, options.headers);
+  }
+
+  /** Waits for the lock whose key is `name`, and acquires it. Locks are neither reentrant nor fair. */
+  async lock(name: string, options: LockOptions = {}): Promise<Lock> {
+    checkOptions("lock", options, SCHEMAS.lock);
+    return new Acquisition(this, this.#calls, name, options).wait();
+  }
+
+  /** Like `lock`, but returns `undefined` if the lock is held. */
+  async tryLock(name: string, options: LockOptions = {}): Promise<Lock | undefined> {
+    checkOptions("tryLock", options, SCHEMAS.lock);
+    return new Acquisition(this, this.#calls, name, options).once();
+  }
+
+  /** Returns the leader election whose key is `name`, without sending a request. */
+  election(name: string): Election {
+    rejectOptions("election", arguments[1]);
+    return new Election(this, name);
+  }
+
+  /** Runs a call that needs cluster version 3. */
+  readonly #runV3: Calls["run"] = async (write, options, attempt, route) =>
+    this.#calls.run(write, await this.#version.require(options), attempt, route);
+
   /** Returns the storage and operation statistics of the responding node. */
   async stats(options: CallOptions = {}): Promise<Stats> {
     checkOptions("stats", options, SCHEMAS.call);
     return this.#calls.run(false, options, (stub, call) => stub.stats({}, call));
   }
 
-  /** Closes all connections. Running calls and loops fail, and so do later calls. */
+  /** Closes all connections. Running calls and loops fail, and so do later calls. Leases are left to expire. */
   close(): void {
     this.#calls.close();
   }
@@ -412,6 +606,10 @@ function endpointUrl(endpoint: string): string {
     // Fall through to the error below.
   }
   throw invalid("INVALID_ENDPOINT", `endpoint ${JSON.stringify(endpoint)} is not http://host:port, https://host:port or host:port`);
+}
+
+function pageEntries({ items }: RangeResponse): Entry[] {
+  return items.map((item) => new Entry(item));
 }
 
 function writeRoute(key: string | undefined): Route {

@@ -17,14 +17,19 @@ export class Entry {
   readonly text: string | undefined;
   /** The bytes of a value that was stored with `putRaw`. */
   readonly raw: Uint8Array | undefined;
+  /** The id of the lease to which the key is attached. Absent if there is none. */
+  declare readonly lease?: bigint;
 
   /** @internal */
-  constructor({ key, version, ttl, content }: GetResponse | Item | ScanResponse) {
+  constructor({ key, version, ttl, lease, content }: GetResponse | Item | ScanResponse) {
     this.key = key;
     this.version = version;
     this.ttl = ttl;
     this.text = content.case === "value" ? content.value : undefined;
     this.raw = content.case === "raw" ? content.value : undefined;
+    if (lease !== undefined) {
+      this.lease = lease;
+    }
   }
 
   /** Decodes the value with `JSON.parse`. Numbers above 2^53 lose precision; use `text` for their exact digits. */
@@ -36,15 +41,16 @@ export class Entry {
     return JSON.parse(this.text) as T;
   }
   /**
-   * Serializes the entry for `JSON.stringify`, with `version` as a decimal string and `raw` as base64. There is no
-   * inverse; pass `BigInt(version)` to `ifVersion`.
+   * Serializes the entry for `JSON.stringify`, with `version` and `lease` as decimal strings and `raw` as base64.
+   * There is no inverse; pass `BigInt(version)` to `ifVersion`.
    */
-  toJSON(): { key: string; version: string; ttl?: number; text?: string; raw?: string } {
-    const { key, version, ttl, text, raw } = this;
+  toJSON(): { key: string; version: string; ttl?: number; lease?: string; text?: string; raw?: string } {
+    const { key, version, ttl, lease, text, raw } = this;
     return {
       key,
       version: version.toString(),
       ...(ttl !== undefined && { ttl }),
+      ...(lease !== undefined && { lease: lease.toString() }),
       ...(text !== undefined && { text }),
       ...(raw !== undefined && { raw: base64Encode(raw) }),
     };

@@ -36,6 +36,11 @@ export type KvErrorCode = (typeof CODES)[Code];
  *
  * - `invalid-argument`: fix the request; retrying it cannot succeed.
  * - `version-mismatch`: `ifVersion` did not match, or `transact` kept conflicting. Read the key again.
+ * - `key-not-found`: the key of a touch or patch does not exist.
+ * - `field-not-found`: the key exists, but its document has no part at the JSON Pointer.
+ * - `lease-not-found`: the lease has expired, was revoked or never existed. Grant a new lease.
+ * - `patch-failed`: the patch does not apply to the stored document. Nothing was written.
+ * - `unsupported`: not sent, because the cluster version is too low. Upgrade the cluster.
  * - `overloaded`: not applied, because a server limit was reached. Reduce the request rate.
  * - `unavailable`: not applied, because no node could serve the request. Retry later.
  * - `outcome-unknown`: the write may or may not have been applied. Read the key, or retry with the same `requestId`.
@@ -48,6 +53,11 @@ export type KvErrorCode = (typeof CODES)[Code];
 export type KvErrorKind =
   | "invalid-argument"
   | "version-mismatch"
+  | "key-not-found"
+  | "field-not-found"
+  | "lease-not-found"
+  | "patch-failed"
+  | "unsupported"
   | "overloaded"
   | "unavailable"
   | "outcome-unknown"
@@ -56,6 +66,14 @@ export type KvErrorKind =
   | "permission-denied"
   | "corruption"
   | "other";
+
+const KINDS_BY_REASON = new Map<string, KvErrorKind>([
+  ["OUTCOME_UNKNOWN", "outcome-unknown"],
+  ["KEY_NOT_FOUND", "key-not-found"],
+  ["FIELD_NOT_FOUND", "field-not-found"],
+  ["LEASE_NOT_FOUND", "lease-not-found"],
+  ["PATCH_FAILED", "patch-failed"],
+]);
 
 /** The error of a failed call. `message` is human-readable, and `cause` is the underlying error, if any. */
 export class KvError extends Error {
@@ -82,6 +100,16 @@ export function invalid(reason: string, message: string): KvError {
   return new KvError("invalid-argument", "INVALID_ARGUMENT", reason, message);
 }
 
+/** Returns a rejection handler that turns errors of one kind into `undefined`. */
+export function undefinedOn(kind: KvErrorKind): (error: unknown) => undefined {
+  return (error) => {
+    if (error instanceof KvError && error.kind === kind) {
+      return undefined;
+    }
+    throw error;
+  };
+}
+
 /** Returns the error for an aborted signal. A write that was in flight may have been applied. */
 export function cancelled(signal: AbortSignal, outcomeUnknown: boolean): KvError {
   const kind = outcomeUnknown ? "outcome-unknown" : "other";
@@ -93,7 +121,7 @@ export function cancelled(signal: AbortSignal, outcomeUnknown: boolean): KvError
  * evaluated the request itself, because it would have recognized the request id.
  */
 export function settles({ kind, code, reason }: KvError): boolean {
-  return kind === "version-mismatch" || (reason !== "" && (code === "INVALID_ARGUMENT" || code === "FAILED_PRECONDITION"));
+  return kind === "version-mismatch" || (reason !== "" && ["INVALID_ARGUMENT", "NOT_FOUND", "FAILED_PRECONDITION"].includes(code));
 }
 
 /** A failed attempt. */
@@ -120,7 +148,7 @@ export function failureOf(thrown: unknown, write: boolean, late = false): Failur
   }
   const delay = cause.findDetails(RetryInfoSchema)[0]?.retryDelay;
   const retryAfterMs = delay === undefined ? 0 : Number(delay.seconds) * 1000 + delay.nanos / 1e6;
-  const kind = info.reason === "OUTCOME_UNKNOWN" ? "outcome-unknown" : kindOf(cause.code, info.reason);
+  const kind = KINDS_BY_REASON.get(info.reason) ?? kindOf(cause.code, info.reason);
   const error = new KvError(kind, CODES[cause.code], info.reason, cause.rawMessage, info.metadata, { cause });
   return { error, retryAfterMs, unsent: false };
 }

@@ -5,18 +5,27 @@ export type {
   BatchPutOptions,
   ClientOptions,
   Consistency,
+  CountOptions,
   DeleteOptions,
   DeleteRangeOptions,
   Entries,
+  GetOptions,
+  ListFolderOptions,
+  PatchOptions,
   PutOptions,
   RangeOptions,
   ReadOptions,
   ScanOptions,
   Stats,
+  TouchOptions,
   WriteOptions,
 } from "./client.js";
+export type { Comparison, FieldTest, JsonPatchOperation, QueryOptions } from "./documents.js";
 export { Entry } from "./entry.js";
 export { KvError, type KvErrorCode, type KvErrorKind } from "./errors.js";
+export type { GetLeaseOptions, Lease, LeaseDetails, LeaseInfo, ListLeasesOptions } from "./lease.js";
+export type { CampaignOptions, Election, Leadership, Lock, LockOptions } from "./lock.js";
 export type { ExpiryOptions, Transaction } from "./transact.js";
 export type { Condition, Content, Operation, OperationResult, TxnOptions, TxnResult } from "./txn.js";
 export { applyChange, type Change, type GoneChange, type Notice, type PutChange, type WatchOptions } from "./watch.js";
+export type { FilteredChange, FilteredWatchOptions, UnmatchedChange } from "./watch.js";

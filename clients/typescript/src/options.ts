@@ -5,17 +5,23 @@ import type { CallOptions } from "./calls.js";
 import type {
   BatchPutOptions,
   ClientOptions,
+  CountOptions,
   DeleteOptions,
   DeleteRangeOptions,
+  GetOptions,
+  ListFolderOptions,
+  PatchOptions,
   PutOptions,
   RangeOptions,
   ReadOptions,
   ScanOptions,
 } from "./client.js";
 import { invalid } from "./errors.js";
+import type { GetLeaseOptions, ListLeasesOptions } from "./lease.js";
+import type { CampaignOptions, LockOptions } from "./lock.js";
 import type { ExpiryOptions } from "./transact.js";
 import type { TxnOptions } from "./txn.js";
-import type { WatchOptions } from "./watch.js";
+import type { FilteredWatchOptions } from "./watch.js";
 
 /** The type of an option's value. `other` is validated where the value is used. */
 type ValueType = "flag" | "list" | "object" | "other";
@@ -27,7 +33,11 @@ const CALL: Schema<CallOptions> = { timeoutMs: "other", signal: "other", headers
 const WRITE = { requestId: "other", ...CALL } as const;
 const READ: Schema<ReadOptions> = { consistency: "other", ...CALL };
 const BOUNDS = { prefix: "other", start: "other", end: "other" } as const;
-const SCAN: Schema<ScanOptions> = { ...BOUNDS, limit: "other", reverse: "flag", keysOnly: "flag", ...READ };
+const QUERY = { filter: "list", fields: "list" } as const;
+const SCAN: Schema<ScanOptions> = { ...BOUNDS, limit: "other", reverse: "flag", keysOnly: "flag", ...QUERY, ...READ };
+const EXPIRY: Schema<ExpiryOptions> = { ttl: "other", keepTtl: "flag", lease: "other" };
+const CAMPAIGN: Schema<CampaignOptions> = { ttl: "other", timeoutMs: "other", signal: "other" };
+const PATCH = { value: "other", text: "other", create: "flag" } as const;
 const CONTENT = { value: "other", text: "other", raw: "other" } as const;
 
 /** The options of each method, and the fields of transaction conditions and operations. */
@@ -43,13 +53,23 @@ export const SCHEMAS = {
   } satisfies Schema<ClientOptions>,
   call: CALL,
   read: READ,
-  put: { ttl: "other", ifVersion: "other", ...WRITE } satisfies Schema<PutOptions>,
+  write: WRITE,
+  get: { pointer: "other", ...READ } satisfies Schema<GetOptions>,
+  patch: { create: "flag", ifVersion: "other", ...WRITE } satisfies Schema<PatchOptions>,
+  put: { ...EXPIRY, ifVersion: "other", ...WRITE } satisfies Schema<PutOptions>,
   delete: { ifVersion: "other", ...WRITE } satisfies Schema<DeleteOptions>,
   deleteRange: { ...BOUNDS, all: "flag", ...CALL } satisfies Schema<DeleteRangeOptions>,
   batchPut: { ttl: "other", perShard: "flag", ...WRITE } satisfies Schema<BatchPutOptions>,
   txn: { when: "list", do: "list", otherwise: "list", ...WRITE } satisfies Schema<TxnOptions>,
   scan: SCAN,
   range: { pageSize: "other", ...SCAN } satisfies Schema<RangeOptions>,
+  listFolder: { delimiter: "other", pageSize: "other", ...SCAN } satisfies Schema<ListFolderOptions>,
+  count: { ...BOUNDS, filter: "list", ...READ } satisfies Schema<CountOptions>,
+  getLease: { keys: "flag", ...CALL } satisfies Schema<GetLeaseOptions>,
+  listLeases: { pageSize: "other", ...CALL } satisfies Schema<ListLeasesOptions>,
+  lock: { value: "other", ...CAMPAIGN } satisfies Schema<LockOptions>,
+  campaign: CAMPAIGN,
+  observe: { signal: "other" },
   watch: {
     keys: "list",
     prefixes: "list",
@@ -57,16 +77,21 @@ export const SCHEMAS = {
     token: "other",
     state: "flag",
     keysOnly: "flag",
+    ...QUERY,
     progress: "flag",
     signal: "other",
-  } satisfies Schema<WatchOptions>,
-  expiry: { ttl: "other" } satisfies Schema<ExpiryOptions>,
+  } satisfies Schema<FilteredWatchOptions>,
+  expiry: EXPIRY,
   none: {},
-  condition: { key: "other", exists: "flag", version: "other", ...CONTENT },
-  putOperation: { put: "other", ...CONTENT, ttl: "other" },
+  condition: { key: "other", exists: "flag", version: "other", ...CONTENT, field: "object", lease: "other" },
+  fieldTest: { pointer: "other", exists: "flag", op: "other", value: "other", text: "other" },
+  putOperation: { put: "other", ...CONTENT, ...EXPIRY },
   getOperation: { get: "other" },
   deleteOperation: { delete: "other" },
-  addOperation: { add: "other", by: "other" },
+  addOperation: { add: "other", by: "other", pointer: "other", ttl: "other" },
+  touchOperation: { touch: "other", ttl: "other" },
+  mergePatchOperation: { mergePatch: "other", ...PATCH },
+  jsonPatchOperation: { jsonPatch: "other", ...PATCH },
 } as const;
 
 const ALL_OPTIONS = new Set(Object.values(SCHEMAS).flatMap(Object.keys));
@@ -86,6 +111,8 @@ const SYNONYMS: Readonly<Record<string, readonly string[]>> = {
   signal: ["abortsignal"],
   token: ["watchtoken"],
   endpoints: ["url", "host", "address"],
+  filter: ["where"],
+  pointer: ["path"],
   routing: ["route"],
   by: ["value", "amount", "delta"],
 };
@@ -124,6 +151,13 @@ export function checkOptions(where: string, options: unknown, schema: Readonly<R
     } else if (type !== "other" && value !== undefined && value !== null && !EXPECTED_VALUES[type].test(value)) {
       throw invalid("INVALID_OPTION", `${where}: ${name} must be ${EXPECTED_VALUES[type].description}, not ${typeName(value)}`);
     }
+  }
+}
+
+/** Rejects options for a method that has none. Other extra arguments are allowed, such as the index that `forEach` passes. */
+export function rejectOptions(method: string, extra: unknown): void {
+  if (isPlainObject(extra)) {
+    checkOptions(method, extra, SCHEMAS.none);
   }
 }
 

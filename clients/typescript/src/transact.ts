@@ -6,10 +6,11 @@
 import { create } from "@bufbuild/protobuf";
 
 import { ItemSchema, type Operation as OperationMessage, type PutOperation, type TxnRequest } from "../gen/kvstore/v1/kv_pb.js";
+import { lifetime } from "./arguments.js";
 import type { CallOptions, Calls } from "./calls.js";
 import { Entry } from "./entry.js";
 import { KvError } from "./errors.js";
-import { checkOptions, isPlainObject, SCHEMAS } from "./options.js";
+import { checkOptions, rejectOptions, SCHEMAS } from "./options.js";
 import { operationMessage, txnRequest, type Operation } from "./txn.js";
 
 /**
@@ -18,10 +19,14 @@ import { operationMessage, txnRequest, type Operation } from "./txn.js";
 const WAIT_FIRST_MS = 5;
 const WAIT_MAX_MS = 500;
 
-/** Options of a put in a transaction. */
+/** The lifetime of a put's key. At most one option may be set. */
 export interface ExpiryOptions {
   /** Seconds until the key expires, rounded up. If absent, the key does not expire. */
   ttl?: number | undefined;
+  /** Keep the key's current TTL or lease. */
+  keepTtl?: boolean | undefined;
+  /** Attach the key to the lease with this id. If the lease has ended, the write throws `lease-not-found`. */
+  lease?: bigint | undefined;
 }
 
 /** An optimistic read-write transaction. `transact` creates one for each run of its function. */
@@ -62,25 +67,34 @@ export class Transaction {
   /** Stores `value` as JSON on commit. */
   put(key: string, value: unknown, options: ExpiryOptions = {}): void {
     checkOptions("Transaction.put", options, SCHEMAS.expiry);
-    this.#write(key, { put: key, value, ttl: options.ttl });
+    this.#write(key, { put: key, value, ...this.#lifetime(key, options) });
   }
 
   /** Stores already encoded JSON text, byte for byte, on commit. */
   putText(key: string, text: string, options: ExpiryOptions = {}): void {
     checkOptions("Transaction.putText", options, SCHEMAS.expiry);
-    this.#write(key, { put: key, text, ttl: options.ttl });
+    this.#write(key, { put: key, text, ...this.#lifetime(key, options) });
   }
 
   /** Stores arbitrary bytes on commit. */
   putRaw(key: string, raw: Uint8Array, options: ExpiryOptions = {}): void {
     checkOptions("Transaction.putRaw", options, SCHEMAS.expiry);
-    this.#write(key, { put: key, raw, ttl: options.ttl });
+    this.#write(key, { put: key, raw, ...this.#lifetime(key, options) });
   }
 
   /** Deletes one key on commit. */
   delete(key: string): void {
     rejectOptions("Transaction.delete", arguments[1]);
     this.#write(key, { delete: key });
+  }
+
+  /** Only the last write of a key is sent, so `keepTtl` must carry the lifetime that an earlier write set. */
+  #lifetime(key: string, { ttl, keepTtl, lease }: ExpiryOptions): ExpiryOptions {
+    const earlier = this.#writes.get(key)?.kind;
+    if (earlier === undefined || !keepTtl || ttl !== undefined || lease !== undefined) {
+      return { ttl, keepTtl, lease };
+    }
+    return earlier.case === "put" ? lifetime(earlier.value) : {};
   }
 
   #write(key: string, operation: Operation): void {
@@ -110,16 +124,9 @@ export class Transaction {
   }
 }
 
-/** Rejects options for a method that has none. Other extra arguments are allowed, such as the index that `forEach` passes. */
-function rejectOptions(method: string, extra: unknown): void {
-  if (isPlainObject(extra)) {
-    checkOptions(method, extra, SCHEMAS.none);
-  }
-}
-
 /** Returns the entry that a read sees for a buffered put. It has no version yet. */
-function entryOf({ key, content, ttl }: PutOperation): Entry {
-  return new Entry(create(ItemSchema, { key, content, ...(ttl !== undefined && { ttl }) }));
+function entryOf({ key, content, ttl, lease }: PutOperation): Entry {
+  return new Entry(create(ItemSchema, { key, content, ...(ttl !== undefined && { ttl }), ...(lease !== undefined && { lease }) }));
 }
 
 /** The runs of one function under one deadline. */

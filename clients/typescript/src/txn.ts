@@ -8,34 +8,51 @@ import {
   type ConditionSchema,
   type Operation as OperationMessage,
   type OperationResult as OperationResultMessage,
+  type PutOperation,
+  type PutRequest,
   type TxnRequest,
   type TxnResponse,
 } from "../gen/kvstore/v1/kv_pb.js";
-import { expiry, idOf, keyText, rawBytes, valueText, version } from "./arguments.js";
+import { expiry, idOf, keyText, leaseId, lifetime, only, pointerOf, rawBytes, touchTtl, valueText, version, type Members } from "./arguments.js";
 import type { WriteOptions } from "./client.js";
+import { fieldTestMessage, type FieldTest, type JsonPatchOperation } from "./documents.js";
 import { Entry } from "./entry.js";
 import { invalid } from "./errors.js";
 import { jsonText } from "./json.js";
 import { checkOptions, SCHEMAS } from "./options.js";
+import type { ExpiryOptions } from "./transact.js";
 
 /** A value in one of three forms: a JSON-serializable value, already encoded JSON text, or bytes. */
 export type Content = { readonly value: unknown } | { readonly text: string } | { readonly raw: Uint8Array };
 
 /**
- * A condition on a key: whether it exists, its version (`0n` if it does not exist), or its value. Values are compared
- * byte for byte; `value` is first encoded as `put` would encode it.
+ * A condition on a key: whether it exists, its version (`0n` if it does not exist), its value, a part of its
+ * document, or its lease. Values are compared byte for byte; `value` is first encoded as `put` would encode it.
  */
-export type Condition = { readonly key: string } & ({ readonly exists: boolean } | { readonly version: bigint } | Content);
+export type Condition = { readonly key: string } & (
+  | { readonly exists: boolean }
+  | { readonly version: bigint }
+  | { readonly field: FieldTest }
+  | { readonly lease: bigint }
+  | Content
+);
 
 /**
  * An operation on a key. `get` reads the key as it was before the transaction. `add` adds `by` (default 1) to a 64-bit
- * integer; a missing key counts as 0, and an existing key keeps its TTL.
+ * integer; a missing key counts as 0, and an existing key keeps its TTL. Its `pointer` selects an integer inside the
+ * document, and its `ttl` applies only if it creates the key. The other operations work like the methods of that name.
  */
 export type Operation =
-  | ({ readonly put: string; readonly ttl?: number | undefined } & Content)
+  | ({ readonly put: string } & Readonly<ExpiryOptions> & Content)
   | { readonly get: string }
   | { readonly delete: string }
-  | { readonly add: string; readonly by?: number | bigint | undefined };
+  | { readonly add: string; readonly by?: number | bigint | undefined; readonly pointer?: string | undefined; readonly ttl?: number | undefined }
+  | { readonly touch: string; readonly ttl: number | null }
+  | ({ readonly mergePatch: string } & PatchContent<unknown>)
+  | ({ readonly jsonPatch: string } & PatchContent<readonly JsonPatchOperation[]>);
+
+/** A patch, as a value or as already encoded JSON text. `create` treats a missing key as `{}`. */
+type PatchContent<T> = ({ readonly value: T } | { readonly text: string }) & { readonly create?: boolean | undefined };
 
 export interface TxnOptions extends WriteOptions {
   /** The conditions. If absent, `do` always runs. */
@@ -48,7 +65,7 @@ export interface TxnOptions extends WriteOptions {
 
 /** The result of one operation. Only the members of its kind are set. */
 export interface OperationResult {
-  /** The key's new version, for `put` and `add`. */
+  /** The key's version afterwards, for a put, add, patch or touch. */
   readonly version?: bigint;
   /** Whether the key existed, for `delete`. */
   readonly deleted?: boolean;
@@ -84,6 +101,27 @@ export function someKey({ conditions, operations, otherwise }: TxnRequest): stri
   return conditions[0]?.key ?? (operations[0] ?? otherwise[0])?.kind.value?.key;
 }
 
+/** True if the put has a field that an older node would ignore. */
+export function putNeedsV3({ keepTtl, lease }: PutRequest | PutOperation): boolean {
+  return keepTtl || lease !== undefined;
+}
+
+/** True if the request has a field that an older node does not know. */
+export function txnNeedsV3({ conditions, operations, otherwise }: TxnRequest): boolean {
+  return conditions.some(({ test }) => test.case === "field" || test.case === "lease") || [...operations, ...otherwise].some(operationNeedsV3);
+}
+
+function operationNeedsV3({ kind }: OperationMessage): boolean {
+  switch (kind.case) {
+    case "put":
+      return putNeedsV3(kind.value);
+    case "add":
+      return kind.value.pointer !== undefined || kind.value.ttl !== undefined;
+    default:
+      return kind.case === "patch" || kind.case === "touch";
+  }
+}
+
 export function txnResult({ succeeded, failedConditions, results }: TxnResponse): TxnResult {
   return { succeeded, failedConditions, results: results.map(operationResult) };
 }
@@ -91,6 +129,8 @@ export function txnResult({ succeeded, failedConditions, results }: TxnResponse)
 function operationResult({ kind }: OperationResultMessage): OperationResult {
   switch (kind.case) {
     case "put":
+    case "patch":
+    case "touch":
       return { version: kind.value.version };
     case "delete":
       return { deleted: kind.value.deleted };
@@ -105,11 +145,15 @@ function conditionOf(condition: Condition, where: string): MessageInitShape<type
   checkOptions(where, condition, SCHEMAS.condition);
   const key = keyText(condition.key);
   const given = condition as Members;
-  switch (only(given, ["exists", "version", "value", "text", "raw"], "a condition")) {
+  switch (only(given, ["exists", "version", "value", "text", "raw", "field", "lease"], "a condition")) {
     case "exists":
       return { key, test: { case: "exists", value: given["exists"] === true } };
     case "version":
       return { key, test: { case: "version", value: version("version", given["version"]) } };
+    case "field":
+      return { key, test: { case: "field", value: fieldTestMessage(given["field"], `${where}.field`) } };
+    case "lease":
+      return { key, test: { case: "lease", value: leaseId(given["lease"]) } };
     default:
       return { key, test: contentOf(given) };
   }
@@ -117,28 +161,25 @@ function conditionOf(condition: Condition, where: string): MessageInitShape<type
 
 export function operationMessage(operation: Operation, where: string): OperationMessage {
   const given = operation as Members;
-  const kind = only(given, ["put", "get", "delete", "add"], "an operation");
+  const kind = only(given, ["put", "get", "delete", "add", "touch", "mergePatch", "jsonPatch"], "an operation");
   checkOptions(where, given, SCHEMAS[`${kind}Operation`]);
   const key = keyText(given[kind]);
   switch (kind) {
     case "put":
-      return create(OperationSchema, { kind: { case: kind, value: { key, content: contentOf(given), ...expiry(given) } } });
+      return create(OperationSchema, { kind: { case: kind, value: { key, content: contentOf(given), ...lifetime(given) } } });
     case "add":
-      return create(OperationSchema, { kind: { case: kind, value: { key, by: summand(given["by"] ?? 1) } } });
+      return create(OperationSchema, { kind: { case: kind, value: { key, by: summand(given["by"] ?? 1), ...pointerOf(given), ...expiry(given) } } });
+    case "touch":
+      return create(OperationSchema, { kind: { case: kind, value: { key, ...touchTtl(given["ttl"]) } } });
+    case "mergePatch":
+    case "jsonPatch": {
+      const value = only(given, ["value", "text"], "a patch") === "text" ? valueText(given["text"]) : jsonText(given["value"]);
+      const patch = { case: kind === "mergePatch" ? "merge" : kind, value } as const;
+      return create(OperationSchema, { kind: { case: "patch", value: { key, patch, create: given["create"] === true } } });
+    }
     default:
       return create(OperationSchema, { kind: { case: kind, value: { key } } });
   }
-}
-
-type Members = Readonly<Record<string, unknown>>;
-
-/** Returns the only one of `names` that is set, or throws. */
-function only<N extends string>(given: Members, names: readonly N[], what: string): N {
-  const [name, ...more] = names.filter((name) => given[name] !== undefined);
-  if (name === undefined || more.length > 0) {
-    throw invalid("INVALID_REQUEST", `${what} must have one of ${names.join(", ")}`);
-  }
-  return name;
 }
 
 function contentOf(given: Members): { case: "value"; value: string } | { case: "raw"; value: Uint8Array } {

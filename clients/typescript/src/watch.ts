@@ -9,6 +9,7 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { EventKind, WatchRequestSchema, type WatchRequest, type WatchResponse } from "../gen/kvstore/v1/kv_pb.js";
 import { text } from "./arguments.js";
 import { Attempts, backoffMs, retryable, type Calls, type Place } from "./calls.js";
+import { queryNeedsV3, queryOf, type FieldTest } from "./documents.js";
 import { Entry } from "./entry.js";
 import { cancelled, failureOf } from "./errors.js";
 import { Stream } from "./stream.js";
@@ -31,10 +32,17 @@ export interface WatchOptions {
   state?: boolean | undefined;
   /** Omit the values. */
   keysOnly?: boolean | undefined;
+  /** Replaces each value with an object that maps these JSON Pointers to their parts. */
+  fields?: readonly string[] | undefined;
   /** Also yield a `progress` change when the initial state is complete and for each new token. */
   progress?: boolean | undefined;
   /** Ends the watch. */
   signal?: AbortSignal | undefined;
+}
+
+export interface FilteredWatchOptions extends WatchOptions {
+  /** Reports a put that fails any of these tests as `unmatched`. The initial state omits such keys. */
+  filter?: readonly FieldTest[] | undefined;
 }
 
 /** The fields common to all changes. */
@@ -70,6 +78,16 @@ export interface Notice extends Told {
 /** An event from a watch. */
 export type Change = PutChange | GoneChange | Notice;
 
+/** A value was stored that fails the watch's filter, so a cache must drop the key. */
+export interface UnmatchedChange extends Told {
+  readonly kind: "unmatched";
+  readonly key: string;
+  readonly version: bigint;
+}
+
+/** An event from a watch with a filter. */
+export type FilteredChange = Change | UnmatchedChange;
+
 /** A stream that sends nothing for this long is considered broken. Nodes send a heartbeat every 4 seconds. */
 const SILENCE_MS = 10_000;
 /** The same limit for release 0.2.0, which has no heartbeats and sends a token every 30 seconds. */
@@ -81,13 +99,14 @@ const SILENCE_MAX_MS = 90_000;
 const BEGIN_MS = 1_000_000;
 
 /** Applies the change to `mirror`, a local copy of the watched keys. */
-export function applyChange(mirror: Map<string, Entry>, change: Change): void {
+export function applyChange(mirror: Map<string, Entry>, change: FilteredChange): void {
   switch (change.kind) {
     case "put":
       mirror.set(change.key, change.entry);
       break;
     case "deleted":
     case "expired":
+    case "unmatched":
       mirror.delete(change.key);
       break;
     case "reset":
@@ -123,7 +142,7 @@ export class Watch {
   /** Unregisters the callback that ends the stream when the client is closed. */
   #forget = (): void => undefined;
 
-  constructor(calls: Calls, options: WatchOptions) {
+  constructor(calls: Calls, options: FilteredWatchOptions) {
     const { keys = [], prefix, prefixes = [], start = "", end = "", token = "", state, keysOnly, progress, signal } = options;
     const key = (value: string): string => text(value, "a watched key", "INVALID_KEY");
     this.#calls = calls;
@@ -138,12 +157,18 @@ export class Watch {
       state: state === true,
       keysOnly: keysOnly === true,
       heartbeats: true,
+      ...queryOf(options),
     });
     this.#begin = new Attempts(calls, false, signal, calls.clock.now() + BEGIN_MS);
   }
 
+  /** True if the watch may start only after the cluster version check. */
+  get needsV3(): boolean {
+    return queryNeedsV3(this.#request);
+  }
+
   /** Waits for the next message and returns the changes that have not been delivered yet. */
-  async next(): Promise<Change[]> {
+  async next(): Promise<FilteredChange[]> {
     for (;;) {
       this.check();
       const stream = (this.#stream ??= this.#open(this.#begin?.next() ?? this.#calls.current()));
@@ -181,7 +206,7 @@ export class Watch {
     return stream;
   }
 
-  #received({ reset, events, token }: WatchResponse): Change[] {
+  #received({ reset, events, token }: WatchResponse): FilteredChange[] {
     if (token === "" && events.length === 0 && !reset) {
       this.#heartbeats = true;
       return [];
@@ -192,7 +217,7 @@ export class Watch {
       this.#silenceMs = SILENCE_MS;
     }
     const request = this.#request;
-    const changes: Change[] = [];
+    const changes: FilteredChange[] = [];
     if (!this.#fresh) {
       // Only a second message resets the backoff, because even a stream that keeps breaking sends its first.
       this.#retries = 0;
@@ -215,6 +240,8 @@ export class Watch {
       const told = { key, version, token: (index === events.length - 1 && token) || request.token };
       if (kind === EventKind.PUT) {
         changes.push({ kind: "put", ...told, entry: new Entry(item) });
+      } else if (kind === EventKind.UNMATCHED) {
+        changes.push({ kind: "unmatched", ...told });
       } else {
         changes.push({ kind: kind === EventKind.EXPIRED ? "expired" : "deleted", ...told });
       }

@@ -106,6 +106,24 @@ describe("the client in a browser", () => {
       ]);
     }));
 
+  test("a waiter acquires a released lock", { timeout: 60_000 }, () =>
+    onPage(async (page) => {
+      const seen = await page.evaluate(
+        async ([endpoint, name]) => {
+          const kv = new kit.Client({ endpoints: endpoint });
+          const first = await kv.lock(name);
+          const waiting = kv.lock(name);
+          const late = await kv.lock(name, { timeoutMs: 200 }).catch((error: KvError) => error.kind);
+          await first.release();
+          const second = await waiting;
+          await second.release();
+          return [late, first.lease.lost, second.token > first.token];
+        },
+        [ENDPOINT, unique("lock")] as const,
+      );
+      assert.deepEqual(seen, ["deadline-exceeded", true, true]);
+    }));
+
   test("an EventSource reconnects after a transient error", { timeout: 60_000 }, async (t) => {
     const settings = ["--set", "kvstore.limits.watchers=1", "--set", `kvstore.cors.origins=${ORIGIN}`];
     const node = spawn(WITH_NODE, [...settings, "sh", "-c", "echo $KVSTORE_HTTP; cat"], { stdio: ["pipe", "pipe", "inherit"] });

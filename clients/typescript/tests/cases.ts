@@ -2,6 +2,7 @@
 // the browser.
 
 import type { BaseClient } from "../src/client.js";
+import type { FieldTest } from "../src/documents.js";
 import type { Entry } from "../src/entry.js";
 import type { KvError } from "../src/errors.js";
 import type { Condition, Operation, OperationResult } from "../src/txn.js";
@@ -26,7 +27,7 @@ export async function runCase(client: BaseClient, { steps }: Case): Promise<void
     const at = `step ${number + 1}, ${shown(step)}`;
     let result: Json;
     try {
-      result = await perform(client, op, given, kept);
+      result = await perform(client, op, resolve(given, kept) as Fields);
     } catch (thrown) {
       if (isKvError(thrown) && error?.["code"] === thrown.code && error["reason"] === thrown.reason) {
         continue;
@@ -45,24 +46,25 @@ function isKvError(thrown: unknown): thrown is KvError {
   return thrown instanceof Error && thrown.name === "KvError";
 }
 
-async function perform(client: BaseClient, op: string, given: Fields, kept: Map<string, Json>): Promise<Json> {
+async function perform(client: BaseClient, op: string, given: Fields): Promise<Json> {
   const { key, value, raw_base64, entries, keys, if_version, request_id, ttl, start, end, keys_only, page_size, per_shard, ...rest } = given as Fields & {
     key: string;
     value: string;
     entries: Record<string, string>;
     keys: string[];
   };
-  const saved = typeof if_version === "object" ? kept.get((if_version as { saved: string }).saved) : if_version;
-  const ifVersion = saved === undefined ? undefined : BigInt(saved as number | bigint);
-  const write = { ttl: ttl as number, requestId: request_id as string, ifVersion };
-  const range = { ...rest, start: start as string, end: end as string, keysOnly: keys_only as boolean };
+  const ifVersion = if_version === undefined ? undefined : BigInt(if_version as number | bigint);
+  const write = { ...lifetimeOf(given), requestId: request_id as string, ifVersion };
+  const filter = (given["filter"] as Fields[] | undefined)?.map(fieldTest);
+  const range = { ...rest, start: start as string, end: end as string, keysOnly: keys_only as boolean, filter };
+  const id = given["id"] as bigint;
   switch (op) {
     case "put":
       return {
         version: raw_base64 === undefined ? await client.putText(key, value, write) : await client.putRaw(key, bytesOf(raw_base64 as string), write),
       };
     case "get": {
-      const entry = await client.get(key);
+      const entry = await client.get(key, rest);
       return entry === undefined ? { missing: true } : fields(entry);
     }
     case "delete":
@@ -73,13 +75,37 @@ async function perform(client: BaseClient, op: string, given: Fields, kept: Map<
       return { count: await client.batchPutText(entries, { ...write, perShard: per_shard as boolean }) };
     case "batch_get":
       return listed(await client.batchGet(keys, rest));
-    case "range":
-      return listed(await all(client.range({ ...range, pageSize: page_size as number })));
+    case "touch":
+      return { version: await client.touch(key, (ttl as number | undefined) ?? null, { ifVersion, requestId: write.requestId }) };
+    case "patch": {
+      const method = "merge" in given ? "mergePatchText" : "jsonPatchText";
+      const text = (given["merge"] ?? given["json_patch"]) as string;
+      return { version: await client[method](key, text, { ...write, create: given["create"] as boolean }) };
+    }
+    case "range": {
+      const options = { ...range, pageSize: page_size as number };
+      const items = await all("delimiter" in given ? client.listFolder(options) : client.range(options));
+      return { ...listed(items.filter((item) => typeof item !== "string")), prefixes: items.filter((item) => typeof item === "string") };
+    }
+    case "count":
+      return { count: await client.count(range) };
+    case "grant_lease":
+      return { id: await client.grantLease(ttl as number, { requestId: write.requestId }) };
+    case "renew_leases":
+      return { ended: await client.renewLeases(given["ids"] as bigint[]) };
+    case "revoke_lease":
+      return { revoked: await client.revokeLease(id) };
+    case "get_lease":
+      return snakeCase((await client.getLease(id, { keys: given["keys"] as boolean })) ?? { missing: true });
+    case "list_leases": {
+      const leases = await all(client.listLeases({ pageSize: page_size as number }));
+      return snakeCase(leases.find((lease) => lease.id === id) ?? { missing: true });
+    }
     case "scan":
       return listed(await all(client.scan(range)));
     case "txn": {
       const lists = { do: listOf(given["do"]).map(operation), otherwise: listOf(given["otherwise"]).map(operation) };
-      const when = listOf(given["when"]).map((each) => condition(each, kept));
+      const when = listOf(given["when"]).map(condition);
       const done = await client.txn({ when, ...lists, requestId: request_id as string });
       const did = done.succeeded ? lists.do : lists.otherwise;
       const results = done.results.map((result, index) => operationResult(did[index]!, result));
@@ -88,36 +114,75 @@ async function perform(client: BaseClient, op: string, given: Fields, kept: Map<
     case "transact":
       await raiseTogether(client, key, given["callers"] as number, given["times"] as number);
       return {};
-    case "stats": {
-      const stats = Object.entries(await client.stats());
-      return Object.fromEntries(stats.map(([name, value]) => [name.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`), value]));
-    }
+    case "stats":
+      return snakeCase(await client.stats());
     default:
       throw new Error(`there is no operation ${op}`);
   }
+}
+
+function snakeCase(result: object): Fields {
+  return Object.fromEntries(Object.entries(result).map(([name, value]) => [name.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`), value]));
+}
+
+/** Substitutes saved values in `value`. */
+function resolve(value: Json, kept: Map<string, Json>): Json {
+  if (typeof value !== "object" || value === null) {
+    return value;
+  }
+  if (Array.isArray(value)) {
+    return value.map((each) => resolve(each, kept));
+  }
+  if ("saved" in value) {
+    return kept.get(value.saved as string);
+  }
+  return Object.fromEntries(Object.entries(value).map(([name, each]) => [name, resolve(each, kept)]));
+}
+
+const COMPARISONS = { equal: "==", not_equal: "!=", less: "<", less_or_equal: "<=", greater: ">", greater_or_equal: ">=" };
+
+function fieldTest(given: Fields): FieldTest {
+  const [name, op] = Object.entries(COMPARISONS).find(([name]) => name in given) ?? [];
+  return (name === undefined ? given : { pointer: given["pointer"], op, text: given[name] }) as FieldTest;
+}
+
+function lifetimeOf({ ttl, keep_ttl, lease }: Fields) {
+  return { ttl: ttl as number, keepTtl: keep_ttl as boolean, lease: lease as bigint };
 }
 
 function listOf(value: Json): Fields[] {
   return (value ?? []) as Fields[];
 }
 
-function condition({ key, exists, version, ...content }: Fields, kept: Map<string, Json>): Condition {
+function condition({ key, exists, version, field, lease, ...content }: Fields): Condition {
   const of = { key: key as string };
   if (exists !== undefined) {
     return { ...of, exists: exists as boolean };
   }
   if (version !== undefined) {
-    return { ...of, version: BigInt((typeof version === "object" ? kept.get((version as { saved: string }).saved) : version) as bigint) };
+    return { ...of, version: BigInt(version as bigint) };
+  }
+  if (field !== undefined) {
+    return { ...of, field: fieldTest(field as Fields) };
+  }
+  if (lease !== undefined) {
+    return { ...of, lease: lease as bigint };
   }
   return { ...of, ...contentOf(content) };
 }
 
-function operation({ op, key, ttl, by, ...content }: Fields): Operation {
+function operation({ op, key, merge, json_patch, ...rest }: Fields): Operation {
   switch (op) {
     case "put":
-      return { put: key as string, ttl: ttl as number, ...contentOf(content) };
+      return { put: key as string, ...lifetimeOf(rest), ...contentOf(rest) };
     case "add":
-      return { add: key as string, by: by as number };
+      return { add: key as string, ...rest };
+    case "touch":
+      return { touch: key as string, ttl: null, ...rest };
+    case "patch":
+      return merge === undefined
+        ? { jsonPatch: key as string, text: json_patch as string, ...rest }
+        : { mergePatch: key as string, text: merge as string, ...rest };
     case "delete":
       return { delete: key as string };
     default:
@@ -149,16 +214,16 @@ async function raiseTogether(client: BaseClient, key: string, callers: number, t
   await Promise.all(Array.from({ length: callers }, call));
 }
 
-async function all(entries: AsyncIterable<Entry>): Promise<Entry[]> {
-  const list: Entry[] = [];
+async function all<T>(entries: AsyncIterable<T>): Promise<T[]> {
+  const list: T[] = [];
   for await (const entry of entries) {
     list.push(entry);
   }
   return list;
 }
 
-function fields({ key, text, raw, version, ttl }: Entry): Fields {
-  return { key, value: text, raw_base64: raw && btoa(String.fromCharCode(...raw)), version, ttl };
+function fields({ key, text, raw, version, ttl, lease }: Entry): Fields {
+  return { key, value: text, raw_base64: raw && btoa(String.fromCharCode(...raw)), version, ttl, lease };
 }
 
 function listed(entries: Entry[]): Fields {

@@ -28,16 +28,9 @@ const PRINTED = {
     "removed user/2: true",
     "removed user/1: true",
   ],
-  lock: [
-    "n1 takes the lock: true",
-    "n2 takes the lock: false",
-    "n2 takes the lock after n1 was killed: true",
-    "n1 keeps the lock: false",
-  ],
-  election: [
-    ...["n1", "n2", "n3", "n1"].map((name) => `${name} sees that n1 leads`),
-    ...["n2", "n3", "n1"].map((name) => `${name} sees that n2 leads`),
-  ],
+  lock: ["the lock is taken: true", "the holder writes: true", "the next token is greater: true", "the former holder writes: false"],
+  election: ["leader: n1", "leader: none", "leader: n2", "leader: none"],
+  documents: ['tags: ["admin"]', 'adult: {"/name":"Ada","/age":36}', "people: 2", "folder: example/people/guests/"],
   counter: ["every visit has a number of its own: true", "visits: 100"],
   transfer: [
     "refused: example/account/ada has less than 50",
@@ -94,7 +87,7 @@ function compete(t: TestContext, name: string, ...words: string[]) {
 }
 
 describe("a killed winner", { concurrency: true }, () => {
-  const contests = [["election", "example/leader", "1"], ["lock", "example/lock"]] as const;
+  const contests = [["election", "example/leader", "1"], ["lock", "example/lock", "1"]] as const;
   for (const [name, key, ...ttl] of contests) {
     test(`of the ${name} is followed without overlap`, async (t) => {
       const first = compete(t, name, "n1", ...ttl);

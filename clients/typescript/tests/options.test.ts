@@ -41,7 +41,7 @@ async function assertRejected(call: (kv: Client) => unknown, message: RegExp): P
   assert.deepEqual(sent, []);
 }
 
-type Methods = Exclude<keyof Client, "close" | symbol>;
+type Methods = Exclude<keyof Client, "close" | "election" | symbol>;
 const bytes = Uint8Array.of(1);
 
 /** The type makes a new method a compile error until it is listed here. */
@@ -61,11 +61,29 @@ const METHODS: Record<Methods, (kv: Client, options: never) => unknown> = {
   scan: (kv, options) => kv.scan(options).next(),
   watch: (kv, options) => kv.watch(options).next(),
   stats: (kv, options) => kv.stats(options),
+  touch: (kv, options) => kv.touch("a", 1, options),
+  mergePatch: (kv, options) => kv.mergePatch("a", {}, options),
+  mergePatchText: (kv, options) => kv.mergePatchText("a", "{}", options),
+  jsonPatch: (kv, options) => kv.jsonPatch("a", [], options),
+  jsonPatchText: (kv, options) => kv.jsonPatchText("a", "[]", options),
+  listFolder: (kv, options) => kv.listFolder(options).next(),
+  count: (kv, options) => kv.count(options),
+  grantLease: (kv, options) => kv.grantLease(1, options),
+  renewLeases: (kv, options) => kv.renewLeases([1n], options),
+  revokeLease: (kv, options) => kv.revokeLease(1n, options),
+  getLease: (kv, options) => kv.getLease(1n, options),
+  listLeases: (kv, options) => kv.listLeases(options).next(),
+  lease: (kv, options) => kv.lease(1, options),
+  lock: (kv, options) => kv.lock("a", options),
+  tryLock: (kv, options) => kv.tryLock("a", options),
 };
 
 const OTHER_CALLS: Record<string, (kv: Client, options: never) => unknown> = {
   "the Node constructor": (_, options) => new Client(options),
   "the browser constructor": (_, options) => new BrowserClient(options),
+  "Election.campaign": (kv, options) => kv.election("a").campaign(1, options),
+  "Election.leader": (kv, options) => kv.election("a").leader(options),
+  "Election.observe": (kv, options) => kv.election("a").observe(options).next(),
   "Transaction.put": (kv, options) => kv.transact((t) => t.put("a", 1, options)),
   "Transaction.putText": (kv, options) => kv.transact((t) => t.putText("a", "1", options)),
   "Transaction.putRaw": (kv, options) => kv.transact((t) => t.putRaw("a", bytes, options)),
@@ -120,7 +138,12 @@ const INVALID: [string, Methods, object, RegExp][] = [
   ["an unknown field of a condition", "txn", { when: [{ key: "a", exists: true, ifVersion: 1n }] }, /when\[0\].*did you mean "version"/],
   ["a misspelled test of a condition", "txn", { when: [{ key: "a", exist: true }] }, /did you mean "exists"/],
   ["a condition on an operation", "txn", { do: [{ put: "a", value: 1, ifVersion: 0n }] }, /do\[0\].*unknown option "ifVersion"/],
-  ["a ttl on add", "txn", { otherwise: [{ get: "a" }, { add: "a", ttl: 1 }] }, /otherwise\[1\].*unknown option "ttl"/],
+  ["a ttl on delete", "txn", { otherwise: [{ get: "a" }, { delete: "a", ttl: 1 }] }, /otherwise\[1\].*unknown option "ttl"/],
+  ["a touch without a ttl", "txn", { do: [{ touch: "a" }] }, /ttl is undefined/],
+  ["a lease id that is a number", "put", { lease: 1 }, /must be a bigint/],
+  ["an unknown comparison", "count", { filter: [{ pointer: "", op: "=", value: 1 }] }, /allowed values are ==/],
+  ["a field test with two tests", "scan", { filter: [{ pointer: "", exists: true, op: "==" }] }, /filter\[0\] must have one of/],
+  ["an empty delimiter", "listFolder", { delimiter: "" }, /delimiter is empty/],
   ["a value on add", "txn", { do: [{ add: "a", value: 5 }] }, /did you mean "by"/],
   ["a value on delete", "txn", { do: [{ delete: "a", value: 1 }] }, /unknown option "value"/],
   ["a single condition outside a list", "txn", { when: { key: "a", exists: false }, do: [{ put: "a", value: 1 }] }, /when must be a list/],

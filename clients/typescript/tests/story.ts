@@ -1,5 +1,5 @@
 // Puts and gets keys for `clients/cluster`. For each line `PREFIX COUNT` it puts and gets that many
-// keys, and prints `done`.
+// keys, and prints `done`. It holds a lock throughout, which must survive the killed node.
 
 import assert from "node:assert/strict";
 import { createInterface } from "node:readline";
@@ -10,6 +10,7 @@ import { Client } from "../src/node.js";
 const TIMEOUT_MS = 20_000;
 
 const client = new Client({ timeoutMs: TIMEOUT_MS });
+const lock = await client.lock("lock/typescript", { ttl: 15 });
 for await (const line of createInterface({ input: process.stdin })) {
   const [prefix, count] = line.split(" ");
   for (let number = 0; number < Number(count); number++) {
@@ -19,4 +20,7 @@ for await (const line of createInterface({ input: process.stdin })) {
   }
   console.log("done");
 }
+lock.lease.signal.throwIfAborted();
+assert.ok((await client.txn({ when: [lock.guard] })).succeeded);
+await lock.release();
 client.close();

@@ -103,8 +103,8 @@ test("txn sends conditions and both lists", async () => {
     return fields;
   });
   assert.deepEqual(sent, [
-    { key: "a", ttl: 30, content: { case: "value", value: '"me"' } },
-    { key: "b", content: { case: "raw", value: bytes } },
+    { key: "a", ttl: 30, keepTtl: false, content: { case: "value", value: '"me"' } },
+    { key: "b", keepTtl: false, content: { case: "raw", value: bytes } },
     { key: "c", by: 1n },
     { key: "d", by: -3n },
   ]);

@@ -1,0 +1,243 @@
+/// <reference lib="esnext.disposable" preserve="true" />
+// Locks and leader elections. `clients/README.md` specifies the protocol.
+
+import { keyText } from "./arguments.js";
+import { retryable, type CallOptions, type Calls } from "./calls.js";
+import type { BaseClient } from "./client.js";
+import type { Entry } from "./entry.js";
+import { KvError, undefinedOn } from "./errors.js";
+import { jsonText } from "./json.js";
+import { RETRY_MS, TIMER_MAX_MS, type Lease } from "./lease.js";
+import { checkOptions, SCHEMAS } from "./options.js";
+import type { Condition } from "./txn.js";
+
+const TTL_SECONDS = 10;
+/** The timeout for revoking a lease that holds no lock. If the revocation fails, the lease expires. */
+const CLEANUP_MS = 1_000;
+
+export interface CampaignOptions {
+  /** The seconds for which the lock outlasts a holder that has crashed or cannot reach the cluster. Defaults to 10. */
+  ttl?: number | undefined;
+  /** How long to wait before throwing `deadline-exceeded`. By default, only `tryLock` has a limit, the client's. */
+  timeoutMs?: number | undefined;
+  /** Cancels the acquisition. It has no effect once the lock is held. */
+  signal?: AbortSignal | undefined;
+}
+
+export interface LockOptions extends CampaignOptions {
+  /** Any JSON-serializable description of the holder. Defaults to `null`. */
+  value?: unknown;
+}
+
+/** A held lock. Call `release`, or declare it with `await using`. */
+export class Lock {
+  readonly #client: BaseClient;
+  /** A transaction condition that holds only while this lock is held. */
+  readonly guard: Condition;
+
+  /** @internal */
+  constructor(
+    client: BaseClient,
+    /** The lock's key. */
+    readonly name: string,
+    /** The fencing token, which is greater than that of every earlier holder. */
+    readonly token: bigint,
+    /** The lock's own lease. Stop working when its `signal` aborts. */
+    readonly lease: Lease,
+  ) {
+    this.#client = client;
+    this.guard = { key: name, version: token };
+  }
+
+  /** Releases the lock if it is still held. After an error, the lock expires with its lease. */
+  async release(options: CallOptions = {}): Promise<void> {
+    checkOptions("Lock.release", options, SCHEMAS.call);
+    if (!this.lease.open) {
+      return;
+    }
+    this.lease.stop("was closed, because its lock was released");
+    try {
+      await this.#client.delete(this.name, { ...options, ifVersion: this.token }).catch(undefinedOn("version-mismatch"));
+    } finally {
+      await discard(this.lease);
+    }
+  }
+
+  /** For `await using`. It ignores errors, because the lock expires anyway. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.release().catch(() => undefined);
+  }
+}
+
+/** The lock that an election's leader holds. */
+export class Leadership extends Lock {
+  /** Releases the lock, so that another candidate becomes the leader. */
+  resign(options: CallOptions = {}): Promise<void> {
+    return this.release(options);
+  }
+}
+
+/** A leader election on one key. */
+export class Election {
+  readonly #client: BaseClient;
+  /** The election's key. */
+  readonly name: string;
+
+  /** @internal */
+  constructor(client: BaseClient, name: string) {
+    this.#client = client;
+    this.name = keyText(name);
+  }
+
+  /** Waits to become the leader, like `lock`, and publishes `value`, such as an address. */
+  async campaign(value: unknown, options: CampaignOptions = {}): Promise<Leadership> {
+    checkOptions("Election.campaign", options, SCHEMAS.campaign);
+    const { name, token, lease } = await this.#client.lock(this.name, { ...options, value });
+    return new Leadership(this.#client, name, token, lease);
+  }
+
+  /** Returns the leader's entry, whose version is its fencing token, or `undefined` if there is no leader. */
+  async leader(options: CallOptions = {}): Promise<Entry | undefined> {
+    checkOptions("Election.leader", options, SCHEMAS.call);
+    return this.#client.get(this.name, options);
+  }
+
+  /** Yields the current result of `leader`, and then each change. */
+  async *observe(options: Pick<CallOptions, "signal"> = {}): AsyncGenerator<Entry | undefined, void, undefined> {
+    checkOptions("Election.observe", options, SCHEMAS.observe);
+    yield* holders(this.#client, this.name, options.signal);
+  }
+}
+
+/** One call that acquires a lock. */
+export class Acquisition {
+  readonly #name: string;
+  readonly #text: string;
+  /** Aborts when the caller cancels or the timeout of a waiting acquisition expires. */
+  readonly #stop = new AbortController();
+  /** True once a lease was granted. Earlier errors are final, so that a wrong endpoint is noticed. */
+  #established = false;
+
+  constructor(
+    private readonly client: BaseClient,
+    private readonly calls: Calls,
+    name: string,
+    private readonly options: LockOptions,
+  ) {
+    this.#name = keyText(name);
+    this.#text = jsonText(options.value ?? null);
+  }
+
+  /** Acquires the lock if it is free. */
+  async once(): Promise<Lock | undefined> {
+    const deadline = this.calls.deadline(this.options);
+    const rest = (): CallOptions => ({ signal: this.options.signal, timeoutMs: Math.max(deadline - this.calls.clock.now(), 1) });
+    return this.#withLease(rest(), (lease) => this.#put(lease, rest())).catch(undefinedOn("version-mismatch"));
+  }
+
+  /** Waits for the lock, and restarts with a new lease after transient errors. */
+  async wait(): Promise<Lock> {
+    const { calls, options } = this;
+    const { signal } = this.#stop;
+    calls.check(options.signal);
+    if (options.timeoutMs !== undefined) {
+      void this.#stopAt(calls.deadline(options));
+    }
+    const stop = (): void => this.#stop.abort();
+    options.signal?.addEventListener("abort", stop);
+    try {
+      for (; ; await calls.sleep(RETRY_MS, signal)) {
+        try {
+          return await this.#withLease({ signal }, (lease) => this.#compete(lease));
+        } catch (error) {
+          calls.check(options.signal);
+          if (signal.aborted) {
+            throw new KvError("deadline-exceeded", "DEADLINE_EXCEEDED", "", `timed out waiting for lock ${JSON.stringify(this.#name)}`);
+          }
+          if (!this.#established || !isTransient(error)) {
+            throw error;
+          }
+        }
+      }
+    } finally {
+      options.signal?.removeEventListener("abort", stop);
+      stop();
+    }
+  }
+
+  async #stopAt(deadline: number): Promise<void> {
+    const { calls } = this;
+    const { signal } = this.#stop;
+    for (let leftMs; !signal.aborted && !calls.closed && (leftMs = deadline - calls.clock.now()) > 0; ) {
+      await calls.sleep(Math.min(leftMs, TIMER_MAX_MS), signal);
+    }
+    this.#stop.abort();
+  }
+
+  /** Grants a lease, and closes it again unless `acquire` returns a fencing token while the lease is alive. */
+  async #withLease(options: CallOptions, acquire: (lease: Lease) => Promise<bigint>): Promise<Lock> {
+    const lease = await this.client.lease(this.options.ttl ?? TTL_SECONDS, options);
+    this.#established = true;
+    try {
+      const token = await acquire(lease);
+      lease.signal.throwIfAborted();
+      return new Lock(this.client, this.#name, token, lease);
+    } catch (error) {
+      // The put may have been applied, or may still arrive. Ending the lease covers both cases.
+      await discard(lease);
+      throw error;
+    }
+  }
+
+  /** Tries to create the key whenever it is absent. Returns the fencing token. */
+  async #compete(lease: Lease): Promise<bigint> {
+    const { signal } = this.#stop;
+    for (;;) {
+      const token = await this.#put(lease, { signal }).catch(undefinedOn("version-mismatch"));
+      if (token !== undefined) {
+        return token;
+      }
+      for await (const holder of holders(this.client, this.#name, signal)) {
+        if (holder === undefined) {
+          break;
+        }
+        if (holder.lease === lease.id) {
+          return holder.version; // A delayed attempt of the put was applied.
+        }
+      }
+    }
+  }
+
+  async #put(lease: Lease, options: CallOptions): Promise<bigint> {
+    lease.signal.throwIfAborted();
+    return this.client.putText(this.#name, this.#text, { ...options, ifVersion: 0n, lease: lease.id });
+  }
+}
+
+/** Yields the successive entries of a lock's key, and `undefined` whenever the lock is free. */
+async function* holders(client: BaseClient, name: string, signal: AbortSignal | undefined): AsyncGenerator<Entry | undefined, void, undefined> {
+  let holder: Entry | undefined;
+  let reported: bigint | undefined;
+  let complete = false;
+  for await (const change of client.watch({ keys: [name], state: true, progress: true, signal })) {
+    if (change.kind === "progress") {
+      complete = true;
+    } else {
+      holder = change.kind === "put" ? change.entry : undefined;
+      complete &&= change.kind !== "reset";
+    }
+    const version = holder?.version ?? 0n;
+    if (complete && version !== reported) {
+      reported = version;
+      yield holder;
+    }
+  }
+}
+
+function isTransient(error: unknown): boolean {
+  return error instanceof KvError && (retryable(error) || error.kind === "deadline-exceeded" || error.kind === "lease-not-found");
+}
+
+async function discard(lease: Lease): Promise<void> {
+  await lease.close({ timeoutMs: CLEANUP_MS }).catch(() => undefined);
+}

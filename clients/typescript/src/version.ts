@@ -1,0 +1,56 @@
+// The cluster version check, which prevents an older node from silently ignoring a new request field.
+
+import type { CallOptions, Calls } from "./calls.js";
+import { KvError } from "./errors.js";
+
+const REQUIRED_VERSION = 3;
+/** How long a node that has just started may report a lower version. */
+const STARTUP_MS = 3_000;
+const RETRY_MS = 100;
+
+export class VersionCheck {
+  readonly #calls: Calls;
+  /** Only success is cached, because the cluster may be upgraded at any time. */
+  #passed = false;
+
+  constructor(calls: Calls) {
+    this.#calls = calls;
+  }
+
+  /** Throws `unsupported` if the cluster version is too low. Returns the call's options with the rest of its timeout. */
+  async require(options: CallOptions): Promise<CallOptions> {
+    const { signal, headers, timeoutMs } = options;
+    if (this.#passed) {
+      return { signal, headers, timeoutMs };
+    }
+    const { clock } = this.#calls;
+    const deadline = this.#calls.deadline(options);
+    const retryUntil = clock.now() + Math.min(STARTUP_MS, (deadline - clock.now()) / 2);
+    const rest = (): CallOptions => ({ signal, headers, timeoutMs: Math.max(deadline - clock.now(), 1) });
+    for (;;) {
+      const version = await this.#clusterVersion(rest());
+      if (version >= REQUIRED_VERSION) {
+        this.#passed = true;
+        return rest();
+      }
+      if (clock.now() + RETRY_MS >= retryUntil) {
+        const message =
+          `this request needs cluster version ${REQUIRED_VERSION}, but the node reports ${version}; ` +
+          "upgrade all nodes and run `kvstore cluster upgrade`";
+        throw new KvError("unsupported", "FAILED_PRECONDITION", "FAILED_PRECONDITION", message);
+      }
+      await this.#calls.sleep(RETRY_MS, signal);
+    }
+  }
+
+  async #clusterVersion(options: CallOptions): Promise<number> {
+    try {
+      return (await this.#calls.run(false, options, (stub, call) => stub.getRing({}, call))).clusterVersion;
+    } catch (error) {
+      if (error instanceof KvError && error.code === "UNIMPLEMENTED") {
+        return 0;
+      }
+      throw error;
+    }
+  }
+}

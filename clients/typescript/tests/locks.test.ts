@@ -1,0 +1,160 @@
+// Tests lease handles, locks and elections: faults on a scripted server, and contention on a running one.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { describe, test } from "node:test";
+import { setTimeout } from "node:timers/promises";
+
+import { Code } from "@connectrpc/connect";
+
+import { EventKind } from "../gen/kvstore/v1/kv_pb.js";
+import { SYSTEM_CLOCK } from "../src/calls.js";
+import { Client, type Lease } from "../src/node.js";
+import { fake, hang, refusal, TestClient, type Handlers } from "./fake.js";
+import { server } from "./suite.js";
+
+const HELD = refusal(Code.Aborted, "VERSION_MISMATCH");
+const open = (...endpoints: string[]): TestClient => new TestClient({ endpoints }, { ...SYSTEM_CLOCK, random: () => 0 });
+const loss = async ({ signal }: Lease): Promise<unknown> => signal.aborted || once(signal, "abort");
+const heldBy = (lease: bigint) => [{ kind: EventKind.PUT, item: { key: "a", version: 5n, lease } }];
+
+/** Starts a server that grants leases 1, 2 and so on, and records revocations. */
+async function leaseServer(handlers: Handlers) {
+  let id = 0n;
+  const revoked: bigint[] = [];
+  const defaults: Handlers = {
+    getRing: () => ({ clusterVersion: 3 }),
+    grantLease: () => ({ id: ++id }),
+    renewLeases: () => ({}),
+    revokeLease: (request) => ({ revoked: revoked.push(request.id) > 0 }),
+  };
+  return Object.assign(await fake({ ...defaults, ...handlers }, "grpc", false), { revoked });
+}
+
+/** A watch that reports the key with the given lease, or no key, and then stays silent. */
+function state(lease?: bigint): NonNullable<Handlers["watch"]> {
+  return async function* (request, context) {
+    yield { events: lease === undefined ? [] : heldBy(lease), token: "t" };
+    await hang(request, context);
+  };
+}
+
+describe("on a scripted server", { timeout: 60_000 }, () => {
+  test("a lease survives a frozen node, and is lost when its client closes", async () => {
+    await using frozen = await leaseServer({ renewLeases: hang });
+    await using healthy = await leaseServer({});
+    using kv = open(frozen.url, healthy.url);
+    const lease = await kv.lease(3);
+    await setTimeout(3_100);
+    assert.equal(lease.lost, false);
+    await Promise.all([loss(lease), kv.close()]);
+  });
+
+  test("a lease is lost without renewals", async () => {
+    await using node = await leaseServer({ renewLeases: hang });
+    using kv = open(node.url);
+    const start = performance.now();
+    const lease = await kv.lease(1);
+    await loss(lease);
+    assert.ok(performance.now() - start >= 1_000);
+    assert.equal(lease.signal.reason.kind, "lease-not-found");
+  });
+
+  test("the deadline counts from sending", async (t) => {
+    let now = 0;
+    await using node = await leaseServer({ grantLease: () => ((now += 200_000), { id: 1n }), renewLeases: () => ((now += 50_000), {}) });
+    using kv = new TestClient({ endpoints: node.url }, { ...SYSTEM_CLOCK, now: () => now });
+    const lease = await kv.lease(600);
+    while (lease.timeLeftMs <= 400_000) await setTimeout(10, undefined, { signal: t.signal });
+    assert.equal(lease.timeLeftMs, 550_000);
+    now = 800_000;
+    assert.ok(lease.lost);
+  });
+
+  test("an unknown outcome revokes the lease", async () => {
+    await using node = await leaseServer({ put: () => Promise.reject(refusal(Code.DeadlineExceeded, "OUTCOME_UNKNOWN")) });
+    using kv = open(node.url);
+    await assert.rejects(kv.tryLock("a"), { kind: "outcome-unknown" });
+    assert.deepEqual(node.revoked, [1n]);
+  });
+
+  test("a cancelled acquisition revokes the lease", async () => {
+    const cancel = new AbortController();
+    await using node = await leaseServer({ put: (request, context) => (cancel.abort(), hang(request, context)) });
+    using kv = open(node.url);
+    await assert.rejects(kv.lock("a", { signal: cancel.signal }), { code: "CANCELLED" });
+    assert.deepEqual(node.revoked, [1n]);
+  });
+
+  test("a waiter times out without polling", async () => {
+    let puts = 0;
+    await using node = await leaseServer({ put: () => (puts++, Promise.reject(HELD)), watch: state(77n) });
+    using kv = open(node.url);
+    await assert.rejects(kv.lock("a", { timeoutMs: 500 }), { kind: "deadline-exceeded" });
+    assert.ok(puts <= 1 && node.revoked.length >= puts);
+  });
+
+  for (const [race, error, watch, expected] of [
+    ["a release before its watch", HELD, state(), [9n, 1n]],
+    ["a delayed attempt that was applied", HELD, state(1n), [5n, 1n]],
+    ["the end of its lease", refusal(Code.NotFound, "LEASE_NOT_FOUND"), state(), [9n, 2n]],
+  ] as const) {
+    test(`a waiter handles ${race}`, async () => {
+      const ids = new Set();
+      await using node = await leaseServer({ put: ({ requestId }) => (ids.add(requestId).size === 1 ? Promise.reject(error) : { version: 9n }), watch });
+      using kv = open(node.url);
+      const { token, lease } = await kv.lock("a");
+      assert.deepEqual([token, lease.id], expected);
+    });
+  }
+
+  test("a reset reports only a changed leader", async () => {
+    await using node = await leaseServer({
+      async *watch() {
+        yield { events: heldBy(1n), token: "t" };
+        yield { reset: true, events: heldBy(1n), token: "t" };
+        yield { events: [{ kind: EventKind.PUT, item: { key: "a", version: 6n } }], token: "t" };
+        yield { reset: true, token: "t" };
+      },
+    });
+    using kv = open(node.url);
+    const seen = [];
+    for await (const leader of kv.election("a").observe()) {
+      if (seen.push(leader?.version) === 3) break;
+    }
+    assert.deepEqual(seen, [5n, 6n, undefined]);
+  });
+});
+
+describe("on a running server", { timeout: 60_000 }, () => {
+  test("contenders exclude each other", async () => {
+    using kv = new Client({ endpoints: server("KVSTORE_ENDPOINTS"), timeoutMs: 30_000 });
+    const name = crypto.randomUUID();
+    let latest = 0n;
+    const contend = async (): Promise<void> => {
+      for (let round = 0; round < 5; round++) {
+        await using lock = await kv.lock(name, { ttl: 60 });
+        assert.ok(lock.token > latest);
+        latest = lock.token;
+        assert.equal(await kv.tryLock(name), undefined);
+        assert.ok((await kv.txn({ when: [lock.guard] })).succeeded);
+        assert.equal(latest, lock.token);
+      }
+    };
+    await Promise.all(Array.from({ length: 4 }, contend));
+  });
+
+  test("a revoked leader is fenced and replaced", async () => {
+    using kv = new Client({ endpoints: server("KVSTORE_ENDPOINTS"), timeoutMs: 30_000 });
+    const election = kv.election(crypto.randomUUID());
+    const first = await election.campaign("n1", { ttl: 3 });
+    const [second] = await Promise.all([election.campaign("n2"), kv.revokeLease(first.lease.id), loss(first.lease)]);
+    assert.equal((await kv.txn({ when: [first.guard] })).succeeded, false);
+    await first.resign();
+    const leader = JSON.parse(JSON.stringify(await election.leader()));
+    assert.deepEqual([leader.text, leader.version, leader.lease], ['"n2"', `${second.token}`, `${second.lease.id}`]);
+    await second.resign();
+    await second.resign();
+    assert.equal(await election.leader(), undefined);
+  });
+});
