@@ -208,6 +208,11 @@ impl CommandBatch<'_> {
 
 /// Returns a reference that has no timer yet.
 const fn new_reference() -> Reference {
-    let (due, cursor) = (Timestamp::NEVER, Vec::new());
-    Reference { due, members: 0, sweep_at: SWEEP_MIN, is_revoked: false, cursor }
+    Reference {
+        due: Timestamp::NEVER,
+        members: 0,
+        sweep_at: SWEEP_MIN,
+        is_revoked: false,
+        cursor: Vec::new(),
+    }
 }
