@@ -108,7 +108,14 @@ async fn call(client: &Client, items: &[&Item]) -> Result<(), Failure> {
             Content::Json(text) => put_operation::Content::Value(text),
             Content::Raw(bytes) => put_operation::Content::Raw(bytes),
         });
-        Operation { kind: Some(operation::Kind::Put(PutOperation { key, content, ttl })) }
+        Operation {
+            kind: Some(operation::Kind::Put(PutOperation {
+                key,
+                content,
+                ttl,
+                ..PutOperation::default()
+            })),
+        }
     });
     client.txn(TxnRequest { operations: puts.collect(), ..TxnRequest::default() }).await.map(drop)
 }
