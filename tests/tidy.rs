@@ -19,13 +19,14 @@ use std::path::{Path, PathBuf};
 const SOURCES: [&str; 4] = ["src", "crates/core/src", "crates/net/src", "crates/storage/src"];
 
 /// Crates that consist of one module, which has the name of the crate.
-const SINGLE_MODULE_CRATES: [&str; 3] = ["bench", "config", "peers"];
+const SINGLE_MODULE_CRATES: [&str; 4] = ["bench", "config", "json", "peers"];
 
 /// Modules and their ranks (layer numbers). A module may import only modules of a lower rank.
 /// `lib.rs` and `main.rs` are exempt.
-const RANKS: [(&str, u32); 27] = [
+const RANKS: [(&str, u32); 28] = [
     ("util", 0),
     ("proto", 0),
+    ("json", 0),
     ("types", 1),
     ("telemetry", 1),
     ("wal", 1),
@@ -54,7 +55,7 @@ const RANKS: [(&str, u32); 27] = [
 ];
 
 /// Synchronous modules: they use no async runtime.
-const SYNCHRONOUS: [&str; 6] = ["util", "wal", "storage", "fuzzing", "command", "access"];
+const SYNCHRONOUS: [&str; 7] = ["util", "json", "wal", "storage", "fuzzing", "command", "access"];
 
 /// The only modules that may mention gRPC.
 const KNOW_GRPC: [&str; 7] = ["proto", "api", "server", "net", "peers", "bench", "cli"];

@@ -1,34 +1,52 @@
-//! FINAL public signatures (bodies follow). Errors are in error.rs: ParseError, PatchError, Cause.
-//! Pointer, FieldTest, Test and Patch are Clone + Debug + Eq + Send + Sync.
-/*
+//! Queries and edits of JSON text: JSON Pointer (RFC 6901), JSON Patch (RFC 6902), JSON Merge Patch
+//! (RFC 7396) and field tests.
+//!
+//! Edits preserve every byte outside the change, so big numbers, escapes, member order and white
+//! space survive. New members are appended to their object.
+//!
+//! ```
+//! use kvstore_json::{Limits, Patch};
+//!
+//! let patch = Patch::merge(r#"{"a": null, "c": true}"#)?;
+//! let edited = patch.apply(br#"{"b": 1.50e400, "a": 1}"#, Limits { document_bytes: 100 })?;
+//! assert_eq!(edited, br#"{"b": 1.50e400,"c":true}"#);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! - Numbers compare exactly as decimals, so `1`, `1.0` and `10e-1` are equal.
+//! - Strings and names compare by code point after unescaping. Lone surrogates are allowed.
+//! - If an object has duplicate names, the last member counts, and a removal removes all of them.
+//!
+//! Pointers, operands and patches are validated. Documents are not, because the store validates
+//! them when they are written. A malformed document gives a meaningless result, but never a panic.
+//!
+//! # Determinism
+//!
+//! This code runs in the replicated state machine, and later releases replay today's logs. Any
+//! change to a result, including the point at which a patch exceeds its work limit, therefore needs
+//! a new command tag. For the same reason, the crate has no dependencies and uses neither floating
+//! point nor hash tables.
+
+mod canonical;
+mod editor;
+mod error;
+mod field_test;
+mod merge;
+mod operation;
+mod patch;
+mod pointer;
+mod scan;
+mod string;
+mod syntax;
+mod tree;
+
+pub use error::{Cause, ParseError, PatchError};
+pub use field_test::{FieldTest, Test};
+pub use patch::{Limits, Patch, add};
+pub use pointer::{Pointer, project, select};
+
+/// Maximum nesting depth of arrays and objects in a document. It also bounds all recursion.
 pub const DEPTH_MAX: usize = 128;
+
+/// Maximum number of operations in a JSON Patch.
 pub const OPERATIONS_MAX: usize = 1_000;
-#[derive(Copy)] pub struct Limits { pub document_bytes: usize }
-
-impl Pointer {  // also Display
-    pub fn parse(text: &str) -> Result<Pointer, ParseError>;
-    pub fn as_str(&self) -> &str;
-}
-pub fn select<'a>(document: &'a [u8], pointer: &Pointer) -> Option<&'a [u8]>;  // a subslice: Bytes::slice_ref works
-pub fn project(document: &[u8], fields: &[Pointer], bytes_max: usize) -> Result<Vec<u8>, Cause>;  // only TooLarge
-
-#[derive(Copy)] pub enum Test { Exists, Missing, Equal, NotEqual, Less, LessOrEqual, Greater, GreaterOrEqual }
-impl Test { pub fn code(self) -> u8; pub fn from_code(code: u8) -> Option<Test>; }
-impl FieldTest {
-    pub fn new(pointer: Pointer, test: Test, operand: &str) -> Result<FieldTest, ParseError>;  // operand is "" for Exists and Missing
-    pub fn pointer(&self) -> &Pointer;
-    pub fn test(&self) -> Test;
-    pub fn operand(&self) -> &str;
-    pub fn matches(&self, document: Option<&[u8]>) -> bool;  // None: a missing key or a raw value
-}
-
-impl Patch {
-    pub fn merge(text: &str) -> Result<Patch, ParseError>;
-    pub fn json_patch(text: &str) -> Result<Patch, ParseError>;
-    pub fn is_merge(&self) -> bool;
-    pub fn as_str(&self) -> &str;
-    pub fn apply(&self, document: &[u8], limits: Limits) -> Result<Vec<u8>, PatchError>;  // caps its own work at a multiple of document + patch size
-    pub fn locate(&self, error: PatchError) -> Option<(&'static str, String)>;  // ("replace", "/a/b"); None for a merge patch
-}
-pub fn add(document: &[u8], pointer: &Pointer, by: i64, limits: Limits) -> Result<(Vec<u8>, i64), Cause>;  // new document and sum
-*/

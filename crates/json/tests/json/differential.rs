@@ -1,0 +1,77 @@
+//! Compares results with the `json-patch` crate. The fuzz target `json_patch` includes this file.
+
+use kvstore_json::{Cause, DEPTH_MAX, FieldTest, Limits, Patch, Pointer, Test, add, select};
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+const LIMITS: Limits = Limits { document_bytes: 1 << 16 };
+
+/// Splits `input` at `|` into a document and a request, and tries the request as a pointer, an
+/// operand and both kinds of patch. Malformed documents must not cause a panic.
+pub(crate) fn check(input: &[u8]) {
+    let mut halves = input.splitn(2, |&byte| byte == b'|');
+    let (Some(document), Some(Ok(request))) = (halves.next(), halves.next().map(str::from_utf8))
+    else {
+        return;
+    };
+    let original = parse(document);
+    if let Ok(pointer) = Pointer::parse(request) {
+        let (part, sum) = (select(document, &pointer), add(document, &pointer, 1, LIMITS));
+        if let Some(original) = &original {
+            assert_eq!(part.and_then(parse).as_ref(), original.pointer(request));
+            if let Ok((edited, sum)) = sum {
+                assert_eq!(parse(&edited).expect("JSON").pointer(request), Some(&sum.into()));
+            }
+        }
+    }
+    let test = FieldTest::new(Pointer::parse("").expect("the root"), Test::Equal, request);
+    if request.matches(['[', '{']).count() <= DEPTH_MAX {
+        assert_eq!(test.is_ok(), serde_json::from_str::<&RawValue>(request).is_ok(), "{request}");
+    }
+    let equal = test.is_ok_and(|test| test.matches(Some(document)));
+    for patch in [Patch::merge(request), Patch::json_patch(request)].into_iter().flatten() {
+        let result = patch.apply(document, LIMITS).map_err(|error| error.cause);
+        let (Some(mut expected), Some(change)) = (original.clone(), parse(request.as_bytes()))
+        else {
+            continue;
+        };
+        // The reference rounds big numbers, and distinguishes 1 from 1.0.
+        let exact = !has_float(&expected) && !has_float(&change);
+        assert!(!exact || equal == (expected == change));
+        let differs_by_design =
+            |op: &Value| (op["op"] == "test" && !exact) || (op["op"] == "move" && op["from"] == "");
+        if matches!(result, Err(Cause::TooLarge | Cause::TooDeep | Cause::TooMuchWork))
+            || change.as_array().is_some_and(|ops| ops.iter().any(differs_by_design))
+        {
+            continue;
+        }
+        let applies = if patch.is_merge() {
+            json_patch::merge(&mut expected, &change);
+            true
+        } else {
+            let operations: json_patch::Patch = serde_json::from_value(change).expect("a patch");
+            // This variant does no rollback, which can panic in the reference.
+            json_patch::patch_unsafe(&mut expected, &operations).is_ok()
+        };
+        assert_eq!(result.is_ok(), applies, "{}", input.escape_ascii());
+        let Ok(edited) = result else { continue };
+        match serde_json::from_slice::<Value>(&edited) {
+            Ok(actual) => assert_eq!(actual, expected, "{}", input.escape_ascii()),
+            // serde_json allows one level less.
+            Err(error) => assert!(error.to_string().starts_with("recursion limit"), "{error}"),
+        }
+        assert!(patch.apply(document, Limits { document_bytes: edited.len() - 1 }).is_err());
+    }
+}
+
+fn parse(text: &[u8]) -> Option<Value> {
+    serde_json::from_slice(text).ok()
+}
+
+fn has_float(value: &Value) -> bool {
+    match value {
+        Value::Array(elements) => elements.iter().any(has_float),
+        Value::Object(members) => members.values().any(has_float),
+        _ => value.is_f64(),
+    }
+}
