@@ -172,7 +172,7 @@ async fn new_fields_are_never_sent_to_an_old_node() {
             "txn --if-absent k --else-put k=1 --lease 1",
         ] {
             scope.spawn(move || {
-                assert!(call(line).failed(1).contains("cluster version 3"), "{line}")
+                assert!(call(line).failed(1).contains("cluster version 3"), "{line}");
             });
         }
     });
