@@ -15,6 +15,7 @@ import secrets
 import ssl
 import sys
 from pathlib import Path
+from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 
 FIXED_WORDS = {"range", "batch", "batch-get", "stats", "scan"}
@@ -24,7 +25,7 @@ CODES = {
 }
 HTTP_STATUS = {
     "INVALID_ARGUMENT": 400, "NOT_FOUND": 404, "ABORTED": 409, "RESOURCE_EXHAUSTED": 429, "UNAVAILABLE": 503,
-    "DEADLINE_EXCEEDED": 504, "DATA_LOSS": 500, "INTERNAL": 500,
+    "DEADLINE_EXCEEDED": 504, "DATA_LOSS": 500, "INTERNAL": 500, "FAILED_PRECONDITION": 400,
 }
 
 
@@ -57,13 +58,14 @@ class Rest:
             self.http = http.client.HTTPConnection(parts.hostname, parts.port or 80, timeout=30)
         self.documents = documents
 
-    def call(self, method: str, path: str, query: dict | None = None, body: str | None = None, if_version: int | None = None):
+    def call(self, method: str, path: str, query: dict | None = None, body: str | None = None, if_version: int | None = None,
+             media_type: str = "application/json"):
         """The answer's body and headers. `if_version` is sent as a condition of HTTP."""
-        query = {name: str(value).lower() if value is True else value for name, value in (query or {}).items() if value is not None}
+        query = {name: str(value).lower() if isinstance(value, bool) else value for name, value in (query or {}).items() if value is not None}
         # `quote` and not `quote_plus`: the server takes both, and a plus must not hide a space that was lost.
         target = path + ("?" + urlencode(query, quote_via=quote) if query else "")
         condition = {"If-None-Match": "*"} if if_version == 0 else {"If-Match": f'"{if_version}"'}
-        headers = self.credential | ({} if if_version is None else condition)
+        headers = self.credential | {"Content-Type": media_type} | ({} if if_version is None else condition)
         self.http.request(method, target, None if body is None else body.encode(), headers)
         response = self.http.getresponse()
         content = response.read()
@@ -83,24 +85,37 @@ class Rest:
     def document(self, key: str) -> str:
         return f"/api/v1/json/{quote(key, safe='')}"
 
-    def put(self, key, value=None, raw_base64=None, ttl=None, if_version=None, request_id=None):
-        options = {"ttl": ttl, "requestId": request_id}
+    def put(self, key, value=None, raw_base64=None, ttl=None, if_version=None, request_id=None, keep_ttl=None, lease=None):
+        options = {"ttl": ttl, "keepTtl": keep_ttl, "lease": lease, "requestId": request_id}
         if self.documents and raw_base64 is None:
             return integers(self.json("PUT", self.document(key), options, value, if_version))
         body = {"value": value, "raw": raw_base64, "ifVersion": if_version, **options}
         return integers(self.json("PUT", self.path(key), None, json.dumps(body)))
 
-    def get(self, key):
+    def get(self, key, pointer=None):
         try:
-            found = item(self.json("GET", self.path(key)))
+            found = item(self.json("GET", self.path(key), {"pointer": pointer}))
         except Refused as refused:
             if refused.reason != "KEY_NOT_FOUND":
                 raise
             return {"missing": True}
         if self.documents and "value" in found:
-            text, headers = self.call("GET", self.document(key))
+            text, headers = self.call("GET", self.document(key), {"pointer": pointer})
             found |= {"value": text.decode(), "version": int(headers["etag"].strip('"'))}
         return found
+
+    def post(self, name: str, body: dict[str, Any]) -> Any:
+        return self.json("POST", f"/api/v1/{name}", None, json.dumps(body))
+
+    def touch(self, **request: Any) -> dict[str, Any]:
+        return integers(self.post("touch", request))
+
+    def patch(self, key: str, merge: str | None = None, json_patch: str | None = None, if_version: int | None = None,
+              **options: Any) -> dict[str, Any]:
+        if self.documents and (merge is None) != (json_patch is None):
+            text, kind = (json_patch, "json") if merge is None else (merge, "merge")
+            return integers(self.json("PATCH", self.document(key), options, text, if_version, f"application/{kind}-patch+json"))
+        return integers(self.post("patch", {"key": key, "merge": merge, "jsonPatch": json_patch, "ifVersion": if_version, **options}))
 
     def delete(self, key, if_version=None, request_id=None):
         if self.documents:
@@ -130,29 +145,72 @@ class Rest:
         results = [operation_result(*each.popitem()) for each in answer["results"]]
         return {"succeeded": answer["succeeded"], "failed_conditions": answer["failedConditions"], "results": results}
 
+    def query(self, name: str, request: dict[str, Any]) -> Any:
+        """Sends a range, scan or count: as a POST if the request has lists, and otherwise as a GET."""
+        if "filter" in request or "fields" in request:
+            level = request["consistency"]
+            return self.post(name, request | {"consistency": level and f"CONSISTENCY_{level}"})
+        return self.json("GET", "/api/v1/count" if name == "count" else f"/api/v1/kv/{name}", request)
+
     def range(self, limit=None, page_size=None, **query):
-        items, token = [], None
-        while limit is None or len(items) < max(limit, 1):
-            left = None if limit is None else limit - len(items)
+        items, prefixes, token = [], [], None
+        while limit is None or len(items) + len(prefixes) < max(limit, 1):
+            left = None if limit is None else limit - len(items) - len(prefixes)
             sizes = [size for size in (left, page_size) if size is not None]
-            page = self.json("GET", "/api/v1/kv/range", {**bounds(**query), "limit": min(sizes, default=None), "pageToken": token})
+            page = self.query("range", {**bounds(**query), "limit": min(sizes, default=None), "pageToken": token})
             items += page["items"]
+            prefixes += page.get("prefixes", [])
             token = page["nextPageToken"]
             if not token:
                 break
-        return listed(items)
+        return listed(items) | {"prefixes": prefixes}
 
     def scan(self, limit=None, **query):
-        return listed(self.json("GET", "/api/v1/kv/scan", {**bounds(**query), "limit": limit}))
+        return listed(self.query("scan", {**bounds(**query), "limit": limit}))
+
+    def count(self, **query: Any) -> dict[str, Any]:
+        total, token = 0, None
+        while token != "":
+            page = self.query("count", {**bounds(**query), "pageToken": token})
+            total, token = total + int(page["count"]), page["nextPageToken"]
+        return {"count": total}
+
+    def grant_lease(self, **request: Any) -> dict[str, Any]:
+        return integers(self.post("leases", request))
+
+    def renew_leases(self, ids: list[int]) -> dict[str, Any]:
+        return {"ended": [int(each) for each in self.post("renew-leases", {"ids": ids})["ended"]]}
+
+    def revoke_lease(self, id: int) -> dict[str, Any]:
+        return self.json("DELETE", f"/api/v1/leases/{id}")
+
+    def get_lease(self, id: int, keys: bool | None = None) -> dict[str, Any]:
+        try:
+            return snake_case(self.json("GET", f"/api/v1/leases/{id}", {"keys": keys}))
+        except Refused as refused:
+            if refused.reason != "LEASE_NOT_FOUND":
+                raise
+            return {"missing": True}
+
+    def list_leases(self, id: int, page_size: int | None = None) -> dict[str, Any]:
+        leases, token = {}, None
+        while token != "":
+            page = self.json("GET", "/api/v1/leases", {"limit": page_size, "pageToken": token})
+            leases.update({int(lease["id"]): snake_case(integers(lease)) for lease in page["leases"]})
+            token = page["nextPageToken"]
+        return leases.get(id, {"missing": True})
 
     def stats(self):
-        stats = self.json("GET", "/api/v1/kv/stats")
-        return {re.sub("[A-Z]", lambda letter: "_" + letter[0].lower(), name): value for name, value in stats.items()}
+        return snake_case(self.json("GET", "/api/v1/kv/stats"))
 
 
-def bounds(start=None, end=None, prefix=None, reverse=None, keys_only=None, consistency=None) -> dict:
+def snake_case(message: dict[str, Any]) -> dict[str, Any]:
+    return {re.sub("[A-Z]", lambda letter: "_" + letter[0].lower(), name): value for name, value in message.items()}
+
+
+def bounds(start=None, end=None, keys_only=None, consistency=None, **others) -> dict:
     fresh = consistency and consistency.upper()
-    return {"startKey": start, "endKey": end, "prefix": prefix, "reverse": reverse, "keysOnly": keys_only, "consistency": fresh}
+    return {"startKey": start, "endKey": end, "keysOnly": keys_only, "consistency": fresh, **others}
 
 
 def renamed(step: dict) -> dict:
@@ -169,7 +227,7 @@ def operation_result(kind: str, result: dict) -> dict:
 
 
 def integers(message: dict) -> dict:
-    return {**message, "version": int(message["version"])}
+    return {name: int(value) if name in ("version", "lease", "id") else value for name, value in message.items()}
 
 
 def item(message: dict) -> dict:
@@ -195,6 +253,13 @@ def expand(value, prefix: str):
     if entries := re.fullmatch(r"\$ENTRIES\(([^,]*),(\d+),(.*)\)", value, re.DOTALL):
         return {f"{entries[1]}{number:06}": entries[3] for number in range(int(entries[2]))}
     return value
+
+
+def with_saved(value: Any, kept: dict[str, Any]) -> Any:
+    """Replaces each `{"saved": NAME}` in `value` with the saved value."""
+    if isinstance(value, dict):
+        return kept[value["saved"]] if set(value) == {"saved"} else {name: with_saved(each, kept) for name, each in value.items()}
+    return [with_saved(each, kept) for each in value] if isinstance(value, list) else value
 
 
 def compare(want, got, kept: dict, where: str) -> None:
@@ -236,13 +301,8 @@ def run(case: dict, rest: Rest) -> str | None:
     kept: dict = {}
     prefix = "p" + secrets.token_hex(8)
     for number, step in enumerate(case["steps"], 1):
-        arguments = expand(step, prefix)
+        arguments = with_saved(expand(step, prefix), kept)
         want, error = arguments.pop("expect", {}), arguments.pop("error", None)
-        if isinstance(arguments.get("if_version"), dict):
-            arguments["if_version"] = kept[arguments["if_version"]["saved"]]
-        for condition in arguments.get("when", ()):
-            if isinstance(condition.get("version"), dict):
-                condition["version"] = kept[condition["version"]["saved"]]
         try:
             result = getattr(rest, arguments.pop("op"))(**arguments)
             assert error is None, f"expected {error}, got {shown(result)}"
