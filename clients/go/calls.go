@@ -7,7 +7,7 @@ import (
 )
 
 // Put stores value, which can be anything that encoding/json can marshal, and returns the key's new version.
-// Options: [WithTTL], [WithIfVersion], [WithRequestID].
+// Options: [WithTTL], [WithKeepTTL], [WithLease], [WithIfVersion], [WithRequestID].
 func (c *Client) Put(ctx context.Context, key string, value any, options ...Option) (uint64, error) {
 	request, err := putJSON(key, value, options)
 	return putMethod.call(ctx, c, request, err)
@@ -25,7 +25,7 @@ func (c *Client) PutRaw(ctx context.Context, key string, raw []byte, options ...
 	return putMethod.call(ctx, c, request, err)
 }
 
-// Get reads one key. It returns nil and no error if the key does not exist. Options: [WithConsistency].
+// Get reads one key. It returns nil and no error if the key does not exist. Options: [WithPointer], [WithConsistency].
 func (c *Client) Get(ctx context.Context, key string, options ...Option) (*Entry, error) {
 	request, err := get(key, options)
 	return getMethod.call(ctx, c, request, err)

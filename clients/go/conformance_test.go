@@ -203,7 +203,22 @@ func (r *caseRun) do(step map[string]any) (map[string]any, error) {
 		}
 		found, err := r.client.BatchGet(ctx, keys, options...)
 		return shapes(found), err
+	case "touch":
+		if ttl, given := step["ttl"]; given {
+			return versioned(r.client.Touch(ctx, key, r.seconds(ttl), options...))
+		}
+		return versioned(r.client.Persist(ctx, key, options...))
+	case "patch":
+		return versioned(r.client.Patch(ctx, key, patchOf(step), options...))
+	case "count":
+		count, err := r.client.Count(ctx, options...)
+		return map[string]any{"count": number(count)}, err
+	case "grant_lease", "renew_leases", "revoke_lease", "get_lease", "list_leases":
+		return r.lease(ctx, step, options)
 	case "range":
+		if delimiter, given := step["delimiter"].(string); given {
+			return listed(r.client.ListFolder(ctx, delimiter, options...))
+		}
 		return taken(r.client.Range(ctx, options...))
 	case "scan":
 		return taken(r.client.Scan(ctx, options...))
@@ -226,6 +241,104 @@ func (r *caseRun) do(step map[string]any) (map[string]any, error) {
 	}
 	r.t.Fatalf("unknown op %v", step["op"])
 	return nil, nil
+}
+
+func (r *caseRun) lease(ctx context.Context, step map[string]any, options []kvstore.Option) (map[string]any, error) {
+	switch step["op"] {
+	case "grant_lease":
+		id, err := r.client.GrantLease(ctx, r.seconds(step["ttl"]), options...)
+		return map[string]any{"id": number(id)}, err
+	case "renew_leases":
+		var ids []kvstore.LeaseID
+		for _, id := range step["ids"].([]any) {
+			ids = append(ids, r.leaseID(id))
+		}
+		ids, err := r.client.RenewLeases(ctx, ids...)
+		var ended []any
+		for _, id := range ids {
+			ended = append(ended, number(id))
+		}
+		return map[string]any{"ended": ended}, err
+	case "revoke_lease":
+		revoked, err := r.client.RevokeLease(ctx, r.leaseID(step["id"]))
+		return map[string]any{"revoked": revoked}, err
+	case "get_lease":
+		if step["keys"] == true {
+			options = append(options, kvstore.WithAttachedKeys())
+		}
+		info, err := r.client.GetLease(ctx, r.leaseID(step["id"]), options...)
+		return shapeOfLease(info), err
+	}
+	for info, err := range r.client.ListLeases(ctx, options...) {
+		if err != nil || info.ID == r.leaseID(step["id"]) {
+			return shapeOfLease(info), err
+		}
+	}
+	return shapeOfLease(nil), nil
+}
+
+func shapeOfLease(info *kvstore.LeaseInfo) map[string]any {
+	if info == nil {
+		return map[string]any{"missing": true}
+	}
+	var keys []any
+	for _, key := range info.Keys {
+		keys = append(keys, key)
+	}
+	return map[string]any{
+		"granted_ttl": number(int(info.GrantedTTL.Seconds())), "ttl": number(int(info.TTL.Seconds())), "keys": keys, "more_keys": info.MoreKeys,
+	}
+}
+
+func (r *caseRun) leaseID(value any) kvstore.LeaseID { return kvstore.LeaseID(r.unsigned(value)) }
+
+func (r *caseRun) seconds(value any) time.Duration {
+	return time.Duration(r.unsigned(value)) * time.Second
+}
+
+func versioned(version uint64, err error) (map[string]any, error) {
+	return map[string]any{"version": number(version)}, err
+}
+
+func patchOf(step map[string]any) kvstore.Patch {
+	if text, given := step["merge"].(string); given {
+		return kvstore.MergePatchText(text)
+	}
+	return kvstore.JSONPatchText(step["json_patch"].(string))
+}
+
+func fieldTestOf(given map[string]any) kvstore.FieldTest {
+	field := kvstore.Field(given["pointer"].(string))
+	for name, test := range map[string]func(any) kvstore.FieldTest{
+		"equal": field.Equal, "not_equal": field.NotEqual, "less": field.Less, "less_or_equal": field.LessOrEqual,
+		"greater": field.Greater, "greater_or_equal": field.GreaterOrEqual,
+	} {
+		if text, ok := given[name].(string); ok {
+			return test(json.RawMessage(text))
+		}
+	}
+	if given["exists"].(bool) {
+		return field.Exists()
+	}
+	return field.Absent()
+}
+
+func listed(items iter.Seq2[*kvstore.FolderItem, error]) (map[string]any, error) {
+	var entries []*kvstore.Entry
+	var prefixes []any
+	for item, err := range items {
+		switch {
+		case err != nil:
+			return nil, err
+		case item.Entry == nil:
+			prefixes = append(prefixes, item.Name)
+		default:
+			entries = append(entries, item.Entry)
+		}
+	}
+	result := shapes(entries)
+	result["prefixes"] = prefixes
+	return result, nil
 }
 
 func (r *caseRun) txn(step map[string]any, options []kvstore.Option) (map[string]any, error) {
@@ -274,18 +387,28 @@ func (r *caseRun) condition(given map[string]any) kvstore.Condition {
 	if raw, ok := given["raw_base64"].(string); ok {
 		return kvstore.HasRaw(key, r.bytes(raw))
 	}
+	if test, ok := given["field"].(map[string]any); ok {
+		return kvstore.Matches(key, fieldTestOf(test))
+	}
+	if id, ok := given["lease"]; ok {
+		return kvstore.HasLease(key, r.leaseID(id))
+	}
 	return kvstore.HasVersion(key, r.unsigned(given["version"]))
 }
 
 func (r *caseRun) operation(given map[string]any) kvstore.Operation {
 	r.t.Helper()
 	key := given["key"].(string)
+	options := r.options(given)
 	switch given["op"] {
-	case "put":
-		var options []kvstore.Option
+	case "touch":
 		if ttl, ok := given["ttl"]; ok {
-			options = append(options, kvstore.WithTTL(time.Duration(r.unsigned(ttl))*time.Second))
+			return kvstore.OpTouch(key, r.seconds(ttl))
 		}
+		return kvstore.OpPersist(key)
+	case "patch":
+		return kvstore.OpPatch(key, patchOf(given), options...)
+	case "put":
 		if raw, ok := given["raw_base64"].(string); ok {
 			return kvstore.OpPutRaw(key, r.bytes(raw), options...)
 		}
@@ -299,7 +422,7 @@ func (r *caseRun) operation(given map[string]any) kvstore.Operation {
 		if err != nil {
 			r.t.Fatal(err)
 		}
-		return kvstore.OpAdd(key, by)
+		return kvstore.OpAddWith(key, by, options...)
 	}
 	r.t.Fatalf("unknown operation %v", given["op"])
 	return kvstore.Operation{}
@@ -381,8 +504,31 @@ func (r *caseRun) options(step map[string]any) (options []kvstore.Option) {
 	for name, value := range step {
 		switch name {
 		case "op", "key", "value", "raw_base64", "entries", "keys", "expect", "error", "why", "when", "do", "otherwise", "callers", "times":
+		case "by", "merge", "json_patch", "delimiter", "id", "ids":
 		case "ttl":
-			options = append(options, kvstore.WithTTL(time.Duration(r.unsigned(value))*time.Second))
+			if step["op"] != "touch" && step["op"] != "grant_lease" {
+				options = append(options, kvstore.WithTTL(r.seconds(value)))
+			}
+		case "keep_ttl":
+			if value == true {
+				options = append(options, kvstore.WithKeepTTL())
+			}
+		case "create":
+			if value == true {
+				options = append(options, kvstore.WithCreate())
+			}
+		case "lease":
+			options = append(options, kvstore.WithLease(r.leaseID(value)))
+		case "pointer":
+			options = append(options, kvstore.WithPointer(value.(string)))
+		case "filter":
+			for _, test := range listOf(value) {
+				options = append(options, kvstore.WithFilter(fieldTestOf(test)))
+			}
+		case "fields":
+			for _, pointer := range value.([]any) {
+				options = append(options, kvstore.WithFields(pointer.(string)))
+			}
 		case "if_version":
 			options = append(options, kvstore.WithIfVersion(r.unsigned(value)))
 		case "request_id":
@@ -519,13 +665,16 @@ func shape(entry *kvstore.Entry) map[string]any {
 	if entry.Raw != nil {
 		fields["raw_base64"] = base64.StdEncoding.EncodeToString(entry.Raw)
 	}
+	if entry.Lease != 0 {
+		fields["lease"] = number(entry.Lease)
+	}
 	if entry.TTL != 0 {
 		fields["ttl"] = number(int(entry.TTL / time.Second))
 	}
 	return fields
 }
 
-func number[N int | uint64](n N) json.Number { return json.Number(fmt.Sprint(n)) }
+func number[N int | ~uint64](n N) json.Number { return json.Number(fmt.Sprint(n)) }
 
 func shown(value any) string {
 	if text := fmt.Sprintf("%#v", value); len(text) <= 300 {

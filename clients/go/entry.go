@@ -24,6 +24,8 @@ type Entry struct {
 	// Raw holds the bytes stored by [Client.PutRaw], and is non-nil even for an empty value. It is nil for JSON
 	// values and with [WithKeysOnly].
 	Raw []byte
+	// Lease is the lease to which the key is attached, or 0.
+	Lease LeaseID
 }
 
 // JSON decodes the stored JSON into target, like json.Unmarshal.
@@ -41,15 +43,18 @@ type stored interface {
 	GetTtl() uint32
 	GetValue() string
 	GetRaw() []byte
+	GetLease() uint64
 }
 
 func entryOf(message stored) *Entry {
 	return &Entry{
-		Key: message.GetKey(), Version: message.GetVersion(), TTL: time.Duration(message.GetTtl()) * time.Second,
+		Key: message.GetKey(), Version: message.GetVersion(), TTL: durationOf(message.GetTtl()), Lease: LeaseID(message.GetLease()),
 		// Received bytes are never nil, even if they are empty.
 		Text: message.GetValue(), Raw: message.GetRaw(),
 	}
 }
+
+func durationOf(seconds uint32) time.Duration { return time.Duration(seconds) * time.Second }
 
 func entriesOf(items []*pb.Item) []*Entry {
 	entries := make([]*Entry, len(items))

@@ -20,6 +20,16 @@ var (
 	// ErrVersionMismatch means that the [WithIfVersion] condition failed, or that [Client.Transact] kept
 	// conflicting with other writers until its deadline. Nothing was written.
 	ErrVersionMismatch = errors.New("kvstore: version mismatch")
+	// ErrKeyNotFound means that the key of a touch or a patch does not exist.
+	ErrKeyNotFound = errors.New("kvstore: key not found")
+	// ErrFieldNotFound means that the document has no part at the pointer.
+	ErrFieldNotFound = errors.New("kvstore: field not found")
+	// ErrLeaseNotFound means that the lease has ended or never existed.
+	ErrLeaseNotFound = errors.New("kvstore: lease not found")
+	// ErrPatchFailed means that a patch does not apply to the document. Nothing was written.
+	ErrPatchFailed = errors.New("kvstore: patch failed")
+	// ErrUnsupported means that the cluster version is too low for the call. The request was not sent.
+	ErrUnsupported = errors.New("kvstore: unsupported")
 	// ErrOverloaded means that a server limit was reached. Nothing was written.
 	ErrOverloaded = errors.New("kvstore: overloaded")
 	// ErrUnavailable means that no node can currently serve the request. Nothing was written.
@@ -33,23 +43,29 @@ var (
 	ErrPermissionDenied = errors.New("kvstore: permission denied")
 	// ErrCorruption means that stored data is corrupt.
 	ErrCorruption = errors.New("kvstore: corruption")
-	// ErrClosed means that the client or the session was closed.
+	// ErrClosed means that the client, the session or the lease handle was closed.
 	ErrClosed = errors.New("kvstore: closed")
 )
 
 const (
-	errorDomain            = "kvstore"
-	reasonInvalidEndpoint  = "INVALID_ENDPOINT"
-	reasonInvalidJSON      = "INVALID_JSON"
-	reasonInvalidKey       = "INVALID_KEY"
-	reasonInvalidOption    = "INVALID_OPTION"
-	reasonInvalidRequestID = "INVALID_REQUEST_ID"
-	reasonInvalidSecurity  = "INVALID_SECURITY"
-	reasonInvalidTTL       = "INVALID_TTL"
-	reasonInvalidToken     = "INVALID_TOKEN"
-	reasonKeyNotFound      = "KEY_NOT_FOUND"
-	reasonOutcomeUnknown   = "OUTCOME_UNKNOWN"
-	reasonVersionMismatch  = "VERSION_MISMATCH"
+	errorDomain              = "kvstore"
+	reasonFailedPrecondition = "FAILED_PRECONDITION"
+	reasonFieldNotFound      = "FIELD_NOT_FOUND"
+	reasonInvalidEndpoint    = "INVALID_ENDPOINT"
+	reasonInvalidJSON        = "INVALID_JSON"
+	reasonInvalidKey         = "INVALID_KEY"
+	reasonInvalidOption      = "INVALID_OPTION"
+	reasonInvalidPatch       = "INVALID_PATCH"
+	reasonInvalidPointer     = "INVALID_POINTER"
+	reasonInvalidRequestID   = "INVALID_REQUEST_ID"
+	reasonInvalidSecurity    = "INVALID_SECURITY"
+	reasonInvalidTTL         = "INVALID_TTL"
+	reasonInvalidToken       = "INVALID_TOKEN"
+	reasonKeyNotFound        = "KEY_NOT_FOUND"
+	reasonLeaseNotFound      = "LEASE_NOT_FOUND"
+	reasonOutcomeUnknown     = "OUTCOME_UNKNOWN"
+	reasonPatchFailed        = "PATCH_FAILED"
+	reasonVersionMismatch    = "VERSION_MISMATCH"
 )
 
 // Error is the type of every error that a call returns. Use errors.As to access its fields, and errors.Is to
@@ -66,10 +82,11 @@ type Error struct {
 	// Metadata holds machine-readable details, such as the limit that was exceeded.
 	Metadata map[string]string
 
-	unknown    bool          // the write may have been applied
-	unsent     bool          // there was no connection, so nothing was sent
-	retryAfter time.Duration // the minimum retry delay that the server requested
-	cause      error         // why the client gave up: the context's error or ErrClosed
+	unknown     bool          // the write may have been applied
+	unsent      bool          // there was no connection, so nothing was sent
+	unsupported bool          // the cluster version is too low
+	retryAfter  time.Duration // the minimum retry delay that the server requested
+	cause       error         // why the client gave up: the context's error or ErrClosed
 }
 
 // Error formats the code, reason and message.
@@ -99,6 +116,16 @@ func (e *Error) Is(target error) bool {
 		return e.Code == codes.InvalidArgument && !e.unknown
 	case ErrVersionMismatch:
 		return e.Reason == reasonVersionMismatch && !e.unknown
+	case ErrKeyNotFound:
+		return e.Reason == reasonKeyNotFound
+	case ErrFieldNotFound:
+		return e.Reason == reasonFieldNotFound
+	case ErrLeaseNotFound:
+		return e.Reason == reasonLeaseNotFound
+	case ErrPatchFailed:
+		return e.Reason == reasonPatchFailed
+	case ErrUnsupported:
+		return e.unsupported
 	case ErrOverloaded:
 		return e.Code == codes.ResourceExhausted && !e.unknown
 	case ErrUnavailable:
@@ -130,7 +157,7 @@ func (e *Error) retryable() bool {
 // the case if the server evaluated the request itself, because it would have recognized the request id.
 func (e *Error) settles() bool {
 	switch e.Code {
-	case codes.InvalidArgument, codes.FailedPrecondition:
+	case codes.InvalidArgument, codes.NotFound, codes.FailedPrecondition:
 		return e.Reason != ""
 	}
 	return e.Reason == reasonVersionMismatch

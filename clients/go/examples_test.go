@@ -26,12 +26,11 @@ func TestExamplesRun(t *testing.T) {
 		"quickstart": "Ada is 36; stored as {\"name\":\"Ada\",\"age\":36}, expires in 1h0m0s\nsomebody was faster: read again, then decide\ndeleted: true still there: false\n",
 		"ranges":     "planet/1 \"Mercury\"\nplanet/2 \"Venus\"\nplanet/3 \"Earth\"\nplanet/4 \"Mars\"\nthe last key is planet/5\n",
 		"session":    "the last value is 9999\n",
-		"lock":       "n1 takes the lock: true\nn2 takes the lock: false\nn2 takes the lock after n1 was killed: true\nn1 keeps the lock: false\n",
-		"election": "n1 sees that n1 leads\nn2 sees that n1 leads\nn3 sees that n1 leads\nn1 sees that n1 leads\n" +
-			"n2 sees that n2 leads\nn3 sees that n2 leads\nn1 sees that n2 leads\n",
-		"counter":  "visits: 80\n",
-		"cache":    "at first: \"red\"\nchanged: \"blue\"\nexpired: true\n",
-		"transfer": "refused: there is not enough money\nexample/account/ada 40\nexample/account/bob 60\n",
+		"lock":       "the lock is taken: true\nthe holder writes: true\nthe former holder writes: false\n",
+		"election":   "leader: \"n1\"\nleader: \"n2\"\n",
+		"counter":    "visits: 80\n",
+		"cache":      "at first: \"red\"\nchanged: \"blue\"\nexpired: true\n",
+		"transfer":   "refused: there is not enough money\nexample/account/ada 40\nexample/account/bob 60\n",
 	} {
 		t.Run(name, func(t *testing.T) {
 			output, err := exec.Command(filepath.Join(built, name)).CombinedOutput()
@@ -56,7 +55,7 @@ func TestExamplesRun(t *testing.T) {
 	for name, c := range map[string]struct {
 		key string
 		ttl []string
-	}{"election": {"example/leader", []string{"1"}}, "lock": {"example/lock", nil}} {
+	}{"election": {"example/leader", []string{"3"}}, "lock": {"example/lock", []string{"3"}}} {
 		t.Run(name+"_killed_another_follows_without_overlap", func(t *testing.T) {
 			t.Parallel()
 			program := filepath.Join(built, name)

@@ -32,10 +32,14 @@ type fake struct {
 	onScan    func(*pb.ScanRequest, grpc.ServerStreamingServer[pb.ScanResponse]) error
 	onWatch   func(*pb.WatchRequest, grpc.ServerStreamingServer[pb.WatchResponse]) error
 	onSession func(grpc.BidiStreamingServer[pb.SessionRequest, pb.SessionResponse]) error
-	onRing    func(context.Context) (*pb.GetRingResponse, error) // nil: UNIMPLEMENTED, as an older server
+	onRing    func(context.Context) (*pb.GetRingResponse, error)     // nil: UNIMPLEMENTED, as an older server
+	onRenew   func(context.Context) (*pb.RenewLeasesResponse, error) // nil: success
+	onCount   func(*pb.CountRequest) *pb.CountResponse
 
-	calls   atomic.Int32 // excludes GetRing calls
-	rings   atomic.Int32 // GetRing calls
+	calls   atomic.Int32  // excludes GetRing calls
+	rings   atomic.Int32  // GetRing calls
+	granted atomic.Uint64 // the last lease id
+	revoked atomic.Uint64 // the last revoked lease id
 	health  *health.Server
 	address string
 	options []grpc.ServerOption
@@ -83,6 +87,26 @@ func (f *fake) Watch(request *pb.WatchRequest, stream grpc.ServerStreamingServer
 func (f *fake) Session(stream grpc.BidiStreamingServer[pb.SessionRequest, pb.SessionResponse]) error {
 	f.calls.Add(1)
 	return f.onSession(stream)
+}
+
+func (f *fake) Count(_ context.Context, request *pb.CountRequest) (*pb.CountResponse, error) {
+	return f.onCount(request), nil
+}
+
+func (f *fake) GrantLease(context.Context, *pb.GrantLeaseRequest) (*pb.GrantLeaseResponse, error) {
+	return &pb.GrantLeaseResponse{Id: f.granted.Add(1)}, nil
+}
+
+func (f *fake) RenewLeases(ctx context.Context, _ *pb.RenewLeasesRequest) (*pb.RenewLeasesResponse, error) {
+	if f.onRenew == nil {
+		return &pb.RenewLeasesResponse{}, nil
+	}
+	return f.onRenew(ctx)
+}
+
+func (f *fake) RevokeLease(_ context.Context, request *pb.RevokeLeaseRequest) (*pb.RevokeLeaseResponse, error) {
+	f.revoked.Store(request.GetId())
+	return &pb.RevokeLeaseResponse{Revoked: true}, nil
 }
 
 func (f *fake) start(t *testing.T) *fake {
@@ -184,7 +208,7 @@ func refusalWithRetry(code codes.Code, reason string, after time.Duration) error
 }
 
 var sentinels = []error{ErrInvalidArgument, ErrVersionMismatch, ErrOverloaded, ErrUnavailable, ErrOutcomeUnknown, ErrCorruption, ErrClosed,
-	ErrUnauthenticated, ErrPermissionDenied}
+	ErrUnauthenticated, ErrPermissionDenied, ErrKeyNotFound, ErrFieldNotFound, ErrLeaseNotFound, ErrPatchFailed, ErrUnsupported}
 
 // mustBe checks that err is an *Error that matches want and no other sentinel. If want is nil, no sentinel may match.
 func mustBe(t *testing.T, err, want error) *Error {

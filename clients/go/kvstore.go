@@ -77,6 +77,8 @@ type Client struct {
 	life      context.Context // ends when the client is closed
 	end       context.CancelFunc
 
+	versionChecked atomic.Bool // the cluster version is at least documentsVersion
+
 	// Replaced by tests.
 	random func(bound time.Duration) time.Duration // uniform in [0, bound]
 	sleep  func(context.Context, time.Duration)
@@ -129,7 +131,8 @@ func New(config Config) (*Client, error) {
 	return client, nil
 }
 
-// Close closes all connections. Open calls and streams fail with [ErrClosed].
+// Close closes all connections. Open calls and streams fail with [ErrClosed]. Leases and locks are no longer
+// renewed, and expire.
 func (c *Client) Close() error {
 	c.closed.Store(true)
 	c.end()

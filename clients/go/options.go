@@ -31,17 +31,31 @@ const (
 	callOpPut
 	callWatch
 	callDeleteRange
+	callTouch
+	callPatch
+	callOpPatch
+	callOpAdd
+	callCount
+	callListFolder
+	callGrantLease
+	callGetLease
+	callListLeases
+	callLock
+	callCampaign
 
-	writes = callPut | callDelete | callBatchPut | callTxn
-	reads  = callGet | callBatchGet | callRange | callScan
-	ranges = callRange | callScan
-	bounds = ranges | callWatch | callDeleteRange
+	writes = callPut | callDelete | callBatchPut | callTxn | callTouch | callPatch | callGrantLease
+	reads  = callGet | callBatchGet | ranges | callCount
+	ranges = callRange | callScan | callListFolder
+	bounds = ranges | callWatch | callDeleteRange | callCount
 )
 
 var callNames = map[calls]string{
 	callPut: "Put", callGet: "Get", callDelete: "Delete", callBatchPut: "BatchPut", callBatchGet: "BatchGet",
 	callRange: "Range", callScan: "Scan", callSession: "Session", callTxn: "Txn", callOpPut: "OpPut",
-	callWatch: "Watch", callDeleteRange: "DeleteRange",
+	callWatch: "Watch", callDeleteRange: "DeleteRange", callTouch: "Touch or Persist", callPatch: "Patch",
+	callOpPatch: "OpPatch", callOpAdd: "OpAddWith", callCount: "Count", callListFolder: "ListFolder",
+	callGrantLease: "GrantLease", callGetLease: "GetLease", callListLeases: "ListLeases", callLock: "Lock",
+	callCampaign: "Campaign",
 }
 
 type options struct {
@@ -68,30 +82,51 @@ type options struct {
 	token       string
 	state       bool
 	progress    bool
+
+	keepTTL      bool
+	lease        *uint64
+	attachedKeys bool
+	create       bool
+	pointer      *string
+	filter       []*pb.FieldTest
+	fields       []string
+	delimiter    string
+	holder       any
 }
 
 // WithTTL makes the written keys expire after ttl, which must be positive and is rounded up to whole seconds.
-// For Put, PutText, PutRaw, BatchPut, BatchPutText, OpPut, OpPutText and OpPutRaw.
+// For Put, PutText, PutRaw, BatchPut, BatchPutText, OpPut, OpPutText, OpPutRaw and OpAddWith. For Lock, TryLock and
+// Campaign, it sets the TTL of the lock's lease.
 func WithTTL(ttl time.Duration) Option {
-	return Option{"WithTTL", callPut | callBatchPut | callOpPut, func(o *options) error {
-		if ttl <= 0 || ttl > math.MaxUint32*time.Second {
-			return invalid(reasonInvalidTTL, "the ttl is %v; it must be above 0 and at most %d seconds", ttl, uint32(math.MaxUint32))
-		}
-		seconds := uint32((ttl + time.Second - 1) / time.Second)
+	return Option{"WithTTL", callPut | callBatchPut | callOpPut | callOpAdd | callLock | callCampaign, func(o *options) error {
+		seconds, err := ttlSeconds(ttl)
 		o.ttl = &seconds
-		return nil
+		return err
 	}}
 }
 
+func ttlSeconds(ttl time.Duration) (uint32, error) {
+	if ttl <= 0 || ttl > math.MaxUint32*time.Second {
+		return 0, invalid(reasonInvalidTTL, "the ttl is %v; it must be above 0 and at most %d seconds", ttl, uint32(math.MaxUint32))
+	}
+	return uint32((ttl + time.Second - 1) / time.Second), nil
+}
+
+// WithKeepTTL keeps the key's current TTL or lease. It excludes [WithTTL] and [WithLease]. For Put, OpPut and their
+// variants.
+func WithKeepTTL() Option {
+	return option("WithKeepTTL", callPut|callOpPut, func(o *options) { o.keepTTL = true })
+}
+
 // WithIfVersion writes only if the key has this version; 0 means only if the key does not exist. Otherwise
-// the call fails with [ErrVersionMismatch]. For Put, PutText, PutRaw and Delete.
+// the call fails with [ErrVersionMismatch]. For Put, PutText, PutRaw, Delete, Touch, Persist and Patch.
 func WithIfVersion(version uint64) Option {
-	return option("WithIfVersion", callPut|callDelete, func(o *options) { o.ifVersion = &version })
+	return option("WithIfVersion", callPut|callDelete|callTouch|callPatch, func(o *options) { o.ifVersion = &version })
 }
 
 // WithRequestID sets the write's idempotency key, 1 to 64 bytes. Retries with the same id within 10 minutes
 // are applied only once. By default, each call generates its own id. For all writes except DeleteRange and
-// Transact.
+// Transact, and for GrantLease.
 func WithRequestID(id string) Option {
 	return option("WithRequestID", writes, func(o *options) { o.requestID = &id })
 }
@@ -113,7 +148,7 @@ const (
 	Snapshot = pb.Consistency_CONSISTENCY_SNAPSHOT
 	// Stale reads from any replica, so the result may be out of date.
 	Stale = pb.Consistency_CONSISTENCY_STALE
-	// Lease reads from the leader under its lease. It is rejected unless the operator has enabled lease reads.
+	// Lease reads from the leader under its leader lease. It is rejected unless the operator has enabled lease reads.
 	Lease = pb.Consistency_CONSISTENCY_LEASE
 )
 
@@ -122,40 +157,40 @@ func WithConsistency(consistency Consistency) Option {
 	return option("WithConsistency", reads, func(o *options) { o.consistency = consistency })
 }
 
-// WithPrefix restricts Range, Scan and DeleteRange to keys with this prefix, in addition to any bounds. For
-// Watch, it adds a prefix to the watched keys and may be repeated.
+// WithPrefix restricts Range, Scan, ListFolder, Count and DeleteRange to keys with this prefix, in addition to any
+// bounds. For Watch, it adds a prefix to the watched keys and may be repeated.
 func WithPrefix(prefix string) Option {
 	return option("WithPrefix", bounds, func(o *options) { o.prefix, o.prefixes = &prefix, append(o.prefixes, prefix) })
 }
 
-// WithStart sets the inclusive start of the range. For Range, Scan, Watch and DeleteRange.
+// WithStart sets the inclusive start of the range. For Range, Scan, ListFolder, Count, Watch and DeleteRange.
 func WithStart(key string) Option {
 	return option("WithStart", bounds, func(o *options) { o.start, o.starts = key, append(o.starts, key) })
 }
 
-// WithEnd sets the exclusive end of the range; empty means no upper bound. For Range, Scan, Watch and
-// DeleteRange.
+// WithEnd sets the exclusive end of the range; empty means no upper bound. For Range, Scan, ListFolder, Count,
+// Watch and DeleteRange.
 func WithEnd(key string) Option {
 	return option("WithEnd", bounds, func(o *options) { o.end, o.ends = key, append(o.ends, key) })
 }
 
-// WithLimit sets the maximum number of entries, at least 1. For Range and Scan.
+// WithLimit sets the maximum number of entries, at least 1. For Range, Scan and ListFolder.
 func WithLimit(entries uint64) Option {
 	return option("WithLimit", ranges, func(o *options) { o.limit = &entries })
 }
 
 // WithPageSize sets the number of entries per page, from 1 to the server's maximum (10,000 by default).
-// Without it, the server's default applies (1,000). For Range.
+// Without it, the server's default applies (1,000). For Range, ListFolder and ListLeases.
 func WithPageSize(entries uint32) Option {
-	return option("WithPageSize", callRange, func(o *options) { o.pageSize = &entries })
+	return option("WithPageSize", callRange|callListFolder|callListLeases, func(o *options) { o.pageSize = &entries })
 }
 
-// WithReverse returns keys in descending order. For Range and Scan.
+// WithReverse returns keys in descending order. For Range, Scan and ListFolder.
 func WithReverse() Option {
 	return option("WithReverse", ranges, func(o *options) { o.reverse = true })
 }
 
-// WithKeysOnly omits the values. For Range, Scan and Watch.
+// WithKeysOnly omits the values. For Range, Scan, ListFolder and Watch.
 func WithKeysOnly() Option {
 	return option("WithKeysOnly", ranges|callWatch, func(o *options) { o.keysOnly = true })
 }

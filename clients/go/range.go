@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"iter"
+	"slices"
 
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
@@ -14,7 +15,7 @@ const pageSizeUsual = 1000
 // Range iterates over a key range in order, fetching pages on demand. Each page is a separate call with its
 // own deadline and retries. The loop ends after an error. Iterating again restarts from the beginning.
 // Options: [WithPrefix], [WithStart], [WithEnd], [WithLimit], [WithReverse], [WithKeysOnly], [WithPageSize],
-// [WithConsistency].
+// [WithFilter], [WithFields], [WithConsistency].
 func (c *Client) Range(ctx context.Context, given ...Option) iter.Seq2[*Entry, error] {
 	return func(yield func(*Entry, error) bool) {
 		o, err := rangeOptions(callRange, given)
@@ -22,33 +23,100 @@ func (c *Client) Range(ctx context.Context, given ...Option) iter.Seq2[*Entry, e
 			yield(nil, err)
 			return
 		}
-		request := &pb.RangeRequest{
-			StartKey: o.start, EndKey: o.end, Prefix: o.prefix, Reverse: o.reverse, KeysOnly: o.keysOnly, Consistency: o.consistency,
+		readPages(ctx, c, o, func(page *pb.RangeResponse) []*Entry { return entriesOf(page.GetItems()) }, yield)
+	}
+}
+
+// FolderItem is a key or a subfolder in the result of [Client.ListFolder].
+type FolderItem struct {
+	// Name is the full key, or the subfolder's prefix up to and including the delimiter.
+	Name string
+	// Entry is nil for a subfolder.
+	Entry *Entry
+}
+
+// ListFolder is like Range, but lists one folder level: keys that contain the delimiter after the prefix are grouped
+// into subfolders. Keys and subfolders arrive in key order, and both count towards [WithLimit]. [WithFilter] applies
+// only to the keys. Options: those of Range.
+func (c *Client) ListFolder(ctx context.Context, delimiter string, given ...Option) iter.Seq2[*FolderItem, error] {
+	return func(yield func(*FolderItem, error) bool) {
+		o, err := rangeOptions(callListFolder, given)
+		if delimiter == "" {
+			err = invalid(reasonInvalidOption, "the delimiter is empty; use Range to list all keys")
 		}
-		for left := o.limit; ; {
-			request.Limit = pageLimit(left, o.pageSize)
-			page, err := invoke(ctx, c, read, request, pb.KvServiceClient.Range)
-			if err != nil {
+		if err = cmp.Or(err, checkText(reasonInvalidKey, "the delimiter", delimiter)); err != nil {
+			yield(nil, err)
+			return
+		}
+		o.delimiter = delimiter
+		readPages(ctx, c, o, func(page *pb.RangeResponse) []*FolderItem { return folderItemsOf(page, o.reverse) }, yield)
+	}
+}
+
+func folderItemsOf(page *pb.RangeResponse, reverse bool) (items []*FolderItem) {
+	for _, item := range page.GetItems() {
+		items = append(items, &FolderItem{Name: item.GetKey(), Entry: entryOf(item)})
+	}
+	for _, prefix := range page.GetPrefixes() {
+		items = append(items, &FolderItem{Name: prefix})
+	}
+	slices.SortFunc(items, func(a, b *FolderItem) int { return cmp.Compare(a.Name, b.Name) })
+	if reverse {
+		slices.Reverse(items)
+	}
+	return items
+}
+
+// readPages yields the items of a range up to its limit. An empty page does not end the range, because a filter may
+// have rejected all of its keys.
+func readPages[T any](ctx context.Context, c *Client, o options, itemsOf func(*pb.RangeResponse) []*T, yield func(*T, error) bool) {
+	request := &pb.RangeRequest{
+		StartKey: o.start, EndKey: o.end, Prefix: o.prefix, Reverse: o.reverse, KeysOnly: o.keysOnly, Consistency: o.consistency,
+		Filter: o.filter, Fields: o.fields, Delimiter: o.delimiter,
+	}
+	for left := o.limit; ; {
+		request.Limit = pageLimit(left, o.pageSize)
+		page, err := invoke(ctx, c, read, request, pb.KvServiceClient.Range)
+		if err != nil {
+			yield(nil, err)
+			return
+		}
+		items := itemsOf(page)
+		if left != nil {
+			items = items[:min(*left, uint64(len(items)))]
+		}
+		for _, item := range items {
+			if err := c.mayBegin(ctx); err != nil {
 				yield(nil, err)
 				return
 			}
-			items := page.GetItems()
-			if left != nil {
-				items = items[:min(*left, uint64(len(items)))]
-			}
-			for _, item := range items {
-				if err := c.mayBegin(ctx); err != nil {
-					yield(nil, err)
-					return
-				}
-				if !yield(entryOf(item), nil) {
-					return
-				}
-			}
-			request.PageToken = page.GetNextPageToken()
-			if left = leftAfter(left, len(items)); request.PageToken == "" || left != nil && *left == 0 {
+			if !yield(item, nil) {
 				return
 			}
+		}
+		request.PageToken = page.GetNextPageToken()
+		if left = leftAfter(left, len(items)); request.PageToken == "" || left != nil && *left == 0 {
+			return
+		}
+	}
+}
+
+// Count returns the number of keys in a range. A large range takes several calls, each with its own deadline and
+// retries. Options: [WithPrefix], [WithStart], [WithEnd], [WithFilter], [WithConsistency].
+func (c *Client) Count(ctx context.Context, given ...Option) (int, error) {
+	o, err := rangeOptions(callCount, given)
+	if err != nil {
+		return 0, err
+	}
+	request := &pb.CountRequest{StartKey: o.start, EndKey: o.end, Prefix: o.prefix, Filter: o.filter, Consistency: o.consistency}
+	for total := 0; ; {
+		page, err := invoke(ctx, c, read, request, pb.KvServiceClient.Count)
+		if err != nil {
+			return 0, err
+		}
+		total += int(page.GetCount())
+		if request.PageToken = page.GetNextPageToken(); request.PageToken == "" {
+			return total, nil
 		}
 	}
 }
@@ -91,7 +159,7 @@ func leftAfter(left *uint64, taken int) *uint64 {
 	return &rest
 }
 
-// rangeOptions validates the options shared by Range, Scan and DeleteRange.
+// rangeOptions validates the options of a call that takes a key range.
 func rangeOptions(call calls, given []Option) (options, error) {
 	o, err := collect(call, given)
 	if err != nil {

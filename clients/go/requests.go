@@ -40,12 +40,12 @@ func putRaw(key string, raw []byte, given []Option) (*pb.PutRequest, error) {
 
 func put(key string, given []Option) (*pb.PutRequest, error) {
 	o, err := single(callPut, key, given)
-	return &pb.PutRequest{Key: key, Ttl: o.ttl, IfVersion: o.ifVersion, RequestId: o.requestID}, err
+	return &pb.PutRequest{Key: key, Ttl: o.ttl, KeepTtl: o.keepTTL, Lease: o.lease, IfVersion: o.ifVersion, RequestId: o.requestID}, err
 }
 
 func get(key string, given []Option) (*pb.GetRequest, error) {
 	o, err := single(callGet, key, given)
-	return &pb.GetRequest{Key: key, Consistency: o.consistency}, err
+	return &pb.GetRequest{Key: key, Pointer: o.pointer, Consistency: o.consistency}, err
 }
 
 func remove(key string, given []Option) (*pb.DeleteRequest, error) {

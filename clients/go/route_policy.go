@@ -22,7 +22,7 @@ const leaderWritesMax = 128
 
 func policyOf(request any) routePolicy {
 	switch request := request.(type) {
-	case *pb.PutRequest, *pb.DeleteRequest, *pb.BatchPutRequest, *pb.TxnRequest:
+	case *pb.PutRequest, *pb.DeleteRequest, *pb.BatchPutRequest, *pb.TxnRequest, *pb.TouchRequest, *pb.PatchRequest:
 		return toLeaderUnlessBusy
 	case *pb.DeleteRangeRequest:
 		return toLeader // It may need its whole deadline, of which a follower gets only half.
@@ -68,6 +68,8 @@ func routingKey(request any) (string, bool) {
 		return lowerBound(request.GetPrefix(), request.GetStartKey()), true
 	case *pb.DeleteRangeRequest:
 		return lowerBound(request.GetPrefix(), request.GetStartKey()), true
+	case *pb.CountRequest:
+		return lowerBound(request.GetPrefix(), request.GetStartKey()), true
 	case interface{ GetKey() string }:
 		return request.GetKey(), true
 	}
@@ -82,6 +84,10 @@ func keyOfOperation(operation *pb.Operation) string {
 		return kind.Delete.GetKey()
 	case *pb.Operation_Add:
 		return kind.Add.GetKey()
+	case *pb.Operation_Patch:
+		return kind.Patch.GetKey()
+	case *pb.Operation_Touch:
+		return kind.Touch.GetKey()
 	}
 	return operation.GetGet().GetKey()
 }

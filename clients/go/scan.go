@@ -15,8 +15,9 @@ import (
 // Scan iterates over a key range in order, using one server stream, which is closed when the loop exits.
 // After a retryable error, it resumes after the last key received; any other error ends the loop. If ctx has
 // no deadline, [Config.Timeout] limits the wait for each entry. Iterating again restarts from the beginning.
-// With [Snapshot], it reads pages instead, because a paged snapshot survives a broken connection. Options:
-// those of Range, except [WithPageSize].
+// With [Snapshot], it reads pages instead, because a paged snapshot survives a broken connection. It also does
+// so with [WithFilter], because a filtered stream can be silent for longer than any timeout.
+// Options: those of Range, except [WithPageSize].
 func (c *Client) Scan(ctx context.Context, given ...Option) iter.Seq2[*Entry, error] {
 	return func(yield func(*Entry, error) bool) {
 		o, err := rangeOptions(callScan, given)
@@ -24,7 +25,7 @@ func (c *Client) Scan(ctx context.Context, given ...Option) iter.Seq2[*Entry, er
 			yield(nil, err)
 			return
 		}
-		if o.consistency == Snapshot {
+		if o.consistency == Snapshot || len(o.filter) > 0 {
 			c.Range(ctx, given...)(yield)
 			return
 		}
@@ -32,7 +33,12 @@ func (c *Client) Scan(ctx context.Context, given ...Option) iter.Seq2[*Entry, er
 		defer watchdog.cancel()
 		scan := scan{client: c, watchdog: watchdog, left: o.limit, request: &pb.ScanRequest{
 			StartKey: o.start, EndKey: o.end, Prefix: o.prefix, Limit: o.limit, Reverse: o.reverse, KeysOnly: o.keysOnly, Consistency: o.consistency,
+			Fields: o.fields,
 		}}
+		if err := c.checkVersion(ctx, scan.request); err != nil {
+			yield(nil, err)
+			return
+		}
 		for {
 			message, err := scan.next(ctx)
 			if errors.Is(err, io.EOF) {

@@ -27,6 +27,7 @@ const defaultWindow = 512
 //
 // A Session is safe for concurrent use.
 type Session struct {
+	client  *Client
 	stream  sessionStream
 	cancel  context.CancelFunc
 	timeout time.Duration
@@ -83,7 +84,7 @@ func (c *Client) Session(ctx context.Context, given ...Option) (*Session, error)
 		return nil, err
 	}
 	session := &Session{
-		stream: stream, cancel: watchdog.cancel, timeout: c.timeout, window: make(chan struct{}, o.window),
+		client: c, stream: stream, cancel: watchdog.cancel, timeout: c.timeout, window: make(chan struct{}, o.window),
 		inFlight: make(map[uint64]*operation), ended: make(chan struct{}),
 	}
 	go session.receive(ctx, c)

@@ -1,6 +1,7 @@
 package kvstore
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -84,7 +85,7 @@ func (t *Transaction) Get(key string) (*Entry, error) {
 }
 
 // Put encodes value as JSON and stores it on commit. If value cannot be encoded, the transaction fails with
-// [ErrInvalidArgument]. Options: [WithTTL].
+// [ErrInvalidArgument]. Options: [WithTTL], [WithKeepTTL], [WithLease].
 func (t *Transaction) Put(key string, value any, options ...Option) {
 	t.write(key, OpPut(key, value, options...))
 }
@@ -106,6 +107,12 @@ func (t *Transaction) Delete(key string) {
 
 func (t *Transaction) write(key string, operation Operation) {
 	t.fail(operation.err)
+	put := operation.message.GetPut()
+	if earlier, ok := t.writes[key]; ok && put.GetKeepTtl() && put.Ttl == nil && put.Lease == nil {
+		// Only the last write is sent, so it must carry the TTL or lease that the earlier write would have left.
+		kept := cmp.Or(earlier.message.GetPut(), &pb.PutOperation{})
+		put.Ttl, put.KeepTtl, put.Lease = kept.Ttl, kept.KeepTtl, kept.Lease
+	}
 	t.writes[key] = operation
 }
 
@@ -146,7 +153,7 @@ func (o Operation) entry() *Entry {
 	if put == nil {
 		return nil
 	}
-	item := &pb.Item{Key: put.GetKey(), Ttl: put.Ttl}
+	item := &pb.Item{Key: put.GetKey(), Ttl: put.Ttl, Lease: put.Lease}
 	switch content := put.GetContent().(type) {
 	case *pb.PutOperation_Value:
 		item.Content = &pb.Item_Value{Value: content.Value}

@@ -6,15 +6,15 @@ import (
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// Condition is a transaction condition. See [Absent], [Exists], [HasVersion], [HasValue], [HasText] and
-// [HasRaw].
+// Condition is a transaction condition. See [Absent], [Exists], [HasVersion], [HasValue], [HasText],
+// [HasRaw], [HasLease] and [Matches].
 type Condition struct {
 	message *pb.Condition
 	err     error // why it cannot be sent
 }
 
-// Operation is a transaction operation. See [OpPut], [OpPutText], [OpPutRaw], [OpGet], [OpDelete] and
-// [OpAdd].
+// Operation is a transaction operation. See [OpPut], [OpPutText], [OpPutRaw], [OpGet], [OpDelete],
+// [OpAdd], [OpAddWith], [OpPatch], [OpTouch] and [OpPersist].
 type Operation struct {
 	message *pb.Operation
 	err     error // why it cannot be sent
@@ -32,7 +32,7 @@ type TxnResult struct {
 
 // OperationResult is the result of one operation. Only the fields of its kind are set.
 type OperationResult struct {
-	// Version is the key's new version, for OpPut and OpAdd.
+	// Version is the key's version after a put, an add, a patch or a touch.
 	Version uint64
 	// Deleted reports whether the key existed, for OpDelete.
 	Deleted bool
@@ -82,7 +82,7 @@ func condition(key string, message *pb.Condition, err error) Condition {
 	return Condition{message, err}
 }
 
-// OpPut stores a value, like [Client.Put]. Options: [WithTTL].
+// OpPut stores a value, like [Client.Put]. Options: [WithTTL], [WithKeepTTL], [WithLease].
 func OpPut(key string, value any, options ...Option) Operation {
 	text, err := encode(value)
 	return opPut(key, &pb.PutOperation{Content: &pb.PutOperation_Value{Value: text}}, err, options)
@@ -103,7 +103,7 @@ func opPut(key string, put *pb.PutOperation, err error, given []Option) Operatio
 	if err == nil {
 		var o options
 		o, err = single(callOpPut, key, given)
-		put.Key, put.Ttl = key, o.ttl
+		put.Key, put.Ttl, put.KeepTtl, put.Lease = key, o.ttl, o.keepTTL, o.lease
 	}
 	return Operation{&pb.Operation{Kind: &pb.Operation_Put{Put: put}}, err}
 }
@@ -124,9 +124,15 @@ func OpDelete(key string) Operation {
 
 // OpAdd adds to a 64-bit integer. A missing key counts as 0, and an existing key keeps its TTL.
 func OpAdd(key string, by int64) Operation {
-	return Operation{
-		&pb.Operation{Kind: &pb.Operation_Add{Add: &pb.AddOperation{Key: key, By: by}}}, checkText(reasonInvalidKey, "the key", key),
-	}
+	return OpAddWith(key, by)
+}
+
+// OpAddWith is like OpAdd, with options. [WithTTL] applies only if the operation creates the key. [WithPointer] adds to
+// an integer within a document, where a missing key counts as {} and a missing member as 0.
+func OpAddWith(key string, by int64, options ...Option) Operation {
+	o, err := single(callOpAdd, key, options)
+	add := &pb.AddOperation{Key: key, By: by, Pointer: o.pointer, Ttl: o.ttl}
+	return Operation{&pb.Operation{Kind: &pb.Operation_Add{Add: add}}, err}
 }
 
 // When sets the conditions. Without conditions, the operations in [Do] always run. For Txn.
@@ -195,6 +201,10 @@ func operationResultOf(message *pb.OperationResult) OperationResult {
 		return OperationResult{Deleted: kind.Delete.GetDeleted()}
 	case *pb.OperationResult_Add:
 		return OperationResult{Version: kind.Add.GetVersion(), Sum: kind.Add.GetSum()}
+	case *pb.OperationResult_Patch:
+		return OperationResult{Version: kind.Patch.GetVersion()}
+	case *pb.OperationResult_Touch:
+		return OperationResult{Version: kind.Touch.GetVersion()}
 	}
 	if item := message.GetGet().GetItem(); item != nil {
 		return OperationResult{Entry: entryOf(item)}

@@ -31,8 +31,10 @@ const (
 	ChangePut ChangeKind = "put"
 	// ChangeDeleted means that the key was deleted.
 	ChangeDeleted ChangeKind = "deleted"
-	// ChangeExpired means that the key's TTL expired.
+	// ChangeExpired means that the key's TTL or lease expired.
 	ChangeExpired ChangeKind = "expired"
+	// ChangeUnmatched means that a value was stored that fails [WithFilter]. A cache must drop the key.
+	ChangeUnmatched ChangeKind = "unmatched"
 	// ChangeReset means that the caller must discard all cached keys. The current state follows.
 	ChangeReset ChangeKind = "reset"
 	// ChangeProgress means that all earlier changes have been delivered. It requires [WithProgress].
@@ -40,9 +42,10 @@ const (
 )
 
 var changeKinds = map[pb.EventKind]ChangeKind{
-	pb.EventKind_EVENT_KIND_PUT:     ChangePut,
-	pb.EventKind_EVENT_KIND_DELETED: ChangeDeleted,
-	pb.EventKind_EVENT_KIND_EXPIRED: ChangeExpired,
+	pb.EventKind_EVENT_KIND_PUT:       ChangePut,
+	pb.EventKind_EVENT_KIND_DELETED:   ChangeDeleted,
+	pb.EventKind_EVENT_KIND_EXPIRED:   ChangeExpired,
+	pb.EventKind_EVENT_KIND_UNMATCHED: ChangeUnmatched,
 }
 
 // Change is an event from a watch.
@@ -77,10 +80,13 @@ func (c *Change) ApplyTo(mirror map[string]*Entry) {
 //
 // It watches the union of [WithKeys], [WithPrefix] (which may be repeated) and the range from [WithStart] to
 // [WithEnd], or all keys if none of them is given. Other options: [WithState], [WithToken], [WithKeysOnly],
-// [WithProgress].
+// [WithFilter], [WithFields], [WithProgress].
 func (c *Client) Watch(ctx context.Context, given ...Option) iter.Seq2[*Change, error] {
 	return func(yield func(*Change, error) bool) {
 		watching, err := c.watching(given)
+		if err == nil {
+			err = c.checkVersion(ctx, watching.request)
+		}
 		if err != nil {
 			yield(nil, err)
 			return
@@ -150,7 +156,7 @@ func (c *Client) watching(given []Option) (*watching, error) {
 		client: c, progress: o.progress, told: make(map[string]told), end: func() {}, silence: c.silence,
 		request: &pb.WatchRequest{
 			Keys: o.keys, Prefixes: o.prefixes, StartKey: o.start, EndKey: o.end, KeysOnly: o.keysOnly, Token: o.token, State: o.state,
-			Heartbeats: true,
+			Filter: o.filter, Fields: o.fields, Heartbeats: true,
 		},
 		begin: c.attempts(time.Now().Add(watchBegin)),
 	}, nil

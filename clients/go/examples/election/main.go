@@ -9,57 +9,43 @@ import (
 	"fmt"
 	"log"
 	"os"
-	"strconv"
 	"time"
 
 	kvstore "github.com/kvstore/kvstore/clients/go"
 )
 
-const (
-	leader   = "example/leader"
-	usualTTL = 15 * time.Second
-)
-
-// campaign returns the leader, which is `me` if there was none. Every process calls it every third of the ttl.
-func campaign(
-	ctx context.Context, client *kvstore.Client, me string, ttl time.Duration,
-) (string, error) {
-	lead := kvstore.Do(kvstore.OpPut(leader, me, kvstore.WithTTL(ttl)))
-	stays, err := client.Txn(ctx, kvstore.When(kvstore.HasValue(leader, me)), lead)
-	if err != nil || stays.Succeeded {
-		return me, err
+// serveTerm waits to be elected, and then works until the leadership is lost.
+func serveTerm(ctx context.Context, election *kvstore.Election, me string, ttl time.Duration) error {
+	if err := printLeader(ctx, election); err != nil {
+		return err
 	}
-	vote, err := client.Txn(ctx, kvstore.When(kvstore.Absent(leader)), lead, kvstore.Otherwise(kvstore.OpGet(leader)))
-	if err != nil || vote.Succeeded {
-		return me, err
+	leadership, err := election.Campaign(ctx, me, kvstore.WithTTL(ttl))
+	if err != nil {
+		return err
 	}
-	var other string
-	err = vote.Results[0].Entry.JSON(&other)
-	return other, err
+	for lease := leadership.Lease(); lease.Err() == nil; time.Sleep(time.Second) {
+		fmt.Printf("%s leads from %d until %d\n", me, time.Now().UnixMilli(), lease.Deadline().UnixMilli())
+	}
+	return leadership.Resign()
 }
 
-// resign lets another process take over immediately. A killed leader is replaced after the ttl.
-func resign(ctx context.Context, client *kvstore.Client, me string) error {
-	_, err := client.Txn(ctx, kvstore.When(kvstore.HasValue(leader, me)), kvstore.Do(kvstore.OpDelete(leader)))
+func printLeader(ctx context.Context, election *kvstore.Election) error {
+	leader, err := election.Leader(ctx)
+	if leader != nil {
+		fmt.Println("leader:", leader.Text)
+	}
 	return err
 }
 
-// stand campaigns until the process ends or a call fails permanently.
-func stand(ctx context.Context, client *kvstore.Client, me string, ttl time.Duration) error {
-	for ; ; time.Sleep(ttl / 3) {
-		// Measure from before the call, because the response may be delayed. Allow 10% for clock drift.
-		until := time.Now().Add(ttl - ttl/10)
-		leads, err := campaign(ctx, client, me, ttl)
-		switch {
-		case isTransient(err):
-			// For example, the quorum is lost. A leader must stop working when its last term ends.
+// runCandidate campaigns until the process ends or a call fails permanently.
+func runCandidate(ctx context.Context, election *kvstore.Election, me string, ttl time.Duration) error {
+	for {
+		if err := serveTerm(ctx, election, me, ttl); isTransient(err) {
+			// A waiting campaign outlasts an outage, but cannot start during one.
 			fmt.Printf("%s will retry: %v\n", me, err)
-		case err != nil:
+			time.Sleep(ttl / 3)
+		} else if err != nil {
 			return err
-		case leads == me:
-			fmt.Printf("%s leads from %d until %d\n", me, time.Now().UnixMilli(), until.UnixMilli())
-		default:
-			fmt.Printf("%s follows %s\n", me, leads)
 		}
 	}
 }
@@ -80,27 +66,23 @@ func main() {
 	}
 }
 
-func run(ctx context.Context, client *kvstore.Client) error {
-	if len(os.Args) > 1 {
-		ttl := usualTTL
-		if len(os.Args) > 2 {
-			seconds, err := strconv.Atoi(os.Args[2])
-			if err != nil {
-				return fmt.Errorf("the ttl is a number of seconds: %w", err)
-			}
-			ttl = time.Duration(seconds) * time.Second
+func run(ctx context.Context, client *kvstore.Client) (err error) {
+	ttl := 10 * time.Second
+	if len(os.Args) > 2 {
+		if ttl, err = time.ParseDuration(os.Args[2] + "s"); err != nil {
+			return fmt.Errorf("the ttl is a number of seconds: %w", err)
 		}
-		return stand(ctx, client, os.Args[1], ttl)
 	}
-	for _, names := range [][]string{{"n1", "n2", "n3", "n1"}, {"n2", "n3", "n1"}} {
-		for _, me := range names {
-			leads, err := campaign(ctx, client, me, usualTTL)
-			if err != nil {
-				return err
-			}
-			fmt.Printf("%s sees that %s leads\n", me, leads)
+	election := client.Election("example/leader")
+	if len(os.Args) > 1 {
+		return runCandidate(ctx, election, os.Args[1], ttl)
+	}
+	for _, me := range []string{"n1", "n2"} {
+		leadership, err := election.Campaign(ctx, me)
+		if err != nil {
+			return err
 		}
-		if err := resign(ctx, client, names[0]); err != nil {
+		if err := errors.Join(printLeader(ctx, election), leadership.Resign()); err != nil {
 			return err
 		}
 	}

@@ -1,6 +1,6 @@
-// Lock implements a distributed lock. If its holder is killed, the lock expires after its ttl.
+// Lock uses a distributed lock to guard a write. The lock expires if its holder is killed.
 //
-// `lock NAME` waits for the lock and keeps it. Start several, and kill the holder.
+// `lock NAME [TTL_SECONDS]` waits for the lock and keeps it. Start several, and kill the holder.
 package main
 
 import (
@@ -13,46 +13,31 @@ import (
 	kvstore "github.com/kvstore/kvstore/clients/go"
 )
 
-const (
-	lock = "example/lock"
-	ttl  = time.Second
-)
+const name = "example/lock"
 
-// take acquires the lock if it is free. `me` must be unique among holders.
-func take(ctx context.Context, client *kvstore.Client, me string) (bool, error) {
-	return done(client.Txn(ctx, kvstore.When(kvstore.Absent(lock)), kvstore.Do(kvstore.OpPut(lock, me, kvstore.WithTTL(ttl)))))
+// write stores a report, unless the lock is gone.
+func write(ctx context.Context, client *kvstore.Client, lock *kvstore.Lock, who string) error {
+	report := kvstore.OpPut("example/report", who, kvstore.WithTTL(time.Minute))
+	result, err := client.Txn(ctx, kvstore.When(lock.Guard()), kvstore.Do(report))
+	if err == nil {
+		fmt.Println(who, "writes:", result.Succeeded)
+	}
+	return err
 }
 
-// keep renews the lock for another ttl. Call it every ttl/3, and stop working if it returns false.
-func keep(ctx context.Context, client *kvstore.Client, me string) (bool, error) {
-	return done(client.Txn(ctx, kvstore.When(kvstore.HasValue(lock, me)), kvstore.Do(kvstore.OpPut(lock, me, kvstore.WithTTL(ttl)))))
-}
-
-// giveBack releases the lock, unless another holder has acquired it.
-func giveBack(ctx context.Context, client *kvstore.Client, me string) (bool, error) {
-	return done(client.Txn(ctx, kvstore.When(kvstore.HasValue(lock, me)), kvstore.Do(kvstore.OpDelete(lock))))
-}
-
-func done(result *kvstore.TxnResult, err error) (bool, error) {
-	return err == nil && result.Succeeded, err
-}
-
-// hold waits for the lock, and keeps it until the process ends or a call fails.
-func hold(ctx context.Context, client *kvstore.Client, me string) error {
-	for ; ; time.Sleep(ttl / 3) {
-		// Measure from before the call, because the response may be delayed. Allow 10% for clock drift.
-		until := time.Now().Add(ttl - ttl/10).UnixMilli()
-		held, err := keep(ctx, client, me)
-		if err == nil && !held {
-			held, err = take(ctx, client, me)
-		}
+// hold works while it holds the lock, and waits for the lock again after losing it.
+func hold(ctx context.Context, client *kvstore.Client, me string, ttl time.Duration) error {
+	for {
+		fmt.Println(me, "waits")
+		lock, err := client.Lock(ctx, name, kvstore.WithTTL(ttl), kvstore.WithHolder(me))
 		if err != nil {
 			return err
 		}
-		if held {
-			fmt.Printf("%s holds the lock from %d until %d\n", me, time.Now().UnixMilli(), until)
-		} else {
-			fmt.Println(me, "waits")
+		for lease := lock.Lease(); lease.Err() == nil; time.Sleep(time.Second) {
+			fmt.Printf("%s holds the lock from %d until %d\n", me, time.Now().UnixMilli(), lease.Deadline().UnixMilli())
+		}
+		if err := lock.Release(); err != nil {
+			return err
 		}
 	}
 }
@@ -68,30 +53,31 @@ func main() {
 	}
 }
 
-func run(ctx context.Context, client *kvstore.Client) error {
+func run(ctx context.Context, client *kvstore.Client) (err error) {
+	ttl := 10 * time.Second
+	if len(os.Args) > 2 {
+		if ttl, err = time.ParseDuration(os.Args[2] + "s"); err != nil {
+			return fmt.Errorf("the ttl is a number of seconds: %w", err)
+		}
+	}
 	if len(os.Args) > 1 {
-		return hold(ctx, client, os.Args[1])
+		return hold(ctx, client, os.Args[1], ttl)
 	}
-	for _, me := range []string{"n1", "n2"} {
-		taken, err := take(ctx, client, me)
-		if err != nil {
-			return err
-		}
-		fmt.Printf("%s takes the lock: %v\n", me, taken)
-	}
-	// Here n1 is killed: it neither renews nor releases the lock.
-	for taken := false; !taken; time.Sleep(ttl / 20) {
-		var err error
-		if taken, err = take(ctx, client, "n2"); err != nil {
-			return err
-		}
-	}
-	fmt.Println("n2 takes the lock after n1 was killed: true")
-	kept, err := keep(ctx, client, "n1")
+	lock, err := client.Lock(ctx, name)
 	if err != nil {
 		return err
 	}
-	fmt.Println("n1 keeps the lock:", kept)
-	_, err = giveBack(ctx, client, "n2")
-	return err
+	defer lock.Release()
+	other, err := client.TryLock(ctx, name)
+	if err != nil {
+		return err
+	}
+	fmt.Println("the lock is taken:", other == nil)
+	if err := write(ctx, client, lock, "the holder"); err != nil {
+		return err
+	}
+	if err := lock.Release(); err != nil {
+		return err
+	}
+	return write(ctx, client, lock, "the former holder")
 }

@@ -1,0 +1,90 @@
+package kvstore
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
+)
+
+const (
+	// The cluster version that added leases, patches and queries.
+	documentsVersion = 3
+	// A node that has just started may briefly report a lower version, so the check is repeated.
+	versionWaitMax  = 3 * time.Second
+	versionInterval = 100 * time.Millisecond
+)
+
+// checkVersion fails if the cluster is too old for request. The server cannot always do so, because older nodes
+// ignore fields that they do not know. Only success is cached, because the cluster may be upgraded.
+func (c *Client) checkVersion(ctx context.Context, request any) error {
+	if c.versionChecked.Load() || !needsDocumentsVersion(request) {
+		return nil
+	}
+	ctx, cancel := deadline(ctx, c.timeout)
+	defer cancel()
+	until, _ := ctx.Deadline()
+	until = time.Now().Add(min(versionWaitMax, time.Until(until)/2))
+	for ; ; c.pause(ctx, versionInterval) {
+		ring, err := invoke(ctx, c, read, &pb.GetRingRequest{}, pb.KvServiceClient.GetRing)
+		switch {
+		case err != nil && status.Code(err) != codes.Unimplemented:
+			return err
+		case ring.GetClusterVersion() >= documentsVersion:
+			c.versionChecked.Store(true)
+			return nil
+		case time.Until(until) < versionInterval:
+			return &Error{Code: codes.FailedPrecondition, Reason: reasonFailedPrecondition, unsupported: true, Message: fmt.Sprintf(
+				"this call needs cluster version %d, but the cluster reports version %d; update all nodes and run `kvstore cluster upgrade`",
+				documentsVersion, ring.GetClusterVersion(),
+			)}
+		}
+	}
+}
+
+func needsDocumentsVersion(request any) bool {
+	switch r := request.(type) {
+	case *pb.PutRequest:
+		return r.KeepTtl || r.Lease != nil
+	case *pb.GetRequest:
+		return r.Pointer != nil
+	case *pb.RangeRequest:
+		return len(r.Filter) > 0 || len(r.Fields) > 0 || r.Delimiter != ""
+	case *pb.ScanRequest:
+		return len(r.Filter) > 0 || len(r.Fields) > 0
+	case *pb.WatchRequest:
+		return len(r.Filter) > 0 || len(r.Fields) > 0
+	case *pb.TxnRequest:
+		return slices.ContainsFunc(r.Conditions, conditionNeedsVersion) ||
+			slices.ContainsFunc(r.Operations, operationNeedsVersion) || slices.ContainsFunc(r.Otherwise, operationNeedsVersion)
+	case *pb.TouchRequest, *pb.PatchRequest, *pb.CountRequest,
+		*pb.GrantLeaseRequest, *pb.RenewLeasesRequest, *pb.RevokeLeaseRequest, *pb.GetLeaseRequest, *pb.ListLeasesRequest:
+		return true
+	}
+	return false
+}
+
+func conditionNeedsVersion(condition *pb.Condition) bool {
+	switch condition.GetTest().(type) {
+	case *pb.Condition_Field, *pb.Condition_Lease:
+		return true
+	}
+	return false
+}
+
+func operationNeedsVersion(operation *pb.Operation) bool {
+	switch kind := operation.GetKind().(type) {
+	case *pb.Operation_Put:
+		return kind.Put.KeepTtl || kind.Put.Lease != nil
+	case *pb.Operation_Add:
+		return kind.Add.Pointer != nil || kind.Add.Ttl != nil
+	case *pb.Operation_Patch, *pb.Operation_Touch:
+		return true
+	}
+	return false
+}

@@ -1,0 +1,158 @@
+package kvstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+
+	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
+)
+
+func frozenRenewal(ctx context.Context) (*pb.RenewLeasesResponse, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+func newLease(t *testing.T, ttl time.Duration, servers ...*fake) *LeaseHandle {
+	t.Helper()
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	lease, err := connectUpgraded(t, servers...).NewLease(ctx, ttl)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return lease
+}
+
+// awaitLoss does not call Err, so that the signal must come from the background.
+func awaitLoss(t *testing.T, lease *LeaseHandle, want error) {
+	t.Helper()
+	eventually(t, "the lease is lost", func() bool { return lease.ctx.Err() != nil })
+	mustBe(t, context.Cause(lease.ctx), want)
+}
+
+func TestRenewalFailsOverAndCountsFromWhenItWasSent(t *testing.T) {
+	t.Parallel()
+	const ttl = 6 * time.Second
+	arrivals := make(chan time.Time, 100)
+	lease := newLease(t, ttl, &fake{onRenew: frozenRenewal}, &fake{onRenew: func(context.Context) (*pb.RenewLeasesResponse, error) {
+		arrivals <- time.Now()
+		return &pb.RenewLeasesResponse{}, nil
+	}})
+	granted := lease.Deadline()
+	eventually(t, "a renewal", func() bool { return lease.Deadline().After(granted) })
+	deadline, last := lease.Deadline(), time.Time{}
+	for len(arrivals) > 0 {
+		last = <-arrivals
+	}
+	if deadline.After(last.Add(ttl)) {
+		t.Fatal("the handle's deadline is later than the server's")
+	}
+}
+
+func TestLeaseLossIsSignalled(t *testing.T) {
+	t.Parallel()
+	awaitLoss(t, newLease(t, time.Second, &fake{onRenew: frozenRenewal}), ErrLeaseNotFound)
+	awaitLoss(t, newLease(t, time.Second, &fake{onRenew: func(context.Context) (*pb.RenewLeasesResponse, error) {
+		return &pb.RenewLeasesResponse{Ended: []uint64{1}}, nil
+	}}), ErrLeaseNotFound)
+	orphan := newLease(t, time.Hour, &fake{})
+	_ = orphan.client.Close()
+	awaitLoss(t, orphan, ErrClosed)
+}
+
+// heldLock is a server whose lock is always taken, and whose watches send these messages.
+func heldLock(messages ...*pb.WatchResponse) *fake {
+	return &fake{
+		onPut: func(context.Context, *pb.PutRequest) (*pb.PutResponse, error) {
+			return nil, refusal(codes.Aborted, reasonVersionMismatch)
+		},
+		onWatch: func(_ *pb.WatchRequest, stream grpc.ServerStreamingServer[pb.WatchResponse]) error {
+			for _, message := range messages {
+				_ = stream.Send(message)
+			}
+			<-stream.Context().Done()
+			return nil
+		},
+	}
+}
+
+func lockEvent(kind pb.EventKind, version, lease uint64) *pb.WatchResponse {
+	return &pb.WatchResponse{Token: "t", Events: []*pb.Event{{Kind: kind, Item: &pb.Item{Key: "a", Version: version, Lease: &lease}}}}
+}
+
+// lockHistory shows a missing key three times, and ends with the key attached to lease 1.
+func lockHistory() *fake {
+	const put, expired = pb.EventKind_EVENT_KIND_PUT, pb.EventKind_EVENT_KIND_EXPIRED
+	progress, reset := &pb.WatchResponse{Token: "t"}, &pb.WatchResponse{Reset_: true}
+	return heldLock(progress, progress, lockEvent(put, 5, 9), progress, reset, lockEvent(put, 5, 9),
+		lockEvent(expired, 5, 0), reset, progress, lockEvent(put, 7, 1))
+}
+
+func TestWaiterPutsOnlyWhenTheKeyIsMissing(t *testing.T) {
+	server := lockHistory()
+	lock, err := connectUpgraded(t, server).Lock(context.Background(), "a")
+	// The first put, the watch, and three more puts.
+	if err != nil || lock.Token() != 7 || server.calls.Load() != 5 {
+		t.Fatal(lock, err, server.calls.Load())
+	}
+}
+
+func TestObserveSkipsRepeatedStates(t *testing.T) {
+	var tokens []uint64
+	for leader, err := range connectUpgraded(t, lockHistory()).Election("a").Observe(context.Background()) {
+		if err != nil {
+			t.Fatal(err)
+		}
+		if leader == nil {
+			leader = &Entry{}
+		}
+		if tokens = append(tokens, leader.Version); leader.Version == 7 {
+			break
+		}
+	}
+	if fmt.Sprint(tokens) != "[0 5 0 7]" {
+		t.Fatal(tokens)
+	}
+}
+
+func TestFailedAcquisitionRevokesItsLease(t *testing.T) {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	server := heldLock()
+	server.onWatch = func(*pb.WatchRequest, grpc.ServerStreamingServer[pb.WatchResponse]) error {
+		cancel()
+		return nil
+	}
+	client := connectUpgraded(t, server)
+	if lock, err := client.TryLock(ctx, "a"); lock != nil || err != nil {
+		t.Fatal(lock, err)
+	}
+	eventually(t, "the first revocation", func() bool { return server.revoked.Load() == 1 })
+	if _, err := client.Lock(ctx, "a"); !errors.Is(err, context.Canceled) {
+		t.Fatal(err)
+	}
+	eventually(t, "the second revocation", func() bool { return server.revoked.Load() == 2 })
+}
+
+func TestWaiterRestartsWithANewLease(t *testing.T) {
+	t.Parallel()
+	server := heldLock(lockEvent(pb.EventKind_EVENT_KIND_PUT, 5, 99))
+	server.onRenew = frozenRenewal
+	server.onPut = func(_ context.Context, request *pb.PutRequest) (*pb.PutResponse, error) {
+		return &pb.PutResponse{Version: request.GetLease()}, map[uint64]error{
+			1: refusal(codes.DeadlineExceeded, reasonOutcomeUnknown),
+			2: refusal(codes.NotFound, reasonLeaseNotFound),
+			3: refusal(codes.Aborted, reasonVersionMismatch), // The lease is then lost during the watch.
+		}[request.GetLease()]
+	}
+	lock, err := connectUpgraded(t, server).Lock(context.Background(), "a", WithTTL(time.Second))
+	if err != nil || lock.Token() < 4 {
+		t.Fatal(lock, err)
+	}
+}
