@@ -36,6 +36,7 @@ async fn next(watcher: &mut Watcher, router: &Router) -> Message {
 fn told(event: Event) -> String {
     match event.kind {
         EventKind::Put { value, .. } => format!("{}={}", event.key.as_str(), text(&value)),
+        EventKind::PutLeased { .. } => unreachable!("these tests use no leases"),
         EventKind::Deleted | EventKind::Expired => format!("{} gone", event.key.as_str()),
     }
 }

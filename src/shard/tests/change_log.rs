@@ -20,6 +20,7 @@ fn changes(bench: &Bench, from: u64) -> Option<Vec<String>> {
             let lives = lives_ms.map(|lives| format!(" for {lives}")).unwrap_or_default();
             format!("{}={value}{lives} @{version}", key.as_str())
         }
+        EventKind::PutLeased { .. } => unreachable!("these tests use no leases"),
         EventKind::Deleted => format!("{} deleted @{version}", key.as_str()),
         EventKind::Expired => format!("{} expired @{version}", key.as_str()),
     };

@@ -140,6 +140,7 @@ fn range_check_verifies_the_first_key_and_the_item_count() {
         content: Some(v1::item::Content::Value(value(&messages, key))),
         version: 1,
         ttl: None,
+        lease: None,
     };
     let check = |keys: std::ops::Range<u64>, limit, least| {
         let page = RangeResponse { items: keys.map(item).collect(), ..Default::default() };
