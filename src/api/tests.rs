@@ -4,7 +4,9 @@
 mod closing;
 mod delete_range;
 mod everything;
+mod queries;
 mod rights;
+mod updates;
 mod watch;
 mod write_barriers;
 

@@ -14,7 +14,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::shard_map::ShardMap;
-use super::{Freshness, Page, PageLimits, Query, Router, rejection_error, wait};
+use super::{Freshness, PageLimits, Query, ReadPage, Router, rejection_error, wait};
 use crate::command::{Change, Command, Outcome};
 use crate::error::{Error, Kind, Reason, Result};
 use crate::raft::types::random_id;
@@ -69,12 +69,13 @@ impl Router {
         deadline: Instant,
     ) -> Result<u64> {
         let fresh = Freshness::Linearizable;
-        let Page { items, more } = self.page(range.clone(), PAGE, fresh, deadline).await?;
+        let ReadPage { items, resume_after, .. } =
+            self.read_page(range.clone(), PAGE, fresh, deadline).await?;
         let mut slices = self.slices();
         // If the range fits in one page, skip the shards that have none of its keys.
         let found: BTreeSet<ShardId> =
             items.iter().map(|item| slices.shard_of(item.key.as_bytes())).collect();
-        let has_keys = |shard: &ShardId| more || found.contains(shard);
+        let has_keys = |shard: &ShardId| resume_after.is_some() || found.contains(shard);
         let part = |shard| Part { shard, commands, left: range.clone(), upto: None, deleted: 0 };
         let mut parts: Vec<Part> =
             slices.shards_in([range.range()]).into_iter().filter(has_keys).map(part).collect();
@@ -118,7 +119,7 @@ impl Router {
             }
             let (shards, fresh) = (BTreeSet::from([part.shard]), Freshness::Linearizable);
             let page = self.page_of((slices, shards), part.left.clone(), PAGE, fresh, deadline);
-            let Page { items, more } = page.await?;
+            let ReadPage { items, resume_after, .. } = page.await?;
             let Some(last) = items.last().map(|item| item.key.clone()) else { return Ok(()) };
             let is_old = |version| part.upto.is_none_or(|upto| version <= upto);
             let old = items.into_iter().filter(|item| is_old(item.version));
@@ -130,7 +131,7 @@ impl Router {
                     None
                 }
             };
-            if stopped_at.is_none() && !more {
+            if stopped_at.is_none() && resume_after.is_none() {
                 return Ok(());
             }
             let reached = stopped_at.unwrap_or(last);

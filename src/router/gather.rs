@@ -269,7 +269,11 @@ impl ScatterGather<'_> {
         let left = self.deadline.saturating_duration_since(Instant::now());
         let limit = left.min(route.ask_timeout()? * self.round);
         let question = self.encode_request(shards, limit);
-        let answer = match *self.request {
+        let answer = match &*self.request {
+            // A selection may examine many rows, which would delay the other reads of a batch.
+            ReadRequest::Page { query, .. } if query.selection().is_some() => {
+                route.ask(node, question, limit)?.await
+            }
             ReadRequest::Documents(_) | ReadRequest::Page { .. } => {
                 route.ask_batched(node, question, limit).await?
             }

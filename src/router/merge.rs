@@ -12,49 +12,111 @@ use smallvec::SmallVec;
 
 use super::query::{PageLimits, Query};
 use super::reads::SHORT_MAX;
+use super::select;
 use crate::command::FoundValue;
 use crate::error::{Error, Reason, Result};
-use crate::shard::{Document, DocumentScan, ShardReader, key_text};
+use crate::shard::{DocumentScan, ReadDocument, ScannedDocument, ShardReader, key_text};
 use crate::storage::Direction;
-use crate::types::{Key, Value, Version};
+use crate::types::{Key, LeaseId, Value, Version};
 
-/// One key of a page.
+/// One key that a read returns.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Item {
-    /// The key.
-    pub key: Key,
+pub(crate) struct ReadItem {
+    pub(crate) key: Key,
     /// The value, or `None` in a keys-only read.
-    pub value: Option<Value>,
-    /// The version of the write that stored it.
-    pub version: Version,
+    pub(crate) value: Option<Value>,
+    pub(crate) version: Version,
     /// Seconds until the key expires, rounded up, or `None` if it has no TTL.
-    pub ttl_seconds: Option<u32>,
+    pub(crate) ttl_seconds: Option<u32>,
+    pub(crate) lease: Option<LeaseId>,
 }
 
-impl Item {
+impl ReadItem {
+    pub(super) fn new(key: Key, document: ReadDocument) -> Self {
+        let ReadDocument { value, version, ttl_seconds, lease } = document;
+        Self { key, value: Some(value), version, ttl_seconds, lease }
+    }
+
     /// Builds an item from a document that a transaction read.
-    pub fn found(key: Key, found: FoundValue) -> Self {
+    pub(crate) fn found(key: Key, found: FoundValue, lease: Option<LeaseId>) -> Self {
         let FoundValue { value, version, lives_ms } = found;
         let seconds = |ms: u64| u32::try_from(ms.div_ceil(1_000)).unwrap_or(u32::MAX).max(1);
-        Self { key, value: Some(value), version, ttl_seconds: lives_ms.map(seconds) }
+        Self { key, value: Some(value), version, ttl_seconds: lives_ms.map(seconds), lease }
+    }
+
+    /// Copies a row out of its scan.
+    pub(super) fn scanned(row: &ScannedDocument<'_>, with_value: bool) -> Result<Self> {
+        Ok(Self {
+            key: stored_key(row.key)?,
+            value: with_value.then(|| row.value()),
+            version: row.version(),
+            ttl_seconds: row.ttl_seconds,
+            lease: row.lease(),
+        })
+    }
+
+    /// Returns the size of the key and the value.
+    pub(crate) fn bytes(&self) -> usize {
+        self.key.as_bytes().len() + self.value.as_ref().map_or(0, |value| value.bytes().len())
     }
 }
 
-/// Some items of a range, in order.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Page {
-    /// The items.
-    pub items: Vec<Item>,
-    /// True if more items follow the last one.
-    pub more: bool,
+/// A part of a range, in scan order.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ReadPage {
+    pub(crate) items: Vec<ReadItem>,
+    /// The common prefixes, if the query has a delimiter.
+    pub(crate) prefixes: Vec<Key>,
+    /// The last key or common prefix that was examined, or `None` at the end of the range. For a
+    /// plain query, this is the key of the last item.
+    pub(crate) resume_after: Option<Key>,
+}
+
+impl ReadPage {
+    /// Builds the page of a plain query. `more` is true if more items follow.
+    pub(super) fn plain(items: Vec<ReadItem>, more: bool) -> Self {
+        let resume_after = items.last().filter(|_| more).map(|item| item.key.clone());
+        Self { items, prefixes: Vec::new(), resume_after }
+    }
+
+    /// True if [`Self::plain`] can build this page.
+    pub(super) fn is_plain(&self) -> bool {
+        let last = self.items.last().map(|item| &item.key);
+        self.prefixes.is_empty() && self.resume_after.as_ref().is_none_or(|key| Some(key) == last)
+    }
+
+    /// Returns the number of items and prefixes.
+    pub(super) fn len(&self) -> usize {
+        self.items.len() + self.prefixes.len()
+    }
+}
+
+/// Compares two keys by their position in a scan.
+pub(super) fn scan_order<K: Ord>(direction: Direction, a: &K, b: &K) -> Ordering {
+    match direction {
+        Direction::Forward => a.cmp(b),
+        Direction::Reverse => b.cmp(a),
+    }
+}
+
+pub(super) fn stored_key(key: &[u8]) -> Result<Key> {
+    key_text(key).ok_or_else(|| Error::new(Reason::Corruption, "a stored key is invalid"))
+}
+
+/// True if a page is cheap enough to be read on a runtime thread.
+pub(super) fn is_short(query: &Query, limits: PageLimits) -> bool {
+    limits.items <= SHORT_MAX && query.selection().is_none()
 }
 
 /// The first page of `query`.
-pub(super) fn page(readers: &[ShardReader], query: &Query, limits: PageLimits) -> Result<Page> {
-    let mut page = Page { items: Vec::with_capacity(limits.items.min(SHORT_MAX)), more: false };
+pub(super) fn page(readers: &[ShardReader], query: &Query, limits: PageLimits) -> Result<ReadPage> {
     if query.range().is_empty() {
-        return Ok(page);
+        return Ok(ReadPage::default());
     }
+    if let Some(selection) = query.selection() {
+        return select::page(readers, query, selection, limits);
+    }
+    let mut items = Vec::with_capacity(limits.items.min(SHORT_MAX));
     let mut sources = BinaryHeap::with_capacity(readers.len());
     for reader in readers {
         let scan = reader.scan(query.range(), query.direction())?;
@@ -67,56 +129,70 @@ pub(super) fn page(readers: &[ShardReader], query: &Query, limits: PageLimits) -
     let mut bytes = 0;
     while let Some(mut source) = sources.peek_mut() {
         bytes += source.key.len() + source.value_bytes;
-        let full = page.items.len() >= limits.items || bytes > limits.bytes;
-        if full && !page.items.is_empty() {
-            page.more = true;
+        let full = items.len() >= limits.items || bytes > limits.bytes;
+        if full && !items.is_empty() {
             break;
         }
-        page.items.push(source.item()?);
+        items.push(source.item()?);
         if !source.advance()? {
             PeekMut::pop(source);
         }
     }
-    Ok(page)
+    Ok(ReadPage::plain(items, !sources.is_empty()))
+}
+
+/// Returns the limits for [`join`], given those of each node. A count keeps all keys that the nodes
+/// have returned, because the keys are not sent to the client.
+pub(super) fn join_limits(query: &Query, limits: PageLimits) -> PageLimits {
+    if query.selection().is_some_and(|selection| selection.is_count) {
+        PageLimits { items: usize::MAX, bytes: usize::MAX }
+    } else {
+        limits
+    }
 }
 
 /// Merges pages that cover disjoint sets of shards. Returns the first page across all of them.
 ///
-/// If an input page has `more` set, its shards' keys after its last item are unknown, so the merged
-/// page cannot extend past that item.
-pub(super) fn join(mut pages: Vec<Page>, direction: Direction, limits: PageLimits) -> Page {
+/// The keys after an input page's `resume_after` are unknown, so the merged page cannot extend past
+/// the earliest such key.
+pub(super) fn join(mut pages: Vec<ReadPage>, direction: Direction, limits: PageLimits) -> ReadPage {
     if pages.len() == 1
         && let Some(page) = pages.pop()
     {
         return page;
     }
-    let order = |a: &Key, b: &Key| match direction {
-        Direction::Forward => a.cmp(b),
-        Direction::Reverse => b.cmp(a),
-    };
+    let order = |a: &Key, b: &Key| scan_order(direction, a, b);
+    let resume_after = pages.iter_mut().filter_map(|page| page.resume_after.take()).min_by(order);
+    let mut prefixes: Vec<_> = pages.iter_mut().flat_map(|page| page.prefixes.drain(..)).collect();
+    prefixes.sort_by(order);
+    prefixes.dedup();
+    let mut prefixes = prefixes.into_iter();
     let available: usize = pages.iter().map(|page| page.items.len()).sum();
-    let mut items = Vec::with_capacity(available.min(limits.items));
-    let mut inputs: Vec<_> =
-        pages.into_iter().map(|page| (page.items.into_iter(), page.more)).collect();
+    let items = Vec::with_capacity(available.min(limits.items));
+    let mut joined = ReadPage { items, prefixes: Vec::new(), resume_after };
+    let mut inputs: Vec<_> = pages.into_iter().map(|page| page.items.into_iter()).collect();
     let mut bytes = 0;
     // There is one input per node, so a linear search is cheaper than a heap.
     loop {
-        let heads = inputs
-            .iter()
-            .enumerate()
-            .filter_map(|(position, (rest, _))| Some((position, rest.as_slice().first()?)));
-        let Some((position, item)) = heads.min_by(|(_, a), (_, b)| order(&a.key, &b.key)) else {
-            return Page { items, more: false };
+        let heads = inputs.iter().enumerate().filter_map(|(input, rest)| {
+            rest.as_slice().first().map(|item| (&item.key, item.bytes(), Some(input)))
+        });
+        let prefix = prefixes.as_slice().first().map(|key| (key, key.as_bytes().len(), None));
+        let Some((key, size, input)) = heads.chain(prefix).min_by(|a, b| order(a.0, b.0)) else {
+            return joined;
         };
-        bytes += item.key.as_bytes().len();
-        bytes += item.value.as_ref().map_or(0, |value| value.bytes().len());
-        if !items.is_empty() && (items.len() >= limits.items || bytes > limits.bytes) {
-            return Page { items, more: true };
+        if joined.resume_after.as_ref().is_some_and(|end| order(key, end).is_gt()) {
+            return joined;
         }
-        let (rest, more) = &mut inputs[position];
-        items.extend(rest.next());
-        if *more && rest.as_slice().is_empty() {
-            return Page { items, more: true };
+        bytes += size;
+        if joined.len() > 0 && (joined.len() >= limits.items || bytes > limits.bytes) {
+            let last = [joined.items.last().map(|item| &item.key), joined.prefixes.last()];
+            joined.resume_after = last.into_iter().flatten().cloned().max_by(order);
+            return joined;
+        }
+        match input {
+            Some(input) => joined.items.extend(inputs[input].next()),
+            None => joined.prefixes.extend(prefixes.next()),
         }
     }
 }
@@ -126,7 +202,7 @@ enum Rows<'a> {
     /// The rows of a shard.
     Scanned(DocumentScan<'a>),
     /// Documents that committed transactions have written, but that the shard has not applied yet.
-    Written(std::vec::IntoIter<(Key, Document)>),
+    Written(std::vec::IntoIter<(Key, ReadDocument)>),
 }
 
 /// One input of the merge, with its current item.
@@ -139,6 +215,7 @@ struct Source<'a> {
     value_bytes: usize,
     version: Version,
     ttl_seconds: Option<u32>,
+    lease: Option<LeaseId>,
 }
 
 impl<'a> Source<'a> {
@@ -153,6 +230,7 @@ impl<'a> Source<'a> {
             value_bytes: 0,
             version: Version::ABSENT,
             ttl_seconds: None,
+            lease: None,
         };
         Ok(source.advance()?.then_some(source))
     }
@@ -166,6 +244,7 @@ impl<'a> Source<'a> {
                 self.value = Some(document.value).filter(|_| !self.keys_only);
                 self.value_bytes = self.value.as_ref().map_or(0, |value| value.bytes().len());
                 (self.version, self.ttl_seconds) = (document.version, document.ttl_seconds);
+                self.lease = document.lease;
                 return Ok(true);
             }
         };
@@ -180,15 +259,20 @@ impl<'a> Source<'a> {
             self.value = (!self.keys_only).then(|| document.value());
             self.version = document.version();
             self.ttl_seconds = document.ttl_seconds;
+            self.lease = document.lease();
             return Ok(true);
         }
     }
 
-    fn item(&mut self) -> Result<Item> {
-        let key = key_text(&self.key)
-            .ok_or_else(|| Error::new(Reason::Corruption, "a stored key is invalid"))?;
-        let Self { version, ttl_seconds, .. } = *self;
-        Ok(Item { key, value: self.value.take(), version, ttl_seconds })
+    fn item(&mut self) -> Result<ReadItem> {
+        let Self { version, ttl_seconds, lease, .. } = *self;
+        Ok(ReadItem {
+            key: stored_key(&self.key)?,
+            value: self.value.take(),
+            version,
+            ttl_seconds,
+            lease,
+        })
     }
 }
 
@@ -196,10 +280,7 @@ impl<'a> Source<'a> {
 /// each key belongs to one shard.
 impl Ord for Source<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
-        match self.direction {
-            Direction::Forward => other.key.cmp(&self.key),
-            Direction::Reverse => self.key.cmp(&other.key),
-        }
+        scan_order(self.direction, &other.key, &self.key)
     }
 }
 

@@ -7,16 +7,19 @@
 //! | version | 1 | `1`, or `2` for a snapshot read |
 //! | query | 8 | xxh64 of the query's fields, little-endian |
 //! | snapshot | 16 | the snapshot id; only in version 2 |
-//! | last | 1 to 4096 | key of the last item returned |
+//! | last | 1 to 4096 | the last key or common prefix that was examined |
 //! | check | 4 | crc32c of the preceding bytes, little-endian |
 //!
 //! A token is valid only for the query that produced it. Because it holds only a position, it
 //! survives restarts and never expires, unless it refers to a snapshot.
 
+use std::sync::Arc;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use uuid::Uuid;
 
+use super::selection::Selection;
 use crate::error::{Error, Reason, Result};
 use crate::storage::{Direction, KeyRange};
 use crate::types::{KEY_BYTES_MAX, beyond_prefix};
@@ -46,6 +49,7 @@ pub struct Query {
     keys_only: bool,
     fingerprint: u64,
     snapshot: Option<Uuid>,
+    selection: Option<Arc<Selection>>,
 }
 
 impl Query {
@@ -90,6 +94,7 @@ impl Query {
             keys_only,
             fingerprint: hash.digest(),
             snapshot: None,
+            selection: None,
         })
     }
 
@@ -101,7 +106,28 @@ impl Query {
         direction: Direction,
         keys_only: bool,
     ) -> Self {
-        Self { start, end, direction, keys_only, fingerprint: 0, snapshot: None }
+        Self { start, end, direction, keys_only, fingerprint: 0, snapshot: None, selection: None }
+    }
+
+    /// Adds a selection to a plain query, and ties the query's page tokens to that selection.
+    #[must_use]
+    pub(crate) fn selecting(mut self, selection: Option<Arc<Selection>>) -> Self {
+        if let Some(selection) = &selection {
+            let mut terms = Vec::new();
+            selection.encode_terms(&mut terms);
+            self.fingerprint = xxhash_rust::xxh64::xxh64(&terms, self.fingerprint);
+        }
+        Self { selection, ..self }
+    }
+
+    /// The filter, projection and delimiter, unless this is a plain query.
+    pub(crate) fn selection(&self) -> Option<&Selection> {
+        self.selection.as_deref()
+    }
+
+    /// Returns the common prefix that the query reports in place of `key`, if any.
+    pub(super) fn common_prefix<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
+        self.selection()?.common_prefix(key)
     }
 
     /// The range that remains to be returned.
@@ -162,18 +188,21 @@ impl Query {
         let TokenFields { fingerprint, snapshot, last } =
             decode(&bytes).ok_or_else(|| invalid("is malformed"))?;
         if fingerprint != self.fingerprint {
-            return Err(invalid("belongs to a query with other bounds or another order"));
+            return Err(invalid(
+                "belongs to a query with other bounds or another order, filter, projection or delimiter",
+            ));
         }
         Ok(Self { snapshot, ..self.after(last) })
     }
 
-    /// Narrows the query to the keys after `last` in scan order.
+    /// Narrows the query to the keys after `last` in scan order. If `last` is a common prefix, all
+    /// keys with that prefix are skipped.
     #[must_use]
     pub fn after(mut self, last: &[u8]) -> Self {
         match self.direction {
             Direction::Forward => {
-                let mut next = last.to_vec();
-                next.push(0);
+                let beyond = self.common_prefix(last).and_then(beyond_prefix);
+                let next = beyond.unwrap_or_else(|| [last, &[0]].concat());
                 self.start = self.start.max(next);
             }
             Direction::Reverse => {

@@ -99,6 +99,7 @@ impl Router {
     ///
     /// As [`Self::read_key`].
     #[inline]
+    #[expect(clippy::option_option, reason = "the outer `None` selects the slow path")]
     pub(crate) fn read_key_now(
         &self,
         key: &[u8],

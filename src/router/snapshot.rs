@@ -29,9 +29,9 @@ use uuid::Uuid;
 
 use super::Router;
 use super::gather::PAGE_BYTES_MAX;
-use super::merge::{self, Item, Page};
+use super::merge::{self, ReadItem, ReadPage};
 use super::query::{PageLimits, Query};
-use super::reads::{SHORT_MAX, blocking};
+use super::reads::blocking;
 use super::remote::{Decisions, ReadRequest, ReadResponse, ReadResult, RemoteRead, Step};
 use super::shard_map::ShardMap;
 use super::typed_read::Read;
@@ -128,7 +128,7 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// As [`Self::get`]. OVERLOADED if a shard has too many open snapshots, or if the deadline
+    /// As [`Self::read_key`]. OVERLOADED if a shard has too many open snapshots, or if the deadline
     /// passes while this snapshot waits for the rate limit on write pauses.
     pub async fn snapshot(&self, deadline: Instant) -> Result<Snapshot> {
         let mut backoff = FIRST_BACKOFF;
@@ -179,36 +179,37 @@ impl Router {
         }
     }
 
-    /// Returns one page of `query`, as [`Self::page`] does, in the snapshot `id`.
+    /// Returns one page of `query`, as [`Self::read_page`] does, in the snapshot `id`.
     pub(super) async fn page_of_snapshot(
         &self,
         id: Uuid,
         query: Query,
         limits: PageLimits,
         deadline: Instant,
-    ) -> Result<Page> {
+    ) -> Result<ReadPage> {
         let (slices, direction) = (self.slices(), query.direction());
         let limits = PageLimits { bytes: limits.bytes.min(PAGE_BYTES_MAX), ..limits };
         let only = slices.shard_of_group(query.range());
+        let joined = merge::join_limits(&query, limits);
         let read = Read::snapshot_page(id, query, limits);
         let pages = self.read_views(&read, slices, only, deadline).await;
         if slices != self.slices() {
             return Err(snapshot_gone_error());
         }
-        Ok(merge::join(pages?, direction, limits))
+        Ok(merge::join(pages?, direction, joined))
     }
 
-    /// As [`Self::batch_get`], but reads all `keys` at a single point in time.
+    /// As [`Self::read_keys`], but reads all `keys` at a single point in time.
     ///
     /// # Errors
     ///
-    /// As [`Self::batch_get`].
-    pub async fn get_all(
+    /// As [`Self::read_keys`].
+    pub(crate) async fn read_keys_atomically(
         &self,
         keys: Vec<Key>,
         bytes_max: usize,
         deadline: Instant,
-    ) -> Result<Vec<Item>> {
+    ) -> Result<Vec<ReadItem>> {
         let (mut keys, fresh) = (keys, Freshness::Linearizable);
         // Keys in a single shard need no snapshot. Loop, because a concurrent split can spread the
         // keys over several shards.
@@ -219,7 +220,7 @@ impl Router {
                 return found;
             }
             if injected_bugs::is(Bug::TornSnapshotAtSplit) {
-                return self.batch_get(keys, bytes_max, fresh, deadline).await;
+                return self.read_keys(keys, bytes_max, fresh, deadline).await;
             }
             slices = self.slices();
         }
@@ -231,7 +232,10 @@ impl Router {
             return Err(Error::new(Reason::LimitExceeded, message).with("max", bytes_max));
         };
         let items = keys.into_iter().zip(results).filter_map(|(key, result)| match result {
-            OperationResult::Get(found) => Some(Item::found(key, found?)),
+            OperationResult::Get(found) => Some(ReadItem::found(key, found?, None)),
+            OperationResult::GetLeased(found, lease) => {
+                Some(ReadItem::found(key, found, Some(lease)))
+            }
             _ => None,
         });
         Ok(items.collect())
@@ -486,7 +490,7 @@ impl Router {
                     .map(|(shard, view)| Ok(self.shard_of_id(shard)?.reader_of(view)));
                 let readers = readers.collect::<Result<Vec<_>>>()?;
                 let (query, limits) = (query.clone(), *limits);
-                let page = if limits.items <= SHORT_MAX {
+                let page = if merge::is_short(&query, limits) {
                     merge::page(&readers, &query, limits)
                 } else {
                     blocking(move || merge::page(&readers, &query, limits)).await

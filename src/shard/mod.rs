@@ -263,6 +263,7 @@ impl Shard {
     /// Fast path for reading `key` from a standalone replica. The outer `None` means that the fast
     /// path does not apply, and the caller must use [`Self::read_handle`].
     #[inline]
+    #[expect(clippy::option_option, reason = "the outer `None` selects the slow path")]
     pub(crate) fn read_key_alone(&self, key: &[u8]) -> Option<Option<ReadDocument>> {
         let read = |replica: &Replica, engine: &dyn StorageEngine| {
             // If the shard has locks, take the slow path, which handles cross-shard transactions.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::{Document, ReadHandle, Shard, ShardReader, Source, seconds_left};
+use super::{ReadDocument, ReadHandle, Shard, ShardReader, Source, seconds_left};
 use crate::command::{PrepareNumber, TxnId};
 use crate::error::{Error, Reason, Result};
 use crate::raft::state::views::{PinnedMemory, View};
@@ -112,6 +112,15 @@ fn malformed() -> Error {
 }
 
 impl ShardReader {
+    /// Returns a reader whose scans all see the same state.
+    pub(crate) fn frozen(&self) -> Result<Self> {
+        let view = match &self.source {
+            Source::Engine(engine) => Arc::new(View::new(engine.view()?, self.now)),
+            Source::View(view) => Arc::clone(view),
+        };
+        Ok(Self { source: Source::View(view), now: self.now })
+    }
+
     /// Returns, in key order, the documents in `range` that exist in the view only as write intents
     /// of committed transactions.
     ///
@@ -122,10 +131,12 @@ impl ShardReader {
         &self,
         range: KeyRange<'_>,
         direction: Direction,
-    ) -> Result<Vec<(Key, Document)>> {
+    ) -> Result<Vec<(Key, ReadDocument)>> {
         let mut found = Vec::new();
         for (key, fate) in self.resolved_intents().into_iter().flatten() {
-            let ResolvedIntent::Stored { value, version, expires_at } = fate else { continue };
+            let ResolvedIntent::Stored { value, version, expires_at, lease } = fate else {
+                continue;
+            };
             // Include values whose TTL has already elapsed. This matches the live shard, which
             // stores such a value briefly when it applies the commit decision.
             if !range.contains(key.as_bytes()) {
@@ -133,7 +144,15 @@ impl ShardReader {
             }
             let key = Key::new(key.clone()).map_err(|_| malformed())?;
             let ttl_seconds = expires_at.map(|expires_at| seconds_left(expires_at, self.now));
-            found.push((key, Document { value: value.clone(), version: *version, ttl_seconds }));
+            found.push((
+                key,
+                ReadDocument {
+                    value: value.clone(),
+                    version: *version,
+                    ttl_seconds,
+                    lease: *lease,
+                },
+            ));
         }
         if direction == Direction::Reverse {
             found.reverse();

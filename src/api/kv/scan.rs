@@ -12,13 +12,13 @@ use crate::access::{Caller, Permission, allow};
 use crate::api::Api;
 use crate::api::call::Call;
 use crate::api::kv::RunningCall;
-use crate::api::kv::{snapshots, validate};
+use crate::api::kv::{selection, snapshots, validate};
 use crate::api::memory::{CallMemory, ELEMENT_BYTES};
 use crate::budget::Charge;
 use crate::cluster::Feature;
 use crate::error::{Error, Reason, Result};
 use crate::proto::v1::{ScanRequest, ScanResponse, item, scan_response};
-use crate::router::{Freshness, Item, PageLimits, Query};
+use crate::router::{Freshness, Item, PageLimits, Query, ReadItem, Selection};
 use crate::telemetry::{Op, Subject};
 
 /// Page limits: large enough to amortize the cost of a page, and small enough to buffer a page for
@@ -40,7 +40,7 @@ struct State {
     deadline: Option<Instant>,
     /// Number of items left until the client's limit.
     left: u64,
-    ready: VecDeque<Item>,
+    ready: VecDeque<ReadItem>,
     /// Counts the items in `ready` against the client's memory budget.
     page: Option<Charge>,
 }
@@ -57,7 +57,7 @@ impl Api {
     ) -> Result<impl Stream<Item = Result<ScanResponse>> + Send + use<>> {
         let subject = request.prefix.as_deref().unwrap_or(&request.start_key);
         let started = RunningCall::now(Op::Scan, Subject::of(subject));
-        let state = self.begin_scan(&request, call);
+        let state = self.begin_scan(request, call);
         self.record(&started, None, state.as_ref().err());
         Ok(stream::unfold(Some(state?), |state| async {
             let mut state = state?;
@@ -69,17 +69,28 @@ impl Api {
         }))
     }
 
-    fn begin_scan(&self, request: &ScanRequest, call: Call) -> Result<State> {
+    fn begin_scan(&self, request: ScanRequest, call: Call) -> Result<State> {
         self.check_serving()?;
-        let ScanRequest { start_key, end_key, prefix, limit, reverse, keys_only, consistency } =
-            request;
-        let query = self.query(start_key, end_key, prefix.as_deref(), *reverse, *keys_only)?;
-        if *limit == Some(0) {
+        let ScanRequest {
+            start_key,
+            end_key,
+            prefix,
+            limit,
+            reverse,
+            keys_only,
+            consistency,
+            filter,
+            fields,
+        } = request;
+        let query = self.query(&start_key, &end_key, prefix.as_deref(), reverse, keys_only)?;
+        let selection = self.supported(selection::parse(filter, &fields, keys_only)?)?;
+        let query = query.selecting(selection);
+        if limit == Some(0) {
             let message = "limit is 0; it must be at least 1, or omitted for no limit";
             return Err(Error::new(Reason::InvalidLimit, message));
         }
         allow(&call.caller, Permission::ReadRange(query.range())).map(drop)?;
-        let wants_snapshot = validate::is_snapshot(*consistency);
+        let wants_snapshot = validate::is_snapshot(consistency);
         if wants_snapshot {
             self.0.cluster.check_feature(Feature::Snapshots)?;
         }
@@ -89,7 +100,7 @@ impl Api {
             memory: call.memory,
             page: None,
             query: Some(query),
-            freshness: validate::freshness(*consistency, &self.0.limits)?,
+            freshness: validate::freshness(consistency, &self.0.limits)?,
             wants_snapshot,
             deadline: call.has_client_deadline.then_some(call.deadline),
             left: limit.unwrap_or(u64::MAX),
@@ -101,6 +112,12 @@ impl Api {
 impl State {
     async fn next(&mut self) -> Result<Option<ScanResponse>> {
         if self.ready.is_empty() {
+            self.read().await?;
+        }
+        // A filter may leave many pages empty. Yield between them, so that the transport can drop
+        // the stream if the client has cancelled it.
+        while self.ready.is_empty() && self.query.is_some() {
+            tokio::task::yield_now().await;
             self.read().await?;
         }
         Ok(self.ready.pop_front().map(ScanResponse::from))
@@ -135,20 +152,21 @@ impl State {
         }
         // Reserve enough memory for the largest allowed value, because a page holds at least one
         // item even if that item exceeds the page size.
-        let most = STEP.bytes.max(self.api.limits().value_bytes);
+        let growth = query.selection().map_or(0, Selection::growth_bytes);
+        let most = STEP.bytes.max(self.api.limits().value_bytes + growth);
         self.memory.reserve_response(most, deadline).await?;
         self.page = self.memory.take_response();
-        let page = router.page(query.clone(), limits, self.freshness, deadline).await;
+        let page = router.read_page(query.clone(), limits, self.freshness, deadline).await;
         let page = page.map_err(|error| open.explain(query.snapshot(), error))?;
         if let Some(charge) = &mut self.page {
-            charge.set(page.items.iter().map(item_bytes).sum());
+            charge.set(page.items.iter().map(|item| item.bytes() + ELEMENT_BYTES).sum());
         }
         if let Some(id) = query.snapshot() {
             open.expires(id, snapshots::IDLE_MAX);
         }
         self.left -= page.items.len() as u64;
-        if let Some(last) = page.items.last().filter(|_| page.more && self.left > 0) {
-            self.query = Some(query.after(last.key.as_bytes()));
+        if let Some(last) = page.resume_after.filter(|_| self.left > 0) {
+            self.query = Some(query.after(last.as_bytes()));
         } else if let Some(id) = query.snapshot() {
             open.end(router, id, Duration::ZERO);
         }
@@ -157,18 +175,19 @@ impl State {
     }
 }
 
-fn item_bytes(item: &Item) -> usize {
-    let value = item.value.as_ref().map_or(0, |value| value.bytes().len());
-    item.key.as_bytes().len() + value + ELEMENT_BYTES
-}
-
 impl From<Item> for ScanResponse {
     fn from(item: Item) -> Self {
-        let crate::proto::v1::Item { key, version, ttl, content } = item.into();
+        ReadItem::from(item).into()
+    }
+}
+
+impl From<ReadItem> for ScanResponse {
+    fn from(item: ReadItem) -> Self {
+        let crate::proto::v1::Item { key, version, ttl, lease, content } = item.into();
         let content = content.map(|content| match content {
             item::Content::Value(text) => scan_response::Content::Value(text),
             item::Content::Raw(bytes) => scan_response::Content::Raw(bytes),
         });
-        Self { key, version, ttl, content }
+        Self { key, version, ttl, lease, content }
     }
 }

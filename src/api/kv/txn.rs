@@ -1,25 +1,25 @@
 //! The `Txn` operation: validates a request, converts it into a command, and converts the outcome
 //! into a response.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::future::Future;
 
 use futures::future::Either;
 
-use crate::access::{Permission, allow};
+use crate::access::{Caller, Permission, allow};
 use crate::api::kv::RunningCall;
+use crate::api::kv::leases::lease_ref;
+use crate::api::kv::operation_errors::operation_error;
 use crate::api::kv::validate;
 use crate::api::{Api, call::Call};
 use crate::cluster::Feature;
-use crate::command::{
-    Condition, Operation, OperationError, OperationResult, Predicate, Txn, TxnOutcome,
-};
+use crate::command::{Condition, Operation, OperationResult, Predicate, Txn, TxnOutcome, Update};
 use crate::error::{Error, Reason, Result};
 use crate::proto::v1::{
-    self, AddResult, DeleteResponse, GetResult, PutResponse, TxnRequest, TxnResponse, condition,
-    operation, operation_result, put_operation,
+    self, AddResult, DeleteResponse, GetResult, PatchResponse, PutResponse, TouchResponse,
+    TxnRequest, TxnResponse, condition, operation, operation_result, put_operation,
 };
-use crate::router::Item;
+use crate::router::{ReadItem, Router};
 use crate::telemetry::{Op, Subject};
 use crate::types::{Key, RequestLimits, Version};
 
@@ -40,21 +40,21 @@ impl Api {
         let api = self.clone();
         async move {
             api.observed_since(started, async {
-                let (names, outcome) = proposed?;
-                Ok(call.memory.settle(answer(outcome.await?, names, api.limits())?))
+                let (context, outcome) = proposed?;
+                Ok(call.memory.settle(answer(outcome.await?, context, api.limits())?))
             })
             .await
         }
     }
 
-    /// Validates and proposes a transaction. Returns the keys that its Get operations read, and a
+    /// Validates and proposes a transaction. Returns what the response needs from it, and a
     /// future of its outcome. If memory for the Get results cannot be reserved yet, the future
     /// proposes the transaction later.
     fn checked_txn(
         &self,
         request: TxnRequest,
         call: &Call,
-    ) -> Result<(Gets, impl Future<Output = Result<TxnOutcome>> + use<>)> {
+    ) -> Result<(ResponseContext, impl Future<Output = Result<TxnOutcome>> + use<>)> {
         self.check_serving()?;
         self.0.cluster.check_feature(Feature::Transactions)?;
         let limits = &self.0.limits;
@@ -69,26 +69,38 @@ impl Api {
         });
         let txn = Txn {
             conditions: conditions.collect::<Result<_>>()?,
-            operations: checked_operations(operations, OPERATIONS, limits)?,
-            otherwise: checked_operations(otherwise, OTHERWISE, limits)?,
+            operations: checked_operations(operations, OPERATIONS, &call.caller, limits)?,
+            otherwise: checked_operations(otherwise, OTHERWISE, &call.caller, limits)?,
             found_bytes_max: limits.page_bytes as u64,
         };
         validate::batch_size(0, txn.size_bytes(), limits)?;
         let request_id = call.request_id(request_id.as_deref())?;
-        let gets = Gets::of(&txn);
-        let (read, write) = needs(&txn);
-        let granted = allow(&call.caller, Permission::Each { read: &read, write: &write })?;
-        let router = self.router(granted).charging(call.memory.account());
-        let (most, deadline) = (self.read_bytes(gets.most(), false), call.deadline);
+        let context = ResponseContext::of(&txn);
+        let router = self.router_for(&txn, call)?.charging(call.memory.account());
+        let (most, deadline) = (self.read_bytes(context.most_gets(), false), call.deadline);
         if call.memory.try_reserve_response(most) {
-            return Ok((gets, Either::Left(router.txn(txn, request_id, deadline)?)));
+            return Ok((context, Either::Left(router.txn(txn, request_id, deadline)?)));
         }
         let memory = call.memory.clone();
         let later = Box::pin(async move {
             memory.reserve_response(most, deadline).await?;
             router.txn(txn, request_id, deadline)?.await
         });
-        Ok((gets, Either::Right(later)))
+        Ok((context, Either::Right(later)))
+    }
+
+    /// Returns the router if the client may run `txn`, and all nodes can apply it.
+    pub(super) fn router_for(&self, txn: &Txn, call: &Call) -> Result<&Router> {
+        let (read, write) = needs(txn);
+        let granted = allow(&call.caller, Permission::Each { read: &read, write: &write })?;
+        let tests_lease = txn.conditions.iter().any(|it| matches!(it.test, Predicate::Lease(_)));
+        if tests_lease || txn.leases().next().is_some() {
+            self.0.cluster.check_feature(Feature::Leases)?;
+        }
+        if txn.needs_version_3() {
+            self.0.cluster.check_feature(Feature::Documents)?;
+        }
+        Ok(self.router(granted))
     }
 }
 
@@ -110,6 +122,8 @@ pub(in crate::api) fn written(request: &TxnRequest) -> impl Iterator<Item = &str
         operation::Kind::Put(put) => Some(put.key.as_str()),
         operation::Kind::Delete(delete) => Some(delete.key.as_str()),
         operation::Kind::Add(add) => Some(add.key.as_str()),
+        operation::Kind::Patch(patch) => Some(patch.key.as_str()),
+        operation::Kind::Touch(touch) => Some(touch.key.as_str()),
         operation::Kind::Get(_) => None,
     })
 }
@@ -120,8 +134,10 @@ fn checked_condition(condition: v1::Condition, limits: &RequestLimits) -> Result
         Some(condition::Test::Exists(exists)) => Predicate::Exists(exists),
         Some(condition::Test::Value(text)) => Predicate::Value(validate::json(text, limits)?),
         Some(condition::Test::Raw(bytes)) => Predicate::Value(validate::raw(bytes, limits)?),
+        Some(condition::Test::Field(test)) => Predicate::Field(validate::field_test(test)?.into()),
+        Some(condition::Test::Lease(id)) => Predicate::Lease(validate::lease_id(id)?),
         None => {
-            let message = "the condition does not specify what to check; set one of version, exists, value, raw";
+            let message = "the condition does not specify what to check; set one of version, exists, value, raw, field, lease";
             return Err(Error::new(Reason::InvalidRequest, message));
         }
     };
@@ -131,10 +147,12 @@ fn checked_condition(condition: v1::Condition, limits: &RequestLimits) -> Result
 fn checked_operations(
     operations: Vec<v1::Operation>,
     list: &'static str,
+    caller: &Caller,
     limits: &RequestLimits,
 ) -> Result<Vec<Operation>> {
     let operations = (0..).zip(operations).map(|(position, operation)| {
-        checked_operation(operation, limits).map_err(|error| within(list, position, &error))
+        checked_operation(operation.kind, caller, limits)
+            .map_err(|error| within(list, position, &error))
     });
     let operations = operations.collect::<Result<Vec<_>>>()?;
     let mut written = HashSet::new();
@@ -147,9 +165,17 @@ fn checked_operations(
     Ok(operations)
 }
 
-fn checked_operation(operation: v1::Operation, limits: &RequestLimits) -> Result<Operation> {
+/// Validates an operation. Only operations that use a feature of cluster version 3 become updates.
+pub(super) fn checked_operation(
+    kind: Option<operation::Kind>,
+    caller: &Caller,
+    limits: &RequestLimits,
+) -> Result<Operation> {
     let key = |key| validate::key(key, limits);
-    Ok(match operation.kind {
+    let update =
+        |key, update| Operation::Update { key, if_version: None, update: Box::new(update) };
+    let bytes_max = limits.value_bytes;
+    Ok(match kind {
         Some(operation::Kind::Put(put)) => {
             let value = match put.content {
                 Some(put_operation::Content::Value(text)) => validate::json(text, limits)?,
@@ -159,13 +185,40 @@ fn checked_operation(operation: v1::Operation, limits: &RequestLimits) -> Result
                     return Err(Error::new(Reason::InvalidValue, message));
                 }
             };
-            Operation::Put { key: key(put.key)?, value, ttl: validate::ttl(put.ttl)? }
+            let key = key(put.key)?;
+            match (validate::ttl(put.ttl)?, put.keep_ttl, put.lease) {
+                (ttl, false, None) => Operation::Put { key, value, ttl },
+                (None, true, None) => update(key, Update::Replace { value }),
+                (None, false, Some(id)) => {
+                    let lease = lease_ref(validate::lease_id(id)?, caller);
+                    update(key, Update::PutLeased { value, lease })
+                }
+                _ => {
+                    let message = "ttl, keep_ttl and lease cannot be combined; set at most one";
+                    return Err(Error::new(Reason::InvalidRequest, message));
+                }
+            }
         }
         Some(operation::Kind::Delete(delete)) => Operation::Delete { key: key(delete.key)? },
         Some(operation::Kind::Get(get)) => Operation::Get { key: key(get.key)? },
-        Some(operation::Kind::Add(add)) => Operation::Add { key: key(add.key)?, by: add.by },
+        Some(operation::Kind::Add(add)) => {
+            let (key, by) = (key(add.key)?, add.by);
+            let pointer = add.pointer.as_deref().map(validate::pointer).transpose()?;
+            // The empty pointer names the whole value.
+            match (pointer.filter(|it| !it.as_str().is_empty()), validate::ttl(add.ttl)?) {
+                (None, None) => Operation::Add { key, by },
+                (pointer, ttl) => update(key, Update::Add { by, pointer, ttl, bytes_max }),
+            }
+        }
+        Some(operation::Kind::Patch(request)) => {
+            let (key, patch) = (key(request.key)?, validate::patch(request.patch, limits)?.into());
+            update(key, Update::Patch { patch, create: request.create, bytes_max })
+        }
+        Some(operation::Kind::Touch(touch)) => {
+            update(key(touch.key)?, Update::Touch { ttl: validate::ttl(touch.ttl)? })
+        }
         None => {
-            let message = "the operation is empty; set one of put, delete, get, add";
+            let message = "the operation is empty; set one of put, delete, get, add, patch, touch";
             return Err(Error::new(Reason::InvalidRequest, message));
         }
     })
@@ -182,7 +235,7 @@ fn within(list: &'static str, position: u32, error: &Error) -> Error {
 }
 
 /// Returns the keys that need read permission and the keys that need write permission. Write
-/// permission on a key also allows checking its version.
+/// permission on a key also allows checking its version and its lease.
 fn needs(txn: &Txn) -> (Vec<&Key>, Vec<&Key>) {
     let (mut read, mut write) = (Vec::new(), Vec::new());
     for operation in txn.operations.iter().chain(&txn.otherwise) {
@@ -193,43 +246,68 @@ fn needs(txn: &Txn) -> (Vec<&Key>, Vec<&Key>) {
                 read.push(key);
                 write.push(key);
             }
+            Operation::Update { key, update, .. } => {
+                // A sum, and the success or failure of a patch, reveal the document's content.
+                if matches!(**update, Update::Patch { .. } | Update::Add { .. }) {
+                    read.push(key);
+                }
+                write.push(key);
+            }
         }
     }
     let written: HashSet<&Key> = write.iter().copied().collect();
     for Condition { key, test } in &txn.conditions {
-        if matches!(test, Predicate::Value(_)) || !written.contains(key) {
+        if matches!(test, Predicate::Value(_) | Predicate::Field(_)) || !written.contains(key) {
             read.push(key);
         }
     }
     (read, write)
 }
 
-/// The keys of the Get operations in each of a transaction's two branches, in order. The response
-/// needs these keys, and the transaction's outcome does not include them.
-struct Gets([Vec<Key>; 2]);
+/// The parts of a transaction's two branches that the response needs and the outcome lacks.
+#[derive(Default)]
+struct ResponseContext {
+    /// The keys of the Get operations, in order.
+    gets: [Vec<Key>; 2],
+    /// The updates by position, for error messages.
+    updates: [BTreeMap<u32, Update>; 2],
+}
 
-impl Gets {
+impl ResponseContext {
     fn of(txn: &Txn) -> Self {
-        let keys = |operations: &[Operation]| {
-            let gets = operations.iter().filter(|it| matches!(it, Operation::Get { .. }));
-            gets.map(|operation| operation.key().clone()).collect()
-        };
-        Self([keys(&txn.operations), keys(&txn.otherwise)])
+        let mut context = Self::default();
+        for (branch, operations) in [&txn.operations, &txn.otherwise].into_iter().enumerate() {
+            for (position, operation) in (0..).zip(operations) {
+                match operation {
+                    Operation::Get { key } => context.gets[branch].push(key.clone()),
+                    Operation::Update { update, .. } => {
+                        context.updates[branch].insert(position, Update::clone(update));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        context
     }
 
     /// The number of Get operations in whichever branch of the transaction has more of them.
-    fn most(&self) -> usize {
-        self.0[0].len().max(self.0[1].len())
+    fn most_gets(&self) -> usize {
+        self.gets[0].len().max(self.gets[1].len())
     }
 }
 
-fn answer(outcome: TxnOutcome, gets: Gets, limits: &RequestLimits) -> Result<TxnResponse> {
-    let Gets([of_operations, of_otherwise]) = gets;
+fn answer(
+    outcome: TxnOutcome,
+    context: ResponseContext,
+    limits: &RequestLimits,
+) -> Result<TxnResponse> {
+    let ResponseContext { gets: [of_operations, of_otherwise], updates } = context;
     let (succeeded, failed_conditions, results) = match outcome {
         TxnOutcome::Done { succeeded, failed, results } => (succeeded, failed, results),
         TxnOutcome::Refused { succeeded, operation, why } => {
             let list = if succeeded { OPERATIONS } else { OTHERWISE };
-            return Err(within(list, operation, &operation_error(why, limits)));
+            let update = updates[usize::from(!succeeded)].get(&operation);
+            return Err(within(list, operation, &operation_error(why, update, limits.page_bytes)));
         }
     };
     let mut keys = if succeeded { of_operations } else { of_otherwise }.into_iter();
@@ -242,9 +320,21 @@ fn answer(outcome: TxnOutcome, gets: Gets, limits: &RequestLimits) -> Result<Txn
                 operation_result::Kind::Delete(DeleteResponse { deleted })
             }
             OperationResult::Get(found) => {
-                let item =
-                    keys.next().zip(found).map(|(key, found)| Item::found(key, found).into());
+                let item = keys
+                    .next()
+                    .zip(found)
+                    .map(|(key, found)| ReadItem::found(key, found, None).into());
                 operation_result::Kind::Get(GetResult { item })
+            }
+            OperationResult::GetLeased(found, lease) => {
+                let item = keys.next().map(|key| ReadItem::found(key, found, Some(lease)).into());
+                operation_result::Kind::Get(GetResult { item })
+            }
+            OperationResult::Patch(version) => {
+                operation_result::Kind::Patch(PatchResponse { version: version.0 })
+            }
+            OperationResult::Touch(version) => {
+                operation_result::Kind::Touch(TouchResponse { version: version.0 })
             }
             OperationResult::Add { sum, version } => {
                 operation_result::Kind::Add(AddResult { sum, version: version.0 })
@@ -253,21 +343,4 @@ fn answer(outcome: TxnOutcome, gets: Gets, limits: &RequestLimits) -> Result<Txn
         v1::OperationResult { kind: Some(kind) }
     });
     Ok(TxnResponse { succeeded, failed_conditions, results: results.collect() })
-}
-
-fn operation_error(why: OperationError, limits: &RequestLimits) -> Error {
-    let message = match why {
-        OperationError::NoInteger => {
-            "cannot add to the value, because it is not a 64-bit JSON integer; nothing was changed"
-        }
-        OperationError::Overflow => "the sum does not fit into 64 bits; nothing was changed",
-        OperationError::TooLarge => {
-            let message = format!(
-                "the transaction reads more than {} bytes (kvstore.limits.page-size); nothing was changed",
-                limits.page_bytes
-            );
-            return Error::new(Reason::LimitExceeded, message).with("max", limits.page_bytes);
-        }
-    };
-    Error::new(Reason::InvalidValue, message)
 }

@@ -3,8 +3,12 @@
 //!
 //! A watch has no deadline unless the client sets one, and ends with a final token when the node
 //! stops. Permissions are rechecked before each message, and periodically while the watch is idle.
+//!
+//! Tokens do not depend on `filter` and `fields`, because every change of a watched key produces an
+//! event whatever they are.
 
 mod cache;
+mod events;
 
 use std::collections::VecDeque;
 use std::pin::{Pin, pin};
@@ -19,21 +23,19 @@ use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 pub(in crate::api) use self::cache::WatchCache;
+use self::events::EventFormat;
 use crate::access::{Caller, Grant, Permission, allow};
 use crate::api::Api;
 use crate::api::call::Call;
 use crate::api::grpc::encoded::append_message;
 use crate::api::kv::RunningCall;
-use crate::api::kv::validate;
+use crate::api::kv::{selection, validate};
 use crate::api::memory::{CallMemory, ELEMENT_BYTES};
 use crate::budget::{Charge, ClientId, Share};
 use crate::cluster::Feature;
 use crate::error::{Error, Reason, Result};
-use crate::proto::v1::{
-    self, Event, EventKind, PollRequest, PollResponse, WatchRequest, WatchResponse,
-};
-use crate::router::{ChangeBatch, Filter, Item, Message, Start, WatchUpdate, Watcher};
-use crate::state_machine::{Event as Change, EventKind as ChangeKind};
+use crate::proto::v1::{PollRequest, PollResponse, WatchRequest, WatchResponse};
+use crate::router::{ChangeBatch, Filter, Start, WatchMessage, WatchUpdate, Watcher};
 use crate::telemetry::{Op, OpenResourceGuard, Subject};
 
 /// Bytes of keys and values after which a response is split.
@@ -110,7 +112,7 @@ struct Subscription {
 struct State {
     api: Api,
     subscription: Subscription,
-    keys_only: bool,
+    format: EventFormat,
     until: Option<Instant>,
     ready: VecDeque<WatchResponse>,
     /// Counts the responses in `ready` against the client's memory budget.
@@ -161,8 +163,18 @@ impl Api {
 
     async fn begin_watch(&self, request: WatchRequest, call: Call) -> Result<State> {
         self.check_serving()?;
-        let WatchRequest { keys, prefixes, start_key, end_key, token, state, keys_only, .. } =
-            request;
+        let WatchRequest {
+            keys,
+            prefixes,
+            start_key,
+            end_key,
+            token,
+            state,
+            keys_only,
+            filter,
+            fields,
+            ..
+        } = request;
         let start = match (token.as_str(), state) {
             ("", false) => Start::Now,
             ("", true) => Start::State,
@@ -172,14 +184,16 @@ impl Api {
                 return Err(Error::new(Reason::InvalidRequest, message));
             }
         };
+        let selection = self.supported(selection::parse(filter, &fields, keys_only)?)?;
+        let format = EventFormat { keys_only, selection };
         let filter = self.filter(WatchedKeys { keys, prefixes, start_key, end_key })?;
         let subscription =
-            self.subscribe(filter, keys_only, start, call.caller, &call.memory).await?;
+            self.subscribe(filter, &format, start, call.caller, &call.memory).await?;
         Ok(State {
             api: self.clone(),
             until: call.has_client_deadline.then_some(call.deadline),
             subscription,
-            keys_only,
+            format,
             ready: VecDeque::new(),
             queued: call.memory.account().map(|account| account.force(0)),
             is_ending: false,
@@ -193,27 +207,32 @@ impl Api {
         call: Call,
     ) -> Result<PollResponse> {
         self.observed(Op::Poll, Subject::of(&request.start_key), async {
-            let PollRequest { keys, prefixes, start_key, end_key, token, keys_only, wait } = request;
+            let PollRequest { keys, prefixes, start_key, end_key, token, keys_only, wait, filter, fields } =
+                request;
             let wait = wait.map_or(POLL_WAIT, |seconds| Duration::from_secs(seconds.into()));
             let until = Instant::now() + wait.min(self.0.limits.deadline_max);
             let until = if call.has_client_deadline { until.min(call.deadline) } else { until };
             let start = if token.is_empty() { Start::Now } else { Start::Token(&token) };
+            let selection = self.supported(selection::parse(filter, &fields, keys_only)?)?;
+            let format = EventFormat { keys_only, selection };
             let filter = self.filter(WatchedKeys { keys, prefixes, start_key, end_key })?;
             let mut subscription =
-                self.subscribe(filter, keys_only, start, call.caller, &call.memory).await?;
+                self.subscribe(filter, &format, start, call.caller, &call.memory).await?;
             loop {
-                let message = subscription.next(self, Some(until)).await?.into_message();
-                if message.reset {
+                let update = subscription.next(self, Some(until)).await?;
+                let mut parts = format.render(update).await?;
+                if parts.iter().any(|part| part.reset) {
                     let message = "the changes after the token are no longer retained, or the data was restored; get a new token, then read the keys again";
                     return Err(Error::new(Reason::TokenExpired, message));
                 }
                 // The watcher also returns periodic tokens, which must not end the wait.
                 let is_done = start == Start::Now
-                    || !message.events.is_empty()
+                    || parts.iter().any(|part| !part.events.is_empty())
                     || Instant::now() >= until
                     || self.0.stopping.is_cancelled();
-                if let Some(token) = message.token.filter(|_| is_done) {
-                    let events = message.events.into_iter().map(|it| changed(it, keys_only));
+                let token = parts.back_mut().map(|last| std::mem::take(&mut last.token));
+                if let Some(token) = token.filter(|token| is_done && !token.is_empty()) {
+                    let events = parts.into_iter().flat_map(|part| part.events);
                     return Ok(PollResponse { events: events.collect(), token });
                 }
             }
@@ -239,7 +258,7 @@ impl Api {
     async fn subscribe(
         &self,
         filter: Arc<Filter>,
-        keys_only: bool,
+        format: &EventFormat,
         start: Start<'_>,
         caller: Caller,
         memory: &CallMemory,
@@ -250,7 +269,9 @@ impl Api {
         }
         self.0.cluster.check_feature(Feature::Watch)?;
         let client = memory.account().map_or(&ClientId::IN_PROCESS, |account| account.client());
-        let bytes = filter.ranges().map(|range| 3 * range.start.len() + RANGE_BYTES).sum();
+        let ranges = filter.ranges().map(|range| 3 * range.start.len() + RANGE_BYTES);
+        let terms = format.selection.iter().map(|it| it.text_bytes() + it.passes() * ELEMENT_BYTES);
+        let bytes = ranges.chain(terms).sum();
         // The request has been consumed, so release its memory before accounting for the filter.
         memory.release_request();
         let permit = WatchPermit {
@@ -259,8 +280,9 @@ impl Api {
             _counted: self.0.metrics.held.watcher(),
         };
         let (router, deadline) = (router.charging(memory.account()), Instant::now() + BEGIN_WITHIN);
+        let watcher = router.watch(Arc::clone(&filter), format.keys_only, start, deadline).await?;
         Ok(Subscription {
-            watcher: router.watch(Arc::clone(&filter), keys_only, start, deadline).await?,
+            watcher: watcher.selecting(format.selection.clone()),
             stopped: Box::pin(self.0.stopping.clone().cancelled_owned()),
             recheck: caller.name().map(|_| Box::pin(sleep(PERMISSION_RECHECK_INTERVAL))),
             caller,
@@ -304,7 +326,10 @@ impl Subscription {
         }
         let Some(update) = received.transpose()? else {
             let token = watcher.current_token(router).ok_or_else(stopping)?;
-            return Ok(WatchUpdate::Message(Message { token: Some(token), ..Message::default() }));
+            return Ok(WatchUpdate::Message(WatchMessage {
+                token: Some(token),
+                ..WatchMessage::default()
+            }));
         };
         let held = &api.0.metrics.held;
         match &update {
@@ -335,12 +360,15 @@ impl State {
             }
             let update = self.subscription.next(&self.api, self.until).await?;
             self.is_ending = self.api.0.stopping.is_cancelled();
+            // Shared responses have complete, unfiltered values.
             if let WatchUpdate::Changes(batch) = &update
-                && let Some(shared) = T::shared(&self.api.0.watch_cache, batch, self.keys_only)
+                && self.format.selection.is_none()
+                && let Some(shared) =
+                    T::shared(&self.api.0.watch_cache, batch, self.format.keys_only)
             {
                 return Ok(shared);
             }
-            self.ready = responses(update.into_message(), self.keys_only);
+            self.ready = self.format.render(update).await?;
         }
     }
 }
@@ -374,56 +402,4 @@ fn allowed(caller: &Caller, filter: &Filter) -> Result<Grant> {
 fn stopping() -> Error {
     let message = "the node is stopping; resume from the last token at another node";
     Error::new(Reason::NotServing, message)
-}
-
-/// Splits a message into responses of bounded size. The last response carries the token.
-fn responses(message: Message, keys_only: bool) -> VecDeque<WatchResponse> {
-    let Message { reset, state, events, token } = message;
-    let mut responses = VecDeque::new();
-    let mut response = WatchResponse { reset, ..WatchResponse::default() };
-    let mut bytes = 0;
-    let state = state.into_iter().map(stored);
-    for event in state.chain(events.into_iter().map(|event| changed(event, keys_only))) {
-        let size = size_bytes(&event);
-        if bytes > 0 && bytes + size > MESSAGE_BYTES {
-            responses.push_back(std::mem::take(&mut response));
-            bytes = 0;
-        }
-        bytes += size;
-        response.events.push(event);
-    }
-    response.token = token.unwrap_or_default();
-    if response != WatchResponse::default() {
-        responses.push_back(response);
-    }
-    responses
-}
-
-fn size_bytes(event: &Event) -> usize {
-    let Some(item) = &event.item else { return 0 };
-    let value = match &item.content {
-        Some(v1::item::Content::Value(text)) => text.len(),
-        Some(v1::item::Content::Raw(bytes)) => bytes.len(),
-        None => 0,
-    };
-    item.key.len() + value
-}
-
-/// Converts a key of the initial snapshot into an event.
-fn stored(item: Item) -> Event {
-    Event { kind: EventKind::Put.into(), item: Some(item.into()) }
-}
-
-/// Converts a change into an event.
-fn changed(change: Change, keys_only: bool) -> Event {
-    let Change { key, version, kind } = change;
-    let (kind, value, lives_ms) = match kind {
-        ChangeKind::Put { value, lives_ms } => (EventKind::Put, Some(value), lives_ms),
-        ChangeKind::Deleted => (EventKind::Deleted, None, None),
-        ChangeKind::Expired => (EventKind::Expired, None, None),
-    };
-    let seconds = |millis: u64| u32::try_from(millis.div_ceil(1_000)).unwrap_or(u32::MAX);
-    let value = value.filter(|_| !keys_only);
-    let item = Item { key, value, version, ttl_seconds: lives_ms.map(seconds) };
-    Event { kind: kind.into(), item: Some(item.into()) }
 }

@@ -1,5 +1,6 @@
 //! Wire format tests: messages round-trip, and arbitrary bytes never cause a panic.
 
+use kvstore_json::{FieldTest, Pointer, Test};
 use kvstore_storage::fuzzing::seeds::run_sample;
 use proptest::prelude::*;
 
@@ -21,18 +22,32 @@ fn nodes() -> impl Strategy<Value = NodeName> {
     "[a-z]{1,5}".prop_map(NodeName)
 }
 
+fn selection() -> Arc<Selection> {
+    let pointer = Pointer::parse("/a~1b").expect("a pointer");
+    let tests = vec![FieldTest::new(pointer.clone(), Test::Less, "7").expect("a test")];
+    let (fields, delimiter) = (vec![pointer], "/".to_owned());
+    Arc::new(Selection { tests, fields, delimiter, delimiter_from: 2, is_count: true, rows_max: 9 })
+}
+
+#[test]
+fn plain_pages_keep_their_released_encoding() {
+    let bytes = Bytes::from_static(b"\x01\x02\x00\x01\x01\x01k\x07\x00\x01\x02{}");
+    assert_eq!(encode_response(&decode_response(&bytes).expect("a page")), bytes);
+}
+
 fn result() -> impl Strategy<Value = ReadResult> {
-    let ttl = || proptest::option::of(1u32..);
+    let ttl = || (proptest::option::of(1u32..), any::<Option<LeaseId>>());
     let document = (any::<usize>(), values(), any::<u64>(), ttl());
-    let document = document.prop_map(|(position, value, version, ttl_seconds)| {
-        (position, Document { value, version: Version(version), ttl_seconds })
+    let document = document.prop_map(|(position, value, version, (ttl_seconds, lease))| {
+        (position, ReadDocument { value, version: Version(version), ttl_seconds, lease })
     });
     let item = (keys(), proptest::option::of(values()), any::<u64>(), ttl());
-    let item = item.prop_map(|(key, value, version, ttl_seconds)| Item {
+    let item = item.prop_map(|(key, value, version, (ttl_seconds, lease))| ReadItem {
         key,
         value,
         version: Version(version),
         ttl_seconds,
+        lease,
     });
     let figures = (any::<[u64; 5]>(), proptest::option::of(nodes()), any::<u32>());
     let figures = (figures, proptest::collection::vec(nodes(), 0..3));
@@ -60,7 +75,14 @@ fn result() -> impl Strategy<Value = ReadResult> {
     prop_oneof![
         proptest::collection::vec(document, 0..4).prop_map(ReadResult::Documents),
         (proptest::collection::vec(item, 1..4), any::<bool>())
-            .prop_map(|(items, more)| ReadResult::Page(Page { items, more })),
+            .prop_map(|(items, more)| ReadResult::Page(ReadPage::plain(items, more))),
+        (proptest::collection::vec(keys(), 0..3), proptest::option::of(keys())).prop_map(
+            |(prefixes, resume_after)| ReadResult::Page(ReadPage {
+                items: Vec::new(),
+                prefixes,
+                resume_after
+            })
+        ),
         proptest::collection::vec(figures, 0..4).prop_map(ReadResult::Figures),
         proptest::collection::vec(counts, 0..4).prop_map(ReadResult::Counts),
         proptest::collection::vec(changes, 0..4).prop_map(ReadResult::Changes),
@@ -131,6 +153,7 @@ proptest! {
     ) {
         let direction = if reverse { Direction::Reverse } else { Direction::Forward };
         let query = Query::new(&bounds.0, &bounds.1, "", direction, keys_only).expect("the range is valid");
+        let query = query.selecting((millis % 2 == 0).then(selection));
         let shards: Vec<_> = shards.into_iter().map(ShardId).collect();
         let positions = vec![(shards[0], (0..keys.len()).collect())];
         let questions = [

@@ -92,7 +92,10 @@ impl Router {
         query: &Query,
         deadline: Instant,
     ) -> Result<BTreeSet<EncounteredLock>> {
-        let read = Read::snapshot_page(id, query.clone(), PageLimits { items: 1, bytes: 1 });
+        let KeyRange { start, end } = query.range();
+        let keys =
+            Query::of_bounds(start.to_vec(), end.map(<[u8]>::to_vec), query.direction(), true);
+        let read = Read::snapshot_page(id, keys, PageLimits { items: 1, bytes: 1 });
         let mut page =
             self.gather(&read, (slices, [shard].into()), Freshness::Stale, deadline).await?;
         let locks = std::mem::take(&mut page.locks);

@@ -19,7 +19,7 @@ use crate::router::remote::{
     KeyBatch, ReadRequest, ReadResponse, ReadResult, RemoteRead, UnservedShard, decode_response,
     encode_response,
 };
-use crate::shard::Document;
+use crate::shard::ReadDocument;
 
 /// Documents per shard.
 const EACH: usize = 4;
@@ -51,7 +51,7 @@ const COMMON: [(&str, Lie); 4] = [
     ("a page", |question, answer| {
         let result = match question.request {
             ReadRequest::Page { .. } => ReadResult::Figures(Vec::new()),
-            _ => ReadResult::Page(Page { items: Vec::new(), more: false }),
+            _ => ReadResult::Page(ReadPage::default()),
         };
         ReadResponse { result, ..answer }
     }),
@@ -137,7 +137,7 @@ const OF_FIGURES: [(&str, Lie); 3] = [
 /// Alters the documents of a response, if it has any.
 fn with_documents(
     mut answer: ReadResponse,
-    change: impl FnOnce(&mut Vec<(usize, Document)>),
+    change: impl FnOnce(&mut Vec<(usize, ReadDocument)>),
 ) -> ReadResponse {
     if let ReadResult::Documents(documents) = &mut answer.result {
         change(documents);
@@ -145,9 +145,10 @@ fn with_documents(
     answer
 }
 
-fn with_items(mut answer: ReadResponse, change: impl FnOnce(&mut Vec<Item>)) -> ReadResponse {
+fn with_items(mut answer: ReadResponse, change: impl FnOnce(&mut Vec<ReadItem>)) -> ReadResponse {
     if let ReadResult::Page(page) = &mut answer.result {
         change(&mut page.items);
+        *page = ReadPage::plain(std::mem::take(&mut page.items), page.resume_after.is_some());
     }
     answer
 }

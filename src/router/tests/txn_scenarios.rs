@@ -5,6 +5,7 @@
 //! they must detect.
 
 use futures::future::join_all;
+use kvstore_json::{FieldTest, Pointer, Test};
 use tokio::time::{sleep, timeout};
 
 use super::harness::{always, put_text};
@@ -243,6 +244,36 @@ fn checked_key_outlives_its_ttl_until_the_decision() {
         scenario.commit(vote).await;
         scenario.finish(vote).await;
         before.is_some() && scenario.get(&lease).await.is_none()
+    });
+}
+
+#[test]
+fn selections_include_committed_write_intents() {
+    simulate(0, async || {
+        let scenario = Scenario::begin().await;
+        scenario.put(put(scenario.elsewhere.as_str(), "0")).await;
+        scenario.put(put(scenario.nodes.key_in(scenario.other, "b/z").as_str(), "0")).await;
+        scenario.commit(scenario.prepare(Vec::new()).await).await;
+        let snapshot = scenario.router.snapshot(within(PATIENCE)).await.expect("it is taken");
+        let is_one = FieldTest::new(Pointer::parse("").expect("a pointer"), Test::Equal, "1");
+        let filter = Selection { tests: vec![is_one.expect("a test")], ..Selection::default() };
+        let folders = Selection { delimiter: "/".to_owned(), ..Selection::default() };
+        let limits = PageLimits { items: 10, bytes: 1_000 };
+        for (selection, expected) in [(filter, scenario.keys()), (folders, ["a/", "b/"].map(key))] {
+            let query = super::selections::all_keys(selection);
+            for query in [query.clone().within(snapshot.id), query] {
+                let page = scenario.router.read_page(
+                    query,
+                    limits,
+                    Freshness::Linearizable,
+                    within(PATIENCE),
+                );
+                let page = page.await.expect("it reads");
+                let keys = page.items.into_iter().map(|item| item.key).chain(page.prefixes);
+                assert_eq!(keys.collect::<Vec<_>>(), expected);
+            }
+        }
+        scenario.nodes.end().await;
     });
 }
 

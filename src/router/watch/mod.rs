@@ -50,9 +50,10 @@ use self::index::Registration;
 pub(super) use self::position::Position;
 use self::token::{Format, Token};
 pub(crate) use self::update::{BatchKey, ChangeBatch, WatchUpdate};
-use super::merge::{Item, Page};
+use super::merge::{ReadItem, ReadPage};
 use super::query::{PageLimits, Query};
 use super::remote::ShardChanges;
+use super::selection::Selection;
 use super::shard_map::ShardMap;
 use super::{Freshness, Router};
 use crate::budget::Account;
@@ -91,15 +92,15 @@ pub enum Start<'a> {
 
 /// One message of a watch stream.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Message {
+pub(crate) struct WatchMessage {
     /// True if the client must discard its state. A full scan follows.
-    pub reset: bool,
+    pub(crate) reset: bool,
     /// A page of the scan of the watched keys' current values.
-    pub state: Vec<Item>,
+    pub(crate) state: Vec<ReadItem>,
     /// The key changes that this message delivers.
-    pub events: Vec<Event>,
+    pub(crate) events: Vec<Event>,
     /// A resume token, if it is safe to resume from this point.
-    pub token: Option<String>,
+    pub(crate) token: Option<String>,
 }
 
 /// A pull-based watch: a key filter, and a change log cursor for each watched shard.
@@ -108,6 +109,8 @@ pub struct Watcher {
     /// The fingerprint of `filter`, which every token contains.
     fingerprint: u64,
     keys_only: bool,
+    /// The field tests and the projection of the state scan.
+    selection: Option<Arc<Selection>>,
     slices: ShardMap,
     cursors: SmallVec<[Cursor; 1]>,
     /// The shard to read first. It rotates so that a busy shard cannot starve the others.
@@ -123,7 +126,7 @@ pub struct Watcher {
     /// The client's memory budget account, which must have enough free memory for each message.
     account: Option<Arc<Account>>,
     /// True while the cursors may have passed changes that no returned message contains. It stays
-    /// true if [`Self::next`] is cancelled during a read.
+    /// true if [`Self::next_update`] is cancelled during a read.
     is_reading: bool,
 }
 
@@ -169,6 +172,7 @@ impl Router {
             filter,
             fingerprint,
             keys_only,
+            selection: None,
             slices: self.slices(),
             cursors: SmallVec::new(),
             turn: 0,
@@ -189,17 +193,19 @@ impl Router {
 }
 
 impl Watcher {
+    /// Applies `selection` to the state scan. The caller applies it to the events, which all
+    /// watchers share.
+    pub(crate) fn selecting(mut self, selection: Option<Arc<Selection>>) -> Self {
+        self.selection = selection;
+        self
+    }
+
     /// Returns the next message. If no change arrives before `until` or before the next token is
     /// due, returns a message with only a token.
     ///
     /// # Errors
     ///
     /// Any read error. The watcher remains usable.
-    pub async fn next(&mut self, router: &Router, until: Option<Instant>) -> Result<Message> {
-        self.next_update(router, until).await.map(WatchUpdate::into_message)
-    }
-
-    /// Like [`Self::next`], but neither copies the events nor encodes the token.
     pub(crate) async fn next_update(
         &mut self,
         router: &Router,
@@ -334,22 +340,24 @@ impl Watcher {
     }
 
     /// Restarts the watch with a new state scan.
-    async fn reset(&mut self, router: &Router) -> Result<Message> {
+    async fn reset(&mut self, router: &Router) -> Result<WatchMessage> {
         self.seek_to_end(router, Instant::now() + READ_WITHIN).await?;
         self.begin_state();
-        Ok(Message { reset: true, ..Message::default() })
+        Ok(WatchMessage { reset: true, ..WatchMessage::default() })
     }
 
     /// Reads the next page of the state scan. `query` is the first key range in `self.state`, which
     /// holds the ranges that remain to be scanned. On error the watcher is unchanged.
-    async fn read_state(&mut self, router: &Router, query: Query) -> Result<Message> {
-        let asked = query.clone();
+    async fn read_state(&mut self, router: &Router, query: Query) -> Result<WatchMessage> {
+        let asked = query.clone().selecting(self.selection.clone());
         let page = router.with_read_permit(self.account.as_ref(), |router| async move {
-            router.page(asked, PAGE, Freshness::Linearizable, Instant::now() + READ_WITHIN).await
+            router
+                .read_page(asked, PAGE, Freshness::Linearizable, Instant::now() + READ_WITHIN)
+                .await
         });
-        let Page { items, more } = page.await?;
+        let ReadPage { items, resume_after, .. } = page.await?;
         let deadline = Instant::now() + READ_WITHIN;
-        let rest = items.last().filter(|_| more).map(|last| query.after(last.key.as_bytes()));
+        let rest = resume_after.map(|last| query.after(last.as_bytes()));
         if rest.is_none() && self.state.len() == 1 && !injected_bugs::is(Bug::EarlyToken) {
             let shards: Vec<_> = self.cursors.iter().map(|stand| stand.shard).collect();
             let next = router.next_changes(self.slices, &shards, deadline).await?;
@@ -362,7 +370,7 @@ impl Watcher {
         if let Some(rest) = rest {
             self.state.push_front(rest);
         }
-        Ok(Message { state: items, ..Message::default() })
+        Ok(WatchMessage { state: items, ..WatchMessage::default() })
     }
 
     /// Takes the pending notifications from the watcher index, and marks the cursor of each
@@ -398,13 +406,15 @@ impl Watcher {
     /// Returns the next events and advances past them, or `None` if some are no longer retained.
     async fn read_changes(&mut self, router: &Router) -> Result<Option<ChangeBatch>> {
         let mut batch = ChangeBatch::new(Arc::clone(&self.filter));
+        // Each test and field adds work, and each field adds its name to the message.
+        let bytes_max = MESSAGE_BYTES / self.selection.as_deref().map_or(1, Selection::passes);
         let count = self.cursors.len();
         self.turn = (self.turn + 1) % count.max(1);
         for position in 0..count {
             let stand = &mut self.cursors[(self.turn + position) % count];
-            while stand.is_unread && batch.bytes < MESSAGE_BYTES {
+            while stand.is_unread && batch.bytes < bytes_max {
                 let read = stand
-                    .read(router, self.account.as_ref(), self.slices, MESSAGE_BYTES - batch.bytes)
+                    .read(router, self.account.as_ref(), self.slices, bytes_max - batch.bytes)
                     .await;
                 let changes = match read {
                     Ok(Some(changes)) => changes,

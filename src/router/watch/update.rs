@@ -9,12 +9,12 @@ use smallvec::SmallVec;
 
 use super::feed::{Change, ChangeList};
 use super::token::Token;
-use super::{Filter, Message};
+use super::{Filter, WatchMessage};
 
 /// The result of advancing a watcher.
 pub(crate) enum WatchUpdate {
     /// A message that is specific to one watcher, such as a reset or a page of the initial scan.
-    Message(Message),
+    Message(WatchMessage),
     /// Events, a resume token, or both.
     Changes(ChangeBatch),
 }
@@ -40,7 +40,7 @@ pub(crate) struct BatchKey {
 }
 
 impl WatchUpdate {
-    pub(crate) fn into_message(self) -> Message {
+    pub(crate) fn into_message(self) -> WatchMessage {
         match self {
             Self::Message(message) => message,
             Self::Changes(batch) => batch.to_message(),
@@ -64,12 +64,12 @@ impl ChangeBatch {
     }
 
     /// Copies the matching events and encodes the token.
-    pub(crate) fn to_message(&self) -> Message {
+    pub(crate) fn to_message(&self) -> WatchMessage {
         let events = self.changes.iter().flat_map(|change| &change.events);
-        Message {
+        WatchMessage {
             events: events.filter(|event| self.filter.contains(&event.key)).cloned().collect(),
             token: self.token.as_ref().map(Token::encode),
-            ..Message::default()
+            ..WatchMessage::default()
         }
     }
 

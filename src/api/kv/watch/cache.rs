@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::responses;
+use super::events::{EventFormat, responses};
 use crate::api::grpc::encoded::append_message;
 use crate::router::{BatchKey, ChangeBatch, Filter};
 
@@ -48,7 +48,8 @@ impl WatchCache {
         let cached = cache.get(hash).filter(|cached| batch.has_key(&cached.key));
         Bytes::from_owner(SharedBytes(cached.unwrap_or_else(|| {
             let mut bytes = Vec::new();
-            for response in responses(batch.to_message(), keys_only) {
+            let format = EventFormat { keys_only, selection: None };
+            for response in responses(batch.to_message(), &format) {
                 append_message(&mut bytes, &response);
             }
             cache.insert(hash, EncodedBatch { key: batch.key(), bytes })

@@ -1,0 +1,93 @@
+//! Validates the `filter`, `fields` and `delimiter` of a read, and the `pointer` of a Get.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kvstore_json::{Pointer, select};
+
+use super::validate;
+use crate::api::Api;
+use crate::cluster::Feature;
+use crate::error::{Error, Reason, Result};
+use crate::proto::v1::FieldTest;
+use crate::router::Selection;
+use crate::types::Value;
+
+/// Maximum number of tests in `filter`, and of pointers in `fields`. Each is a pass over a document.
+const TERMS_MAX: usize = 32;
+
+/// Maximum total size of the pointers and operands in `filter` and `fields`.
+const TEXT_BYTES_MAX: usize = 16 << 10;
+
+impl Api {
+    /// Checks that the cluster can evaluate `selection`. Returns `None` for a plain read.
+    pub(super) fn supported(&self, selection: Selection) -> Result<Option<Arc<Selection>>> {
+        if selection == Selection::default() {
+            return Ok(None);
+        }
+        self.0.cluster.check_feature(Feature::Documents)?;
+        Ok(Some(Arc::new(selection)))
+    }
+
+    /// Validates the pointer of a Get.
+    pub(super) fn get_pointer(&self, text: &str) -> Result<Box<Pointer>> {
+        self.0.cluster.check_feature(Feature::Documents)?;
+        validate::pointer(text).map(Box::new)
+    }
+}
+
+/// Validates a request's `filter` and `fields`.
+pub(super) fn parse(
+    filter: Vec<FieldTest>,
+    fields: &[String],
+    keys_only: bool,
+) -> Result<Selection> {
+    for (name, count) in [("filter", filter.len()), ("fields", fields.len())] {
+        if count > TERMS_MAX {
+            return Err(Error::limit("terms of a query", name, TERMS_MAX, count, "entries"));
+        }
+    }
+    if keys_only && !fields.is_empty() {
+        let message = "fields and keys_only are mutually exclusive: set fields to get parts of the values, or keys_only to get no values";
+        return Err(Error::new(Reason::InvalidRequest, message));
+    }
+    let selection = Selection {
+        tests: filter.into_iter().map(validate::field_test).collect::<Result<_>>()?,
+        fields: fields.iter().map(|field| validate::pointer(field)).collect::<Result<_>>()?,
+        ..Selection::default()
+    };
+    let bytes = selection.text_bytes();
+    if bytes > TEXT_BYTES_MAX {
+        let what = "the text of filter and fields";
+        return Err(Error::limit("size of a query", what, TEXT_BYTES_MAX, bytes, "bytes"));
+    }
+    check_disjoint(fields)?;
+    Ok(selection)
+}
+
+/// Rejects overlapping fields, because they could multiply the size of a document. A size check
+/// during the read would instead let one document block a scan or a watch.
+fn check_disjoint(fields: &[String]) -> Result<()> {
+    for (position, inner) in fields.iter().enumerate() {
+        for (other, outer) in fields.iter().enumerate() {
+            let rest = inner.strip_prefix(outer.as_str()).filter(|_| other != position);
+            if rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/')) {
+                let message =
+                    format!("fields overlap: {outer:?} already includes {inner:?}; remove one");
+                return Err(Error::new(Reason::InvalidPointer, message));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns a copy of the part of `value` at `pointer`, so that the document's memory can be freed.
+pub(super) fn part(value: &Value, pointer: &Pointer) -> Result<Value> {
+    let (part, what) = match value {
+        Value::Json(text) => (select(text, pointer), "the document"),
+        Value::Raw(_) => (None, "a raw value"),
+    };
+    part.map(|part| Value::Json(Bytes::copy_from_slice(part))).ok_or_else(|| {
+        Error::new(Reason::FieldNotFound, format!("{what} has no part at {:?}", pointer.as_str()))
+    })
+}

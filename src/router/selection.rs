@@ -1,0 +1,137 @@
+//! The parts of a query that look beyond key bounds: field tests, a projection and a delimiter.
+
+use kvstore_json::{FieldTest, Pointer, Test, project};
+
+use super::remote::{read_bool, read_count, read_text};
+use crate::types::Value;
+use crate::util::coding::{Cursor, put_slice, put_varint};
+
+/// Maximum number of rows that one node examines for one page.
+const ROWS_MAX: usize = 100_000;
+
+/// Which documents of a range a read returns, and in what form. Needs `Feature::Documents`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Selection {
+    /// The tests that a document must pass.
+    pub(crate) tests: Vec<FieldTest>,
+    /// The parts to return, of which none contains another. Empty for the whole document.
+    pub(crate) fields: Vec<Pointer>,
+    /// The text that ends a common prefix. Empty if keys are not grouped.
+    pub(crate) delimiter: String,
+    /// The offset in a key at which the search for `delimiter` starts.
+    pub(crate) delimiter_from: usize,
+    /// True if the client receives only the number of items.
+    pub(crate) is_count: bool,
+    /// The number of examined rows after which a node ends its page.
+    pub(crate) rows_max: usize,
+}
+
+impl Default for Selection {
+    fn default() -> Self {
+        Self {
+            tests: Vec::new(),
+            fields: Vec::new(),
+            delimiter: String::new(),
+            delimiter_from: 0,
+            is_count: false,
+            rows_max: ROWS_MAX,
+        }
+    }
+}
+
+impl Selection {
+    /// True if a document passes all tests. `json` is `None` for a raw value.
+    pub(super) fn matches_text(&self, json: Option<&[u8]>) -> bool {
+        self.tests.iter().all(|test| test.matches(json))
+    }
+
+    /// True if `value` passes all tests.
+    pub(crate) fn matches(&self, value: &Value) -> bool {
+        self.matches_text(match value {
+            Value::Json(text) => Some(&text[..]),
+            Value::Raw(_) => None,
+        })
+    }
+
+    /// Returns the requested parts of `value`.
+    pub(crate) fn project(&self, value: Value) -> Value {
+        match value {
+            _ if self.fields.is_empty() => value,
+            Value::Json(text) => {
+                let parts = project(&text, &self.fields, usize::MAX);
+                Value::Json(parts.expect("only a size limit can fail a projection").into())
+            }
+            Value::Raw(_) => Value::Json("{}".into()),
+        }
+    }
+
+    /// Returns how many bytes a projection can be larger than its document. The parts do not
+    /// overlap, so only their names add to the size, and an escaped byte takes at most six.
+    pub(crate) fn growth_bytes(&self) -> usize {
+        self.fields.iter().map(|field| 6 * (field.as_str().len() + 1)).sum()
+    }
+
+    /// Returns how often a document is parsed at most, but at least 1.
+    pub(crate) fn passes(&self) -> usize {
+        (self.tests.len() + self.fields.len()).max(1)
+    }
+
+    /// Returns the total size of the pointers and operands.
+    pub(crate) fn text_bytes(&self) -> usize {
+        let tests = self.tests.iter().map(|it| it.pointer().as_str().len() + it.operand().len());
+        tests.chain(self.fields.iter().map(|field| field.as_str().len())).sum()
+    }
+
+    /// Returns `key` up to and including the delimiter, if the key contains the delimiter.
+    pub(super) fn common_prefix<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
+        if self.delimiter.is_empty() {
+            return None;
+        }
+        let rest = std::str::from_utf8(key.get(self.delimiter_from..)?).ok()?;
+        key.get(..self.delimiter_from + rest.find(&self.delimiter)? + self.delimiter.len())
+    }
+
+    /// Encodes everything that affects the results, for peers and for page token fingerprints.
+    pub(super) fn encode_terms(&self, buffer: &mut Vec<u8>) {
+        put_varint(buffer, self.tests.len() as u64);
+        for test in &self.tests {
+            put_slice(buffer, test.pointer().as_str().as_bytes());
+            buffer.push(test.test().code());
+            put_slice(buffer, test.operand().as_bytes());
+        }
+        put_varint(buffer, self.fields.len() as u64);
+        for field in &self.fields {
+            put_slice(buffer, field.as_str().as_bytes());
+        }
+        put_slice(buffer, self.delimiter.as_bytes());
+        put_varint(buffer, self.delimiter_from as u64);
+        buffer.push(self.is_count.into());
+    }
+
+    /// Encodes the selection for a peer; `remote.rs` describes the format.
+    pub(super) fn encode(&self, buffer: &mut Vec<u8>) {
+        self.encode_terms(buffer);
+        put_varint(buffer, self.rows_max as u64);
+    }
+
+    /// Decodes a selection. Returns `None` if it is malformed.
+    pub(super) fn decode(cursor: &mut Cursor<'_>) -> Option<Self> {
+        let (mut tests, mut fields) = (Vec::new(), Vec::new());
+        for _ in 0..cursor.varint()? {
+            let pointer = Pointer::parse(read_text(cursor)?).ok()?;
+            let test = Test::from_code(cursor.u8()?)?;
+            tests.push(FieldTest::new(pointer, test, read_text(cursor)?).ok()?);
+        }
+        for _ in 0..cursor.varint()? {
+            fields.push(Pointer::parse(read_text(cursor)?).ok()?);
+        }
+        Some(Self {
+            tests,
+            fields,
+            delimiter: read_text(cursor)?.to_owned(),
+            delimiter_from: read_count(cursor)?,
+            is_count: read_bool(cursor)?,
+            rows_max: read_count(cursor)?.min(ROWS_MAX),
+        })
+    }
+}
