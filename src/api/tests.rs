@@ -77,7 +77,6 @@ impl FakeCluster {
             placements: (0..shards).map(placement).collect(),
             key_groups: None,
             cluster_version: 3,
-            ..Default::default()
         };
         let (users, meta_group, access) = (Arc::default(), Arc::default(), Arc::default());
         let ring = Mutex::new(Arc::new(ring));

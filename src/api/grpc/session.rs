@@ -273,7 +273,7 @@ impl Session {
                 Some(respond(id, Ok(session_response::Result::Get(response))))
             }
             Ok(GetAttempt::Wait(read)) => {
-                let bytes = read.key().len() + OPERATION_OVERHEAD_BYTES;
+                let bytes = read.bytes() + OPERATION_OVERHEAD_BYTES;
                 let (api, call) = match self.call(bytes) {
                     Ok(call) => (self.api.clone(), call),
                     Err(error) => return Some(self.reject(id, error)),

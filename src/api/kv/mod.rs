@@ -494,6 +494,11 @@ pub(super) struct WaitingGet {
 }
 
 impl WaitingGet {
+    /// Returns the memory that the key and the pointer use.
+    pub(super) fn bytes(&self) -> usize {
+        self.key().len() + self.pointer.as_deref().map_or(0, selection::pointer_bytes)
+    }
+
     pub(super) fn key(&self) -> &str {
         self.key.as_str()
     }

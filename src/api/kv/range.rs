@@ -6,6 +6,7 @@ use super::{selection, snapshots, validate};
 use crate::access::{Permission, allow};
 use crate::api::Api;
 use crate::api::call::Call;
+use crate::budget::Charge;
 use crate::cluster::Feature;
 use crate::error::{Error, Reason, Result};
 use crate::proto::v1::{self, RangeRequest, RangeResponse};
@@ -27,6 +28,7 @@ pub(super) struct PagedRead<'a> {
     new_snapshot: Option<Snapshot>,
     /// The last key that this call examined, unless the range has ended.
     resume_after: Option<Key>,
+    _selection: Option<Charge>,
 }
 
 impl Api {
@@ -93,6 +95,7 @@ impl Api {
             return Err(Error::new(Reason::InvalidPageToken, message));
         }
         let router = self.router(allow(&call.caller, Permission::ReadRange(query.range()))?);
+        let charge = selection::charge(query.selection(), &call.memory)?;
         let mut new_snapshot = None;
         if is_first && wants_snapshot {
             self.0.cluster.check_feature(Feature::Snapshots)?;
@@ -101,7 +104,15 @@ impl Api {
             query = query.within(snapshot.id);
             new_snapshot = Some(snapshot);
         }
-        Ok(PagedRead { api: self, router, query, freshness, new_snapshot, resume_after: None })
+        Ok(PagedRead {
+            api: self,
+            router,
+            query,
+            freshness,
+            new_snapshot,
+            resume_after: None,
+            _selection: charge,
+        })
     }
 }
 

@@ -43,6 +43,7 @@ struct State {
     ready: VecDeque<ReadItem>,
     /// Counts the items in `ready` against the client's memory budget.
     page: Option<Charge>,
+    _selection: Option<Charge>,
 }
 
 impl Api {
@@ -95,6 +96,7 @@ impl Api {
             self.0.cluster.check_feature(Feature::Snapshots)?;
         }
         Ok(State {
+            _selection: selection::charge(query.selection(), &call.memory)?,
             api: self.clone(),
             caller: call.caller,
             memory: call.memory,

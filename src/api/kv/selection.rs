@@ -7,6 +7,8 @@ use kvstore_json::{Pointer, select};
 
 use super::validate;
 use crate::api::Api;
+use crate::api::memory::{CallMemory, ELEMENT_BYTES};
+use crate::budget::Charge;
 use crate::cluster::Feature;
 use crate::error::{Error, Reason, Result};
 use crate::proto::v1::FieldTest;
@@ -63,6 +65,24 @@ pub(super) fn parse(
     }
     check_disjoint(fields)?;
     Ok(selection)
+}
+
+/// Estimates the memory of a parsed pointer, which has an allocation for each step.
+pub(super) fn pointer_bytes(pointer: &Pointer) -> usize {
+    let text = pointer.as_str();
+    2 * text.len() + (1 + text.matches('/').count()) * ELEMENT_BYTES
+}
+
+/// Estimates the memory of a parsed selection.
+pub(super) fn memory_bytes(selection: &Selection) -> usize {
+    let tests =
+        selection.tests.iter().map(|it| pointer_bytes(it.pointer()) + 8 * it.operand().len());
+    tests.chain(selection.fields.iter().map(pointer_bytes)).sum()
+}
+
+/// Counts `selection` against the client's memory budget until the result is dropped.
+pub(super) fn charge(selection: Option<&Selection>, memory: &CallMemory) -> Result<Option<Charge>> {
+    selection.map_or(Ok(None), |selection| memory.charge_stream(memory_bytes(selection)))
 }
 
 /// Rejects overlapping fields, because they could multiply the size of a document. A size check

@@ -270,7 +270,7 @@ impl Api {
         self.0.cluster.check_feature(Feature::Watch)?;
         let client = memory.account().map_or(&ClientId::IN_PROCESS, |account| account.client());
         let ranges = filter.ranges().map(|range| 3 * range.start.len() + RANGE_BYTES);
-        let terms = format.selection.iter().map(|it| it.text_bytes() + it.passes() * ELEMENT_BYTES);
+        let terms = format.selection.as_deref().map(selection::memory_bytes);
         let bytes = ranges.chain(terms).sum();
         // The request has been consumed, so release its memory before accounting for the filter.
         memory.release_request();
