@@ -119,6 +119,11 @@ pub(crate) enum Bug {
     DroppedRequestIds,
     /// A leader removes a voter although no majority of the remaining voters is responding.
     RemovalWithoutQuorum,
+    /// A renewal is acknowledged, but does not move the lease's deadline.
+    IgnoredRenewal,
+    /// A split or a restore copies leased keys without their member rows, so the keys outlive their
+    /// lease.
+    DroppedLeaseMembers,
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@
 //! keys are therefore measured from one fixed time, called the origin. Before the children open,
 //! their clocks are advanced by the time that has passed on the source's clock since the origin
 //! ([`Split::AlignClock`]). A key that has expired in the source has therefore expired in its child
-//! shard too.
+//! shard too. The deadlines of leases are copied in the same way.
 //!
 //! Reads of the source remain linearizable: by the time a child can acknowledge a write, every
 //! linearizable read of the source sees that the source is closed (`raft/state`).
@@ -46,6 +46,7 @@ use crate::node::{Node, ShardRoute};
 use crate::raft::blocking::blocking;
 use crate::raft::replica::{RETRY_PAUSE, Replica};
 use crate::raft::state::changes::TrackingGuard;
+use crate::state_machine::copied_leases;
 use crate::state_machine::split::{RowDestination, copied, needed_by_key};
 use crate::storage::{Direction, KeyRange, StorageEngine};
 use crate::util::time::Timestamp;
@@ -291,6 +292,7 @@ impl<'a> Attempt<'a> {
         if needed == RowDestination::Nowhere {
             return Ok(None);
         }
+        let expires_at = expires_at.or_else(|| copied_leases::deadline_of(key, &value));
         let lives_ms = expires_at.map(|at| match self.origin {
             Some(origin) => millis_between(origin, at),
             None => millis_between(self.replica.now(), at).max(1),

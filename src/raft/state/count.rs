@@ -18,12 +18,12 @@ use super::ReplicaState;
 use super::generation::Generation;
 use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::offload;
-use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END, HEADER_BYTES};
+use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END, HEADER_BYTES, StoredDocument};
 use crate::storage::{Direction, KeyRange, Operation, WriteBatch};
 use crate::types::Version;
 use crate::util::time::Timestamp;
 
-/// Bytes that a document's row has besides the key and the value.
+/// Bytes that the row of a document without a lease has besides the key and the value.
 const ROW_OVERHEAD_BYTES: u64 = 1 + HEADER_BYTES as u64;
 
 /// A step of a scan ends once it has read this many bytes.
@@ -124,10 +124,10 @@ impl Tally {
             if read >= STEP_BYTES {
                 return Ok(ScanStep::Resume(self, row.key.to_vec()));
             }
-            let bytes = (row.key.len() + row.value.len()) as u64;
-            read += bytes;
+            read += (row.key.len() + row.value.len()) as u64;
+            let content = StoredDocument::decode(row.value).map_or(0, |it| it.content_bytes());
             self.keys += 1;
-            self.bytes += bytes.saturating_sub(ROW_OVERHEAD_BYTES);
+            self.bytes += (row.key[1..].len() + content) as u64;
             self.first_expiry = self.first_expiry.into_iter().chain(row.expires_at).min();
         }
         *generation.counter.last.lock() = Some(self);
@@ -249,7 +249,7 @@ mod tests {
     fn filled() -> Arc<Generation> {
         let generation = Generation::open(&MemoryEnvironment::new(), 0, "shard-0".to_owned());
         let generation = Arc::new(generation.expect("the engine opens"));
-        let value = vec![0; HEADER_BYTES + 99_999];
+        let value = vec![1; HEADER_BYTES + 99_999];
         for key in 0..10 {
             let expires_at = Some(Timestamp::from_millis(100 + u64::from(key)));
             write(&generation, |batch| batch.put(&[&[DOCUMENT, key]], &[&value], expires_at));

@@ -208,13 +208,14 @@ impl ReplicaState {
         Ok(engine.flush()?)
     }
 
-    /// Returns true if `engine` has never stored a document.
+    /// Returns true if `engine` has never stored a document, and has no leases.
     ///
     /// # Errors
     ///
     /// Read errors from the engine.
     pub fn is_unwritten(engine: &dyn StorageEngine) -> Result<bool> {
-        Ok(state_machine::last_version(engine)? == Version::ABSENT)
+        Ok(state_machine::last_version(engine)? == Version::ABSENT
+            && !state_machine::copied_leases::has_leases(engine)?)
     }
 
     /// Removes all engines of `group`. The engines must not be open. Performs blocking I/O.
