@@ -33,6 +33,8 @@ use crate::raft::Replica;
 use crate::raft::blocking::{blocking, wait_while};
 use crate::raft::files::remove_files;
 use crate::raft::types::{GroupId, ReplicaId};
+use crate::state_machine::copied_leases::has_leases;
+use crate::state_machine::leases::rows::lease_count;
 use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END};
 use crate::storage::{self, Direction, KeyRange, check_table, checkpoint_files};
 use crate::types::ShardId;
@@ -126,8 +128,11 @@ pub(super) struct RestoreState {
     pub(super) attempt: u64,
     /// The number of parts (batches of restored rows) received, if the shard is waiting for more.
     pub(super) parts: Option<u64>,
-    /// True if the shard has no documents.
+    /// True if the shard has no documents and no leases.
     pub(super) is_empty: bool,
+    /// True if the shard has leases or may have leased keys. Release 0.2.0 omits this field.
+    #[serde(default)]
+    pub(super) has_leases: bool,
 }
 
 /// A chunk of a file, with a CRC-32C computed by the node that read it from disk.
@@ -461,13 +466,15 @@ impl Agent {
         replica.confirm().await?;
         let copying = replica.state().copying();
         let documents = KeyRange::new(&[DOCUMENT], Some(&DOCUMENTS_END));
-        let is_empty = replica.state().with_engine(|engine| {
-            Ok::<_, Error>(engine.scan(documents, Direction::Forward)?.next()?.is_none())
+        let (is_empty, has_leases) = replica.state().with_engine(|engine| {
+            let has_documents = engine.scan(documents, Direction::Forward)?.next()?.is_some();
+            Ok::<_, Error>((!has_documents && lease_count(engine)? == 0, has_leases(engine)?))
         })?;
         Ok(RestoreState {
             attempt: copying.map_or(0, |copying| copying.attempt),
             parts: copying.and_then(|copying| copying.parts),
             is_empty,
+            has_leases,
         })
     }
 

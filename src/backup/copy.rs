@@ -20,6 +20,7 @@
 //! | `node`, `engine`, `shards` | the source. The restoring node needs the same engine, and the same shard count unless it is 1 |
 //! | `users` | the access document, omitted if it is the default; releases without access control reject a backup that has it |
 //! | `key_groups` | the key group rule, omitted if there is none; releases without key groups reject a backup that has it |
+//! | `has_leases` | `true`, or omitted; releases without leases reject a backup that has it |
 //! | `files` | array of `{"path", "bytes", "crc32c"}`, sorted by path; paths are relative and use `/` |
 //!
 //! The object is followed by a line feed, its CRC-32C as eight hexadecimal digits, and a line feed.
@@ -44,6 +45,7 @@ use crate::cluster::KeyGroups;
 pub use crate::compat::backup_copy::*;
 use crate::error::{Error, Reason, Result};
 use crate::shard::Shard;
+use crate::state_machine::copied_leases;
 use crate::storage;
 use crate::util::fs::{FileSystem as _, RealFileSystem, private, read_file, replace_file};
 use crate::util::time::{Clock as _, SystemClock};
@@ -92,6 +94,9 @@ pub struct Manifest {
     /// The rule by which keys were assigned to the shards.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) key_groups: Option<KeyGroups>,
+    /// True if the shards may have leases or leased keys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_leases: bool,
     files: Vec<BackupFile>,
 }
 
@@ -224,10 +229,13 @@ fn write(
     users: &Document,
 ) -> Result<CopySummary> {
     check_all_here(shards)?;
-    let mut keys = 0;
+    let (mut keys, mut has_leases) = (0, false);
     for (number, shard) in (0..).zip(shards) {
         let engine = shard.engine()?;
+        // Check before and after, because a lease may begin or end in between.
+        has_leases |= copied_leases::has_leases(&*engine)?;
         engine.checkpoint(&path.join(shard_directory(number)))?;
+        has_leases |= copied_leases::has_leases(&*engine)?;
         keys += engine.status().keys;
     }
     let mut files = Vec::new();
@@ -241,6 +249,7 @@ fn write(
         users: Some(users).filter(|users| **users != Document::default()).cloned(),
         // The rule does not apply to the unsplit shard, even if the split has ended meanwhile.
         key_groups: shards.get(1).and_then(|shard| shard.route().key_groups()),
+        has_leases,
         files,
     };
     let text = serde_json::to_vec(&manifest)

@@ -4,9 +4,9 @@
 //! database and no concurrent write is lost. The restore reuses the Raft commands with which a
 //! split copies rows ([`Split`]), so it is as durable as any write.
 //!
-//! 1. Every shard closes to clients. If any shard has a document by then, the shards reopen and the
-//!    restore is rejected.
-//! 2. Every shard receives rows: documents first, then request ids. Rows arrive in numbered parts,
+//! 1. Every shard closes to clients. If any shard has a document or a lease by then, the shards
+//!    reopen and the restore is rejected.
+//! 2. Every shard receives rows: documents, leases and request ids. Rows arrive in numbered parts,
 //!    and resending a part is idempotent.
 //! 3. Every shard opens to clients. New key versions start above a raised lower bound, the version
 //!    floor (`raft/state/version_floor`), so that a conditional write with a version from before
@@ -21,19 +21,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::agent::{Agent, RestoreState};
+use super::leases::check_version;
 use super::rpc::BackupRequest;
-use crate::cluster::{ClusterState, KeyGroups};
-use crate::command::{CopiedRow, Split};
+use crate::cluster::{ClusterState, Feature, KeyGroups, slice_of};
+use crate::command::{CopiedRow, Split, TtlSeconds, lease_hash};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::proto::admin::LoadedRequestId;
+use crate::proto::admin::{LoadedLease, LoadedRequestId};
 use crate::raft::state::version_floor;
-use crate::state_machine::record::{document_header, document_key};
-use crate::state_machine::request_rows;
-use crate::types::{Key, Value, Version};
+use crate::state_machine::record::{document_key, document_row};
+use crate::state_machine::{copied_leases, request_rows};
+use crate::types::{Key, LeaseId, Value, Version};
 
 /// Timeout of one step, which may include a leader election.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -44,6 +45,9 @@ const SPLIT_START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a restore waits for a split to complete.
 const SPLIT_TIMEOUT: Duration = Duration::from_mins(2);
+
+/// How long a backup waits to learn whether the cluster has leases.
+const LEASE_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Poll interval while waiting for a split.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -73,13 +77,16 @@ pub struct LoadRow {
 
 impl From<LoadRow> for CopiedRow {
     fn from(row: LoadRow) -> Self {
-        let LoadRow { key, value, version, lives_ms } = row;
-        let header = document_header(&value, version);
-        Self {
-            key: Bytes::copy_from_slice(&document_key(key.as_bytes())),
-            value: Some([&header[..], value.bytes()].concat().into()),
-            lives_ms,
-        }
+        copied_document(row, None)
+    }
+}
+
+fn copied_document(row: LoadRow, lease: Option<LeaseId>) -> CopiedRow {
+    let LoadRow { key, value, version, lives_ms } = row;
+    CopiedRow {
+        key: Bytes::copy_from_slice(&document_key(key.as_bytes())),
+        value: Some(document_row(&value, version, lease).into()),
+        lives_ms,
     }
 }
 
@@ -89,11 +96,22 @@ impl Agent {
         self.node().ok()?.key_groups()
     }
 
+    /// True unless the cluster is known to have neither leases nor leased keys.
+    pub(crate) async fn may_have_leases(&self) -> bool {
+        if self.node().is_ok_and(|node| !node.allows(Feature::Leases)) {
+            return false;
+        }
+        let Ok(shards) = self.serving() else { return true };
+        let states = timeout(LEASE_CHECK_TIMEOUT, self.restore_states(&shards)).await;
+        !matches!(states, Ok(Ok(states)) if states.iter().all(|state| !state.has_leases))
+    }
+
     /// Puts every shard into loading mode, or resumes an interrupted restore of the same backup.
     ///
     /// # Errors
     ///
-    /// FAILED_PRECONDITION if the cluster has a document, or a split does not complete in time.
+    /// FAILED_PRECONDITION if the cluster has a document or a lease, or a split does not complete
+    /// in time.
     pub async fn begin_load(&self, fingerprint: u32) -> Result<RestoreProgress> {
         self.wait_for_split().await?;
         let shards = self.serving()?;
@@ -150,6 +168,36 @@ impl Agent {
     /// FAILED_PRECONDITION if another restore has begun, or there is no such slice.
     pub async fn load(&self, run: u64, slice: u32, number: u64, rows: Vec<LoadRow>) -> Result<()> {
         self.load_part(run, slice, number, rows.into_iter().map(CopiedRow::from).collect()).await
+    }
+
+    /// Like [`Self::load`], for documents that may be leased, and for leases.
+    pub(crate) async fn load_with_leases(
+        &self,
+        run: u64,
+        slice: u32,
+        number: u64,
+        documents: Vec<(LoadRow, Option<LeaseId>)>,
+        leases: Vec<LoadedLease>,
+    ) -> Result<()> {
+        let slices = u32::try_from(self.serving()?.len()).expect("a cluster has few shards");
+        if !leases.is_empty() || documents.iter().any(|(_, lease)| lease.is_some()) {
+            check_version(self.node()?.meta().state().map_or(0, |state| state.version))?;
+        }
+        let is_home =
+            |id: &LeaseId| id.leading_zeros() > 0 && slice_of(lease_hash(*id), slices) == slice;
+        let mut rows: Vec<_> =
+            documents.into_iter().map(|(row, lease)| copied_document(row, lease)).collect();
+        for LoadedLease { id, granted_ttl, lives_ms, owner } in leases {
+            let valid = LeaseId::new(id).filter(is_home).zip(TtlSeconds::new(granted_ttl));
+            let (id, ttl) = valid.ok_or_else(|| {
+                let message = format!(
+                    "invalid lease {id} in the restore request: the id must be from 1 to 2^63 - 1 and belong to slice {slice}, and the TTL must be at least 1"
+                );
+                Error::new(Reason::InvalidRequest, message)
+            })?;
+            rows.push(copied_leases::restored(id, ttl, owner, lives_ms));
+        }
+        self.load_part(run, slice, number, rows).await
     }
 
     /// Like [`Self::load`], but loads request ids instead of documents. If the list is empty, the
@@ -268,6 +316,6 @@ impl Agent {
 }
 
 fn holds_keys() -> Error {
-    let message = "the cluster holds keys; a full restore needs an empty cluster, so use --prefix to restore only some keys";
+    let message = "the cluster holds keys or leases; a full restore needs an empty cluster, so use --prefix to restore only some keys";
     Error::new(Reason::FailedPrecondition, message)
 }

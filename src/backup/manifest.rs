@@ -5,7 +5,7 @@
 //!
 //! | field | contents |
 //! |---|---|
-//! | `magic`, `version` | `"kvstore-backup"`; `2`, or `3` with `keyGroups` |
+//! | `magic`, `version` | `"kvstore-backup"`; `2`, or `3` with `keyGroups` or leases |
 //! | `cluster`, `engine` | the source; the backup can be restored into any cluster with any engine |
 //! | `madeMs` | start time, in milliseconds since the Unix epoch |
 //! | `consistent` | true if the backup is consistent across shards |
@@ -30,6 +30,10 @@ const VERSION: u32 = 2;
 /// The version of a manifest with key groups. Older releases must reject such a backup, because they
 /// would restore its request ids into the wrong shards.
 const VERSION_KEY_GROUPS: u32 = 3;
+
+/// The version of a backup with leases. Older releases would start to restore such a backup, and
+/// then report its first leased key as corrupt.
+const VERSION_LEASES: u32 = 3;
 
 /// The contents of a backup.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -132,6 +136,14 @@ impl BackupManifest {
     pub(super) fn with_key_groups(mut self, rule: Option<KeyGroups>) -> Self {
         if rule.is_some() && self.shards.len() > 1 {
             (self.version, self.key_groups) = (VERSION_KEY_GROUPS, rule);
+        }
+        self
+    }
+
+    /// Makes older releases reject the backup if it has leases.
+    pub(super) fn with_leases(mut self, has_leases: bool) -> Self {
+        if has_leases {
+            self.version = self.version.max(VERSION_LEASES);
         }
         self
     }

@@ -9,7 +9,7 @@
 //! | creating a backup, from any process that can access the target | `create`; `source` abstracts the cluster |
 //! | scheduled backups | `schedule`; `target_check` checks their target |
 //! | deleting old backups, concurrently with new ones | `prune`, `claim`; `ownership` recognizes the files that kvstore wrote |
-//! | verification, and the client side of a restore | `prepared`, `restore`, `parts` |
+//! | verification, and the client side of a restore | `prepared`, `restore`, `parts`, `leases` |
 //! | the node side of a restore | `load` |
 //! | single-node backups in the node's backup directory (format version 1) | `copy` |
 //!
@@ -38,6 +38,7 @@ mod create;
 mod fault_tests;
 mod in_doubt;
 pub(crate) mod key_group_rule;
+mod leases;
 mod load;
 mod manifest;
 mod ownership;

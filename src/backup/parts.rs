@@ -27,16 +27,18 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::leases;
 use super::prepared::VerifiedBackup;
 use super::restore::{Row, read};
 use crate::cluster::{ShardLayout, slice_of};
+use crate::command::lease_hash;
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::loaded_row::Value as LoadedValue;
-use crate::proto::admin::{LoadedRequestId, LoadedRow};
+use crate::proto::admin::{LoadedLease, LoadedRequestId, LoadedRow};
 use crate::state_machine::request_rows;
 use crate::state_machine::split::{RowDestination, copied};
 use crate::storage::{EntryRef, KeyRange};
-use crate::types::Value;
+use crate::types::{LeaseId, Value};
 use crate::util::time::Timestamp;
 
 /// The version of the algorithm that divides a backup into numbered parts. Change it whenever any
@@ -54,6 +56,10 @@ const BUFFERED_BYTES: usize = 64 << 20;
 /// The lower bound on the target size of a part, in bytes, however many hash slices there are.
 const PART_BYTES_MIN: usize = 64 << 10;
 
+/// The size that a lease or a leased key adds to its part, for the rows that the shard derives from
+/// it. This keeps a part of many small keys within the write limit of a log entry.
+const LEASE_BYTES: usize = 128;
+
 /// The rows of one restore request.
 #[derive(Debug, Clone)]
 pub(super) struct RestorePart {
@@ -63,10 +69,11 @@ pub(super) struct RestorePart {
     pub(super) rows: PartRows,
 }
 
-/// The documents or request ids that one restore request carries. Never empty.
+/// The documents, leases or request ids that one restore request carries. Never empty.
 #[derive(Debug, Clone)]
 pub(super) enum PartRows {
     Documents(Vec<LoadedRow>),
+    Leases(Vec<LoadedLease>),
     RequestIds(Vec<LoadedRequestId>),
 }
 
@@ -84,6 +91,14 @@ pub(super) fn partition(
         emit(RestorePart { slice, number, rows })
     };
     let keys = documents(prepared, layout, |slice, rows| emit(slice, PartRows::Documents(rows)))?;
+    // Leases follow the documents, because their remaining time runs from when they are loaded.
+    let mut batcher =
+        Batcher::new(layout.shards, |slice, rows| emit(slice, PartRows::Leases(rows)));
+    leases::read(prepared, |id, lease| {
+        let bytes = LEASE_BYTES + lease.owner.len();
+        batcher.push(slice_of(lease_hash(id), layout.shards), lease, bytes)
+    })?;
+    batcher.finish()?;
     request_ids(prepared, layout, |slice, ids| emit(slice, PartRows::RequestIds(ids)))?;
     Ok(keys)
 }
@@ -95,14 +110,15 @@ fn documents(
 ) -> Result<u64> {
     let mut batcher = Batcher::new(layout.shards, emit);
     let mut keys = 0;
-    read(prepared, KeyRange::ALL, |Row { key, value, version, lives_ms }| {
-        let bytes = key.len() + value.bytes().len();
+    read(prepared, KeyRange::ALL, |Row { key, value, version, lives_ms, lease }| {
+        let bytes = key.len() + value.bytes().len() + lease.map_or(0, |_| LEASE_BYTES);
+        let lease = lease.map(LeaseId::get);
         let value = Some(match value {
             Value::Json(text) => LoadedValue::Json(text),
             Value::Raw(bytes) => LoadedValue::Raw(bytes),
         });
         keys += 1;
-        let row = LoadedRow { key: key.to_owned(), value, version, lives_ms };
+        let row = LoadedRow { key: key.to_owned(), value, version, lives_ms, lease };
         batcher.push(layout.slice_of(key.as_bytes()), row, bytes)
     })?;
     batcher.finish()?;

@@ -15,6 +15,7 @@
 //!
 //! Rows are restored as ordinary writes with new versions, because a key's version must never
 //! decrease in a running cluster. Existing keys are overwritten only if the caller requests it.
+//! Leased keys are skipped with a warning, because such a key could recreate a released lock.
 //!
 //! A cluster that never had a write would assign versions from 1, and so reuse the versions of the
 //! backup's cluster. Such a cluster first gets a full restore without rows, which raises its
@@ -30,7 +31,7 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use super::in_doubt::Decisions;
 use super::parts::{PartRows, RestorePart, SCHEME, partition};
 use super::prepared::VerifiedBackup;
-use super::{BackupError, Progress, key_group_rule};
+use super::{BackupError, Progress, key_group_rule, leases};
 use crate::cluster::{ShardLayout, describe_key_groups};
 use crate::error::{Error, Reason};
 use crate::net::Client;
@@ -42,9 +43,9 @@ use crate::proto::v1::{PutRequest, RangeRequest, StatsRequest, put_request};
 use crate::raft::state::version_floor;
 use crate::state_machine::StoredRow;
 use crate::state_machine::locks::ResolvedIntent;
-use crate::state_machine::record::document_key;
+use crate::state_machine::record::{StoredDocument, document_key};
 use crate::storage::{EntryRef, KeyRange};
-use crate::types::{Value, Version, beyond_prefix};
+use crate::types::{LeaseId, Value, Version, beyond_prefix};
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// Maximum number of parts (batches of rows) that wait to be sent to one target shard.
@@ -90,26 +91,34 @@ pub(super) struct Row<'a> {
     pub(super) value: Value,
     pub(super) version: u64,
     pub(super) lives_ms: Option<u64>,
+    pub(super) lease: Option<LeaseId>,
 }
 
 /// Calls `visit` for each document of the backup in `range`, shard by shard. Skips documents that
-/// had expired at backup time, and resolves in-doubt transactions.
+/// had expired or whose lease had ended at backup time, and resolves in-doubt transactions.
 pub(super) fn read(
     prepared: &VerifiedBackup,
     range: KeyRange<'_>,
     mut visit: impl FnMut(Row<'_>) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let decisions = Decisions::read(prepared)?;
+    let live_leases = leases::ids(prepared)?;
     for (shard, rows) in prepared.contents.shards.iter().zip(&prepared.shards) {
         let mut fates = decisions.resolved_intents(shard.shard, rows)?;
         fates.retain(|key, _| range.contains(&document_key(key.as_bytes())));
-        let mut tell = |key: &str, value, version: Version, expires_at: Option<Timestamp>| {
+        let mut emit = |key: &str,
+                        value,
+                        version: Version,
+                        expires_at: Option<Timestamp>,
+                        lease: Option<LeaseId>| {
             let expires_ms = expires_at.map(Timestamp::as_millis);
-            if expires_ms.is_some_and(|at| at <= shard.now_ms) {
+            if expires_ms.is_some_and(|at| at <= shard.now_ms)
+                || lease.is_some_and(|id| !live_leases.contains(&id))
+            {
                 return Ok(());
             }
             let lives_ms = expires_ms.map(|at| at - shard.now_ms);
-            visit(Row { key, value, version: version.0, lives_ms })
+            visit(Row { key, value, version: version.0, lives_ms, lease })
         };
         rows.read(range, |entry: EntryRef<'_>| {
             // Before this row, emit the new keys that sort before it and exist only as write
@@ -118,16 +127,17 @@ pub(super) fn read(
                 && &document_key(first.key().as_bytes())[..] < entry.key
             {
                 let (key, fate) = first.remove_entry();
-                if let ResolvedIntent::Stored { value, version, expires_at } = fate {
-                    tell(&key, value, version, expires_at)?;
+                if let ResolvedIntent::Stored { value, version, expires_at, lease } = fate {
+                    emit(&key, value, version, expires_at, lease)?;
                 }
             }
+            let lease = StoredDocument::decode(entry.value).and_then(|stored| stored.lease);
             match StoredRow::read(entry.key, entry.value) {
                 Some(StoredRow::Document { key, value, version }) => match fates.remove(key) {
-                    None => tell(key, value, version, entry.expires_at),
-                    Some(ResolvedIntent::Expires(at)) => tell(key, value, version, Some(at)),
-                    Some(ResolvedIntent::Stored { value, version, expires_at }) => {
-                        tell(key, value, version, expires_at)
+                    None => emit(key, value, version, entry.expires_at, lease),
+                    Some(ResolvedIntent::Expires(at)) => emit(key, value, version, Some(at), lease),
+                    Some(ResolvedIntent::Stored { value, version, expires_at, lease }) => {
+                        emit(key, value, version, expires_at, lease)
                     }
                     Some(ResolvedIntent::Removed) => Ok(()),
                 },
@@ -140,8 +150,8 @@ pub(super) fn read(
             }
         })?;
         for (key, fate) in fates {
-            if let ResolvedIntent::Stored { value, version, expires_at } = fate {
-                tell(&key, value, version, expires_at)?;
+            if let ResolvedIntent::Stored { value, version, expires_at, lease } = fate {
+                emit(&key, value, version, expires_at, lease)?;
             }
         }
     }
@@ -170,6 +180,7 @@ pub(crate) async fn load_all(
     prepared: Arc<VerifiedBackup>,
     progress: Arc<dyn Progress>,
 ) -> Result<(RestoreSummary, EndRestoreRequest), BackupError> {
+    leases::check_target(client, &prepared).await?;
     let (begun, target) = begin(client, &prepared).await?;
     let (run, last_version) = (begun.run, prepared.contents.last_version());
     progress.begin(prepared.contents.keys());
@@ -184,7 +195,12 @@ pub(crate) async fn load_all(
         while let Some(RestorePart { slice, number, rows }) = parts.recv().await {
             match rows {
                 PartRows::Documents(rows) => {
-                    client.load_rows(LoadRowsRequest { run, slice, number, rows }).await?;
+                    let leases = Vec::new();
+                    client.load_rows(LoadRowsRequest { run, slice, number, rows, leases }).await?;
+                }
+                PartRows::Leases(leases) => {
+                    let rows = Vec::new();
+                    client.load_rows(LoadRowsRequest { run, slice, number, rows, leases }).await?;
                 }
                 PartRows::RequestIds(ids) => {
                     let request = LoadRequestIdsRequest { run, slice, number, ids };
@@ -267,6 +283,7 @@ fn queue_parts(
         let RestoredSlice { next, done } = begun.slices[part.slice as usize];
         match &part.rows {
             PartRows::Documents(rows) => progress.advance(rows.len() as u64),
+            PartRows::Leases(_) => {}
             PartRows::RequestIds(_) if done || target == TargetRelease::Earlier => {
                 ids_skipped = true;
                 return Ok(());
@@ -384,13 +401,19 @@ pub async fn restore_part(
     let reading = tokio::task::spawn_blocking(move || {
         let start = document_key(prefix.as_bytes());
         let end = beyond_prefix(&start);
+        let mut leased = 0_u64;
         read(&prepared, KeyRange::new(&start, end.as_deref()), |row| {
+            if row.lease.is_some() {
+                leased += 1;
+                return Ok(());
+            }
             let rest = row.key.strip_prefix(&prefix).unwrap_or(row.key);
             let put = put(format!("{to}{rest}"), row.value, row.lives_ms, existing)?;
             sender.blocking_send(put).map_err(|_| {
                 Error::new(Reason::Internal, "the task that writes the restore's keys has stopped")
             })
-        })
+        })?;
+        Ok(leased)
     });
     let reading = async {
         let read = reading.await;
@@ -421,7 +444,13 @@ pub async fn restore_part(
         Some((put, receiver))
     });
     let writing = puts.map(write).buffer_unordered(WRITES_MAX).try_collect::<()>();
-    try_join(writing, reading).await?;
+    let ((), leased) = try_join(writing, reading).await?;
+    if leased > 0 {
+        let noun = if leased == 1 { "key" } else { "keys" };
+        progress.warn(&format!(
+            "skipped {leased} leased {noun}, because only a full restore recreates leases"
+        ));
+    }
     Ok(RestoreSummary { keys: keys.into_inner(), kept: kept.into_inner() })
 }
 
@@ -442,5 +471,5 @@ fn put(
     };
     let ttl = lives_ms.map(|lives| u32::try_from(lives.div_ceil(1_000)).unwrap_or(u32::MAX));
     let if_version = (existing != ConflictPolicy::Replace).then_some(0);
-    Ok(PutRequest { key, content: Some(content), ttl, if_version, request_id: None })
+    Ok(PutRequest { key, content: Some(content), ttl, if_version, ..PutRequest::default() })
 }

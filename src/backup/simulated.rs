@@ -16,7 +16,7 @@ use crate::error::Result;
 use crate::proto::admin::loaded_row::Value as LoadedValue;
 use crate::proto::admin::{EndRestoreRequest, LoadedRow};
 use crate::storage::Checkpoint;
-use crate::types::{Key, Value, Version};
+use crate::types::{Key, LeaseId, Value, Version};
 use crate::util::fs::FileSystem;
 
 /// A backup in memory, partitioned for restoring into a cluster with a given number of shards.
@@ -63,11 +63,11 @@ impl SimBackup {
         Ok(Self { parts, slices: target.shards as usize, last_version })
     }
 
-    /// Returns all documents of the backup.
-    pub(crate) fn documents(&self) -> impl Iterator<Item = LoadRow> {
+    /// Returns all documents of the backup, each with its lease.
+    pub(crate) fn documents(&self) -> impl Iterator<Item = (LoadRow, Option<LeaseId>)> {
         let rows = self.parts.iter().flat_map(|part| match &part.rows {
             PartRows::Documents(rows) => rows.clone(),
-            PartRows::RequestIds(_) => Vec::new(),
+            PartRows::Leases(_) | PartRows::RequestIds(_) => Vec::new(),
         });
         rows.map(document)
     }
@@ -89,7 +89,10 @@ impl SimBackup {
             match rows {
                 PartRows::Documents(rows) => {
                     let rows = rows.into_iter().map(document).collect();
-                    agent.load(loading.run, slice, number, rows).await?;
+                    agent.load_with_leases(loading.run, slice, number, rows, Vec::new()).await?;
+                }
+                PartRows::Leases(leases) => {
+                    agent.load_with_leases(loading.run, slice, number, Vec::new(), leases).await?;
                 }
                 PartRows::RequestIds(ids) => {
                     agent.load_request_ids(loading.run, slice, number, ids).await?;
@@ -104,15 +107,13 @@ impl SimBackup {
     }
 }
 
-fn document(LoadedRow { key, value, version, lives_ms }: LoadedRow) -> LoadRow {
+fn document(
+    LoadedRow { key, value, version, lives_ms, lease }: LoadedRow,
+) -> (LoadRow, Option<LeaseId>) {
     let value = match value.expect("every document has a value") {
         LoadedValue::Json(text) => Value::Json(text),
         LoadedValue::Raw(bytes) => Value::Raw(bytes),
     };
-    LoadRow {
-        key: Key::new(key).expect("a stored key is valid"),
-        value,
-        version: Version(version),
-        lives_ms,
-    }
+    let key = Key::new(key).expect("a stored key is valid");
+    (LoadRow { key, value, version: Version(version), lives_ms }, lease.and_then(LeaseId::new))
 }

@@ -55,9 +55,12 @@ impl<'a> Source<'a> {
                 let cut = at_node(agent, |agent: Agent| async move { agent.cut().await }).await?;
                 let ConsistentCut { run, cluster, consistent, shards } = cut;
                 let shards = shards.into_iter().map(ManifestShard::from).collect();
+                let check = |agent: Agent| async move { Ok(agent.may_have_leases().await) };
+                let has_leases = at_node(agent, check).await?;
                 let from = (cluster, (*engine).to_owned());
                 let mut contents = BackupManifest::new(from, made_ms, consistent, users, shards)
-                    .with_key_groups(agent.key_groups());
+                    .with_key_groups(agent.key_groups())
+                    .with_leases(has_leases);
                 contents.settings =
                     agent.node()?.meta().state().as_deref().map(SavedSettings::from);
                 Ok(StartedBackup { run, contents })
@@ -201,7 +204,9 @@ fn listed(begun: &BeginBackupResponse, made_ms: u64) -> Result<BackupManifest> {
     let shards = begun.shards.iter().map(shard).collect();
     let from = (cluster, begun.engine.clone());
     let rule = key_group_rule::decode(begun.key_groups.as_ref())?;
-    Ok(BackupManifest::new(from, made_ms, begun.consistent, users, shards).with_key_groups(rule))
+    Ok(BackupManifest::new(from, made_ms, begun.consistent, users, shards)
+        .with_key_groups(rule)
+        .with_leases(begun.has_leases))
 }
 
 impl From<ShardCheckpoint> for ManifestShard {

@@ -8,7 +8,7 @@ use super::identity::Identity;
 use super::populate::{self, DirectoryState};
 use crate::access::{DOCUMENT_BYTES_MAX, Document};
 use crate::backup::{self, Manifest, shard_directory};
-use crate::cluster::ShardLayout;
+use crate::cluster::{Feature, ShardLayout};
 use crate::config::{Config, Engine};
 use crate::util::fs::{FileSystem, RealFileSystem, read_file, replace_file};
 
@@ -51,6 +51,12 @@ pub fn restore(path: &Path, config: &Config) -> Result<Manifest, Error> {
         return Err(Error::Foreign(format!(
             "the backup was made by the engine {}; set kvstore.storage.engine: {}",
             manifest.engine, manifest.engine
+        )));
+    }
+    let needed = Feature::Leases.since();
+    if manifest.has_leases && config.cluster.version_max.is_some_and(|version| version < needed) {
+        return Err(Error::Foreign(format!(
+            "the backup has leases, which need cluster version {needed}; unset kvstore.cluster.version-max"
         )));
     }
     // An unsplit shard can be split into any number of shards.

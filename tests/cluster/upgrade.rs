@@ -13,6 +13,7 @@ use crate::members::assert_no_repeated_operation_failed;
 use crate::mixed::MixedLoad;
 use crate::process::PROGRAM;
 use crate::scenario::{OPERATIONS_BETWEEN, Scene, TURN, run};
+use crate::version_gates;
 
 pub(crate) const VERSION_MAX: &str = "KVSTORE_CLUSTER_VERSIONMAX";
 
@@ -24,7 +25,7 @@ pub(crate) fn earlier() -> Setup {
     earlier_at("1")
 }
 
-fn earlier_at(version: &'static str) -> Setup {
+pub(crate) fn earlier_at(version: &'static str) -> Setup {
     let program = std::env::var_os("KVSTORE_TEST_EARLIER").unwrap_or_else(|| PROGRAM.into());
     println!("the older program is {}", program.display());
     Setup { program: program.into(), ..Setup::of(3).with(&[(VERSION_MAX, version)]) }
@@ -45,6 +46,9 @@ pub(crate) async fn upgrade_to_newest(cluster: &mut Cluster, mixed: &MixedLoad) 
         mixed.wait_for_progress().await;
         assert_eq!(version(cluster).await, 2);
         swap_binary(cluster, node, None).await;
+        if node == 0 {
+            version_gates::assert_rejected(cluster).await;
+        }
     }
     mixed.wait_for_progress().await;
     // Retry, because a node reports its new version to the cluster shortly after it becomes ready.
@@ -52,6 +56,7 @@ pub(crate) async fn upgrade_to_newest(cluster: &mut Cluster, mixed: &MixedLoad) 
     cluster.set_for_new_nodes(VERSION_MAX, "0");
     mixed.wait_for_progress().await;
     assert_eq!(version(cluster).await, NEWEST);
+    version_gates::assert_accepted(cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,7 +6,10 @@ use std::path::Path;
 
 use kvstore::proto::admin::loaded_row::Value as LoadedValue;
 use kvstore::proto::admin::{BeginRestoreRequest, EndRestoreRequest, LoadRowsRequest, LoadedRow};
-use kvstore::proto::v1::{AddOperation, Operation, PutRequest, TxnRequest, TxnResponse, operation};
+use kvstore::proto::v1::{
+    AddOperation, GrantLeaseRequest, Operation, PutRequest, RevokeLeaseRequest, TxnRequest,
+    TxnResponse, operation,
+};
 
 use crate::cli::{Ended, kvstore, program, run};
 use crate::node::{TestNode, get, put, reason, text};
@@ -84,6 +87,34 @@ async fn node_copy_keeps_request_ids_and_reuses_no_version() {
         }
         assert_eq!(add(&node, &["hits"], "once").await, first);
         assert_eq!(value(&node, "hits").await, "1");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_copy_keeps_leases() {
+    let copies = tempfile::tempdir().expect("a temporary directory");
+    let mut node = start(4, copies.path()).await;
+    let grant = GrantLeaseRequest { ttl: 3_600, request_id: None };
+    let id = node.client().await.grant_lease(grant).await.expect("granted").into_inner().id;
+    for key in COUNTERS {
+        node.client()
+            .await
+            .put(PutRequest { lease: Some(id), ..put(key, "1") })
+            .await
+            .expect("stored");
+    }
+    kvstore(&node, &["backup", "create", "--name", "copy"], b"").done();
+    node.stop().await;
+    fs::remove_dir_all(node.data()).expect("removable");
+    restore_copy(&copies.path().join("copy"), &node.data(), 4).done();
+    node.open().await;
+    let mut client = node.client().await;
+    assert_eq!(client.get(get("a")).await.expect("found").into_inner().lease, Some(id));
+    assert!(
+        client.revoke_lease(RevokeLeaseRequest { id }).await.expect("done").into_inner().revoked
+    );
+    for key in COUNTERS {
+        assert_eq!(reason(&client.get(get(key)).await.expect_err("deleted")), "KEY_NOT_FOUND");
     }
 }
 
@@ -184,8 +215,12 @@ async fn resumed_restore_of_an_earlier_release_gets_the_request_ids() {
     // Load a value that differs from the backup, to show that the resumed restore does not send
     // this chunk again.
     let marker = Some(LoadedValue::Json("41".into()));
-    let rows = vec![LoadedRow { key: "hits".into(), value: marker, version: 1, lives_ms: None }];
-    admin.load_rows(LoadRowsRequest { run, slice: 0, number: 0, rows }).await.expect("stored");
+    let rows =
+        vec![LoadedRow { key: "hits".into(), value: marker, version: 1, ..LoadedRow::default() }];
+    admin
+        .load_rows(LoadRowsRequest { run, slice: 0, number: 0, rows, leases: Vec::new() })
+        .await
+        .expect("stored");
     let overflow = EndRestoreRequest { run, last_version: u64::MAX, give_up: false };
     assert_eq!(
         reason(&admin.end_restore(overflow).await.expect_err("too large")),

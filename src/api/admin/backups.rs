@@ -23,7 +23,7 @@ use crate::proto::admin::{
     RestoreMetadataRequest, RestoreMetadataResponse, RestoredSlice, UpdateClusterSettingsRequest,
     VerifyBackupFileRequest, VerifyBackupFileResponse,
 };
-use crate::types::{Key, Value, Version};
+use crate::types::{Key, LeaseId, Value, Version};
 use crate::util::time::Timestamp;
 
 /// Number of file chunks to read ahead of the client.
@@ -64,6 +64,7 @@ pub(in crate::api) async fn begin(
         engine: engine.to_owned(),
         consistent: cut.consistent,
         key_groups,
+        has_leases: agent.may_have_leases().await,
         access: access.map(Document::to_json).unwrap_or_default(),
         shards: cut.shards.into_iter().map(shard).collect(),
     })
@@ -150,15 +151,15 @@ pub(in crate::api) async fn begin_restore(
 }
 
 pub(in crate::api) async fn load(agent: &Agent, request: LoadRowsRequest) -> Result<()> {
-    let LoadRowsRequest { run, slice, number, rows } = request;
+    let LoadRowsRequest { run, slice, number, rows, leases } = request;
     let rows = rows.into_iter().map(row).collect::<Result<_>>()?;
-    agent.load(run, slice, number, rows).await
+    agent.load_with_leases(run, slice, number, rows, leases).await
 }
 
 /// Validates a restored row. Configured size limits are not applied, because they may have been
 /// lowered since the backup.
-fn row(row: LoadedRow) -> Result<LoadRow> {
-    let LoadedRow { key, value, version, lives_ms } = row;
+fn row(row: LoadedRow) -> Result<(LoadRow, Option<LeaseId>)> {
+    let LoadedRow { key, value, version, lives_ms, lease } = row;
     let key = Key::new(key)
         .map_err(|_| Error::new(Reason::InvalidKey, "a backup record has an invalid key"))?;
     let value = match value {
@@ -180,7 +181,12 @@ fn row(row: LoadedRow) -> Result<LoadRow> {
         let message = "a backup record's version and lifetime must be at least 1";
         return Err(Error::new(Reason::InvalidRequest, message));
     }
-    Ok(LoadRow { key, value, version: Version(version), lives_ms })
+    if lease.is_some_and(|id| id == 0 || lives_ms.is_some()) {
+        let message =
+            "a backup record's lease must be at least 1, and cannot be combined with a lifetime";
+        return Err(Error::new(Reason::InvalidRequest, message));
+    }
+    Ok((LoadRow { key, value, version: Version(version), lives_ms }, lease.and_then(LeaseId::new)))
 }
 
 pub(in crate::api) async fn load_request_ids(

@@ -8,11 +8,14 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::backup::tests::Play;
-use crate::cluster::{KeyGroups, ShardLayout};
-use crate::command::{Change, Command, Operation, Outcome, Txn};
+use crate::cluster::{Feature, KeyGroups, ShardLayout};
+use crate::command::{
+    Change, Command, LeaseCommand, Operation, Outcome, TtlSeconds, Txn, new_lease_id,
+};
 use crate::injected_bugs::{self, Bug};
 use crate::node::sim::seeds::{replay_command, selected};
 use crate::node::sim::{Shape, shape, simulate, wait};
+use crate::proto::admin::LoadedLease;
 use crate::raft::types::GroupId;
 use crate::types::RequestId;
 
@@ -244,5 +247,45 @@ fn malformed_request_ids_are_rejected() {
         }
         cluster.agent().load_request_ids(run, 0, 0, vec![valid]).await.expect("stored");
         cluster.play.cluster.end().await;
+    });
+}
+
+#[test]
+fn lease_moves_to_its_new_home_with_its_owner_and_remaining_time() {
+    simulate(1, async || {
+        let (epoch, id) = (Instant::now(), new_lease_id(u64::MAX, 7));
+        let source = TestCluster::start(2, 1, epoch).await;
+        let ttl = TtlSeconds::new(60).expect("not 0");
+        let grant = LeaseCommand::Grant { id, ttl, owner: "ada".to_owned(), leases_max: 1 };
+        source.propose(1, Change::Lease(grant), None).await;
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        let backup = source.back_up(3).await;
+        source.play.cluster.end().await;
+
+        tokio::time::sleep(Duration::from_mins(10)).await;
+        let target = TestCluster::start(3, 1, epoch).await;
+        let agent = target.agent();
+        wait("the cluster has its version", || {
+            agent.node().is_ok_and(|node| node.allows(Feature::Leases))
+        })
+        .await;
+        assert!(!agent.may_have_leases().await);
+        backup.restore(&agent).await.expect("no faults");
+        assert!(agent.may_have_leases().await);
+        let parts = target.back_up(3).await.parts;
+        let [RestorePart { slice: 2, rows: PartRows::Leases(leases), .. }] = &parts[..] else {
+            panic!("{parts:?}");
+        };
+        let lease = &leases[0];
+        assert_eq!((lease.id, lease.granted_ttl, lease.owner.as_str()), (id.get(), 60, "ada"));
+        assert!((35_000..40_100).contains(&lease.lives_ms), "{lease:?}");
+
+        // Lease 1 has its home in slice 0.
+        for (id, granted_ttl) in [(0, 1), (1, 1), (u64::MAX, 1), (lease.id, 0)] {
+            let invalid = vec![LoadedLease { id, granted_ttl, ..lease.clone() }];
+            let loaded = agent.load_with_leases(0, 2, 0, Vec::new(), invalid).await;
+            assert_eq!(loaded.expect_err("invalid").reason(), crate::error::Reason::InvalidRequest);
+        }
+        target.play.cluster.end().await;
     });
 }
