@@ -52,6 +52,14 @@ requests! {
     range: RangeRequest -> RangeResponse;
     txn: TxnRequest -> TxnResponse;
     delete_range: DeleteRangeRequest -> DeleteRangeResponse;
+    touch: TouchRequest -> TouchResponse;
+    patch: PatchRequest -> PatchResponse;
+    count: CountRequest -> CountResponse;
+    grant_lease: GrantLeaseRequest -> GrantLeaseResponse;
+    renew_leases: RenewLeasesRequest -> RenewLeasesResponse;
+    revoke_lease: RevokeLeaseRequest -> RevokeLeaseResponse;
+    get_lease: GetLeaseRequest -> GetLeaseResponse;
+    list_leases: ListLeasesRequest -> ListLeasesResponse;
 }
 
 /// True if a write that failed with `error` may have been applied.
@@ -172,6 +180,38 @@ impl<'a> Client<'a> {
         self.until_ok(&request, async || self.send(request.clone()).await).await
     }
 
+    /// Like [`Self::send_until_ok`], but returns `None` if the request fails for one of `reasons`.
+    pub(super) async fn send_until_ok_or<R: Request>(
+        &self,
+        request: R,
+        reasons: &[Reason],
+    ) -> Check<Option<R::Response>> {
+        let attempt = async || match self.send(request.clone()).await {
+            Err(error) if reasons.contains(&error.reason()) => Ok(None),
+            response => response.map(Some),
+        };
+        self.until_ok(&request, attempt).await
+    }
+
+    /// Repeats `read` until it finds no keys. On timeout, reports `violation`.
+    pub(super) async fn until_empty(
+        &self,
+        violation: &str,
+        read: impl AsyncFn() -> Check<Entries>,
+    ) -> Check {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let found = read().await?;
+            if found.is_empty() {
+                return Ok(());
+            }
+            if Instant::now() > deadline {
+                return Err(format!("{violation}: {found:?}"));
+            }
+            self.world.sleep_ms(200..700).await;
+        }
+    }
+
     /// Repeats `attempt` until it succeeds. On timeout, reports a liveness violation with the
     /// description in `what`.
     pub(super) async fn until_ok<T>(
@@ -194,7 +234,7 @@ impl<'a> Client<'a> {
     /// Reads one key with Get.
     pub(super) async fn get(&self, key: &str) -> Result<Option<Entry>> {
         let request = v1::GetRequest { key: key.to_owned(), ..Default::default() };
-        let v1::GetResponse { key, version, ttl, content, .. } = match self.send(request).await {
+        let v1::GetResponse { key, version, ttl, content, lease } = match self.send(request).await {
             Err(error) if error.reason() == Reason::KeyNotFound => return Ok(None),
             response => response?,
         };
@@ -202,7 +242,7 @@ impl<'a> Client<'a> {
             get_response::Content::Value(text) => item::Content::Value(text),
             get_response::Content::Raw(bytes) => item::Content::Raw(bytes),
         });
-        Ok(Some(self.world.observe(v1::Item { key, version, ttl, content }).1))
+        Ok(Some(self.world.observe(v1::Item { key, version, ttl, content, lease }).1))
     }
 
     /// Reads keys with BatchGet.
@@ -210,6 +250,11 @@ impl<'a> Client<'a> {
         let request = v1::BatchGetRequest { keys: keys.to_vec(), consistency: level.into() };
         let items = self.send(request).await?.items;
         Ok(items.into_iter().map(|item| self.world.observe(item)).collect())
+    }
+
+    /// Reads keys with a linearizable BatchGet, with retries.
+    pub(super) async fn read_keys(&self, keys: &[String]) -> Check<Entries> {
+        self.until_ok(keys, async || self.get_many(keys, Consistency::Linearizable).await).await
     }
 
     /// Reads the keys under `prefix` with a SNAPSHOT Range, each page at a random node.

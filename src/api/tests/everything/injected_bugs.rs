@@ -6,7 +6,8 @@
 //! bug.
 
 use super::lifecycle::Extent::{self, Full, UntilSplit};
-use super::run::run;
+use super::run::{Report, run, run_with};
+use super::workloads;
 use crate::injected_bugs::{self, Bug};
 use crate::node::sim::seeds::selected;
 
@@ -15,8 +16,16 @@ const SEEDS: u64 = 60;
 
 /// Asserts that a run with `bug` reports a violation that contains one of the `symptoms`.
 fn assert_found(bug: Bug, extent: Extent, known_seed: u64, symptoms: &[&str]) {
+    assert_found_by(bug, |seed| run(seed, extent), known_seed, symptoms);
+}
+
+fn run_leases(seed: u64) -> Report {
+    run_with(seed, UntilSplit, workloads::of_leases)
+}
+
+fn assert_found_by(bug: Bug, run: impl Fn(u64) -> Report, known_seed: u64, symptoms: &[&str]) {
     let finds = |seed: &u64| {
-        let Some(violation) = injected_bugs::with(bug, || run(*seed, extent)).violation else {
+        let Some(violation) = injected_bugs::with(bug, || run(*seed)).violation else {
             return false;
         };
         println!("{bug:?}, seed {seed}: {violation:.300}");
@@ -75,4 +84,16 @@ fn version_reuse_after_a_restore_is_found() {
 #[ignore = "long"]
 fn request_ids_lost_in_a_restore_are_found() {
     assert_found(Bug::DroppedRequestIds, UntilSplit, 1, &["its retry", "restore: retry/"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn lease_that_ends_despite_renewals_is_found() {
+    assert_found_by(Bug::IgnoredRenewal, run_leases, 0, &["ended early"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn keys_that_outlive_their_lease_are_found() {
+    assert_found_by(Bug::DroppedLeaseMembers, run_leases, 0, &["keys outlive"]);
 }

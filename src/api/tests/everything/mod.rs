@@ -36,7 +36,8 @@ use std::time::Instant;
 use parking_lot::Mutex;
 
 use self::lifecycle::Extent;
-use self::run::run;
+use self::run::{run, run_with};
+use self::workloads::Workload;
 use crate::node::sim::seeds::{replay_command, run_all, selected};
 
 /// The result of a check. The error describes the violation.
@@ -74,6 +75,14 @@ const RARE_EVENTS: &[&str] = &[
     "disk-full notice",
     "restore metadata: under load",
     "verify backup file: on a peer",
+    "lease: renewed",
+    "lease: detached",
+    "lease: expired",
+    "lease: revoked",
+    "lease: restored",
+    "lock: fenced write",
+    "query: count",
+    "query: watch",
 ];
 const SEEDS_FOR_RARE_EVENTS: usize = 20;
 
@@ -108,6 +117,32 @@ fn all_features_work_together_under_faults() {
             assert!(events.contains_key(event), "{event:?} never happened in {count} seeds");
         }
     }
+}
+
+/// Runs only the workloads that `select` returns.
+fn run_subset(test: &str, select: fn() -> Vec<Box<dyn Workload>>) {
+    let failed = Mutex::new(Vec::new());
+    run_all(test, selected(1, &[]), |seed| {
+        if let Some(violation) = run_with(seed, Extent::Full, select).violation {
+            println!("seed {seed}: {violation}\nreplay with {}", replay_command(test, seed));
+            failed.lock().push(seed);
+        }
+    });
+    let failed = failed.into_inner();
+    assert!(failed.is_empty(), "these seeds failed: {failed:?}");
+}
+
+/// Under a light load, groups quiesce and only the leases make a shard's clock advance.
+#[test]
+#[ignore = "long"]
+fn leases_work_under_faults() {
+    run_subset("everything::leases_work", workloads::of_leases);
+}
+
+#[test]
+#[ignore = "long"]
+fn documents_work_under_faults() {
+    run_subset("everything::documents_work", workloads::of_documents);
 }
 
 /// Two runs of a seed have the same messages, responses and states at every millisecond.

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::client::{Client, TIMEOUT};
 use super::deployment::Deployment;
 use super::lifecycle::{Extent, Operator};
+use super::workloads::{self, Workload};
 use super::world::World;
 use super::{Check, REGRESSIONS};
 use crate::cluster::{KeyGroups, ShardLayout};
@@ -42,8 +43,18 @@ pub(super) struct Report {
 }
 
 pub(super) fn run(seed: u64, extent: Extent) -> Report {
+    run_with(seed, extent, || workloads::all(seed))
+}
+
+/// Like [`run`], with only the workloads that `select` returns.
+pub(super) fn run_with(
+    seed: u64,
+    extent: Extent,
+    select: impl Fn() -> Vec<Box<dyn Workload>>,
+) -> Report {
     simulate(seed, async || {
-        let (world, panics_before) = (World::new(seed), panics());
+        let (mut world, panics_before) = (World::new(seed), panics());
+        world.workloads = select();
         let history = ChangeLogLimits {
             // Some runs keep the change log for only 2 seconds, so that watchers fall behind and
             // are reset.
@@ -133,7 +144,7 @@ async fn exercise(client: &Client<'_>, invariants: &RefCell<Invariants>, extent:
     let operate = async {
         Operator::new(client).run(extent).await?;
         world.phase.set("final checks");
-        eventually(|| check_coverage(world)).await?;
+        eventually(|| check_coverage(client)).await?;
         world.stopping.cancel();
         // Wakes the clients that are between two steps.
         world.burst();
@@ -157,6 +168,9 @@ async fn load(client: &Client<'_>) -> Check {
         for number in 0..profile.clients {
             let client = Client::new(world, client.deployment, number);
             clients.push(async move {
+                while !is_enabled(&client, workload.as_ref()) && !world.stopping.is_cancelled() {
+                    sleep(POLL_INTERVAL * 4).await;
+                }
                 while !world.stopping.is_cancelled() {
                     workload.step(&client).await?;
                     world.think(profile.think_ms).await;
@@ -168,9 +182,16 @@ async fn load(client: &Client<'_>) -> Check {
     clients.try_collect().await
 }
 
-fn check_coverage(world: &World) -> Check {
-    let events = world.events();
-    let mut required = world.workloads.iter().flat_map(|workload| workload.profile().required);
+/// True if the cluster version allows the operations of `workload`.
+fn is_enabled(client: &Client<'_>, workload: &dyn Workload) -> bool {
+    let allows = |feature| client.deployment.cluster.state().is_some_and(|it| it.allows(feature));
+    workload.feature().is_none_or(allows)
+}
+
+fn check_coverage(client: &Client<'_>) -> Check {
+    let events = client.world.events();
+    let enabled = client.world.workloads.iter().filter(|it| is_enabled(client, it.as_ref()));
+    let mut required = enabled.flat_map(|workload| workload.profile().required);
     match required.find(|event| !events.contains_key(**event)) {
         Some(event) => Err(format!("{event:?} never happened")),
         None => Ok(()),

@@ -37,6 +37,7 @@ pub(super) struct Entry {
     pub(super) value: String,
     pub(super) version: u64,
     pub(super) has_ttl: bool,
+    pub(super) lease: Option<u64>,
 }
 
 impl Entry {
@@ -177,7 +178,7 @@ impl World {
     /// Converts a response item to a key and an `Entry`. Checks that no earlier read returned a
     /// different value for the same key and version.
     pub(super) fn observe(&self, item: Item) -> (String, Entry) {
-        let Item { key, version, ttl, content } = item;
+        let Item { key, version, ttl, content, lease } = item;
         let Some(item::Content::Value(value)) = content else { panic!("{key} has {content:?}") };
         let mut versions = self.versions.borrow_mut();
         let of_key = versions.entry(key.clone()).or_default();
@@ -185,7 +186,7 @@ impl World {
         if *first != value {
             self.record.violate(format!("version {version} of {key} was {first} and is {value}"));
         }
-        (key, Entry { value, version, has_ttl: ttl.is_some() })
+        (key, Entry { value, version, has_ttl: ttl.is_some(), lease })
     }
 
     /// Returns the highest version of `key` that any client has read.

@@ -22,6 +22,7 @@ use crate::cluster::ShardLayout;
 use crate::node::sim::Shape;
 use crate::proto::v1::{Item, item};
 use crate::shard::ChangeLogLimits;
+use crate::types::LeaseId;
 use crate::util::fs::FileSystem;
 
 /// Time after which the client abandons a backup. A node waits two minutes for a checkpoint, and
@@ -55,12 +56,13 @@ async fn create(client: &Client<'_>, layout: ShardLayout) -> Option<SimBackup> {
 }
 
 fn contents(world: &World, backup: &SimBackup) -> Entries {
-    let entry = |row: LoadRow| {
+    let entry = |(row, lease): (LoadRow, Option<LeaseId>)| {
         let text = String::from_utf8_lossy(row.value.bytes()).into_owned();
         world.observe(Item {
             key: row.key.into_string(),
             version: row.version.0,
             ttl: row.lives_ms.map(|_| 1),
+            lease: lease.map(LeaseId::get),
             content: Some(item::Content::Value(text)),
         })
     };
@@ -71,7 +73,7 @@ async fn check_restored(client: &Client<'_>, backup: &Snapshot) -> Check {
     let world = client.world;
     let restored = client.read_all().await?.entries;
     let differs = |key: &&String| match (backup.entries.get(*key), restored.get(*key)) {
-        (Some(expired), None) => !expired.has_ttl,
+        (Some(expired), None) => !expired.has_ttl && expired.lease.is_none(),
         (saved, restored) => saved != restored,
     };
     if let Some(key) = backup.entries.keys().chain(restored.keys()).find(differs) {

@@ -25,7 +25,7 @@ const TTL_MS: u64 = 1_000;
 
 /// How much earlier than its TTL a key may expire. A tolerance is needed because a shard's clock
 /// runs up to 0.1 % fast, and its timestamps are rounded to milliseconds.
-const TOLERANCE_MS: u64 = 10;
+pub(super) const TOLERANCE_MS: u64 = 10;
 
 /// How long the reader keeps polling a key after the key's expiry time.
 const POLLED_FOR_MS: u64 = 2_000;

@@ -11,14 +11,19 @@ mod consistency;
 mod counts;
 mod delete_range;
 mod expiry;
+mod fenced_lock;
 mod full_disk;
 mod key_groups;
+mod leases;
 mod lists;
 mod metadata;
+mod patches;
+mod queries;
 mod registers;
 mod requests;
 mod retries;
 mod snapshots;
+mod ttl_updates;
 mod watch;
 
 use futures::future::LocalBoxFuture;
@@ -27,6 +32,7 @@ use super::Check;
 use super::client::Client;
 use super::run::has_key_groups;
 use super::world::{Snapshot, World};
+use crate::cluster::Feature;
 
 /// An asynchronous check.
 pub(super) type Step<'a> = LocalBoxFuture<'a, Check>;
@@ -45,6 +51,11 @@ pub(super) struct Profile {
 /// Generates load for some operations and checks their guarantees.
 pub(super) trait Workload {
     fn profile(&self) -> Profile;
+
+    /// The feature that the workload needs. Its clients start once the cluster version allows it.
+    fn feature(&self) -> Option<Feature> {
+        None
+    }
 
     /// Runs a few operations. Each client calls this repeatedly.
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a>;
@@ -77,7 +88,12 @@ pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
         Box::new(batches::Batches::default()),
         Box::new(retries::Retries::default()),
         Box::new(delete_range::DeleteRange),
+        Box::new(ttl_updates::TtlUpdates::default()),
         Box::new(expiry::Expiry::default()),
+        Box::new(leases::Leases::default()),
+        Box::new(fenced_lock::FencedLock),
+        Box::new(patches::Patches::default()),
+        Box::new(queries::Queries::default()),
         Box::new(snapshots::Snapshots),
         Box::new(watch::Watch::default()),
         Box::new(key_groups::KeyGroups { clients: u32::from(has_key_groups(seed)) }),
@@ -87,5 +103,27 @@ pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
         Box::new(metadata::Metadata { clients }),
         Box::new(backup_files::BackupFiles { clients }),
         Box::new(full_disk::FullDisk::new(clients)),
+    ]
+}
+
+/// Returns the lease workloads and those that observe their keys. A run with only these is cheaper,
+/// and has a shorter log.
+pub(super) fn of_leases() -> Vec<Box<dyn Workload>> {
+    vec![
+        Box::new(leases::Leases::default()),
+        Box::new(fenced_lock::FencedLock),
+        Box::new(watch::Watch::default()),
+        Box::new(backups::Backups::default()),
+    ]
+}
+
+/// Like [`of_leases`], for TTL updates, patches and queries.
+pub(super) fn of_documents() -> Vec<Box<dyn Workload>> {
+    vec![
+        Box::new(ttl_updates::TtlUpdates::default()),
+        Box::new(patches::Patches::default()),
+        Box::new(queries::Queries::default()),
+        Box::new(watch::Watch::default()),
+        Box::new(backups::Backups::default()),
     ]
 }

@@ -1,8 +1,11 @@
 //! Constructors for the protobuf requests that several workloads send.
 
+use std::fmt::Display;
+
 use crate::proto::v1::{
-    AddOperation, BatchPutRequest, Condition, DeleteOperation, GetOperation, Operation,
-    PutOperation, PutRequest, TxnRequest, condition, operation, put_operation, put_request,
+    AddOperation, BatchPutRequest, Condition, DeleteOperation, FieldTest, GetOperation, Operation,
+    PatchOperation, PutOperation, PutRequest, TouchOperation, TxnRequest, condition, field_test,
+    operation, patch_operation, put_operation, put_request,
 };
 
 /// Returns `count` keys under `prefix`. After the split they usually fall into several shards.
@@ -26,12 +29,12 @@ pub(super) fn txn(operations: impl IntoIterator<Item = Operation>) -> TxnRequest
 }
 
 pub(super) fn add(key: &str, by: i64) -> Operation {
+    add_with(key, by, AddOperation::default())
+}
+
+pub(super) fn add_with(key: &str, by: i64, options: AddOperation) -> Operation {
     Operation {
-        kind: Some(operation::Kind::Add(AddOperation {
-            key: key.to_owned(),
-            by,
-            ..Default::default()
-        })),
+        kind: Some(operation::Kind::Add(AddOperation { key: key.to_owned(), by, ..options })),
     }
 }
 
@@ -44,9 +47,30 @@ pub(super) fn delete(key: &str) -> Operation {
 }
 
 pub(super) fn store(key: &str, value: String) -> Operation {
-    let content = Some(put_operation::Content::Value(value));
-    let put = PutOperation { key: key.to_owned(), content, ttl: None, ..Default::default() };
+    store_with(key, value, &PutOperation::default())
+}
+
+pub(super) fn store_with(key: &str, value: impl Display, options: &PutOperation) -> Operation {
+    let content = Some(put_operation::Content::Value(value.to_string()));
+    let put = PutOperation { key: key.to_owned(), content, ..*options };
     Operation { kind: Some(operation::Kind::Put(put)) }
+}
+
+pub(super) fn touch(key: &str, ttl: Option<u32>) -> Operation {
+    Operation { kind: Some(operation::Kind::Touch(TouchOperation { key: key.to_owned(), ttl })) }
+}
+
+pub(super) fn merge(key: &str, patch: String) -> Operation {
+    let patch = Some(patch_operation::Patch::Merge(patch));
+    let patch = PatchOperation { key: key.to_owned(), patch, create: false };
+    Operation { kind: Some(operation::Kind::Patch(patch)) }
+}
+
+pub(super) fn less_than(pointer: &str, number: u64) -> FieldTest {
+    FieldTest {
+        pointer: pointer.to_owned(),
+        test: Some(field_test::Test::Less(number.to_string())),
+    }
 }
 
 pub(super) fn condition(key: &str, test: condition::Test) -> Condition {

@@ -22,7 +22,7 @@ use crate::proto::v1::{EventKind, WatchRequest, WatchResponse};
 const COUNTERS: &str = "counter/";
 
 /// Time after which the client abandons a watch that the server failed to end at its deadline.
-const WATCH_MAX: Duration = Duration::from_secs(3);
+pub(super) const WATCH_MAX: Duration = Duration::from_secs(3);
 
 /// A copy of the store's contents at the position of a watch resume token.
 #[derive(Default)]
@@ -132,7 +132,15 @@ impl Workload for Watch {
                 let stored = client.read_all().await?.entries;
                 let mirrored = self.mirror.borrow().entries.clone();
                 let mut keys = stored.keys().chain(mirrored.keys());
-                let Some(key) = keys.find(|key| stored.get(*key) != mirrored.get(*key)) else {
+                let differs = |key: &&String| match (stored.get(*key), mirrored.get(*key)) {
+                    // A Touch detaches a key from its lease without an event.
+                    (Some(stored), Some(mirrored)) => {
+                        *stored
+                            != Entry { lease: stored.lease.and(mirrored.lease), ..mirrored.clone() }
+                    }
+                    _ => true,
+                };
+                let Some(key) = keys.find(differs) else {
                     return Ok(());
                 };
                 if Instant::now() > deadline {
