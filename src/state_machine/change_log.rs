@@ -18,9 +18,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::CommandBatch;
-use super::events::{Header, put_gone, put_stored};
+use super::events::{Header, put_gone, put_leased, put_stored};
 use super::record::{CHANGES_END, EXPIRIES_END, EXPIRY, HISTORY, RowKey};
+use super::{CommandBatch, Lifetime};
 use crate::command::ChangeLogUpdate;
 use crate::error::{Error, Reason, Result};
 use crate::storage::{Direction, KeyRange, Reader};
@@ -164,10 +164,13 @@ impl CommandBatch<'_> {
         key: &Key,
         value: &Value,
         version: Version,
-        expires_at: Option<Timestamp>,
+        Lifetime { expires_at, lease }: Lifetime,
     ) {
         if self.head.history.is_none() {
             return;
+        }
+        if let Some(lease) = lease {
+            return put_leased(&mut self.writing.events, key, version, value, lease);
         }
         let lives = expires_at.map(|at| at.saturating_since(self.now).as_millis());
         let lives_ms = lives.map(|lives| u64::try_from(lives).unwrap_or(u64::MAX).max(1));
@@ -293,7 +296,7 @@ impl CommandBatch<'_> {
             let name = row.get(EXPIRY.len() + 8..).unwrap_or_default();
             let key = std::str::from_utf8(name).ok().and_then(|name| Key::new(name.into()).ok());
             // The index row may be stale: a later write, with its own index row, may have replaced
-            // the value, or a transaction's lock may have suspended its expiry.
+            // the value, a touch may have moved its expiry, or a lock may have suspended it.
             if self.version_and_expiry(&key.ok_or_else(malformed)?)? == Some((version, Some(time)))
             {
                 put_gone(&mut self.writing.events, name, version, true);

@@ -16,7 +16,12 @@
 //! All later commands of the entry are deferred too. The limit is compatible with replicas of
 //! cluster version 2, which stop with an error on a batch above the same size: every entry that
 //! those replicas can apply has the same result in this release.
+//!
+//! Updates, field conditions and lease conditions are also *metered* against
+//! [`ENTRY_WORK_BYTES_MAX`]. That limit defers only metered commands. Plain puts and deletes are
+//! still applied, because a session pipelines them and a later entry could overtake a deferred one.
 
+use super::update::ENTRY_WORK_BYTES_MAX;
 use super::{CommandBatch, ShardHeader};
 use crate::command::{Change, Command, Outcome, TxnStep};
 use crate::error::{Error, Reason};
@@ -69,6 +74,8 @@ pub(crate) fn apply_entry<'c>(
     // A command cannot be removed from a batch. If one exceeds the size limit, discard the batch
     // and rebuild it from only the preceding commands.
     let mut fitting = usize::MAX;
+    // The position and the outcome of the command that exceeds the work budget.
+    let mut over_budget: Option<(usize, Outcome)> = None;
     'pass: loop {
         let mut applying = CommandBatch::new(engine, head);
         applying.begin(stamp).map_err(|error| ReadFailure { command: None, error })?;
@@ -78,9 +85,24 @@ pub(crate) fn apply_entry<'c>(
                 outcomes.push(if position == 0 { Outcome::TooLarge } else { Outcome::Deferred });
                 continue;
             }
+            let skipped = match &over_budget {
+                Some((at, outcome)) if position == *at => Some(outcome.clone()),
+                Some((at, _)) if position > *at => Some(Outcome::Deferred),
+                _ => applying.work.is_spent().then_some(Outcome::Deferred),
+            };
+            if let Some(outcome) = skipped.filter(|_| is_metered(command)) {
+                outcomes.push(outcome);
+                continue;
+            }
+            let had_full_budget = applying.work.is_unused();
             let bytes_before = applying.batch.size_bytes();
             let failed = |error| ReadFailure { command: Some(position), error };
             outcomes.push(applying.apply(command).map_err(failed)?);
+            if applying.work.is_exceeded() {
+                let outcome = if had_full_budget { Outcome::TooLarge } else { Outcome::Deferred };
+                over_budget = Some((position, outcome));
+                continue 'pass;
+            }
             if applying.is_full() || applying.has_oversized_row(bytes_before) {
                 if position > 0 || !is_finish(command) {
                     fitting = position;
@@ -100,7 +122,7 @@ pub(crate) fn apply_entry<'c>(
 /// The error for [`Outcome::TooLarge`].
 pub(crate) fn write_too_large() -> Error {
     let message = format!(
-        "the request would write more than {ENTRY_WRITE_BYTES_MAX} bytes to one shard, or more than {VALUE_BYTES_MAX} bytes to one record; a cross-shard transaction also rewrites the values of its keys that have a ttl; nothing was changed; use fewer keys or smaller values"
+        "the request would write more than {ENTRY_WRITE_BYTES_MAX} bytes to one shard, or more than {VALUE_BYTES_MAX} bytes to one record, or would update or test more than {ENTRY_WORK_BYTES_MAX} bytes of stored documents in one shard; a cross-shard transaction also rewrites the values of its keys that have a ttl; nothing was changed; use fewer keys or smaller values"
     );
     Error::new(Reason::LimitExceeded, message)
         .with("limit", "bytes written to one shard")
@@ -108,15 +130,29 @@ pub(crate) fn write_too_large() -> Error {
         .with("unit", "bytes")
 }
 
+fn is_metered(command: &Command) -> bool {
+    match &command.change {
+        Change::Txn(txn) => txn.needs_version_3(),
+        Change::TxnStep(step) => match &**step {
+            TxnStep::Prepare(prepare) => prepare.part.needs_version_3(),
+            TxnStep::Commit(commit) => commit.part.needs_version_3(),
+            TxnStep::Finish { .. } | TxnStep::Settle { .. } | TxnStep::Forget { .. } => false,
+        },
+        _ => false,
+    }
+}
+
 fn is_finish(command: &Command) -> bool {
     matches!(&command.change, Change::TxnStep(step) if matches!(**step, TxnStep::Finish { .. }))
 }
 
 impl CommandBatch<'_> {
-    /// True if the batch exceeds the size limit for one log entry. The current command may then
+    /// True if the batch exceeds a limit for one log entry. The current command may then
     /// stop early, because [`apply_entry`] discards its writes.
     pub(super) fn is_full(&self) -> bool {
-        self.batch.size_bytes() > ENTRY_WRITE_BYTES_MAX && !injected_bugs::is(Bug::UnboundedEntry)
+        self.work.is_exceeded()
+            || (self.batch.size_bytes() > ENTRY_WRITE_BYTES_MAX
+                && !injected_bugs::is(Bug::UnboundedEntry))
     }
 
     /// Returns true if a newly added row exceeds the engines' row size limit. `bytes_before` is the

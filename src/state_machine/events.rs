@@ -11,13 +11,14 @@
 //! |---|---|
 //! | `1` put of JSON text, `2` put of raw bytes | key (slice), version (varint), TTL in milliseconds (varint, 0 for none), value (slice) |
 //! | `3` deleted, `4` expired | key (slice), version (varint) |
+//! | `5` leased put of JSON text, `6` of raw bytes | key (slice), version, lease (varints), value (slice) |
 //!
 //! A row without events makes watchers reread the shard's state, for example because the change was
 //! too large to record. Fixed-width numbers are little-endian. Tags are never renumbered.
 
 use bytes::Bytes;
 
-use crate::types::{Key, Value, Version};
+use crate::types::{Key, LeaseId, Value, Version};
 use crate::util::coding::{Cursor, put_slice, put_varint};
 use crate::util::time::Timestamp;
 
@@ -25,6 +26,8 @@ const PUT_JSON: u8 = 1;
 const PUT_RAW: u8 = 2;
 const DELETED: u8 = 3;
 const EXPIRED: u8 = 4;
+const LEASED_JSON: u8 = 5;
+const LEASED_RAW: u8 = 6;
 
 /// Size in bytes of the header that precedes the events in a change log row.
 pub(super) const HEADER_BYTES: usize = 16;
@@ -55,6 +58,14 @@ pub enum EventKind {
     Deleted,
     /// The key expired.
     Expired,
+    /// A value was stored, and the key is attached to a lease.
+    #[doc(hidden)]
+    PutLeased {
+        /// The value.
+        value: Value,
+        /// The lease.
+        lease: LeaseId,
+    },
 }
 
 /// The fixed-size header of a change log row.
@@ -97,6 +108,24 @@ pub(super) fn put_stored(
     put_slice(events, value.bytes());
 }
 
+/// Appends a put event for a key that is attached to a lease.
+pub(super) fn put_leased(
+    events: &mut Vec<u8>,
+    key: &Key,
+    version: Version,
+    value: &Value,
+    lease: LeaseId,
+) {
+    events.push(match value {
+        Value::Json(_) => LEASED_JSON,
+        Value::Raw(_) => LEASED_RAW,
+    });
+    put_slice(events, key.as_bytes());
+    put_varint(events, version.0);
+    put_varint(events, lease.get());
+    put_slice(events, value.bytes());
+}
+
 /// Appends a delete or expiry event.
 pub(super) fn put_gone(events: &mut Vec<u8>, key: &[u8], version: Version, has_expired: bool) {
     events.push(if has_expired { EXPIRED } else { DELETED });
@@ -119,6 +148,12 @@ pub fn decode_events(row: &Bytes) -> Option<Vec<Event>> {
                 let value = row.slice_ref(cursor.slice()?);
                 let value = if tag == PUT_JSON { Value::Json(value) } else { Value::Raw(value) };
                 EventKind::Put { value, lives_ms }
+            }
+            LEASED_JSON | LEASED_RAW => {
+                let lease = LeaseId::new(cursor.varint()?)?;
+                let value = row.slice_ref(cursor.slice()?);
+                let value = if tag == LEASED_JSON { Value::Json(value) } else { Value::Raw(value) };
+                EventKind::PutLeased { value, lease }
             }
             DELETED => EventKind::Deleted,
             EXPIRED => EventKind::Expired,

@@ -9,18 +9,18 @@
 //!
 //! A write consists of key (slice), version, expiry (varints, 0 for none), and the document's row
 //! (slice, empty for a delete). The id is big-endian, other numbers are little-endian, and counts
-//! are varints.
+//! are varints. A touch is a write that keeps its version, which is thus below the prepare number.
 //!
 //! While a shard has no cross-shard transactions, checking for locks costs one comparison per
 //! command.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::record::{RowKey, StoredDocument, document_header};
+use super::record::{RowKey, StoredDocument, document_row};
 use crate::command::{PrepareNumber, PrepareNumbers, TxnId, TxnOutcome, put_votes, read_votes};
 use crate::error::{Error, Reason, Result};
 use crate::storage::{Direction, KeyRange, RESERVED_PREFIX, Reader};
-use crate::types::{Key, ShardId, Value, Version};
+use crate::types::{Key, LeaseId, ShardId, Value, Version};
 use crate::util::coding::{Cursor, put_slice, put_varint};
 use crate::util::time::Timestamp;
 
@@ -83,6 +83,7 @@ pub(super) struct Write {
     pub(super) key: Key,
     pub(super) version: Version,
     pub(super) expires_at: Option<Timestamp>,
+    pub(super) lease: Option<LeaseId>,
     /// `None` for a delete.
     pub(super) value: Option<Value>,
 }
@@ -161,13 +162,11 @@ impl PreparedTxn {
         }
         for writes in &self.writes {
             put_varint(&mut row, writes.len() as u64);
-            for Write { key, version, expires_at, value } in writes {
+            for Write { key, version, expires_at, lease, value } in writes {
                 put_slice(&mut row, key.as_bytes());
                 put_varint(&mut row, version.0);
                 put_varint(&mut row, expires_at.map_or(0, Timestamp::as_millis));
-                let document = value
-                    .as_ref()
-                    .map(|value| [&document_header(value, *version)[..], value.bytes()].concat());
+                let document = value.as_ref().map(|value| document_row(value, *version, *lease));
                 put_slice(&mut row, &document.unwrap_or_default());
             }
         }
@@ -188,11 +187,13 @@ impl PreparedTxn {
                 let key = read_key(&mut cursor)?;
                 let version = Version(cursor.varint()?);
                 let expires_at = expiry(cursor.varint()?);
-                let value = match cursor.slice()? {
+                let stored = match cursor.slice()? {
                     [] => None,
-                    document => Some(StoredDocument::decode(document)?.value()),
+                    document => Some(StoredDocument::decode(document)?),
                 };
-                writes.push(Write { key, version, expires_at, value });
+                let lease = stored.and_then(|stored| stored.lease);
+                let value = stored.map(|stored| stored.value());
+                writes.push(Write { key, version, expires_at, lease, value });
             }
             Some(writes)
         };
@@ -258,7 +259,7 @@ impl Decision {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ResolvedIntent {
     /// A committed transaction stores this value.
-    Stored { value: Value, version: Version, expires_at: Option<Timestamp> },
+    Stored { value: Value, version: Version, expires_at: Option<Timestamp>, lease: Option<LeaseId> },
     /// A committed transaction deletes the document.
     Removed,
     /// The document is unchanged, and has this original expiry time.
@@ -296,8 +297,8 @@ impl ResolvedIntent {
         let Some(succeeded) = decide(held.home, id, held.vote) else { return Ok(()) };
         let [operations, otherwise] = held.writes;
         for write in if succeeded { operations } else { otherwise } {
-            let Write { key, version, expires_at, value } = write;
-            let stored = |value| Self::Stored { value, version, expires_at };
+            let Write { key, version, expires_at, lease, value } = write;
+            let stored = |value| Self::Stored { value, version, expires_at, lease };
             fates.insert(key.into_string(), value.map_or(Self::Removed, stored));
         }
         Ok(())
@@ -478,7 +479,7 @@ mod tests {
         }
         let write = |name, value| {
             let (version, expires_at) = (Version(300), Some(TIME));
-            Write { key: key(name), version, expires_at, value }
+            Write { key: key(name), version, expires_at, lease: None, value }
         };
         let held = PreparedTxn {
             vote: 300,
@@ -510,7 +511,8 @@ mod tests {
         let key = |text: &str| Key::new(text.to_owned()).expect("a key");
         let (id, vote, home, version) = (TxnId(7), 9, ShardId(3), Version(5));
         let value = Value::Json("1".into());
-        let write = |name, value| Write { key: key(name), version, expires_at: None, value };
+        let write =
+            |name, value| Write { key: key(name), version, expires_at: None, lease: None, value };
         let held = PreparedTxn {
             vote,
             since: TIME,
@@ -541,7 +543,7 @@ mod tests {
         };
         let fate = |name: &str, fate| (name.to_owned(), fate);
         let expires = || ResolvedIntent::Expires(TIME);
-        let stored = ResolvedIntent::Stored { value, version, expires_at: None };
+        let stored = ResolvedIntent::Stored { value, version, expires_at: None, lease: None };
         let committed = [
             fate("checked", expires()),
             fate("gone", ResolvedIntent::Removed),

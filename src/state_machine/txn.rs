@@ -4,12 +4,13 @@
 //! Every operation is validated before the first write, because a batch cannot be rolled back. This
 //! makes a transaction atomic.
 
-use super::{CommandBatch, record};
+use super::update::json_of;
+use super::{CommandBatch, Lifetime, record};
 use crate::command::{
     Condition, FoundValue, Operation, OperationError, OperationResult, Predicate, Txn, TxnOutcome,
 };
 use crate::error::Result;
-use crate::types::{Key, Value, Version};
+use crate::types::{Key, LeaseId, Value, Version};
 use crate::util::time::Timestamp;
 
 /// The get operations of a retried transaction may return this many bytes, even if the
@@ -22,13 +23,51 @@ pub(super) struct LiveDocument {
     pub(super) value: Value,
     pub(super) version: Version,
     pub(super) expires_at: Option<Timestamp>,
+    pub(super) lease: Option<LeaseId>,
+}
+
+impl LiveDocument {
+    pub(super) const fn lifetime(&self) -> Lifetime {
+        Lifetime { expires_at: self.expires_at, lease: self.lease }
+    }
 }
 
 /// An operation that has been validated and can no longer fail.
 pub(super) enum ValidatedOperation<'t> {
-    Write(&'t Operation),
-    Get(Option<FoundValue>),
-    Add { key: &'t Key, sum: i64, expires_at: Option<Timestamp> },
+    Get(OperationResult),
+    Delete(&'t Key),
+    Store {
+        key: &'t Key,
+        value: Value,
+        lifetime: Lifetime,
+        kind: StoreKind,
+    },
+    /// Rewrites a document with a new expiry time.
+    Touch {
+        key: &'t Key,
+        value: Value,
+        version: Version,
+        expires_at: Option<Timestamp>,
+    },
+}
+
+/// The kind of operation that stores a value.
+#[derive(Clone, Copy)]
+pub(super) enum StoreKind {
+    Put,
+    PutLeased(LeaseId),
+    Patch,
+    Add { sum: i64 },
+}
+
+impl StoreKind {
+    pub(super) const fn result(self, version: Version) -> OperationResult {
+        match self {
+            Self::Put | Self::PutLeased(_) => OperationResult::Put(version),
+            Self::Patch => OperationResult::Patch(version),
+            Self::Add { sum } => OperationResult::Add { sum, version },
+        }
+    }
 }
 
 impl CommandBatch<'_> {
@@ -74,13 +113,13 @@ impl CommandBatch<'_> {
         let mut room = found_bytes_max.max(RETRY_FOUND_BYTES);
         if let TxnOutcome::Done { results, .. } = &mut outcome {
             for (operation, result) in operations.zip(results) {
-                if let (Some(get @ Operation::Get { .. }), OperationResult::Get(found)) =
-                    (operation, result)
+                if let Some(get @ Operation::Get { .. }) = operation
+                    && result.is_get()
                 {
                     let Ok(ValidatedOperation::Get(now)) = self.validate(get, &mut room)? else {
                         return Ok(None);
                     };
-                    *found = now;
+                    *result = now;
                 }
             }
         }
@@ -107,6 +146,14 @@ impl CommandBatch<'_> {
             Predicate::Value(value) => {
                 self.current(&condition.key)?.is_some_and(|current| current.value == *value)
             }
+            Predicate::Field(_) | Predicate::Lease(_) if !self.work.admit() => false,
+            Predicate::Field(test) => {
+                let current = self.current_charged(&condition.key)?;
+                test.matches(current.as_ref().and_then(json_of))
+            }
+            Predicate::Lease(id) => {
+                self.current_charged(&condition.key)?.and_then(|current| current.lease) == Some(*id)
+            }
         })
     }
 
@@ -118,12 +165,14 @@ impl CommandBatch<'_> {
         room: &mut u64,
     ) -> Result<std::result::Result<ValidatedOperation<'t>, OperationError>> {
         Ok(match operation {
-            Operation::Put { .. } | Operation::Delete { .. } => {
-                Ok(ValidatedOperation::Write(operation))
+            Operation::Put { key, value, ttl } => {
+                let (value, lifetime) = (value.clone(), Lifetime::until(self.end_of(*ttl)));
+                Ok(ValidatedOperation::Store { key, value, lifetime, kind: StoreKind::Put })
             }
+            Operation::Delete { key } => Ok(ValidatedOperation::Delete(key)),
             Operation::Get { key } => {
                 let found = self.found(key)?;
-                let bytes = found.as_ref().map_or(0, |found| found.value.bytes().len());
+                let bytes = found.found_bytes();
                 match room.checked_sub((key.as_bytes().len() + bytes) as u64) {
                     Some(left) => {
                         *room = left;
@@ -134,13 +183,16 @@ impl CommandBatch<'_> {
             }
             Operation::Add { key, by } => {
                 let current = self.current(key)?;
-                let before = current.as_ref().map_or(Some(0), |current| integer(&current.value));
-                let expires_at = current.and_then(|current| current.expires_at);
-                match before.map(|before| before.checked_add(*by)) {
-                    Some(Some(sum)) => Ok(ValidatedOperation::Add { key, sum, expires_at }),
-                    Some(None) => Err(OperationError::Overflow),
-                    None => Err(OperationError::NoInteger),
-                }
+                let lifetime = current.as_ref().map(LiveDocument::lifetime).unwrap_or_default();
+                add(current.as_ref(), *by).map(|(value, kind)| ValidatedOperation::Store {
+                    key,
+                    value,
+                    lifetime,
+                    kind,
+                })
+            }
+            Operation::Update { key, if_version, update } => {
+                self.validate_update(key, *if_version, update)?
             }
         })
     }
@@ -148,28 +200,33 @@ impl CommandBatch<'_> {
     /// Executes a validated operation.
     pub(super) fn execute(&mut self, operation: ValidatedOperation<'_>) -> Result<OperationResult> {
         Ok(match operation {
-            ValidatedOperation::Get(found) => OperationResult::Get(found),
-            ValidatedOperation::Add { key, sum, expires_at } => {
-                let value = Value::Json(sum.to_string().into());
-                OperationResult::Add { sum, version: self.store(key, &value, expires_at) }
+            ValidatedOperation::Get(found) => found,
+            ValidatedOperation::Delete(key) => OperationResult::Delete(self.delete_if_there(key)?),
+            ValidatedOperation::Store { key, value, lifetime, kind } => {
+                if let StoreKind::PutLeased(lease) = kind {
+                    self.attach(key, lease)?;
+                }
+                kind.result(self.store(key, &value, lifetime))
             }
-            ValidatedOperation::Write(Operation::Put { key, value, ttl }) => {
-                OperationResult::Put(self.put(key, value, *ttl))
-            }
-            ValidatedOperation::Write(operation) => {
-                OperationResult::Delete(self.delete_if_there(operation.key())?)
+            ValidatedOperation::Touch { key, value, version, expires_at } => {
+                self.set_expiry(key, &value, version, expires_at);
+                OperationResult::Touch(version)
             }
         })
     }
 
     /// Returns the result of a get of `key`.
-    pub(super) fn found(&self, key: &Key) -> Result<Option<FoundValue>> {
-        let found = |LiveDocument { value, version, expires_at }| {
-            let lives = expires_at.map(|at| at.saturating_since(self.clock).as_millis());
-            let lives_ms = lives.map(|lives| u64::try_from(lives).unwrap_or(u64::MAX));
-            FoundValue { value, version, lives_ms }
+    fn found(&self, key: &Key) -> Result<OperationResult> {
+        let Some(LiveDocument { value, version, expires_at, lease }) = self.current(key)? else {
+            return Ok(OperationResult::Get(None));
         };
-        Ok(self.current(key)?.map(found))
+        let lives = expires_at.map(|at| at.saturating_since(self.clock).as_millis());
+        let lives_ms = lives.map(|lives| u64::try_from(lives).unwrap_or(u64::MAX));
+        let found = FoundValue { value, version, lives_ms };
+        Ok(match lease {
+            Some(lease) => OperationResult::GetLeased(found, lease),
+            None => OperationResult::Get(Some(found)),
+        })
     }
 
     /// Returns a document, unless it is absent or has expired.
@@ -177,16 +234,28 @@ impl CommandBatch<'_> {
         let row_key = record::document_key(key.as_bytes());
         if let Some(pending) = self.pending.get(&row_key) {
             return Ok(self.live(pending).and_then(|row| {
-                let (version, expires_at) = (row.version, row.expires_at);
-                row.value.clone().map(|value| LiveDocument { value, version, expires_at })
+                let (version, expires_at, lease) = (row.version, row.expires_at, row.lease);
+                row.value.clone().map(|value| LiveDocument { value, version, expires_at, lease })
             }));
         }
         self.in_engine(key, |stored, expires_at| LiveDocument {
             value: stored.value(),
             version: stored.version,
             expires_at,
+            lease: stored.lease,
         })
     }
+}
+
+/// Adds to a value that is a JSON integer. A missing key counts as 0.
+pub(super) fn add(
+    current: Option<&LiveDocument>,
+    by: i64,
+) -> Result<(Value, StoreKind), OperationError> {
+    let before = current.map_or(Some(0), |current| integer(&current.value));
+    let before = before.ok_or(OperationError::NoInteger)?;
+    let sum = before.checked_add(by).ok_or(OperationError::Overflow)?;
+    Ok((Value::Json(sum.to_string().into()), StoreKind::Add { sum }))
 }
 
 /// Reads a JSON integer.

@@ -43,7 +43,9 @@ async fn connect(cluster: &Cluster) -> KvServiceClient<Channel> {
 }
 
 /// Retries a request across leader changes. Returns the response, or the reason for its rejection.
-async fn answered<T>(call: impl AsyncFn() -> Result<T, tonic::Status>) -> Result<T, String> {
+pub(crate) async fn answered<T>(
+    call: impl AsyncFn() -> Result<T, tonic::Status>,
+) -> Result<T, String> {
     let deadline = Instant::now() + 4 * WAIT_TIMEOUT;
     loop {
         match call().await {

@@ -3,6 +3,7 @@
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
+use kvstore_json::{FieldTest, Patch, Pointer, Test};
 use serde::de::IgnoredAny;
 
 use crate::api::DOCUMENT_PATH;
@@ -11,13 +12,16 @@ use crate::command::TtlSeconds;
 use crate::config;
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::{ReplaceNodeRequest, UpdateClusterSettingsRequest};
-use crate::proto::v1::Consistency;
+use crate::proto::v1::{self, Consistency, field_test, patch_operation};
 use crate::router::{Freshness, PageLimits};
-use crate::types::{Key, REQUEST_ID_BYTES_MAX, RequestId, RequestLimits, Value};
+use crate::types::{Key, LeaseId, REQUEST_ID_BYTES_MAX, RequestId, RequestLimits, Value};
 
 /// Maximum nesting depth of arrays and objects in a document. Many JSON parsers cannot read deeper
 /// documents.
 pub(in crate::api) const JSON_DEPTH_MAX: usize = 128;
+
+/// Maximum size of a JSON Pointer outside a patch.
+const POINTER_BYTES_MAX: usize = 4_096;
 
 /// Upper bound for the number of concurrent replica moves in a cluster.
 const MOVES_MAX: u64 = 1_000;
@@ -132,6 +136,85 @@ fn depth(text: &str) -> usize {
         }
     }
     deepest
+}
+
+pub(in crate::api) fn pointer(text: &str) -> Result<Pointer> {
+    let invalid = |why: String| {
+        let shown = shown_pointer(text);
+        let message = format!("{shown:?} is not a valid JSON Pointer: {why}");
+        Error::new(Reason::InvalidPointer, message).with("pointer", shown)
+    };
+    if text.len() > POINTER_BYTES_MAX {
+        let why = format!("it has {} bytes, and the limit is {POINTER_BYTES_MAX}", text.len());
+        return Err(invalid(why));
+    }
+    Pointer::parse(text).map_err(|error| invalid(error.to_string()))
+}
+
+/// Shortens a pointer for an error, which must fit into gRPC trailers.
+pub(in crate::api) fn shown_pointer(text: &str) -> String {
+    let shown = &text[..text.floor_char_boundary(128)];
+    if shown == text { shown.to_owned() } else { format!("{shown}...") }
+}
+
+pub(in crate::api) fn field_test(request: v1::FieldTest) -> Result<FieldTest> {
+    let invalid = |reason, why: &str| {
+        let shown = shown_pointer(&request.pointer);
+        Error::new(reason, format!("the field test of {shown:?} {why}")).with("pointer", shown)
+    };
+    let (test, operand) = match request.test {
+        Some(field_test::Test::Exists(true)) => (Test::Exists, String::new()),
+        Some(field_test::Test::Exists(false)) => (Test::Missing, String::new()),
+        Some(field_test::Test::Equal(text)) => (Test::Equal, text),
+        Some(field_test::Test::NotEqual(text)) => (Test::NotEqual, text),
+        Some(field_test::Test::Less(text)) => (Test::Less, text),
+        Some(field_test::Test::LessOrEqual(text)) => (Test::LessOrEqual, text),
+        Some(field_test::Test::Greater(text)) => (Test::Greater, text),
+        Some(field_test::Test::GreaterOrEqual(text)) => (Test::GreaterOrEqual, text),
+        None => {
+            let why = "has no comparison; set one of exists, equal, not_equal, less, less_or_equal, greater, greater_or_equal";
+            return Err(invalid(Reason::InvalidRequest, why));
+        }
+    };
+    FieldTest::new(pointer(&request.pointer)?, test, &operand).map_err(|error| {
+        let why = format!(
+            "has an invalid operand: {error}; an operand is JSON text, so a string needs quotes"
+        );
+        invalid(Reason::InvalidJson, &why)
+    })
+}
+
+pub(in crate::api) fn patch(
+    patch: Option<patch_operation::Patch>,
+    limits: &RequestLimits,
+) -> Result<Patch> {
+    let (text, is_merge) = match patch {
+        Some(patch_operation::Patch::Merge(text)) => (text, true),
+        Some(patch_operation::Patch::JsonPatch(text)) => (text, false),
+        None => {
+            let message = "no patch was given; set merge (RFC 7396) or json_patch (RFC 6902)";
+            return Err(Error::new(Reason::InvalidPatch, message));
+        }
+    };
+    if text.len() > limits.value_bytes {
+        let setting = "kvstore.limits.value-size";
+        return Err(Error::limit(setting, "the patch", limits.value_bytes, text.len(), "bytes"));
+    }
+    let parsed = if is_merge { Patch::merge(&text) } else { Patch::json_patch(&text) };
+    parsed.map_err(|why| {
+        let error = Error::new(Reason::InvalidPatch, format!("the patch is malformed: {why}"));
+        match why.operation {
+            Some(operation) => error.with("operation", operation),
+            None => error,
+        }
+    })
+}
+
+pub(in crate::api) fn lease_id(id: u64) -> Result<LeaseId> {
+    LeaseId::new(id).ok_or_else(|| {
+        let message = "the lease id is 0; use an id that GrantLease returned";
+        Error::new(Reason::InvalidRequest, message)
+    })
 }
 
 pub(in crate::api) fn ttl(seconds: Option<u32>) -> Result<Option<TtlSeconds>> {

@@ -78,8 +78,8 @@ pub(super) fn participant_results(
             let foreseen = operations.iter().zip(&lists[list]);
             for (position, (operation, foreseen)) in part.operations[list].iter().zip(foreseen) {
                 let foreseen = match foreseen {
-                    Ok(OperationResult::Get(found)) => {
-                        let bytes = found.as_ref().map_or(0, |found| found.value.bytes().len());
+                    Ok(found) if found.is_get() => {
+                        let bytes = found.found_bytes();
                         let bytes = (operation.key().as_bytes().len() + bytes) as u64;
                         // Each shard enforced the size limit only on its own results, so check the
                         // total across shards here.
@@ -107,7 +107,8 @@ pub(super) fn with_found(mut outcome: TxnOutcome, others: Vec<PreparedSubTxn>) -
         for PreparedSubTxn { part, mut lists, .. } in others {
             let foreseen = std::mem::take(&mut lists[list]);
             for (position, foreseen) in part.operations[list].iter().zip(foreseen) {
-                if let Ok(found @ OperationResult::Get(_)) = foreseen
+                if let Ok(found) = foreseen
+                    && found.is_get()
                     && let Some(result) = results.get_mut(*position as usize)
                 {
                     *result = found;

@@ -21,7 +21,7 @@
 //! | prepare | id (16), age (8), primary shard (varint), commit deadline (8), sub-transaction (see `txn.rs`) |
 //! | commit | id, age, commit deadline, fingerprint of the entire transaction (16), prepare numbers, sub-transaction, indexes of its conditions (count-prefixed varints), participants' failed conditions (likewise), read budget of each branch (2 varints), both branches |
 //! | prepare numbers | count (varint), each: shard, prepare number (varints) |
-//! | branch | operation count (varint), each: `0` belongs to the primary, `1` a result, `2` an error (1) |
+//! | branch | operation count (varint), each: `0` belongs to the primary, `1` a result, `2` an error |
 //! | finish | id, decision (1): `0` aborted, `1` operations, `2` otherwise; prepare number (varint) |
 //! | settle | id, commit deadline |
 //! | forget | id count (varint), the ids |
@@ -440,14 +440,17 @@ fn put_prepared_result(buffer: &mut Vec<u8>, foreseen: &PreparedResult) {
             buffer.push(RESULT);
             result.put(buffer);
         }
-        Err(why) => buffer.extend_from_slice(&[OPERATION_ERROR, why.tag()]),
+        Err(why) => {
+            buffer.push(OPERATION_ERROR);
+            why.put(buffer);
+        }
     }
 }
 
 fn read_prepared_result(tag: u8, cursor: &mut Cursor<'_>) -> Option<PreparedResult> {
     match tag {
         RESULT => Some(Ok(OperationResult::read(cursor)?)),
-        OPERATION_ERROR => Some(Err(OperationError::of_tag(cursor.u8()?)?)),
+        OPERATION_ERROR => Some(Err(OperationError::read(cursor)?)),
         _ => None,
     }
 }
@@ -475,7 +478,7 @@ pub(super) mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
 
-    use super::super::txn::tests::{outcomes, results, transactions};
+    use super::super::txn::tests::{errors, outcomes, results, transactions};
     use super::*;
 
     fn ids() -> impl Strategy<Value = TxnId> {
@@ -491,7 +494,7 @@ pub(super) mod tests {
     }
 
     fn foreseen() -> impl Strategy<Value = PreparedResult> {
-        prop_oneof![results().prop_map(Ok), Just(Err(OperationError::Overflow))]
+        prop_oneof![results().prop_map(Ok), errors().prop_map(Err)]
     }
 
     fn rests() -> impl Strategy<Value = ParticipantResults> {

@@ -8,13 +8,16 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{Rng as _, RngCore as _, SeedableRng as _};
 
+use super::updates;
 use super::*;
 use crate::command::{
-    self, Commit, CommitDecision, Condition, CopiedRow, Operation, ParticipantResults, Predicate,
-    Prepare, PrepareNumber, Split, Txn, TxnId, TxnStep, TxnStepResult,
+    self, Commit, CommitDecision, Condition, CopiedRow, LeaseCommand, LeaseRef, LeaseUser,
+    Operation, ParticipantResults, Postponement, Predicate, Prepare, PrepareNumber, Split, Txn,
+    TxnId, TxnStep, TxnStepResult, Update,
 };
-use crate::state_machine::record::{document_header, document_key};
-use crate::types::{RequestLimits, ShardId};
+use crate::state_machine::leases::rows::scan_timers;
+use crate::state_machine::record::{document_key, document_row};
+use crate::types::{LeaseId, RequestLimits, ShardId};
 
 macro_rules! command_kinds {
     ($($kind:ident: $weight:literal),* $(,)?) => {
@@ -30,6 +33,7 @@ command_kinds! {
     Put: 30, Delete: 4, PutMany: 10, DeleteMany: 12, Txn: 10, Tick: 3, Check: 1, History: 3,
     Prepare: 6, Commit: 6, Finish: 12, Settle: 2, Forget: 2,
     Begin: 1, Close: 1, Receive: 1, AlignClock: 1, Rows: 1, Serve: 1,
+    Update: 20, Grant: 5, Renew: 2, Revoke: 2, Expire: 3, Release: 2, Postpone: 2,
 }
 
 impl CommandKind {
@@ -39,7 +43,16 @@ impl CommandKind {
             Change::Delete { .. } => Self::Delete,
             Change::PutMany { .. } => Self::PutMany,
             Change::DeleteMany { .. } => Self::DeleteMany,
+            Change::Txn(txn) if txn.conditions.is_empty() => Self::Update,
             Change::Txn(_) => Self::Txn,
+            Change::Lease(command) => match command {
+                LeaseCommand::Grant { .. } => Self::Grant,
+                LeaseCommand::Renew { .. } => Self::Renew,
+                LeaseCommand::Revoke { .. } => Self::Revoke,
+                LeaseCommand::Expire { .. } => Self::Expire,
+                LeaseCommand::Release { .. } => Self::Release,
+                LeaseCommand::Postpone(_) => Self::Postpone,
+            },
             Change::Tick => Self::Tick,
             Change::Check { .. } => Self::Check,
             Change::History(_) => Self::History,
@@ -83,6 +96,8 @@ pub(super) struct Generator {
     /// Earlier commands with a request id, for retries.
     sent: Vec<Command>,
     prepared: Vec<(TxnId, PrepareNumber)>,
+    /// The leases' timers, because a postponement must name a timer's exact time.
+    timers: Vec<(LeaseId, Timestamp)>,
     last_txn: u128,
     last_version: Version,
     copying: Option<CopyProgress>,
@@ -101,6 +116,7 @@ impl Generator {
             noise: noise.into(),
             sent: Vec::new(),
             prepared: Vec::new(),
+            timers: Vec::new(),
             last_txn: 0,
             last_version: Version::ABSENT,
             copying: None,
@@ -131,6 +147,12 @@ impl Generator {
                 self.prepared.push((prepare.id, *vote));
             }
         }
+        self.timers.clear();
+        let scanned = scan_timers(&*state.engine(), Timestamp::from_millis(0), |timer| {
+            self.timers.push((timer.id, timer.due));
+            true
+        });
+        scanned.expect("reads");
         self.last_version = state.last_version();
         (self.copying, self.is_closed) = (state.copying(), state.is_closed());
         self.now = self.now.max(state.engine().clock());
@@ -145,7 +167,8 @@ impl Generator {
         let kind = self.kind();
         let change = self.change(kind);
         assert_eq!(CommandKind::of(&change), kind);
-        let takes_id = !change.keys().is_empty() && kind != CommandKind::Prepare;
+        let takes_id = kind == CommandKind::Grant
+            || (!change.keys().is_empty() && kind != CommandKind::Prepare);
         let id = (takes_id && self.random.random()).then(|| self.random.random_range(0..50));
         let command =
             Command { change, request_id: id.and_then(|id| RequestId::new(&id.to_string())) };
@@ -184,6 +207,16 @@ impl Generator {
                 Change::DeleteMany { keys: self.keys(usize::MAX), upto: self.version() }
             }
             CommandKind::Txn => Change::Txn(Box::new(self.txn())),
+            CommandKind::Update => {
+                let key = self.key();
+                Change::Txn(Box::new(Txn { operations: vec![self.update(key)], ..Txn::default() }))
+            }
+            CommandKind::Grant
+            | CommandKind::Renew
+            | CommandKind::Revoke
+            | CommandKind::Expire
+            | CommandKind::Release
+            | CommandKind::Postpone => Change::Lease(self.lease_command(kind)),
             CommandKind::Tick => Change::Tick,
             CommandKind::Check => Change::Check { id: self.random.random() },
             CommandKind::History => Change::History(command::ChangeLogUpdate {
@@ -224,6 +257,44 @@ impl Generator {
         }
     }
 
+    fn lease_command(&mut self, kind: CommandKind) -> LeaseCommand {
+        let LeaseRef { id, user, .. } = self.lease();
+        let (ids, millis) = (vec![id, self.lease().id], self.random.random_range(0..5_000));
+        match kind {
+            CommandKind::Grant => {
+                let ttl = self.ttl().unwrap_or(TtlSeconds::MIN);
+                LeaseCommand::Grant { id, ttl, owner: "ada".to_owned(), leases_max: 3 }
+            }
+            CommandKind::Renew => LeaseCommand::Renew { ids, user },
+            CommandKind::Revoke => LeaseCommand::Revoke { id, user },
+            CommandKind::Expire => LeaseCommand::Expire { ids, at: self.now, serving_ms: millis },
+            CommandKind::Release => LeaseCommand::Release { ids, is_revoked: self.random.random() },
+            _ => {
+                let (id, due) = *self.timers.choose(&mut self.random).unwrap_or(&(id, self.now));
+                LeaseCommand::Postpone(vec![Postponement { id, due, wait_ms: millis }])
+            }
+        }
+    }
+
+    fn lease(&mut self) -> LeaseRef {
+        let id = LeaseId::MIN.saturating_add(self.random.random_range(0..4));
+        let name = ["ada", "bob"].get(self.random.random_range(0..5_usize));
+        let user = name.map_or(LeaseUser::Any, |name| LeaseUser::Named((*name).to_owned()));
+        LeaseRef { id, user, is_verified: self.random.random() }
+    }
+
+    fn update(&mut self, key: Key) -> Operation {
+        let update = match self.random.random_range(0..9) {
+            0 | 1 => Update::Touch { ttl: self.ttl() },
+            2 => Update::Replace { value: self.value() },
+            3 | 4 => Update::PutLeased { value: self.value(), lease: self.lease() },
+            5 => updates::merge(r#"{"n": 1, "copy": null}"#, self.random.random()),
+            6 => updates::json_patch(r#"[{"op": "copy", "from": "", "path": "/copy"}]"#),
+            number => updates::add((number == 7).then_some("/n"), self.random.random_range(0..3)),
+        };
+        Operation::Update { key, if_version: self.version(), update: Box::new(update) }
+    }
+
     fn txn(&mut self) -> Txn {
         // Sometimes put a condition on every key, to get a small command that writes many bytes. A
         // cross-shard transaction locks the key of each condition, and locking a key that has a TTL
@@ -234,6 +305,8 @@ impl Generator {
             let test = match self.random.random_range(0..20) {
                 0 => Predicate::Version(self.version().unwrap_or_default()),
                 1 => Predicate::Value(Value::Json("1".into())),
+                18 => updates::equals("/n", "1"),
+                19 => Predicate::Lease(self.lease().id),
                 number => Predicate::Exists(number > 2),
             };
             Condition { key, test }
@@ -248,7 +321,8 @@ impl Generator {
 
     fn operations(&mut self) -> Vec<Operation> {
         let keys = self.keys(4);
-        let operation = |key| match self.random.random_range(0..8) {
+        let operation = |key| match self.random.random_range(0..11) {
+            8.. => self.update(key),
             0..3 => Operation::Put { key, value: self.value(), ttl: self.ttl() },
             3 => Operation::Delete { key },
             4 => Operation::Add {
@@ -275,14 +349,13 @@ impl Generator {
 
     fn row(&mut self, key: &Key) -> CopiedRow {
         let value = self.value();
-        let header = document_header(&value, self.last_version.next());
+        let lease = self.random.random_ratio(1, 4).then(|| self.lease().id);
+        let row = document_row(&value, self.last_version.next(), lease);
+        let expires = lease.is_none() && self.random.random();
         CopiedRow {
             key: Bytes::copy_from_slice(&document_key(key.as_bytes())),
-            value: self
-                .random
-                .random_ratio(4, 5)
-                .then(|| [&header[..], value.bytes()].concat().into()),
-            lives_ms: self.random.random::<bool>().then(|| self.random.random_range(0..4_000)),
+            value: self.random.random_ratio(4, 5).then(|| row.into()),
+            lives_ms: expires.then(|| self.random.random_range(0..4_000)),
         }
     }
 

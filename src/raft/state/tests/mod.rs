@@ -12,6 +12,8 @@ mod large_entries;
 mod model;
 mod restart;
 mod snapshots;
+mod update_formats;
+mod updates;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,0 +1,94 @@
+//! Converts the state machine's reason for rejecting an operation into an error for the client. The
+//! reason is only a code, so the pointer and the lease id come from the request.
+
+use kvstore_json::{Cause, PatchError};
+
+use super::validate::shown_pointer;
+use crate::command::{OperationError, Outcome, Update};
+use crate::error::{Error, Reason};
+use crate::router::rejection_error;
+
+/// Returns the error for a failed operation. `update` is that operation, if it is an update.
+pub(super) fn operation_error(
+    why: OperationError,
+    update: Option<&Update>,
+    page_bytes: usize,
+) -> Error {
+    let of_lease = |reason, why: &str| match update {
+        Some(Update::PutLeased { lease, .. }) => {
+            unchanged(reason, &format!("lease {} {why}", lease.id)).with("lease", lease.id)
+        }
+        _ => unchanged(reason, &format!("the lease {why}")),
+    };
+    match why {
+        OperationError::NoInteger => unchanged(
+            Reason::InvalidValue,
+            "cannot add to the value, because it is not a 64-bit JSON integer",
+        ),
+        OperationError::Overflow => {
+            unchanged(Reason::InvalidValue, "the sum does not fit into 64 bits")
+        }
+        OperationError::TooLarge => {
+            let message = format!(
+                "the transaction reads more than {page_bytes} bytes (kvstore.limits.page-size)"
+            );
+            unchanged(Reason::LimitExceeded, &message).with("max", page_bytes)
+        }
+        OperationError::KeyNotFound => Error::new(Reason::KeyNotFound, "the key does not exist"),
+        OperationError::NotJson => {
+            unchanged(Reason::InvalidValue, "the key holds raw bytes instead of a JSON document")
+        }
+        OperationError::LeaseNotFound => {
+            of_lease(Reason::LeaseNotFound, "has expired, was revoked or never existed")
+        }
+        OperationError::LeaseNotOwned => of_lease(Reason::NotAllowed, "belongs to another user"),
+        OperationError::Mismatch { expected, actual } => {
+            rejection_error(Outcome::Mismatch { expected, actual }, None)
+        }
+        OperationError::Edit(failure) => edit_error(failure, update),
+    }
+}
+
+fn edit_error(failure: PatchError, update: Option<&Update>) -> Error {
+    let PatchError { operation, cause } = failure;
+    let failed = |reason, what: &str, max: usize| match cause {
+        Cause::TooLarge => {
+            let setting = "kvstore.limits.value-size";
+            unchanged(Reason::LimitExceeded, &format!("{what}: {cause} of {max} bytes ({setting})"))
+                .with("limit", setting)
+                .with("max", max)
+                .with("unit", "bytes")
+        }
+        Cause::TooDeep | Cause::TooMuchWork => {
+            unchanged(Reason::LimitExceeded, &format!("{what}: {cause}"))
+        }
+        _ => unchanged(reason, &format!("{what}: {cause}")),
+    };
+    match update {
+        Some(Update::Patch { patch, bytes_max, .. }) => {
+            let Some((name, pointer)) = patch.locate(failure) else {
+                return failed(Reason::PatchFailed, "the patch failed", *bytes_max);
+            };
+            let pointer = shown_pointer(&pointer);
+            let what = format!("patch operation {operation} ({name} {pointer:?}) failed");
+            failed(Reason::PatchFailed, &what, *bytes_max)
+                .with("operation", operation)
+                .with("pointer", pointer)
+        }
+        Some(Update::Add { pointer: Some(pointer), bytes_max, .. }) => {
+            let pointer = shown_pointer(pointer.as_str());
+            let reason = if cause == Cause::PathNotFound {
+                Reason::FieldNotFound
+            } else {
+                Reason::InvalidValue
+            };
+            failed(reason, &format!("cannot add to {pointer:?}"), *bytes_max)
+                .with("pointer", pointer)
+        }
+        _ => unchanged(Reason::PatchFailed, &failure.to_string()),
+    }
+}
+
+fn unchanged(reason: Reason, message: &str) -> Error {
+    Error::new(reason, format!("{message}; nothing was changed"))
+}

@@ -1,0 +1,175 @@
+//! Computes the effect of an [`Update`]: a touch, a patch, a put that keeps the key's lifetime or
+//! attaches a lease, or an add with a TTL or a pointer.
+//!
+//! An update that does not apply is an [`OperationError`]. It must never be an `Error`, which would
+//! stop every replica.
+//!
+//! As for all commands, a key exists until the shard's clock passes its expiry time. While a
+//! backlog of expiries holds the clock back, an update may therefore keep an expiry time that lies
+//! before the entry's timestamp. The key then expires with the rest of the backlog.
+
+use std::cell::Cell;
+
+use kvstore_json::{Limits, PatchError};
+
+use super::txn::{LiveDocument, StoreKind, ValidatedOperation, add};
+use super::{CommandBatch, Lifetime};
+use crate::command::{LeaseError, OperationError, Update};
+use crate::error::Result;
+use crate::types::{Key, Value, Version};
+use crate::util::time::Timestamp;
+
+/// The bytes of documents that one log entry may process for updates, field conditions and lease
+/// conditions. Changing it needs a new cluster version.
+pub(super) const ENTRY_WORK_BYTES_MAX: usize = 32 << 20;
+
+/// Bounds the time and memory that small commands on large documents take in one log entry.
+///
+/// An operation may start while any budget is left, so that a single operation works on a document
+/// of any size. An operation that fails is charged too.
+#[derive(Default)]
+pub(super) struct WorkBudget {
+    used: Cell<usize>,
+    is_exceeded: Cell<bool>,
+}
+
+impl WorkBudget {
+    /// Returns true if another operation may start. Otherwise the caller may return any result,
+    /// because `apply_entry` discards the current command.
+    pub(super) fn admit(&self) -> bool {
+        self.is_exceeded.set(self.is_spent());
+        !self.is_exceeded()
+    }
+
+    /// True if nothing has been charged.
+    pub(super) fn is_unused(&self) -> bool {
+        self.used.get() == 0
+    }
+
+    /// True if no further operation may start.
+    pub(super) fn is_spent(&self) -> bool {
+        self.used.get() >= ENTRY_WORK_BYTES_MAX
+    }
+
+    /// True if an operation was not admitted.
+    pub(super) fn is_exceeded(&self) -> bool {
+        self.is_exceeded.get()
+    }
+
+    fn charge(&self, bytes: usize) {
+        self.used.set(self.used.get().saturating_add(bytes));
+    }
+}
+
+impl CommandBatch<'_> {
+    /// Performs the reads of an update, and computes what it writes.
+    pub(super) fn validate_update<'t>(
+        &self,
+        key: &'t Key,
+        if_version: Option<Version>,
+        update: &Update,
+    ) -> Result<Result<ValidatedOperation<'t>, OperationError>> {
+        if !self.work.admit() {
+            return Ok(Err(OperationError::TooLarge));
+        }
+        if let Update::PutLeased { lease, .. } = update
+            && let Err(why) = self.check_lease(lease)?
+        {
+            return Ok(Err(match why {
+                LeaseError::NotFound => OperationError::LeaseNotFound,
+                LeaseError::NotOwner => OperationError::LeaseNotOwned,
+            }));
+        }
+        let is_blind = if_version.is_none() && matches!(update, Update::PutLeased { .. });
+        let current = if is_blind { None } else { self.current_charged(key)? };
+        let actual = current.as_ref().map_or(Version::ABSENT, |current| current.version);
+        Ok(match if_version {
+            Some(expected) if expected != actual => {
+                Err(OperationError::Mismatch { expected, actual })
+            }
+            _ => self.updated(key, current.as_ref(), update),
+        })
+    }
+
+    fn updated<'t>(
+        &self,
+        key: &'t Key,
+        current: Option<&LiveDocument>,
+        update: &Update,
+    ) -> Result<ValidatedOperation<'t>, OperationError> {
+        let mut lifetime = current.map(LiveDocument::lifetime).unwrap_or_default();
+        let document = current.map_or(Some(&b"{}"[..]), json_of).ok_or(OperationError::NotJson);
+        let (value, kind) = match update {
+            Update::Touch { ttl } => {
+                let current = current.ok_or(OperationError::KeyNotFound)?;
+                let (value, version) = (current.value.clone(), current.version);
+                let expires_at = self.end_of(*ttl);
+                return Ok(ValidatedOperation::Touch { key, value, version, expires_at });
+            }
+            Update::Replace { value } => (value.clone(), StoreKind::Put),
+            Update::PutLeased { value, lease } => {
+                lifetime = Lifetime { expires_at: None, lease: Some(lease.id) };
+                (value.clone(), StoreKind::PutLeased(lease.id))
+            }
+            Update::Patch { create: false, .. } if current.is_none() => {
+                return Err(OperationError::KeyNotFound);
+            }
+            Update::Patch { patch, bytes_max, .. } => {
+                let (document, limits) = (document?, Limits { document_bytes: *bytes_max });
+                let (patched, work) = patch.apply_metered(document, limits);
+                // Reading the document has paid for one pass over it.
+                let work = usize::try_from(work).unwrap_or(usize::MAX);
+                self.work.charge(work.saturating_sub(document.len()));
+                let patched = patched.map_err(OperationError::Edit)?;
+                self.work.charge(patched.len().saturating_sub(document.len()));
+                (Value::Json(patched.into()), StoreKind::Patch)
+            }
+            Update::Add { by, pointer, ttl, bytes_max } => {
+                if current.is_none() {
+                    lifetime = Lifetime::until(self.end_of(*ttl));
+                }
+                if let Some(pointer) = pointer {
+                    let limits = Limits { document_bytes: *bytes_max };
+                    let (edited, sum) = kvstore_json::add(document?, pointer, *by, limits)
+                        .map_err(|cause| {
+                            OperationError::Edit(PatchError { operation: 0, cause })
+                        })?;
+                    (Value::Json(edited.into()), StoreKind::Add { sum })
+                } else {
+                    add(current, *by)?
+                }
+            }
+        };
+        Ok(ValidatedOperation::Store { key, value, lifetime, kind })
+    }
+
+    /// As [`Self::current`], and charges the document to the entry's [`WorkBudget`].
+    pub(super) fn current_charged(&self, key: &Key) -> Result<Option<LiveDocument>> {
+        let current = self.current(key)?;
+        self.work.charge(current.as_ref().map_or(0, |current| current.value.bytes().len()));
+        Ok(current)
+    }
+
+    /// Rewrites a document with another expiry time and without a lease. Watchers get no event. The
+    /// old row of the expiry index stays, and is ignored because its time no longer matches.
+    pub(super) fn set_expiry(
+        &mut self,
+        key: &Key,
+        value: &Value,
+        version: Version,
+        expires_at: Option<Timestamp>,
+    ) {
+        self.put_document(key, value, Lifetime::until(expires_at), version);
+        if let Some(at) = expires_at {
+            self.note_expiry(key.as_bytes(), version, at);
+        }
+    }
+}
+
+/// Returns the JSON text of a document, or `None` for a raw value.
+pub(super) fn json_of(document: &LiveDocument) -> Option<&[u8]> {
+    match &document.value {
+        Value::Json(text) => Some(text),
+        Value::Raw(_) => None,
+    }
+}
