@@ -158,7 +158,11 @@ impl ClusterAdmin for FakeCluster {
         self.note(format!("{change:?}"), settings)
     }
 
-    fn check_feature(&self, _: crate::cluster::Feature) -> Result<()> {
+    fn check_feature(&self, feature: crate::cluster::Feature) -> Result<()> {
+        if feature.since() > self.ring.lock().cluster_version {
+            let reason = crate::error::Reason::FailedPrecondition;
+            return Err(crate::error::Error::new(reason, feature.name()));
+        }
         Ok(())
     }
 

@@ -344,3 +344,22 @@ fn answer(
     });
     Ok(TxnResponse { succeeded, failed_conditions, results: results.collect() })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn field_condition_needs_read_permission_even_on_a_written_key() {
+        let key = Key::new("k".to_owned()).expect("a key");
+        let test = Some(v1::field_test::Test::Exists(true));
+        let test = validate::field_test(v1::FieldTest { pointer: String::new(), test });
+        let test = Predicate::Field(Box::new(test.expect("valid")));
+        let txn = Txn {
+            conditions: vec![Condition { key: key.clone(), test }],
+            operations: vec![Operation::Delete { key: key.clone() }],
+            ..Txn::default()
+        };
+        assert_eq!(needs(&txn), (vec![&key], vec![&key]));
+    }
+}

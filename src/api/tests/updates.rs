@@ -104,3 +104,25 @@ async fn cross_shard_updates_are_atomic() {
         assert_eq!(response["results"][position]["get"]["item"]["lease"], lease, "{response}");
     }
 }
+
+#[tokio::test]
+async fn commands_that_older_nodes_cannot_decode_need_cluster_version_3() {
+    let cluster = FakeCluster::new(SHARDS);
+    cluster.change(|ring| ring.cluster_version = 2);
+    let bench = Bench::new(cluster);
+    for (path, body) in [
+        ("touch", json!({"key": "k"})),
+        ("patch", json!({"key": "k", "merge": "{}"})),
+        (PUT, json!({"key": "k", "value": "1", "keepTtl": true})),
+        (PUT, json!({"key": "k", "value": "1", "lease": 1})),
+        ("txn", json!({"otherwise": [{"add": {"key": "k", "ttl": 1}}]})),
+        ("txn", json!({"operations": [{"add": {"key": "k", "pointer": "/a"}}]})),
+        ("txn", json!({"conditions": [{"key": "k", "lease": 1}]})),
+        ("txn", json!({"conditions": [{"key": "k", "field": {"exists": true}}]})),
+    ] {
+        let error = post(&bench, path, body).await;
+        assert_eq!(error["details"][0]["reason"], "FAILED_PRECONDITION", "{error}");
+    }
+    let add = json!({"operations": [{"add": {"key": "k", "by": 1}}]});
+    assert_eq!(post(&bench, "txn", add).await["succeeded"], true);
+}
