@@ -434,12 +434,6 @@ impl Api {
     pub(super) fn ring(&self, caller: &Caller) -> Result<GetRingResponse> {
         self.check_serving()?;
         allow(caller, Permission::Known).map(drop)?;
-        // Fail while the cluster version is unknown, because clients take 0 for an old release.
-        if let Err(error) = self.0.cluster.check_feature(Feature::Documents)
-            && error.reason() == Reason::NotServing
-        {
-            return Err(error);
-        }
         Ok(GetRingResponse::clone(&self.0.cluster.ring()))
     }
 
