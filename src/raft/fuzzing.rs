@@ -1,9 +1,10 @@
-//! Fuzz targets for the Raft message decoders. A decoder must not panic, and every message that it
-//! accepts must round-trip.
+//! Fuzz targets for the decoders of Raft messages and log entries. A decoder must not panic, and
+//! every input that it accepts must round-trip.
 
 use bytes::Bytes;
 
 use super::message::{Reply, Request};
+use crate::command::{Proposal, decode_outcomes, encode_outcomes};
 
 /// Fuzzes the request decoder.
 pub fn raft_request(data: &[u8]) {
@@ -19,15 +20,44 @@ pub fn raft_reply(data: &[u8]) {
     assert_eq!(Reply::decode(&reply.encode()), Some(reply));
 }
 
+/// Fuzzes the decoder of a log entry's commands.
+pub fn proposal(data: &[u8]) {
+    let Ok((stamp, commands)) = Proposal::from_bytes(Bytes::copy_from_slice(data)).decode() else {
+        return;
+    };
+    let encoded = Proposal::encode(stamp, commands.iter());
+    assert_eq!(encoded.decode(), Ok((stamp, commands)));
+}
+
+/// Fuzzes the decoder of the commands' outcomes.
+pub fn outcomes(data: &[u8]) {
+    let Ok(outcomes) = decode_outcomes(data) else { return };
+    assert_eq!(decode_outcomes(&encode_outcomes(&outcomes)), Ok(outcomes));
+}
+
 #[cfg(test)]
 mod tests {
     use kvstore_storage::fuzzing::Target;
     use kvstore_storage::fuzzing::seeds::{run_mutations, run_seeds};
 
     #[test]
+    fn command_seeds_are_valid() {
+        run_seeds(&[
+            ("proposal", |seed| {
+                super::Proposal::from_bytes(seed.to_vec().into()).decode().expect("commands");
+            }),
+            ("outcomes", |seed| drop(super::decode_outcomes(seed).expect("outcomes"))),
+        ]);
+    }
+
+    #[test]
     fn seeds_and_mutations_are_handled() {
-        let targets: &[(&str, Target)] =
-            &[("raft_request", super::raft_request), ("raft_reply", super::raft_reply)];
+        let targets: &[(&str, Target)] = &[
+            ("raft_request", super::raft_request),
+            ("raft_reply", super::raft_reply),
+            ("proposal", super::proposal),
+            ("outcomes", super::outcomes),
+        ];
         run_seeds(targets);
         run_mutations(targets);
     }
