@@ -3264,7 +3264,9 @@ type BeginBackupResponse struct {
 	// The shards, ordered by number.
 	Shards []*BackupShard `protobuf:"bytes,6,rep,name=shards,proto3" json:"shards,omitempty"`
 	// The rule by which keys were assigned to these shards. Absent if whole keys were hashed.
-	KeyGroups     *KeyGroupRule `protobuf:"bytes,7,opt,name=key_groups,json=keyGroups,proto3" json:"key_groups,omitempty"`
+	KeyGroups *KeyGroupRule `protobuf:"bytes,7,opt,name=key_groups,json=keyGroups,proto3" json:"key_groups,omitempty"`
+	// True if the cluster had leases or leased keys just after the checkpoints were taken.
+	HasLeases     bool `protobuf:"varint,8,opt,name=has_leases,json=hasLeases,proto3" json:"has_leases,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3346,6 +3348,13 @@ func (x *BeginBackupResponse) GetKeyGroups() *KeyGroupRule {
 		return x.KeyGroups
 	}
 	return nil
+}
+
+func (x *BeginBackupResponse) GetHasLeases() bool {
+	if x != nil {
+		return x.HasLeases
+	}
+	return false
 }
 
 // One shard of a backup snapshot.
@@ -4047,7 +4056,10 @@ type LoadRowsRequest struct {
 	// The batch's sequence number within the slice, from 0.
 	Number uint64 `protobuf:"varint,3,opt,name=number,proto3" json:"number,omitempty"`
 	// The rows.
-	Rows          []*LoadedRow `protobuf:"bytes,4,rep,name=rows,proto3" json:"rows,omitempty"`
+	Rows []*LoadedRow `protobuf:"bytes,4,rep,name=rows,proto3" json:"rows,omitempty"`
+	// The leases whose home is this slice. Needs cluster version 3; check GetRing first, because
+	// release 0.2.0 ignores this field.
+	Leases        []*LoadedLease `protobuf:"bytes,5,rep,name=leases,proto3" json:"leases,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4110,6 +4122,86 @@ func (x *LoadRowsRequest) GetRows() []*LoadedRow {
 	return nil
 }
 
+func (x *LoadRowsRequest) GetLeases() []*LoadedLease {
+	if x != nil {
+		return x.Leases
+	}
+	return nil
+}
+
+// A lease from a backup.
+type LoadedLease struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The lease's id.
+	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The seconds that each renewal allows; at least 1.
+	GrantedTtl uint32 `protobuf:"varint,2,opt,name=granted_ttl,json=grantedTtl,proto3" json:"granted_ttl,omitempty"`
+	// The remaining time in milliseconds.
+	LivesMs uint64 `protobuf:"varint,3,opt,name=lives_ms,json=livesMs,proto3" json:"lives_ms,omitempty"`
+	// The user who was granted the lease. Empty without authentication.
+	Owner         string `protobuf:"bytes,4,opt,name=owner,proto3" json:"owner,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadedLease) Reset() {
+	*x = LoadedLease{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadedLease) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadedLease) ProtoMessage() {}
+
+func (x *LoadedLease) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadedLease.ProtoReflect.Descriptor instead.
+func (*LoadedLease) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *LoadedLease) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *LoadedLease) GetGrantedTtl() uint32 {
+	if x != nil {
+		return x.GrantedTtl
+	}
+	return 0
+}
+
+func (x *LoadedLease) GetLivesMs() uint64 {
+	if x != nil {
+		return x.LivesMs
+	}
+	return 0
+}
+
+func (x *LoadedLease) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
 // A document from a backup.
 type LoadedRow struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4125,14 +4217,17 @@ type LoadedRow struct {
 	// The document's original version.
 	Version uint64 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
 	// The remaining TTL in milliseconds. Absent if the key does not expire.
-	LivesMs       *uint64 `protobuf:"varint,5,opt,name=lives_ms,json=livesMs,proto3,oneof" json:"lives_ms,omitempty"`
+	LivesMs *uint64 `protobuf:"varint,5,opt,name=lives_ms,json=livesMs,proto3,oneof" json:"lives_ms,omitempty"`
+	// The lease to which the key is attached. Cannot be combined with `lives_ms`. Needs cluster
+	// version 3, like `leases` in LoadRowsRequest.
+	Lease         *uint64 `protobuf:"varint,6,opt,name=lease,proto3,oneof" json:"lease,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LoadedRow) Reset() {
 	*x = LoadedRow{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4144,7 +4239,7 @@ func (x *LoadedRow) String() string {
 func (*LoadedRow) ProtoMessage() {}
 
 func (x *LoadedRow) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4157,7 +4252,7 @@ func (x *LoadedRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedRow.ProtoReflect.Descriptor instead.
 func (*LoadedRow) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *LoadedRow) GetKey() string {
@@ -4206,6 +4301,13 @@ func (x *LoadedRow) GetLivesMs() uint64 {
 	return 0
 }
 
+func (x *LoadedRow) GetLease() uint64 {
+	if x != nil && x.Lease != nil {
+		return *x.Lease
+	}
+	return 0
+}
+
 type isLoadedRow_Value interface {
 	isLoadedRow_Value()
 }
@@ -4233,7 +4335,7 @@ type LoadRowsResponse struct {
 
 func (x *LoadRowsResponse) Reset() {
 	*x = LoadRowsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4245,7 +4347,7 @@ func (x *LoadRowsResponse) String() string {
 func (*LoadRowsResponse) ProtoMessage() {}
 
 func (x *LoadRowsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4258,7 +4360,7 @@ func (x *LoadRowsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRowsResponse.ProtoReflect.Descriptor instead.
 func (*LoadRowsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 // A batch of request ids for one slice.
@@ -4279,7 +4381,7 @@ type LoadRequestIdsRequest struct {
 
 func (x *LoadRequestIdsRequest) Reset() {
 	*x = LoadRequestIdsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4291,7 +4393,7 @@ func (x *LoadRequestIdsRequest) String() string {
 func (*LoadRequestIdsRequest) ProtoMessage() {}
 
 func (x *LoadRequestIdsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4304,7 +4406,7 @@ func (x *LoadRequestIdsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequestIdsRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequestIdsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *LoadRequestIdsRequest) GetRun() uint64 {
@@ -4350,7 +4452,7 @@ type LoadedRequestId struct {
 
 func (x *LoadedRequestId) Reset() {
 	*x = LoadedRequestId{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4362,7 +4464,7 @@ func (x *LoadedRequestId) String() string {
 func (*LoadedRequestId) ProtoMessage() {}
 
 func (x *LoadedRequestId) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4375,7 +4477,7 @@ func (x *LoadedRequestId) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedRequestId.ProtoReflect.Descriptor instead.
 func (*LoadedRequestId) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *LoadedRequestId) GetId() string {
@@ -4408,7 +4510,7 @@ type LoadRequestIdsResponse struct {
 
 func (x *LoadRequestIdsResponse) Reset() {
 	*x = LoadRequestIdsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4420,7 +4522,7 @@ func (x *LoadRequestIdsResponse) String() string {
 func (*LoadRequestIdsResponse) ProtoMessage() {}
 
 func (x *LoadRequestIdsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4433,7 +4535,7 @@ func (x *LoadRequestIdsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequestIdsResponse.ProtoReflect.Descriptor instead.
 func (*LoadRequestIdsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 // Finishes or aborts a restore.
@@ -4452,7 +4554,7 @@ type EndRestoreRequest struct {
 
 func (x *EndRestoreRequest) Reset() {
 	*x = EndRestoreRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4464,7 +4566,7 @@ func (x *EndRestoreRequest) String() string {
 func (*EndRestoreRequest) ProtoMessage() {}
 
 func (x *EndRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4477,7 +4579,7 @@ func (x *EndRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndRestoreRequest.ProtoReflect.Descriptor instead.
 func (*EndRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *EndRestoreRequest) GetRun() uint64 {
@@ -4510,7 +4612,7 @@ type EndRestoreResponse struct {
 
 func (x *EndRestoreResponse) Reset() {
 	*x = EndRestoreResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4522,7 +4624,7 @@ func (x *EndRestoreResponse) String() string {
 func (*EndRestoreResponse) ProtoMessage() {}
 
 func (x *EndRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4535,7 +4637,7 @@ func (x *EndRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndRestoreResponse.ProtoReflect.Descriptor instead.
 func (*EndRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 // The parts of a backup to restore other than keys. Absent parts are left unchanged.
@@ -4556,7 +4658,7 @@ type RestoreMetadataRequest struct {
 
 func (x *RestoreMetadataRequest) Reset() {
 	*x = RestoreMetadataRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4568,7 +4670,7 @@ func (x *RestoreMetadataRequest) String() string {
 func (*RestoreMetadataRequest) ProtoMessage() {}
 
 func (x *RestoreMetadataRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4581,7 +4683,7 @@ func (x *RestoreMetadataRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreMetadataRequest.ProtoReflect.Descriptor instead.
 func (*RestoreMetadataRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *RestoreMetadataRequest) GetAccess() string {
@@ -4623,7 +4725,7 @@ type RestoreMetadataResponse struct {
 
 func (x *RestoreMetadataResponse) Reset() {
 	*x = RestoreMetadataResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4635,7 +4737,7 @@ func (x *RestoreMetadataResponse) String() string {
 func (*RestoreMetadataResponse) ProtoMessage() {}
 
 func (x *RestoreMetadataResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4648,7 +4750,7 @@ func (x *RestoreMetadataResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreMetadataResponse.ProtoReflect.Descriptor instead.
 func (*RestoreMetadataResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *RestoreMetadataResponse) GetPending() []string {
@@ -4667,7 +4769,7 @@ type ListSlowRequest struct {
 
 func (x *ListSlowRequest) Reset() {
 	*x = ListSlowRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4679,7 +4781,7 @@ func (x *ListSlowRequest) String() string {
 func (*ListSlowRequest) ProtoMessage() {}
 
 func (x *ListSlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4692,7 +4794,7 @@ func (x *ListSlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSlowRequest.ProtoReflect.Descriptor instead.
 func (*ListSlowRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 // The slowest calls.
@@ -4708,7 +4810,7 @@ type ListSlowResponse struct {
 
 func (x *ListSlowResponse) Reset() {
 	*x = ListSlowResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4720,7 +4822,7 @@ func (x *ListSlowResponse) String() string {
 func (*ListSlowResponse) ProtoMessage() {}
 
 func (x *ListSlowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4733,7 +4835,7 @@ func (x *ListSlowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSlowResponse.ProtoReflect.Descriptor instead.
 func (*ListSlowResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ListSlowResponse) GetNode() string {
@@ -4774,7 +4876,7 @@ type SlowCall struct {
 
 func (x *SlowCall) Reset() {
 	*x = SlowCall{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4786,7 +4888,7 @@ func (x *SlowCall) String() string {
 func (*SlowCall) ProtoMessage() {}
 
 func (x *SlowCall) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4799,7 +4901,7 @@ func (x *SlowCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowCall.ProtoReflect.Descriptor instead.
 func (*SlowCall) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *SlowCall) GetOp() string {
@@ -4868,7 +4970,7 @@ type WriteStages struct {
 
 func (x *WriteStages) Reset() {
 	*x = WriteStages{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4880,7 +4982,7 @@ func (x *WriteStages) String() string {
 func (*WriteStages) ProtoMessage() {}
 
 func (x *WriteStages) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4893,7 +4995,7 @@ func (x *WriteStages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteStages.ProtoReflect.Descriptor instead.
 func (*WriteStages) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *WriteStages) GetQueueSeconds() float64 {
@@ -4935,7 +5037,7 @@ type EchoRequest struct {
 
 func (x *EchoRequest) Reset() {
 	*x = EchoRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4947,7 +5049,7 @@ func (x *EchoRequest) String() string {
 func (*EchoRequest) ProtoMessage() {}
 
 func (x *EchoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4960,7 +5062,7 @@ func (x *EchoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoRequest.ProtoReflect.Descriptor instead.
 func (*EchoRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *EchoRequest) GetPayload() []byte {
@@ -4981,7 +5083,7 @@ type EchoResponse struct {
 
 func (x *EchoResponse) Reset() {
 	*x = EchoResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4993,7 +5095,7 @@ func (x *EchoResponse) String() string {
 func (*EchoResponse) ProtoMessage() {}
 
 func (x *EchoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5006,7 +5108,7 @@ func (x *EchoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoResponse.ProtoReflect.Descriptor instead.
 func (*EchoResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *EchoResponse) GetPayload() []byte {
@@ -5029,7 +5131,7 @@ type EchoStreamRequest struct {
 
 func (x *EchoStreamRequest) Reset() {
 	*x = EchoStreamRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5041,7 +5143,7 @@ func (x *EchoStreamRequest) String() string {
 func (*EchoStreamRequest) ProtoMessage() {}
 
 func (x *EchoStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5054,7 +5156,7 @@ func (x *EchoStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoStreamRequest.ProtoReflect.Descriptor instead.
 func (*EchoStreamRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *EchoStreamRequest) GetId() uint64 {
@@ -5084,7 +5186,7 @@ type EchoStreamResponse struct {
 
 func (x *EchoStreamResponse) Reset() {
 	*x = EchoStreamResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5096,7 +5198,7 @@ func (x *EchoStreamResponse) String() string {
 func (*EchoStreamResponse) ProtoMessage() {}
 
 func (x *EchoStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5109,7 +5211,7 @@ func (x *EchoStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoStreamResponse.ProtoReflect.Descriptor instead.
 func (*EchoStreamResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *EchoStreamResponse) GetId() uint64 {
@@ -5135,7 +5237,7 @@ type WhoAmIRequest struct {
 
 func (x *WhoAmIRequest) Reset() {
 	*x = WhoAmIRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5147,7 +5249,7 @@ func (x *WhoAmIRequest) String() string {
 func (*WhoAmIRequest) ProtoMessage() {}
 
 func (x *WhoAmIRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5160,7 +5262,7 @@ func (x *WhoAmIRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoAmIRequest.ProtoReflect.Descriptor instead.
 func (*WhoAmIRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 // The client's identity and permissions.
@@ -5187,7 +5289,7 @@ type WhoAmIResponse struct {
 
 func (x *WhoAmIResponse) Reset() {
 	*x = WhoAmIResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5199,7 +5301,7 @@ func (x *WhoAmIResponse) String() string {
 func (*WhoAmIResponse) ProtoMessage() {}
 
 func (x *WhoAmIResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5212,7 +5314,7 @@ func (x *WhoAmIResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoAmIResponse.ProtoReflect.Descriptor instead.
 func (*WhoAmIResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *WhoAmIResponse) GetUser() string {
@@ -5273,7 +5375,7 @@ type GetAccessRequest struct {
 
 func (x *GetAccessRequest) Reset() {
 	*x = GetAccessRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5285,7 +5387,7 @@ func (x *GetAccessRequest) String() string {
 func (*GetAccessRequest) ProtoMessage() {}
 
 func (x *GetAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5298,7 +5400,7 @@ func (x *GetAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAccessRequest.ProtoReflect.Descriptor instead.
 func (*GetAccessRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 // Roles, users and tokens.
@@ -5316,7 +5418,7 @@ type GetAccessResponse struct {
 
 func (x *GetAccessResponse) Reset() {
 	*x = GetAccessResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5328,7 +5430,7 @@ func (x *GetAccessResponse) String() string {
 func (*GetAccessResponse) ProtoMessage() {}
 
 func (x *GetAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5341,7 +5443,7 @@ func (x *GetAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAccessResponse.ProtoReflect.Descriptor instead.
 func (*GetAccessResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *GetAccessResponse) GetRoles() []*Role {
@@ -5378,7 +5480,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5390,7 +5492,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5403,7 +5505,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *Change) GetBy() string {
@@ -5439,7 +5541,7 @@ type Role struct {
 
 func (x *Role) Reset() {
 	*x = Role{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5451,7 +5553,7 @@ func (x *Role) String() string {
 func (*Role) ProtoMessage() {}
 
 func (x *Role) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5464,7 +5566,7 @@ func (x *Role) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Role.ProtoReflect.Descriptor instead.
 func (*Role) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *Role) GetName() string {
@@ -5526,7 +5628,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5538,7 +5640,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5551,7 +5653,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *User) GetName() string {
@@ -5620,7 +5722,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5632,7 +5734,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5645,7 +5747,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *Token) GetId() string {
@@ -5693,7 +5795,7 @@ type SetRoleRequest struct {
 
 func (x *SetRoleRequest) Reset() {
 	*x = SetRoleRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5705,7 +5807,7 @@ func (x *SetRoleRequest) String() string {
 func (*SetRoleRequest) ProtoMessage() {}
 
 func (x *SetRoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5718,7 +5820,7 @@ func (x *SetRoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRoleRequest.ProtoReflect.Descriptor instead.
 func (*SetRoleRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *SetRoleRequest) GetName() string {
@@ -5760,7 +5862,7 @@ type SetRoleResponse struct {
 
 func (x *SetRoleResponse) Reset() {
 	*x = SetRoleResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5772,7 +5874,7 @@ func (x *SetRoleResponse) String() string {
 func (*SetRoleResponse) ProtoMessage() {}
 
 func (x *SetRoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5785,7 +5887,7 @@ func (x *SetRoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRoleResponse.ProtoReflect.Descriptor instead.
 func (*SetRoleResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *SetRoleResponse) GetPending() []string {
@@ -5806,7 +5908,7 @@ type DeleteRoleRequest struct {
 
 func (x *DeleteRoleRequest) Reset() {
 	*x = DeleteRoleRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5818,7 +5920,7 @@ func (x *DeleteRoleRequest) String() string {
 func (*DeleteRoleRequest) ProtoMessage() {}
 
 func (x *DeleteRoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5831,7 +5933,7 @@ func (x *DeleteRoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRoleRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRoleRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *DeleteRoleRequest) GetName() string {
@@ -5854,7 +5956,7 @@ type DeleteRoleResponse struct {
 
 func (x *DeleteRoleResponse) Reset() {
 	*x = DeleteRoleResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5866,7 +5968,7 @@ func (x *DeleteRoleResponse) String() string {
 func (*DeleteRoleResponse) ProtoMessage() {}
 
 func (x *DeleteRoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5879,7 +5981,7 @@ func (x *DeleteRoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRoleResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRoleResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *DeleteRoleResponse) GetDeleted() bool {
@@ -5907,7 +6009,7 @@ type Names struct {
 
 func (x *Names) Reset() {
 	*x = Names{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5919,7 +6021,7 @@ func (x *Names) String() string {
 func (*Names) ProtoMessage() {}
 
 func (x *Names) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5932,7 +6034,7 @@ func (x *Names) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Names.ProtoReflect.Descriptor instead.
 func (*Names) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *Names) GetNames() []string {
@@ -5968,7 +6070,7 @@ type SetUserRequest struct {
 
 func (x *SetUserRequest) Reset() {
 	*x = SetUserRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5980,7 +6082,7 @@ func (x *SetUserRequest) String() string {
 func (*SetUserRequest) ProtoMessage() {}
 
 func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5993,7 +6095,7 @@ func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserRequest.ProtoReflect.Descriptor instead.
 func (*SetUserRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *SetUserRequest) GetName() string {
@@ -6063,7 +6165,7 @@ type SetUserResponse struct {
 
 func (x *SetUserResponse) Reset() {
 	*x = SetUserResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6075,7 +6177,7 @@ func (x *SetUserResponse) String() string {
 func (*SetUserResponse) ProtoMessage() {}
 
 func (x *SetUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6088,7 +6190,7 @@ func (x *SetUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserResponse.ProtoReflect.Descriptor instead.
 func (*SetUserResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *SetUserResponse) GetPending() []string {
@@ -6111,7 +6213,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6123,7 +6225,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6136,7 +6238,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *DeleteUserRequest) GetName() string {
@@ -6166,7 +6268,7 @@ type DeleteUserResponse struct {
 
 func (x *DeleteUserResponse) Reset() {
 	*x = DeleteUserResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6178,7 +6280,7 @@ func (x *DeleteUserResponse) String() string {
 func (*DeleteUserResponse) ProtoMessage() {}
 
 func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6191,7 +6293,7 @@ func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserResponse.ProtoReflect.Descriptor instead.
 func (*DeleteUserResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *DeleteUserResponse) GetDeleted() bool {
@@ -6224,7 +6326,7 @@ type AddTokenRequest struct {
 
 func (x *AddTokenRequest) Reset() {
 	*x = AddTokenRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6236,7 +6338,7 @@ func (x *AddTokenRequest) String() string {
 func (*AddTokenRequest) ProtoMessage() {}
 
 func (x *AddTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6249,7 +6351,7 @@ func (x *AddTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddTokenRequest.ProtoReflect.Descriptor instead.
 func (*AddTokenRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *AddTokenRequest) GetUser() string {
@@ -6286,7 +6388,7 @@ type AddTokenResponse struct {
 
 func (x *AddTokenResponse) Reset() {
 	*x = AddTokenResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6298,7 +6400,7 @@ func (x *AddTokenResponse) String() string {
 func (*AddTokenResponse) ProtoMessage() {}
 
 func (x *AddTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6311,7 +6413,7 @@ func (x *AddTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddTokenResponse.ProtoReflect.Descriptor instead.
 func (*AddTokenResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *AddTokenResponse) GetId() string {
@@ -6339,7 +6441,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6351,7 +6453,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6364,7 +6466,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *DeleteTokenRequest) GetId() string {
@@ -6387,7 +6489,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6399,7 +6501,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6412,7 +6514,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *DeleteTokenResponse) GetDeleted() bool {
@@ -6654,7 +6756,7 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x05files\x18\x03 \x01(\rR\x05files\x12\x12\n" +
 	"\x04keys\x18\x04 \x01(\x01R\x04keys\"D\n" +
 	"\x12BeginBackupRequest\x12.\n" +
-	"\x13supports_key_groups\x18\x01 \x01(\bR\x11supportsKeyGroups\"\x87\x02\n" +
+	"\x13supports_key_groups\x18\x01 \x01(\bR\x11supportsKeyGroups\"\xa6\x02\n" +
 	"\x13BeginBackupResponse\x12\x10\n" +
 	"\x03run\x18\x01 \x01(\tR\x03run\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x16\n" +
@@ -6665,7 +6767,9 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x06access\x18\x05 \x01(\tR\x06access\x125\n" +
 	"\x06shards\x18\x06 \x03(\v2\x1d.kvstore.admin.v1.BackupShardR\x06shards\x12=\n" +
 	"\n" +
-	"key_groups\x18\a \x01(\v2\x1e.kvstore.admin.v1.KeyGroupRuleR\tkeyGroups\"\xb9\x01\n" +
+	"key_groups\x18\a \x01(\v2\x1e.kvstore.admin.v1.KeyGroupRuleR\tkeyGroups\x12\x1d\n" +
+	"\n" +
+	"has_leases\x18\b \x01(\bR\thasLeases\"\xb9\x01\n" +
 	"\vBackupShard\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x12\n" +
@@ -6712,20 +6816,29 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"key_groups\x18\x03 \x01(\v2\x1e.kvstore.admin.v1.KeyGroupRuleR\tkeyGroups\"7\n" +
 	"\rRestoredSlice\x12\x12\n" +
 	"\x04next\x18\x01 \x01(\x04R\x04next\x12\x12\n" +
-	"\x04done\x18\x02 \x01(\bR\x04done\"\x82\x01\n" +
+	"\x04done\x18\x02 \x01(\bR\x04done\"\xb9\x01\n" +
 	"\x0fLoadRowsRequest\x12\x10\n" +
 	"\x03run\x18\x01 \x01(\x04R\x03run\x12\x14\n" +
 	"\x05slice\x18\x02 \x01(\rR\x05slice\x12\x16\n" +
 	"\x06number\x18\x03 \x01(\x04R\x06number\x12/\n" +
-	"\x04rows\x18\x04 \x03(\v2\x1b.kvstore.admin.v1.LoadedRowR\x04rows\"\x97\x01\n" +
+	"\x04rows\x18\x04 \x03(\v2\x1b.kvstore.admin.v1.LoadedRowR\x04rows\x125\n" +
+	"\x06leases\x18\x05 \x03(\v2\x1d.kvstore.admin.v1.LoadedLeaseR\x06leases\"o\n" +
+	"\vLoadedLease\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1f\n" +
+	"\vgranted_ttl\x18\x02 \x01(\rR\n" +
+	"grantedTtl\x12\x19\n" +
+	"\blives_ms\x18\x03 \x01(\x04R\alivesMs\x12\x14\n" +
+	"\x05owner\x18\x04 \x01(\tR\x05owner\"\xbc\x01\n" +
 	"\tLoadedRow\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x04json\x18\x02 \x01(\fH\x00R\x04json\x12\x12\n" +
 	"\x03raw\x18\x03 \x01(\fH\x00R\x03raw\x12\x18\n" +
 	"\aversion\x18\x04 \x01(\x04R\aversion\x12\x1e\n" +
-	"\blives_ms\x18\x05 \x01(\x04H\x01R\alivesMs\x88\x01\x01B\a\n" +
+	"\blives_ms\x18\x05 \x01(\x04H\x01R\alivesMs\x88\x01\x01\x12\x19\n" +
+	"\x05lease\x18\x06 \x01(\x04H\x02R\x05lease\x88\x01\x01B\a\n" +
 	"\x05valueB\v\n" +
-	"\t_lives_ms\"\x12\n" +
+	"\t_lives_msB\b\n" +
+	"\x06_lease\"\x12\n" +
 	"\x10LoadRowsResponse\"\x8c\x01\n" +
 	"\x15LoadRequestIdsRequest\x12\x10\n" +
 	"\x03run\x18\x01 \x01(\x04R\x03run\x12\x14\n" +
@@ -6929,7 +7042,7 @@ func file_kvstore_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_kvstore_admin_v1_admin_proto_rawDescData
 }
 
-var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 105)
+var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 106)
 var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*StatusRequest)(nil),                 // 0: kvstore.admin.v1.StatusRequest
 	(*StatusResponse)(nil),                // 1: kvstore.admin.v1.StatusResponse
@@ -6997,48 +7110,49 @@ var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*BeginRestoreResponse)(nil),          // 63: kvstore.admin.v1.BeginRestoreResponse
 	(*RestoredSlice)(nil),                 // 64: kvstore.admin.v1.RestoredSlice
 	(*LoadRowsRequest)(nil),               // 65: kvstore.admin.v1.LoadRowsRequest
-	(*LoadedRow)(nil),                     // 66: kvstore.admin.v1.LoadedRow
-	(*LoadRowsResponse)(nil),              // 67: kvstore.admin.v1.LoadRowsResponse
-	(*LoadRequestIdsRequest)(nil),         // 68: kvstore.admin.v1.LoadRequestIdsRequest
-	(*LoadedRequestId)(nil),               // 69: kvstore.admin.v1.LoadedRequestId
-	(*LoadRequestIdsResponse)(nil),        // 70: kvstore.admin.v1.LoadRequestIdsResponse
-	(*EndRestoreRequest)(nil),             // 71: kvstore.admin.v1.EndRestoreRequest
-	(*EndRestoreResponse)(nil),            // 72: kvstore.admin.v1.EndRestoreResponse
-	(*RestoreMetadataRequest)(nil),        // 73: kvstore.admin.v1.RestoreMetadataRequest
-	(*RestoreMetadataResponse)(nil),       // 74: kvstore.admin.v1.RestoreMetadataResponse
-	(*ListSlowRequest)(nil),               // 75: kvstore.admin.v1.ListSlowRequest
-	(*ListSlowResponse)(nil),              // 76: kvstore.admin.v1.ListSlowResponse
-	(*SlowCall)(nil),                      // 77: kvstore.admin.v1.SlowCall
-	(*WriteStages)(nil),                   // 78: kvstore.admin.v1.WriteStages
-	(*EchoRequest)(nil),                   // 79: kvstore.admin.v1.EchoRequest
-	(*EchoResponse)(nil),                  // 80: kvstore.admin.v1.EchoResponse
-	(*EchoStreamRequest)(nil),             // 81: kvstore.admin.v1.EchoStreamRequest
-	(*EchoStreamResponse)(nil),            // 82: kvstore.admin.v1.EchoStreamResponse
-	(*WhoAmIRequest)(nil),                 // 83: kvstore.admin.v1.WhoAmIRequest
-	(*WhoAmIResponse)(nil),                // 84: kvstore.admin.v1.WhoAmIResponse
-	(*GetAccessRequest)(nil),              // 85: kvstore.admin.v1.GetAccessRequest
-	(*GetAccessResponse)(nil),             // 86: kvstore.admin.v1.GetAccessResponse
-	(*Change)(nil),                        // 87: kvstore.admin.v1.Change
-	(*Role)(nil),                          // 88: kvstore.admin.v1.Role
-	(*User)(nil),                          // 89: kvstore.admin.v1.User
-	(*Token)(nil),                         // 90: kvstore.admin.v1.Token
-	(*SetRoleRequest)(nil),                // 91: kvstore.admin.v1.SetRoleRequest
-	(*SetRoleResponse)(nil),               // 92: kvstore.admin.v1.SetRoleResponse
-	(*DeleteRoleRequest)(nil),             // 93: kvstore.admin.v1.DeleteRoleRequest
-	(*DeleteRoleResponse)(nil),            // 94: kvstore.admin.v1.DeleteRoleResponse
-	(*Names)(nil),                         // 95: kvstore.admin.v1.Names
-	(*SetUserRequest)(nil),                // 96: kvstore.admin.v1.SetUserRequest
-	(*SetUserResponse)(nil),               // 97: kvstore.admin.v1.SetUserResponse
-	(*DeleteUserRequest)(nil),             // 98: kvstore.admin.v1.DeleteUserRequest
-	(*DeleteUserResponse)(nil),            // 99: kvstore.admin.v1.DeleteUserResponse
-	(*AddTokenRequest)(nil),               // 100: kvstore.admin.v1.AddTokenRequest
-	(*AddTokenResponse)(nil),              // 101: kvstore.admin.v1.AddTokenResponse
-	(*DeleteTokenRequest)(nil),            // 102: kvstore.admin.v1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),           // 103: kvstore.admin.v1.DeleteTokenResponse
-	nil,                                   // 104: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	(*LoadedLease)(nil),                   // 66: kvstore.admin.v1.LoadedLease
+	(*LoadedRow)(nil),                     // 67: kvstore.admin.v1.LoadedRow
+	(*LoadRowsResponse)(nil),              // 68: kvstore.admin.v1.LoadRowsResponse
+	(*LoadRequestIdsRequest)(nil),         // 69: kvstore.admin.v1.LoadRequestIdsRequest
+	(*LoadedRequestId)(nil),               // 70: kvstore.admin.v1.LoadedRequestId
+	(*LoadRequestIdsResponse)(nil),        // 71: kvstore.admin.v1.LoadRequestIdsResponse
+	(*EndRestoreRequest)(nil),             // 72: kvstore.admin.v1.EndRestoreRequest
+	(*EndRestoreResponse)(nil),            // 73: kvstore.admin.v1.EndRestoreResponse
+	(*RestoreMetadataRequest)(nil),        // 74: kvstore.admin.v1.RestoreMetadataRequest
+	(*RestoreMetadataResponse)(nil),       // 75: kvstore.admin.v1.RestoreMetadataResponse
+	(*ListSlowRequest)(nil),               // 76: kvstore.admin.v1.ListSlowRequest
+	(*ListSlowResponse)(nil),              // 77: kvstore.admin.v1.ListSlowResponse
+	(*SlowCall)(nil),                      // 78: kvstore.admin.v1.SlowCall
+	(*WriteStages)(nil),                   // 79: kvstore.admin.v1.WriteStages
+	(*EchoRequest)(nil),                   // 80: kvstore.admin.v1.EchoRequest
+	(*EchoResponse)(nil),                  // 81: kvstore.admin.v1.EchoResponse
+	(*EchoStreamRequest)(nil),             // 82: kvstore.admin.v1.EchoStreamRequest
+	(*EchoStreamResponse)(nil),            // 83: kvstore.admin.v1.EchoStreamResponse
+	(*WhoAmIRequest)(nil),                 // 84: kvstore.admin.v1.WhoAmIRequest
+	(*WhoAmIResponse)(nil),                // 85: kvstore.admin.v1.WhoAmIResponse
+	(*GetAccessRequest)(nil),              // 86: kvstore.admin.v1.GetAccessRequest
+	(*GetAccessResponse)(nil),             // 87: kvstore.admin.v1.GetAccessResponse
+	(*Change)(nil),                        // 88: kvstore.admin.v1.Change
+	(*Role)(nil),                          // 89: kvstore.admin.v1.Role
+	(*User)(nil),                          // 90: kvstore.admin.v1.User
+	(*Token)(nil),                         // 91: kvstore.admin.v1.Token
+	(*SetRoleRequest)(nil),                // 92: kvstore.admin.v1.SetRoleRequest
+	(*SetRoleResponse)(nil),               // 93: kvstore.admin.v1.SetRoleResponse
+	(*DeleteRoleRequest)(nil),             // 94: kvstore.admin.v1.DeleteRoleRequest
+	(*DeleteRoleResponse)(nil),            // 95: kvstore.admin.v1.DeleteRoleResponse
+	(*Names)(nil),                         // 96: kvstore.admin.v1.Names
+	(*SetUserRequest)(nil),                // 97: kvstore.admin.v1.SetUserRequest
+	(*SetUserResponse)(nil),               // 98: kvstore.admin.v1.SetUserResponse
+	(*DeleteUserRequest)(nil),             // 99: kvstore.admin.v1.DeleteUserRequest
+	(*DeleteUserResponse)(nil),            // 100: kvstore.admin.v1.DeleteUserResponse
+	(*AddTokenRequest)(nil),               // 101: kvstore.admin.v1.AddTokenRequest
+	(*AddTokenResponse)(nil),              // 102: kvstore.admin.v1.AddTokenResponse
+	(*DeleteTokenRequest)(nil),            // 103: kvstore.admin.v1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),           // 104: kvstore.admin.v1.DeleteTokenResponse
+	nil,                                   // 105: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
 }
 var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
-	104, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	105, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
 	2,   // 1: kvstore.admin.v1.StatusResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	2,   // 2: kvstore.admin.v1.ObserveResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	5,   // 3: kvstore.admin.v1.ObserveResponse.nodes:type_name -> kvstore.admin.v1.NodeFigures
@@ -7060,105 +7174,106 @@ var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
 	55,  // 19: kvstore.admin.v1.BackupShard.files:type_name -> kvstore.admin.v1.BackupFile
 	64,  // 20: kvstore.admin.v1.BeginRestoreResponse.slices:type_name -> kvstore.admin.v1.RestoredSlice
 	27,  // 21: kvstore.admin.v1.BeginRestoreResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	66,  // 22: kvstore.admin.v1.LoadRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedRow
-	69,  // 23: kvstore.admin.v1.LoadRequestIdsRequest.ids:type_name -> kvstore.admin.v1.LoadedRequestId
-	23,  // 24: kvstore.admin.v1.RestoreMetadataRequest.schedule:type_name -> kvstore.admin.v1.BackupSchedule
-	71,  // 25: kvstore.admin.v1.RestoreMetadataRequest.end:type_name -> kvstore.admin.v1.EndRestoreRequest
-	77,  // 26: kvstore.admin.v1.ListSlowResponse.calls:type_name -> kvstore.admin.v1.SlowCall
-	78,  // 27: kvstore.admin.v1.SlowCall.stages:type_name -> kvstore.admin.v1.WriteStages
-	88,  // 28: kvstore.admin.v1.GetAccessResponse.roles:type_name -> kvstore.admin.v1.Role
-	89,  // 29: kvstore.admin.v1.GetAccessResponse.users:type_name -> kvstore.admin.v1.User
-	90,  // 30: kvstore.admin.v1.GetAccessResponse.tokens:type_name -> kvstore.admin.v1.Token
-	87,  // 31: kvstore.admin.v1.Role.changed:type_name -> kvstore.admin.v1.Change
-	87,  // 32: kvstore.admin.v1.User.changed:type_name -> kvstore.admin.v1.Change
-	87,  // 33: kvstore.admin.v1.Token.changed:type_name -> kvstore.admin.v1.Change
-	95,  // 34: kvstore.admin.v1.SetUserRequest.roles:type_name -> kvstore.admin.v1.Names
-	95,  // 35: kvstore.admin.v1.SetUserRequest.certificates:type_name -> kvstore.admin.v1.Names
-	0,   // 36: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
-	3,   // 37: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
-	7,   // 38: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
-	10,  // 39: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
-	12,  // 40: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
-	14,  // 41: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
-	16,  // 42: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
-	18,  // 43: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
-	37,  // 44: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
-	41,  // 45: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
-	20,  // 46: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
-	24,  // 47: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
-	25,  // 48: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
-	28,  // 49: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
-	30,  // 50: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
-	32,  // 51: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
-	43,  // 52: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
-	45,  // 53: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
-	47,  // 54: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
-	50,  // 55: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
-	52,  // 56: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
-	56,  // 57: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
-	58,  // 58: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
-	60,  // 59: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
-	62,  // 60: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
-	65,  // 61: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
-	68,  // 62: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
-	71,  // 63: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
-	73,  // 64: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
-	75,  // 65: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
-	79,  // 66: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
-	81,  // 67: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
-	83,  // 68: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
-	85,  // 69: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
-	91,  // 70: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
-	93,  // 71: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
-	96,  // 72: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
-	98,  // 73: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
-	100, // 74: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
-	102, // 75: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
-	1,   // 76: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
-	4,   // 77: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
-	8,   // 78: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
-	11,  // 79: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
-	13,  // 80: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
-	15,  // 81: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
-	17,  // 82: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
-	19,  // 83: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
-	38,  // 84: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
-	42,  // 85: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
-	21,  // 86: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
-	36,  // 87: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
-	26,  // 88: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
-	29,  // 89: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
-	31,  // 90: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
-	33,  // 91: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
-	44,  // 92: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
-	46,  // 93: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
-	48,  // 94: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
-	51,  // 95: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
-	53,  // 96: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
-	57,  // 97: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
-	59,  // 98: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
-	61,  // 99: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
-	63,  // 100: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
-	67,  // 101: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
-	70,  // 102: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
-	72,  // 103: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
-	74,  // 104: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
-	76,  // 105: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
-	80,  // 106: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
-	82,  // 107: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
-	84,  // 108: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
-	86,  // 109: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
-	92,  // 110: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
-	94,  // 111: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
-	97,  // 112: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
-	99,  // 113: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
-	101, // 114: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
-	103, // 115: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
-	76,  // [76:116] is the sub-list for method output_type
-	36,  // [36:76] is the sub-list for method input_type
-	36,  // [36:36] is the sub-list for extension type_name
-	36,  // [36:36] is the sub-list for extension extendee
-	0,   // [0:36] is the sub-list for field type_name
+	67,  // 22: kvstore.admin.v1.LoadRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedRow
+	66,  // 23: kvstore.admin.v1.LoadRowsRequest.leases:type_name -> kvstore.admin.v1.LoadedLease
+	70,  // 24: kvstore.admin.v1.LoadRequestIdsRequest.ids:type_name -> kvstore.admin.v1.LoadedRequestId
+	23,  // 25: kvstore.admin.v1.RestoreMetadataRequest.schedule:type_name -> kvstore.admin.v1.BackupSchedule
+	72,  // 26: kvstore.admin.v1.RestoreMetadataRequest.end:type_name -> kvstore.admin.v1.EndRestoreRequest
+	78,  // 27: kvstore.admin.v1.ListSlowResponse.calls:type_name -> kvstore.admin.v1.SlowCall
+	79,  // 28: kvstore.admin.v1.SlowCall.stages:type_name -> kvstore.admin.v1.WriteStages
+	89,  // 29: kvstore.admin.v1.GetAccessResponse.roles:type_name -> kvstore.admin.v1.Role
+	90,  // 30: kvstore.admin.v1.GetAccessResponse.users:type_name -> kvstore.admin.v1.User
+	91,  // 31: kvstore.admin.v1.GetAccessResponse.tokens:type_name -> kvstore.admin.v1.Token
+	88,  // 32: kvstore.admin.v1.Role.changed:type_name -> kvstore.admin.v1.Change
+	88,  // 33: kvstore.admin.v1.User.changed:type_name -> kvstore.admin.v1.Change
+	88,  // 34: kvstore.admin.v1.Token.changed:type_name -> kvstore.admin.v1.Change
+	96,  // 35: kvstore.admin.v1.SetUserRequest.roles:type_name -> kvstore.admin.v1.Names
+	96,  // 36: kvstore.admin.v1.SetUserRequest.certificates:type_name -> kvstore.admin.v1.Names
+	0,   // 37: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
+	3,   // 38: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
+	7,   // 39: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
+	10,  // 40: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
+	12,  // 41: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
+	14,  // 42: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
+	16,  // 43: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
+	18,  // 44: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
+	37,  // 45: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
+	41,  // 46: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
+	20,  // 47: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
+	24,  // 48: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
+	25,  // 49: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
+	28,  // 50: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
+	30,  // 51: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
+	32,  // 52: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
+	43,  // 53: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
+	45,  // 54: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
+	47,  // 55: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
+	50,  // 56: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
+	52,  // 57: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
+	56,  // 58: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
+	58,  // 59: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
+	60,  // 60: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
+	62,  // 61: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
+	65,  // 62: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
+	69,  // 63: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
+	72,  // 64: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
+	74,  // 65: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
+	76,  // 66: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
+	80,  // 67: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
+	82,  // 68: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
+	84,  // 69: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
+	86,  // 70: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
+	92,  // 71: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
+	94,  // 72: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
+	97,  // 73: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
+	99,  // 74: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
+	101, // 75: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
+	103, // 76: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
+	1,   // 77: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
+	4,   // 78: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
+	8,   // 79: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
+	11,  // 80: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
+	13,  // 81: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
+	15,  // 82: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
+	17,  // 83: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
+	19,  // 84: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
+	38,  // 85: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
+	42,  // 86: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
+	21,  // 87: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
+	36,  // 88: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
+	26,  // 89: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
+	29,  // 90: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
+	31,  // 91: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
+	33,  // 92: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
+	44,  // 93: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
+	46,  // 94: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
+	48,  // 95: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
+	51,  // 96: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
+	53,  // 97: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
+	57,  // 98: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
+	59,  // 99: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
+	61,  // 100: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
+	63,  // 101: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
+	68,  // 102: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
+	71,  // 103: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
+	73,  // 104: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
+	75,  // 105: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
+	77,  // 106: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
+	81,  // 107: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
+	83,  // 108: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
+	85,  // 109: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
+	87,  // 110: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
+	93,  // 111: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
+	95,  // 112: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
+	98,  // 113: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
+	100, // 114: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
+	102, // 115: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
+	104, // 116: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
+	77,  // [77:117] is the sub-list for method output_type
+	37,  // [37:77] is the sub-list for method input_type
+	37,  // [37:37] is the sub-list for extension type_name
+	37,  // [37:37] is the sub-list for extension extendee
+	0,   // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_kvstore_admin_v1_admin_proto_init() }
@@ -7176,19 +7291,19 @@ func file_kvstore_admin_v1_admin_proto_init() {
 	file_kvstore_admin_v1_admin_proto_msgTypes[43].OneofWrappers = []any{}
 	file_kvstore_admin_v1_admin_proto_msgTypes[50].OneofWrappers = []any{}
 	file_kvstore_admin_v1_admin_proto_msgTypes[55].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[66].OneofWrappers = []any{
+	file_kvstore_admin_v1_admin_proto_msgTypes[67].OneofWrappers = []any{
 		(*LoadedRow_Json)(nil),
 		(*LoadedRow_Raw)(nil),
 	}
-	file_kvstore_admin_v1_admin_proto_msgTypes[73].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[96].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[74].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[97].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvstore_admin_v1_admin_proto_rawDesc), len(file_kvstore_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   105,
+			NumMessages:   106,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1431,6 +1431,7 @@ class BeginBackupResponse(google.protobuf.message.Message):
     ACCESS_FIELD_NUMBER: builtins.int
     SHARDS_FIELD_NUMBER: builtins.int
     KEY_GROUPS_FIELD_NUMBER: builtins.int
+    HAS_LEASES_FIELD_NUMBER: builtins.int
     run: builtins.str
     """The snapshot's id, for ReadBackup and EndBackup."""
     cluster: builtins.str
@@ -1445,6 +1446,8 @@ class BeginBackupResponse(google.protobuf.message.Message):
     """Roles, users and tokens, as JSON. Empty if they have not been changed since the cluster was
     created.
     """
+    has_leases: builtins.bool
+    """True if the cluster had leases or leased keys just after the checkpoints were taken."""
     @property
     def shards(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___BackupShard]:
         """The shards, ordered by number."""
@@ -1463,9 +1466,10 @@ class BeginBackupResponse(google.protobuf.message.Message):
         access: builtins.str = ...,
         shards: collections.abc.Iterable[global___BackupShard] | None = ...,
         key_groups: global___KeyGroupRule | None = ...,
+        has_leases: builtins.bool = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["key_groups", b"key_groups"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["access", b"access", "cluster", b"cluster", "consistent", b"consistent", "engine", b"engine", "key_groups", b"key_groups", "run", b"run", "shards", b"shards"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["access", b"access", "cluster", b"cluster", "consistent", b"consistent", "engine", b"engine", "has_leases", b"has_leases", "key_groups", b"key_groups", "run", b"run", "shards", b"shards"]) -> None: ...
 
 global___BeginBackupResponse = BeginBackupResponse
 
@@ -1772,6 +1776,7 @@ class LoadRowsRequest(google.protobuf.message.Message):
     SLICE_FIELD_NUMBER: builtins.int
     NUMBER_FIELD_NUMBER: builtins.int
     ROWS_FIELD_NUMBER: builtins.int
+    LEASES_FIELD_NUMBER: builtins.int
     run: builtins.int
     """The restore's id, from BeginRestoreResponse."""
     slice: builtins.int
@@ -1782,6 +1787,12 @@ class LoadRowsRequest(google.protobuf.message.Message):
     def rows(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___LoadedRow]:
         """The rows."""
 
+    @property
+    def leases(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___LoadedLease]:
+        """The leases whose home is this slice. Needs cluster version 3; check GetRing first, because
+        release 0.2.0 ignores this field.
+        """
+
     def __init__(
         self,
         *,
@@ -1789,10 +1800,41 @@ class LoadRowsRequest(google.protobuf.message.Message):
         slice: builtins.int = ...,
         number: builtins.int = ...,
         rows: collections.abc.Iterable[global___LoadedRow] | None = ...,
+        leases: collections.abc.Iterable[global___LoadedLease] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["number", b"number", "rows", b"rows", "run", b"run", "slice", b"slice"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["leases", b"leases", "number", b"number", "rows", b"rows", "run", b"run", "slice", b"slice"]) -> None: ...
 
 global___LoadRowsRequest = LoadRowsRequest
+
+@typing.final
+class LoadedLease(google.protobuf.message.Message):
+    """A lease from a backup."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    GRANTED_TTL_FIELD_NUMBER: builtins.int
+    LIVES_MS_FIELD_NUMBER: builtins.int
+    OWNER_FIELD_NUMBER: builtins.int
+    id: builtins.int
+    """The lease's id."""
+    granted_ttl: builtins.int
+    """The seconds that each renewal allows; at least 1."""
+    lives_ms: builtins.int
+    """The remaining time in milliseconds."""
+    owner: builtins.str
+    """The user who was granted the lease. Empty without authentication."""
+    def __init__(
+        self,
+        *,
+        id: builtins.int = ...,
+        granted_ttl: builtins.int = ...,
+        lives_ms: builtins.int = ...,
+        owner: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["granted_ttl", b"granted_ttl", "id", b"id", "lives_ms", b"lives_ms", "owner", b"owner"]) -> None: ...
+
+global___LoadedLease = LoadedLease
 
 @typing.final
 class LoadedRow(google.protobuf.message.Message):
@@ -1805,6 +1847,7 @@ class LoadedRow(google.protobuf.message.Message):
     RAW_FIELD_NUMBER: builtins.int
     VERSION_FIELD_NUMBER: builtins.int
     LIVES_MS_FIELD_NUMBER: builtins.int
+    LEASE_FIELD_NUMBER: builtins.int
     key: builtins.str
     """The key."""
     json: builtins.bytes
@@ -1815,6 +1858,10 @@ class LoadedRow(google.protobuf.message.Message):
     """The document's original version."""
     lives_ms: builtins.int
     """The remaining TTL in milliseconds. Absent if the key does not expire."""
+    lease: builtins.int
+    """The lease to which the key is attached. Cannot be combined with `lives_ms`. Needs cluster
+    version 3, like `leases` in LoadRowsRequest.
+    """
     def __init__(
         self,
         *,
@@ -1823,9 +1870,12 @@ class LoadedRow(google.protobuf.message.Message):
         raw: builtins.bytes = ...,
         version: builtins.int = ...,
         lives_ms: builtins.int | None = ...,
+        lease: builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_lives_ms", b"_lives_ms", "json", b"json", "lives_ms", b"lives_ms", "raw", b"raw", "value", b"value"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_lives_ms", b"_lives_ms", "json", b"json", "key", b"key", "lives_ms", b"lives_ms", "raw", b"raw", "value", b"value", "version", b"version"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_lease", b"_lease", "_lives_ms", b"_lives_ms", "json", b"json", "lease", b"lease", "lives_ms", b"lives_ms", "raw", b"raw", "value", b"value"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_lease", b"_lease", "_lives_ms", b"_lives_ms", "json", b"json", "key", b"key", "lease", b"lease", "lives_ms", b"lives_ms", "raw", b"raw", "value", b"value", "version", b"version"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_lease", b"_lease"]) -> typing.Literal["lease"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_lives_ms", b"_lives_ms"]) -> typing.Literal["lives_ms"] | None: ...
     @typing.overload
