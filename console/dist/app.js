@@ -4700,17 +4700,18 @@ var file_google_api_annotations = /* @__PURE__ */ fileDesc("Chxnb29nbGUvYXBpL2Fu
 var file_google_rpc_status = /* @__PURE__ */ fileDesc("Chdnb29nbGUvcnBjL3N0YXR1cy5wcm90bxIKZ29vZ2xlLnJwYyJOCgZTdGF0dXMSDAoEY29kZRgBIAEoBRIPCgdtZXNzYWdlGAIgASgJEiUKB2RldGFpbHMYAyADKAsyFC5nb29nbGUucHJvdG9idWYuQW55Ql4KDmNvbS5nb29nbGUucnBjQgtTdGF0dXNQcm90b1ABWjdnb29nbGUuZ29sYW5nLm9yZy9nZW5wcm90by9nb29nbGVhcGlzL3JwYy9zdGF0dXM7c3RhdHVzogIDUlBDYgZwcm90bzM", [file_google_protobuf_any]);
 
 // ../clients/typescript/gen/kvstore/v1/kv_pb.ts
-var file_kvstore_v1_kv = /* @__PURE__ */ fileDesc("ChNrdnN0b3JlL3YxL2t2LnByb3RvEgprdnN0b3JlLnYxIq4BCgpQdXRSZXF1ZXN0EgsKA2tleRgBIAEoCRIPCgV2YWx1ZRgCIAEoCUgAEg0KA3JhdxgDIAEoDEgAEhAKA3R0bBgEIAEoDUgBiAEBEhcKCmlmX3ZlcnNpb24YBSABKARIAogBARIXCgpyZXF1ZXN0X2lkGAYgASgJSAOIAQFCCQoHY29udGVudEIGCgRfdHRsQg0KC19pZl92ZXJzaW9uQg0KC19yZXF1ZXN0X2lkIh4KC1B1dFJlc3BvbnNlEg8KB3ZlcnNpb24YASABKAQiRwoKR2V0UmVxdWVzdBILCgNrZXkYASABKAkSLAoLY29uc2lzdGVuY3kYAiABKA4yFy5rdnN0b3JlLnYxLkNvbnNpc3RlbmN5InAKC0dldFJlc3BvbnNlEgsKA2tleRgBIAEoCRIPCgV2YWx1ZRgCIAEoCUgAEg0KA3JhdxgDIAEoDEgAEg8KB3ZlcnNpb24YBCABKAQSEAoDdHRsGAUgASgNSAGIAQFCCQoHY29udGVudEIGCgRfdHRsImwKDURlbGV0ZVJlcXVlc3QSCwoDa2V5GAEgASgJEhcKCmlmX3ZlcnNpb24YAiABKARIAIgBARIXCgpyZXF1ZXN0X2lkGAMgASgJSAGIAQFCDQoLX2lmX3ZlcnNpb25CDQoLX3JlcXVlc3RfaWQiIQoORGVsZXRlUmVzcG9uc2USDwoHZGVsZXRlZBgBIAEoCCLRAQoPQmF0Y2hQdXRSZXF1ZXN0EjkKB2VudHJpZXMYASADKAsyKC5rdnN0b3JlLnYxLkJhdGNoUHV0UmVxdWVzdC5FbnRyaWVzRW50cnkSEAoDdHRsGAIgASgNSACIAQESFwoKcmVxdWVzdF9pZBgDIAEoCUgBiAEBEhEKCXBlcl9zaGFyZBgEIAEoCBouCgxFbnRyaWVzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4AUIGCgRfdHRsQg0KC19yZXF1ZXN0X2lkIiEKEEJhdGNoUHV0UmVzcG9uc2USDQoFY291bnQYASABKA0iTQoPQmF0Y2hHZXRSZXF1ZXN0EgwKBGtleXMYASADKAkSLAoLY29uc2lzdGVuY3kYAiABKA4yFy5rdnN0b3JlLnYxLkNvbnNpc3RlbmN5IjMKEEJhdGNoR2V0UmVzcG9uc2USHwoFaXRlbXMYASADKAsyEC5rdnN0b3JlLnYxLkl0ZW0itAEKClR4blJlcXVlc3QSKQoKY29uZGl0aW9ucxgBIAMoCzIVLmt2c3RvcmUudjEuQ29uZGl0aW9uEikKCm9wZXJhdGlvbnMYAiADKAsyFS5rdnN0b3JlLnYxLk9wZXJhdGlvbhIoCglvdGhlcndpc2UYAyADKAsyFS5rdnN0b3JlLnYxLk9wZXJhdGlvbhIXCgpyZXF1ZXN0X2lkGAQgASgJSACIAQFCDQoLX3JlcXVlc3RfaWQiZQoJQ29uZGl0aW9uEgsKA2tleRgBIAEoCRIRCgd2ZXJzaW9uGAIgASgESAASEAoGZXhpc3RzGAMgASgISAASDwoFdmFsdWUYBCABKAlIABINCgNyYXcYBSABKAxIAEIGCgR0ZXN0Ir0BCglPcGVyYXRpb24SJwoDcHV0GAEgASgLMhgua3ZzdG9yZS52MS5QdXRPcGVyYXRpb25IABItCgZkZWxldGUYAiABKAsyGy5rdnN0b3JlLnYxLkRlbGV0ZU9wZXJhdGlvbkgAEicKA2dldBgDIAEoCzIYLmt2c3RvcmUudjEuR2V0T3BlcmF0aW9uSAASJwoDYWRkGAQgASgLMhgua3ZzdG9yZS52MS5BZGRPcGVyYXRpb25IAEIGCgRraW5kImAKDFB1dE9wZXJhdGlvbhILCgNrZXkYASABKAkSDwoFdmFsdWUYAiABKAlIABINCgNyYXcYAyABKAxIABIQCgN0dGwYBCABKA1IAYgBAUIJCgdjb250ZW50QgYKBF90dGwiHgoPRGVsZXRlT3BlcmF0aW9uEgsKA2tleRgBIAEoCSIbCgxHZXRPcGVyYXRpb24SCwoDa2V5GAEgASgJIicKDEFkZE9wZXJhdGlvbhILCgNrZXkYASABKAkSCgoCYnkYAiABKBIiaQoLVHhuUmVzcG9uc2USEQoJc3VjY2VlZGVkGAEgASgIEhkKEWZhaWxlZF9jb25kaXRpb25zGAIgAygNEiwKB3Jlc3VsdHMYAyADKAsyGy5rdnN0b3JlLnYxLk9wZXJhdGlvblJlc3VsdCK7AQoPT3BlcmF0aW9uUmVzdWx0EiYKA3B1dBgBIAEoCzIXLmt2c3RvcmUudjEuUHV0UmVzcG9uc2VIABIsCgZkZWxldGUYAiABKAsyGi5rdnN0b3JlLnYxLkRlbGV0ZVJlc3BvbnNlSAASJAoDZ2V0GAMgASgLMhUua3ZzdG9yZS52MS5HZXRSZXN1bHRIABIkCgNhZGQYBCABKAsyFS5rdnN0b3JlLnYxLkFkZFJlc3VsdEgAQgYKBGtpbmQiKwoJR2V0UmVzdWx0Eh4KBGl0ZW0YASABKAsyEC5rdnN0b3JlLnYxLkl0ZW0iKQoJQWRkUmVzdWx0EgsKA3N1bRgBIAEoEhIPCgd2ZXJzaW9uGAIgASgEImUKEkRlbGV0ZVJhbmdlUmVxdWVzdBIRCglzdGFydF9rZXkYASABKAkSDwoHZW5kX2tleRgCIAEoCRITCgZwcmVmaXgYAyABKAlIAIgBARILCgNhbGwYBCABKAhCCQoHX3ByZWZpeCImChNEZWxldGVSYW5nZVJlc3BvbnNlEg8KB2RlbGV0ZWQYASABKAQiaQoESXRlbRILCgNrZXkYASABKAkSDwoFdmFsdWUYAiABKAlIABINCgNyYXcYAyABKAxIABIPCgd2ZXJzaW9uGAQgASgEEhAKA3R0bBgFIAEoDUgBiAEBQgkKB2NvbnRlbnRCBgoEX3R0bCLWAQoMUmFuZ2VSZXF1ZXN0EhEKCXN0YXJ0X2tleRgBIAEoCRIPCgdlbmRfa2V5GAIgASgJEhMKBnByZWZpeBgDIAEoCUgAiAEBEhIKBWxpbWl0GAQgASgNSAGIAQESDwoHcmV2ZXJzZRgFIAEoCBIRCglrZXlzX29ubHkYBiABKAgSEgoKcGFnZV90b2tlbhgHIAEoCRIsCgtjb25zaXN0ZW5jeRgIIAEoDjIXLmt2c3RvcmUudjEuQ29uc2lzdGVuY3lCCQoHX3ByZWZpeEIICgZfbGltaXQicwoNUmFuZ2VSZXNwb25zZRIfCgVpdGVtcxgBIAMoCzIQLmt2c3RvcmUudjEuSXRlbRIXCg9uZXh0X3BhZ2VfdG9rZW4YAiABKAkSGAoLd2F0Y2hfdG9rZW4YAyABKAlIAIgBAUIOCgxfd2F0Y2hfdG9rZW4iwQEKC1NjYW5SZXF1ZXN0EhEKCXN0YXJ0X2tleRgBIAEoCRIPCgdlbmRfa2V5GAIgASgJEhMKBnByZWZpeBgDIAEoCUgAiAEBEhIKBWxpbWl0GAQgASgESAGIAQESDwoHcmV2ZXJzZRgFIAEoCBIRCglrZXlzX29ubHkYBiABKAgSLAoLY29uc2lzdGVuY3kYByABKA4yFy5rdnN0b3JlLnYxLkNvbnNpc3RlbmN5QgkKB19wcmVmaXhCCAoGX2xpbWl0InEKDFNjYW5SZXNwb25zZRILCgNrZXkYASABKAkSDwoFdmFsdWUYAiABKAlIABINCgNyYXcYAyABKAxIABIPCgd2ZXJzaW9uGAQgASgEEhAKA3R0bBgFIAEoDUgBiAEBQgkKB2NvbnRlbnRCBgoEX3R0bCKXAQoMV2F0Y2hSZXF1ZXN0EgwKBGtleXMYASADKAkSEAoIcHJlZml4ZXMYAiADKAkSEQoJc3RhcnRfa2V5GAMgASgJEg8KB2VuZF9rZXkYBCABKAkSDQoFdG9rZW4YBSABKAkSDQoFc3RhdGUYBiABKAgSEQoJa2V5c19vbmx5GAcgASgIEhIKCmhlYXJ0YmVhdHMYCCABKAgiUAoNV2F0Y2hSZXNwb25zZRINCgVyZXNldBgBIAEoCBIhCgZldmVudHMYAiADKAsyES5rdnN0b3JlLnYxLkV2ZW50Eg0KBXRva2VuGAMgASgJIkwKBUV2ZW50EiMKBGtpbmQYASABKA4yFS5rdnN0b3JlLnYxLkV2ZW50S2luZBIeCgRpdGVtGAIgASgLMhAua3ZzdG9yZS52MS5JdGVtIo8BCgtQb2xsUmVxdWVzdBIMCgRrZXlzGAEgAygJEhAKCHByZWZpeGVzGAIgAygJEhEKCXN0YXJ0X2tleRgDIAEoCRIPCgdlbmRfa2V5GAQgASgJEg0KBXRva2VuGAUgASgJEhEKCWtleXNfb25seRgHIAEoCBIRCgR3YWl0GAggASgNSACIAQFCBwoFX3dhaXQiQAoMUG9sbFJlc3BvbnNlEiEKBmV2ZW50cxgBIAMoCzIRLmt2c3RvcmUudjEuRXZlbnQSDQoFdG9rZW4YAiABKAki2gIKDlNlc3Npb25SZXF1ZXN0EgoKAmlkGAEgASgEEiUKA2dldBgCIAEoCzIWLmt2c3RvcmUudjEuR2V0UmVxdWVzdEgAEiUKA3B1dBgDIAEoCzIWLmt2c3RvcmUudjEuUHV0UmVxdWVzdEgAEisKBmRlbGV0ZRgEIAEoCzIZLmt2c3RvcmUudjEuRGVsZXRlUmVxdWVzdEgAEjAKCWJhdGNoX3B1dBgFIAEoCzIbLmt2c3RvcmUudjEuQmF0Y2hQdXRSZXF1ZXN0SAASMAoJYmF0Y2hfZ2V0GAYgASgLMhsua3ZzdG9yZS52MS5CYXRjaEdldFJlcXVlc3RIABIpCgVyYW5nZRgHIAEoCzIYLmt2c3RvcmUudjEuUmFuZ2VSZXF1ZXN0SAASJQoDdHhuGAggASgLMhYua3ZzdG9yZS52MS5UeG5SZXF1ZXN0SABCCwoJb3BlcmF0aW9uIoUDCg9TZXNzaW9uUmVzcG9uc2USCgoCaWQYASABKAQSJgoDZ2V0GAIgASgLMhcua3ZzdG9yZS52MS5HZXRSZXNwb25zZUgAEiYKA3B1dBgDIAEoCzIXLmt2c3RvcmUudjEuUHV0UmVzcG9uc2VIABIsCgZkZWxldGUYBCABKAsyGi5rdnN0b3JlLnYxLkRlbGV0ZVJlc3BvbnNlSAASMQoJYmF0Y2hfcHV0GAUgASgLMhwua3ZzdG9yZS52MS5CYXRjaFB1dFJlc3BvbnNlSAASMQoJYmF0Y2hfZ2V0GAYgASgLMhwua3ZzdG9yZS52MS5CYXRjaEdldFJlc3BvbnNlSAASKgoFcmFuZ2UYByABKAsyGS5rdnN0b3JlLnYxLlJhbmdlUmVzcG9uc2VIABIkCgZzdGF0dXMYCCABKAsyEi5nb29nbGUucnBjLlN0YXR1c0gAEiYKA3R4bhgJIAEoCzIXLmt2c3RvcmUudjEuVHhuUmVzcG9uc2VIAEIICgZyZXN1bHQiDgoMU3RhdHNSZXF1ZXN0IqUCCg1TdGF0c1Jlc3BvbnNlEgwKBGtleXMYASABKAESDQoFYnl0ZXMYAiABKAESEgoKZGlza19ieXRlcxgDIAEoARIUCgxtZW1vcnlfYnl0ZXMYBCABKAESPQoKb3BlcmF0aW9ucxgFIAMoCzIpLmt2c3RvcmUudjEuU3RhdHNSZXNwb25zZS5PcGVyYXRpb25zRW50cnkSJgoGc2hhcmRzGAYgAygLMhYua3ZzdG9yZS52MS5TaGFyZFN0YXRzEgwKBG5vZGUYByABKAkSFgoOdXB0aW1lX3NlY29uZHMYCCABKAESDQoFZXhhY3QYCSABKAgaMQoPT3BlcmF0aW9uc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoAToCOAEidwoKU2hhcmRTdGF0cxINCgVzaGFyZBgBIAEoDRIMCgRrZXlzGAIgASgBEg0KBWJ5dGVzGAMgASgBEg8KB3ZlcnNpb24YBCABKAESDgoGd3JpdGVzGAUgASgBEg0KBXJlYWRzGAYgASgBEg0KBWV4YWN0GAcgASgIIhAKDkdldFJpbmdSZXF1ZXN0IqsBCg9HZXRSaW5nUmVzcG9uc2USDQoFZXBvY2gYASABKAQSDgoGc2hhcmRzGAIgASgNEiMKBW5vZGVzGAMgAygLMhQua3ZzdG9yZS52MS5SaW5nTm9kZRIpCgpwbGFjZW1lbnRzGAQgAygLMhUua3ZzdG9yZS52MS5SaW5nU2hhcmQSKQoKa2V5X2dyb3VwcxgFIAEoCzIVLmt2c3RvcmUudjEuS2V5R3JvdXBzIjAKCUtleUdyb3VwcxIRCglkZWxpbWl0ZXIYASABKAkSEAoIc2VnbWVudHMYAiABKA0iMwoIUmluZ05vZGUSCgoCaWQYASABKAkSDwoHYWRkcmVzcxgCIAEoCRIKCgJ1cBgDIAEoCCJMCglSaW5nU2hhcmQSDQoFc2hhcmQYASABKA0SEwoGbGVhZGVyGAIgASgNSACIAQESEAoIcmVwbGljYXMYAyADKA1CCQoHX2xlYWRlciqQAQoLQ29uc2lzdGVuY3kSGwoXQ09OU0lTVEVOQ1lfVU5TUEVDSUZJRUQQABIcChhDT05TSVNURU5DWV9MSU5FQVJJWkFCTEUQARIVChFDT05TSVNURU5DWV9TVEFMRRACEhUKEUNPTlNJU1RFTkNZX0xFQVNFEAMSGAoUQ09OU0lTVEVOQ1lfU05BUFNIT1QQBCprCglFdmVudEtpbmQSGgoWRVZFTlRfS0lORF9VTlNQRUNJRklFRBAAEhIKDkVWRU5UX0tJTkRfUFVUEAESFgoSRVZFTlRfS0lORF9ERUxFVEVEEAISFgoSRVZFTlRfS0lORF9FWFBJUkVEEAMyyAoKCUt2U2VydmljZRJsCgNQdXQSFi5rdnN0b3JlLnYxLlB1dFJlcXVlc3QaFy5rdnN0b3JlLnYxLlB1dFJlc3BvbnNlIjSC0+STAi46ASpaFzoBKhoSL2FwaS92MS9rZXlzL3trZXl9GhAvYXBpL3YxL2t2L3trZXl9EmYKA0dldBIWLmt2c3RvcmUudjEuR2V0UmVxdWVzdBoXLmt2c3RvcmUudjEuR2V0UmVzcG9uc2UiLoLT5JMCKFoUEhIvYXBpL3YxL2tleXMve2tleX0SEC9hcGkvdjEva3Yve2tleX0SbwoGRGVsZXRlEhkua3ZzdG9yZS52MS5EZWxldGVSZXF1ZXN0Ghoua3ZzdG9yZS52MS5EZWxldGVSZXNwb25zZSIugtPkkwIoWhQqEi9hcGkvdjEva2V5cy97a2V5fSoQL2FwaS92MS9rdi97a2V5fRJoCghCYXRjaFB1dBIbLmt2c3RvcmUudjEuQmF0Y2hQdXRSZXF1ZXN0Ghwua3ZzdG9yZS52MS5CYXRjaFB1dFJlc3BvbnNlIiGC0+STAhs6B2VudHJpZXMiEC9hcGkvdjEva3YvYmF0Y2gSZgoIQmF0Y2hHZXQSGy5rdnN0b3JlLnYxLkJhdGNoR2V0UmVxdWVzdBocLmt2c3RvcmUudjEuQmF0Y2hHZXRSZXNwb25zZSIfgtPkkwIZOgEqIhQvYXBpL3YxL2t2L2JhdGNoLWdldBJOCgNUeG4SFi5rdnN0b3JlLnYxLlR4blJlcXVlc3QaFy5rdnN0b3JlLnYxLlR4blJlc3BvbnNlIhaC0+STAhA6ASoiCy9hcGkvdjEvdHhuEm8KC0RlbGV0ZVJhbmdlEh4ua3ZzdG9yZS52MS5EZWxldGVSYW5nZVJlcXVlc3QaHy5rdnN0b3JlLnYxLkRlbGV0ZVJhbmdlUmVzcG9uc2UiH4LT5JMCGToBKiIUL2FwaS92MS9kZWxldGUtcmFuZ2USVgoFUmFuZ2USGC5rdnN0b3JlLnYxLlJhbmdlUmVxdWVzdBoZLmt2c3RvcmUudjEuUmFuZ2VSZXNwb25zZSIYgtPkkwISEhAvYXBpL3YxL2t2L3JhbmdlElQKBFNjYW4SFy5rdnN0b3JlLnYxLlNjYW5SZXF1ZXN0Ghgua3ZzdG9yZS52MS5TY2FuUmVzcG9uc2UiF4LT5JMCERIPL2FwaS92MS9rdi9zY2FuMAESVQoFV2F0Y2gSGC5rdnN0b3JlLnYxLldhdGNoUmVxdWVzdBoZLmt2c3RvcmUudjEuV2F0Y2hSZXNwb25zZSIVgtPkkwIPEg0vYXBpL3YxL3dhdGNoMAESYgoEUG9sbBIXLmt2c3RvcmUudjEuUG9sbFJlcXVlc3QaGC5rdnN0b3JlLnYxLlBvbGxSZXNwb25zZSIngtPkkwIhWhE6ASoiDC9hcGkvdjEvcG9sbBIML2FwaS92MS9wb2xsEkYKB1Nlc3Npb24SGi5rdnN0b3JlLnYxLlNlc3Npb25SZXF1ZXN0Ghsua3ZzdG9yZS52MS5TZXNzaW9uUmVzcG9uc2UoATABElYKBVN0YXRzEhgua3ZzdG9yZS52MS5TdGF0c1JlcXVlc3QaGS5rdnN0b3JlLnYxLlN0YXRzUmVzcG9uc2UiGILT5JMCEhIQL2FwaS92MS9rdi9zdGF0cxJYCgdHZXRSaW5nEhoua3ZzdG9yZS52MS5HZXRSaW5nUmVxdWVzdBobLmt2c3RvcmUudjEuR2V0UmluZ1Jlc3BvbnNlIhSC0+STAg4SDC9hcGkvdjEvcmluZ0JhChRpby5naXRodWIua3ZzdG9yZS52MUIHS3ZQcm90b1ABWj5naXRodWIuY29tL2t2c3RvcmUva3ZzdG9yZS9jbGllbnRzL2dvL2dlbi9rdnN0b3JlL3YxO2t2c3RvcmV2MWIGcHJvdG8z", [file_google_api_annotations, file_google_rpc_status]), PutRequestSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 0);
+var file_kvstore_v1_kv = /* @__PURE__ */ fileDesc("ChNrdnN0b3JlL3YxL2t2LnByb3RvEgprdnN0b3JlLnYxIt4BCgpQdXRSZXF1ZXN0EgsKA2tleRgBIAEoCRIPCgV2YWx1ZRgCIAEoCUgAEg0KA3JhdxgDIAEoDEgAEhAKA3R0bBgEIAEoDUgBiAEBEhcKCmlmX3ZlcnNpb24YBSABKARIAogBARIXCgpyZXF1ZXN0X2lkGAYgASgJSAOIAQESEAoIa2VlcF90dGwYByABKAgSEgoFbGVhc2UYCCABKARIBIgBAUIJCgdjb250ZW50QgYKBF90dGxCDQoLX2lmX3ZlcnNpb25CDQoLX3JlcXVlc3RfaWRCCAoGX2xlYXNlIh4KC1B1dFJlc3BvbnNlEg8KB3ZlcnNpb24YASABKAQiaQoKR2V0UmVxdWVzdBILCgNrZXkYASABKAkSLAoLY29uc2lzdGVuY3kYAiABKA4yFy5rdnN0b3JlLnYxLkNvbnNpc3RlbmN5EhQKB3BvaW50ZXIYAyABKAlIAIgBAUIKCghfcG9pbnRlciKOAQoLR2V0UmVzcG9uc2USCwoDa2V5GAEgASgJEg8KBXZhbHVlGAIgASgJSAASDQoDcmF3GAMgASgMSAASDwoHdmVyc2lvbhgEIAEoBBIQCgN0dGwYBSABKA1IAYgBARISCgVsZWFzZRgGIAEoBEgCiAEBQgkKB2NvbnRlbnRCBgoEX3R0bEIICgZfbGVhc2UibAoNRGVsZXRlUmVxdWVzdBILCgNrZXkYASABKAkSFwoKaWZfdmVyc2lvbhgCIAEoBEgAiAEBEhcKCnJlcXVlc3RfaWQYAyABKAlIAYgBAUINCgtfaWZfdmVyc2lvbkINCgtfcmVxdWVzdF9pZCIhCg5EZWxldGVSZXNwb25zZRIPCgdkZWxldGVkGAEgASgIIoUBCgxUb3VjaFJlcXVlc3QSCwoDa2V5GAEgASgJEhAKA3R0bBgCIAEoDUgAiAEBEhcKCmlmX3ZlcnNpb24YAyABKARIAYgBARIXCgpyZXF1ZXN0X2lkGAQgASgJSAKIAQFCBgoEX3R0bEINCgtfaWZfdmVyc2lvbkINCgtfcmVxdWVzdF9pZCIgCg1Ub3VjaFJlc3BvbnNlEg8KB3ZlcnNpb24YASABKAQiqwEKDFBhdGNoUmVxdWVzdBILCgNrZXkYASABKAkSDwoFbWVyZ2UYAiABKAlIABIUCgpqc29uX3BhdGNoGAMgASgJSAASFwoKaWZfdmVyc2lvbhgEIAEoBEgBiAEBEhcKCnJlcXVlc3RfaWQYBSABKAlIAogBARIOCgZjcmVhdGUYBiABKAhCBwoFcGF0Y2hCDQoLX2lmX3ZlcnNpb25CDQoLX3JlcXVlc3RfaWQiIAoNUGF0Y2hSZXNwb25zZRIPCgd2ZXJzaW9uGAEgASgEItEBCg9CYXRjaFB1dFJlcXVlc3QSOQoHZW50cmllcxgBIAMoCzIoLmt2c3RvcmUudjEuQmF0Y2hQdXRSZXF1ZXN0LkVudHJpZXNFbnRyeRIQCgN0dGwYAiABKA1IAIgBARIXCgpyZXF1ZXN0X2lkGAMgASgJSAGIAQESEQoJcGVyX3NoYXJkGAQgASgIGi4KDEVudHJpZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBQgYKBF90dGxCDQoLX3JlcXVlc3RfaWQiIQoQQmF0Y2hQdXRSZXNwb25zZRINCgVjb3VudBgBIAEoDSJNCg9CYXRjaEdldFJlcXVlc3QSDAoEa2V5cxgBIAMoCRIsCgtjb25zaXN0ZW5jeRgCIAEoDjIXLmt2c3RvcmUudjEuQ29uc2lzdGVuY3kiMwoQQmF0Y2hHZXRSZXNwb25zZRIfCgVpdGVtcxgBIAMoCzIQLmt2c3RvcmUudjEuSXRlbSK0AQoKVHhuUmVxdWVzdBIpCgpjb25kaXRpb25zGAEgAygLMhUua3ZzdG9yZS52MS5Db25kaXRpb24SKQoKb3BlcmF0aW9ucxgCIAMoCzIVLmt2c3RvcmUudjEuT3BlcmF0aW9uEigKCW90aGVyd2lzZRgDIAMoCzIVLmt2c3RvcmUudjEuT3BlcmF0aW9uEhcKCnJlcXVlc3RfaWQYBCABKAlIAIgBAUINCgtfcmVxdWVzdF9pZCKeAQoJQ29uZGl0aW9uEgsKA2tleRgBIAEoCRIRCgd2ZXJzaW9uGAIgASgESAASEAoGZXhpc3RzGAMgASgISAASDwoFdmFsdWUYBCABKAlIABINCgNyYXcYBSABKAxIABImCgVmaWVsZBgGIAEoCzIVLmt2c3RvcmUudjEuRmllbGRUZXN0SAASDwoFbGVhc2UYByABKARIAEIGCgR0ZXN0IrQBCglGaWVsZFRlc3QSDwoHcG9pbnRlchgBIAEoCRIQCgZleGlzdHMYAiABKAhIABIPCgVlcXVhbBgDIAEoCUgAEhMKCW5vdF9lcXVhbBgEIAEoCUgAEg4KBGxlc3MYBSABKAlIABIXCg1sZXNzX29yX2VxdWFsGAYgASgJSAASEQoHZ3JlYXRlchgHIAEoCUgAEhoKEGdyZWF0ZXJfb3JfZXF1YWwYCCABKAlIAEIGCgR0ZXN0IpcCCglPcGVyYXRpb24SJwoDcHV0GAEgASgLMhgua3ZzdG9yZS52MS5QdXRPcGVyYXRpb25IABItCgZkZWxldGUYAiABKAsyGy5rdnN0b3JlLnYxLkRlbGV0ZU9wZXJhdGlvbkgAEicKA2dldBgDIAEoCzIYLmt2c3RvcmUudjEuR2V0T3BlcmF0aW9uSAASJwoDYWRkGAQgASgLMhgua3ZzdG9yZS52MS5BZGRPcGVyYXRpb25IABIrCgVwYXRjaBgFIAEoCzIaLmt2c3RvcmUudjEuUGF0Y2hPcGVyYXRpb25IABIrCgV0b3VjaBgGIAEoCzIaLmt2c3RvcmUudjEuVG91Y2hPcGVyYXRpb25IAEIGCgRraW5kIpABCgxQdXRPcGVyYXRpb24SCwoDa2V5GAEgASgJEg8KBXZhbHVlGAIgASgJSAASDQoDcmF3GAMgASgMSAASEAoDdHRsGAQgASgNSAGIAQESEAoIa2VlcF90dGwYBSABKAgSEgoFbGVhc2UYBiABKARIAogBAUIJCgdjb250ZW50QgYKBF90dGxCCAoGX2xlYXNlIh4KD0RlbGV0ZU9wZXJhdGlvbhILCgNrZXkYASABKAkiGwoMR2V0T3BlcmF0aW9uEgsKA2tleRgBIAEoCSJjCgxBZGRPcGVyYXRpb24SCwoDa2V5GAEgASgJEgoKAmJ5GAIgASgSEhQKB3BvaW50ZXIYAyABKAlIAIgBARIQCgN0dGwYBCABKA1IAYgBAUIKCghfcG9pbnRlckIGCgRfdHRsIl0KDlBhdGNoT3BlcmF0aW9uEgsKA2tleRgBIAEoCRIPCgVtZXJnZRgCIAEoCUgAEhQKCmpzb25fcGF0Y2gYAyABKAlIABIOCgZjcmVhdGUYBCABKAhCBwoFcGF0Y2giNwoOVG91Y2hPcGVyYXRpb24SCwoDa2V5GAEgASgJEhAKA3R0bBgCIAEoDUgAiAEBQgYKBF90dGwiaQoLVHhuUmVzcG9uc2USEQoJc3VjY2VlZGVkGAEgASgIEhkKEWZhaWxlZF9jb25kaXRpb25zGAIgAygNEiwKB3Jlc3VsdHMYAyADKAsyGy5rdnN0b3JlLnYxLk9wZXJhdGlvblJlc3VsdCKTAgoPT3BlcmF0aW9uUmVzdWx0EiYKA3B1dBgBIAEoCzIXLmt2c3RvcmUudjEuUHV0UmVzcG9uc2VIABIsCgZkZWxldGUYAiABKAsyGi5rdnN0b3JlLnYxLkRlbGV0ZVJlc3BvbnNlSAASJAoDZ2V0GAMgASgLMhUua3ZzdG9yZS52MS5HZXRSZXN1bHRIABIkCgNhZGQYBCABKAsyFS5rdnN0b3JlLnYxLkFkZFJlc3VsdEgAEioKBXBhdGNoGAUgASgLMhkua3ZzdG9yZS52MS5QYXRjaFJlc3BvbnNlSAASKgoFdG91Y2gYBiABKAsyGS5rdnN0b3JlLnYxLlRvdWNoUmVzcG9uc2VIAEIGCgRraW5kIisKCUdldFJlc3VsdBIeCgRpdGVtGAEgASgLMhAua3ZzdG9yZS52MS5JdGVtIikKCUFkZFJlc3VsdBILCgNzdW0YASABKBISDwoHdmVyc2lvbhgCIAEoBCJlChJEZWxldGVSYW5nZVJlcXVlc3QSEQoJc3RhcnRfa2V5GAEgASgJEg8KB2VuZF9rZXkYAiABKAkSEwoGcHJlZml4GAMgASgJSACIAQESCwoDYWxsGAQgASgIQgkKB19wcmVmaXgiJgoTRGVsZXRlUmFuZ2VSZXNwb25zZRIPCgdkZWxldGVkGAEgASgEIocBCgRJdGVtEgsKA2tleRgBIAEoCRIPCgV2YWx1ZRgCIAEoCUgAEg0KA3JhdxgDIAEoDEgAEg8KB3ZlcnNpb24YBCABKAQSEAoDdHRsGAUgASgNSAGIAQESEgoFbGVhc2UYBiABKARIAogBAUIJCgdjb250ZW50QgYKBF90dGxCCAoGX2xlYXNlIqACCgxSYW5nZVJlcXVlc3QSEQoJc3RhcnRfa2V5GAEgASgJEg8KB2VuZF9rZXkYAiABKAkSEwoGcHJlZml4GAMgASgJSACIAQESEgoFbGltaXQYBCABKA1IAYgBARIPCgdyZXZlcnNlGAUgASgIEhEKCWtleXNfb25seRgGIAEoCBISCgpwYWdlX3Rva2VuGAcgASgJEiwKC2NvbnNpc3RlbmN5GAggASgOMhcua3ZzdG9yZS52MS5Db25zaXN0ZW5jeRIlCgZmaWx0ZXIYCSADKAsyFS5rdnN0b3JlLnYxLkZpZWxkVGVzdBIOCgZmaWVsZHMYCiADKAkSEQoJZGVsaW1pdGVyGAsgASgJQgkKB19wcmVmaXhCCAoGX2xpbWl0IoUBCg1SYW5nZVJlc3BvbnNlEh8KBWl0ZW1zGAEgAygLMhAua3ZzdG9yZS52MS5JdGVtEhcKD25leHRfcGFnZV90b2tlbhgCIAEoCRIYCgt3YXRjaF90b2tlbhgDIAEoCUgAiAEBEhAKCHByZWZpeGVzGAQgAygJQg4KDF93YXRjaF90b2tlbiL4AQoLU2NhblJlcXVlc3QSEQoJc3RhcnRfa2V5GAEgASgJEg8KB2VuZF9rZXkYAiABKAkSEwoGcHJlZml4GAMgASgJSACIAQESEgoFbGltaXQYBCABKARIAYgBARIPCgdyZXZlcnNlGAUgASgIEhEKCWtleXNfb25seRgGIAEoCBIsCgtjb25zaXN0ZW5jeRgHIAEoDjIXLmt2c3RvcmUudjEuQ29uc2lzdGVuY3kSJQoGZmlsdGVyGAggAygLMhUua3ZzdG9yZS52MS5GaWVsZFRlc3QSDgoGZmllbGRzGAkgAygJQgkKB19wcmVmaXhCCAoGX2xpbWl0Io8BCgxTY2FuUmVzcG9uc2USCwoDa2V5GAEgASgJEg8KBXZhbHVlGAIgASgJSAASDQoDcmF3GAMgASgMSAASDwoHdmVyc2lvbhgEIAEoBBIQCgN0dGwYBSABKA1IAYgBARISCgVsZWFzZRgGIAEoBEgCiAEBQgkKB2NvbnRlbnRCBgoEX3R0bEIICgZfbGVhc2UiuwEKDENvdW50UmVxdWVzdBIRCglzdGFydF9rZXkYASABKAkSDwoHZW5kX2tleRgCIAEoCRITCgZwcmVmaXgYAyABKAlIAIgBARIlCgZmaWx0ZXIYBCADKAsyFS5rdnN0b3JlLnYxLkZpZWxkVGVzdBISCgpwYWdlX3Rva2VuGAUgASgJEiwKC2NvbnNpc3RlbmN5GAYgASgOMhcua3ZzdG9yZS52MS5Db25zaXN0ZW5jeUIJCgdfcHJlZml4IjcKDUNvdW50UmVzcG9uc2USDQoFY291bnQYASABKAQSFwoPbmV4dF9wYWdlX3Rva2VuGAIgASgJIs4BCgxXYXRjaFJlcXVlc3QSDAoEa2V5cxgBIAMoCRIQCghwcmVmaXhlcxgCIAMoCRIRCglzdGFydF9rZXkYAyABKAkSDwoHZW5kX2tleRgEIAEoCRINCgV0b2tlbhgFIAEoCRINCgVzdGF0ZRgGIAEoCBIRCglrZXlzX29ubHkYByABKAgSEgoKaGVhcnRiZWF0cxgIIAEoCBIlCgZmaWx0ZXIYCSADKAsyFS5rdnN0b3JlLnYxLkZpZWxkVGVzdBIOCgZmaWVsZHMYCiADKAkiUAoNV2F0Y2hSZXNwb25zZRINCgVyZXNldBgBIAEoCBIhCgZldmVudHMYAiADKAsyES5rdnN0b3JlLnYxLkV2ZW50Eg0KBXRva2VuGAMgASgJIkwKBUV2ZW50EiMKBGtpbmQYASABKA4yFS5rdnN0b3JlLnYxLkV2ZW50S2luZBIeCgRpdGVtGAIgASgLMhAua3ZzdG9yZS52MS5JdGVtIsYBCgtQb2xsUmVxdWVzdBIMCgRrZXlzGAEgAygJEhAKCHByZWZpeGVzGAIgAygJEhEKCXN0YXJ0X2tleRgDIAEoCRIPCgdlbmRfa2V5GAQgASgJEg0KBXRva2VuGAUgASgJEhEKCWtleXNfb25seRgHIAEoCBIRCgR3YWl0GAggASgNSACIAQESJQoGZmlsdGVyGAkgAygLMhUua3ZzdG9yZS52MS5GaWVsZFRlc3QSDgoGZmllbGRzGAogAygJQgcKBV93YWl0IkAKDFBvbGxSZXNwb25zZRIhCgZldmVudHMYASADKAsyES5rdnN0b3JlLnYxLkV2ZW50Eg0KBXRva2VuGAIgASgJIkgKEUdyYW50TGVhc2VSZXF1ZXN0EgsKA3R0bBgBIAEoDRIXCgpyZXF1ZXN0X2lkGAIgASgJSACIAQFCDQoLX3JlcXVlc3RfaWQiIAoSR3JhbnRMZWFzZVJlc3BvbnNlEgoKAmlkGAEgASgEIiEKElJlbmV3TGVhc2VzUmVxdWVzdBILCgNpZHMYASADKAQiJAoTUmVuZXdMZWFzZXNSZXNwb25zZRINCgVlbmRlZBgBIAMoBCIgChJSZXZva2VMZWFzZVJlcXVlc3QSCgoCaWQYASABKAQiJgoTUmV2b2tlTGVhc2VSZXNwb25zZRIPCgdyZXZva2VkGAEgASgIIisKD0dldExlYXNlUmVxdWVzdBIKCgJpZBgBIAEoBBIMCgRrZXlzGAIgASgIImQKEEdldExlYXNlUmVzcG9uc2USEwoLZ3JhbnRlZF90dGwYASABKA0SCwoDdHRsGAIgASgNEg0KBW93bmVyGAMgASgJEgwKBGtleXMYBCADKAkSEQoJbW9yZV9rZXlzGAUgASgIIkUKEUxpc3RMZWFzZXNSZXF1ZXN0EhIKBWxpbWl0GAEgASgNSACIAQESEgoKcGFnZV90b2tlbhgCIAEoCUIICgZfbGltaXQiUAoSTGlzdExlYXNlc1Jlc3BvbnNlEiEKBmxlYXNlcxgBIAMoCzIRLmt2c3RvcmUudjEuTGVhc2USFwoPbmV4dF9wYWdlX3Rva2VuGAIgASgJIkQKBUxlYXNlEgoKAmlkGAEgASgEEhMKC2dyYW50ZWRfdHRsGAIgASgNEgsKA3R0bBgDIAEoDRINCgVvd25lchgEIAEoCSLpBQoOU2Vzc2lvblJlcXVlc3QSCgoCaWQYASABKAQSJQoDZ2V0GAIgASgLMhYua3ZzdG9yZS52MS5HZXRSZXF1ZXN0SAASJQoDcHV0GAMgASgLMhYua3ZzdG9yZS52MS5QdXRSZXF1ZXN0SAASKwoGZGVsZXRlGAQgASgLMhkua3ZzdG9yZS52MS5EZWxldGVSZXF1ZXN0SAASMAoJYmF0Y2hfcHV0GAUgASgLMhsua3ZzdG9yZS52MS5CYXRjaFB1dFJlcXVlc3RIABIwCgliYXRjaF9nZXQYBiABKAsyGy5rdnN0b3JlLnYxLkJhdGNoR2V0UmVxdWVzdEgAEikKBXJhbmdlGAcgASgLMhgua3ZzdG9yZS52MS5SYW5nZVJlcXVlc3RIABIlCgN0eG4YCCABKAsyFi5rdnN0b3JlLnYxLlR4blJlcXVlc3RIABIpCgVwYXRjaBgJIAEoCzIYLmt2c3RvcmUudjEuUGF0Y2hSZXF1ZXN0SAASKQoFdG91Y2gYCiABKAsyGC5rdnN0b3JlLnYxLlRvdWNoUmVxdWVzdEgAEikKBWNvdW50GAsgASgLMhgua3ZzdG9yZS52MS5Db3VudFJlcXVlc3RIABI0CgtncmFudF9sZWFzZRgMIAEoCzIdLmt2c3RvcmUudjEuR3JhbnRMZWFzZVJlcXVlc3RIABI2CgxyZW5ld19sZWFzZXMYDSABKAsyHi5rdnN0b3JlLnYxLlJlbmV3TGVhc2VzUmVxdWVzdEgAEjYKDHJldm9rZV9sZWFzZRgOIAEoCzIeLmt2c3RvcmUudjEuUmV2b2tlTGVhc2VSZXF1ZXN0SAASMAoJZ2V0X2xlYXNlGA8gASgLMhsua3ZzdG9yZS52MS5HZXRMZWFzZVJlcXVlc3RIABI0CgtsaXN0X2xlYXNlcxgQIAEoCzIdLmt2c3RvcmUudjEuTGlzdExlYXNlc1JlcXVlc3RIAEILCglvcGVyYXRpb24inAYKD1Nlc3Npb25SZXNwb25zZRIKCgJpZBgBIAEoBBImCgNnZXQYAiABKAsyFy5rdnN0b3JlLnYxLkdldFJlc3BvbnNlSAASJgoDcHV0GAMgASgLMhcua3ZzdG9yZS52MS5QdXRSZXNwb25zZUgAEiwKBmRlbGV0ZRgEIAEoCzIaLmt2c3RvcmUudjEuRGVsZXRlUmVzcG9uc2VIABIxCgliYXRjaF9wdXQYBSABKAsyHC5rdnN0b3JlLnYxLkJhdGNoUHV0UmVzcG9uc2VIABIxCgliYXRjaF9nZXQYBiABKAsyHC5rdnN0b3JlLnYxLkJhdGNoR2V0UmVzcG9uc2VIABIqCgVyYW5nZRgHIAEoCzIZLmt2c3RvcmUudjEuUmFuZ2VSZXNwb25zZUgAEiQKBnN0YXR1cxgIIAEoCzISLmdvb2dsZS5ycGMuU3RhdHVzSAASJgoDdHhuGAkgASgLMhcua3ZzdG9yZS52MS5UeG5SZXNwb25zZUgAEioKBXBhdGNoGAogASgLMhkua3ZzdG9yZS52MS5QYXRjaFJlc3BvbnNlSAASKgoFdG91Y2gYCyABKAsyGS5rdnN0b3JlLnYxLlRvdWNoUmVzcG9uc2VIABIqCgVjb3VudBgMIAEoCzIZLmt2c3RvcmUudjEuQ291bnRSZXNwb25zZUgAEjUKC2dyYW50X2xlYXNlGA0gASgLMh4ua3ZzdG9yZS52MS5HcmFudExlYXNlUmVzcG9uc2VIABI3CgxyZW5ld19sZWFzZXMYDiABKAsyHy5rdnN0b3JlLnYxLlJlbmV3TGVhc2VzUmVzcG9uc2VIABI3CgxyZXZva2VfbGVhc2UYDyABKAsyHy5rdnN0b3JlLnYxLlJldm9rZUxlYXNlUmVzcG9uc2VIABIxCglnZXRfbGVhc2UYECABKAsyHC5rdnN0b3JlLnYxLkdldExlYXNlUmVzcG9uc2VIABI1CgtsaXN0X2xlYXNlcxgRIAEoCzIeLmt2c3RvcmUudjEuTGlzdExlYXNlc1Jlc3BvbnNlSABCCAoGcmVzdWx0Ig4KDFN0YXRzUmVxdWVzdCKlAgoNU3RhdHNSZXNwb25zZRIMCgRrZXlzGAEgASgBEg0KBWJ5dGVzGAIgASgBEhIKCmRpc2tfYnl0ZXMYAyABKAESFAoMbWVtb3J5X2J5dGVzGAQgASgBEj0KCm9wZXJhdGlvbnMYBSADKAsyKS5rdnN0b3JlLnYxLlN0YXRzUmVzcG9uc2UuT3BlcmF0aW9uc0VudHJ5EiYKBnNoYXJkcxgGIAMoCzIWLmt2c3RvcmUudjEuU2hhcmRTdGF0cxIMCgRub2RlGAcgASgJEhYKDnVwdGltZV9zZWNvbmRzGAggASgBEg0KBWV4YWN0GAkgASgIGjEKD09wZXJhdGlvbnNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAE6AjgBIncKClNoYXJkU3RhdHMSDQoFc2hhcmQYASABKA0SDAoEa2V5cxgCIAEoARINCgVieXRlcxgDIAEoARIPCgd2ZXJzaW9uGAQgASgBEg4KBndyaXRlcxgFIAEoARINCgVyZWFkcxgGIAEoARINCgVleGFjdBgHIAEoCCIQCg5HZXRSaW5nUmVxdWVzdCLEAQoPR2V0UmluZ1Jlc3BvbnNlEg0KBWVwb2NoGAEgASgEEg4KBnNoYXJkcxgCIAEoDRIjCgVub2RlcxgDIAMoCzIULmt2c3RvcmUudjEuUmluZ05vZGUSKQoKcGxhY2VtZW50cxgEIAMoCzIVLmt2c3RvcmUudjEuUmluZ1NoYXJkEikKCmtleV9ncm91cHMYBSABKAsyFS5rdnN0b3JlLnYxLktleUdyb3VwcxIXCg9jbHVzdGVyX3ZlcnNpb24YBiABKA0iMAoJS2V5R3JvdXBzEhEKCWRlbGltaXRlchgBIAEoCRIQCghzZWdtZW50cxgCIAEoDSIzCghSaW5nTm9kZRIKCgJpZBgBIAEoCRIPCgdhZGRyZXNzGAIgASgJEgoKAnVwGAMgASgIIkwKCVJpbmdTaGFyZBINCgVzaGFyZBgBIAEoDRITCgZsZWFkZXIYAiABKA1IAIgBARIQCghyZXBsaWNhcxgDIAMoDUIJCgdfbGVhZGVyKpABCgtDb25zaXN0ZW5jeRIbChdDT05TSVNURU5DWV9VTlNQRUNJRklFRBAAEhwKGENPTlNJU1RFTkNZX0xJTkVBUklaQUJMRRABEhUKEUNPTlNJU1RFTkNZX1NUQUxFEAISFQoRQ09OU0lTVEVOQ1lfTEVBU0UQAxIYChRDT05TSVNURU5DWV9TTkFQU0hPVBAEKoUBCglFdmVudEtpbmQSGgoWRVZFTlRfS0lORF9VTlNQRUNJRklFRBAAEhIKDkVWRU5UX0tJTkRfUFVUEAESFgoSRVZFTlRfS0lORF9ERUxFVEVEEAISFgoSRVZFTlRfS0lORF9FWFBJUkVEEAMSGAoURVZFTlRfS0lORF9VTk1BVENIRUQQBDKrEQoJS3ZTZXJ2aWNlEmwKA1B1dBIWLmt2c3RvcmUudjEuUHV0UmVxdWVzdBoXLmt2c3RvcmUudjEuUHV0UmVzcG9uc2UiNILT5JMCLjoBKloXOgEqGhIvYXBpL3YxL2tleXMve2tleX0aEC9hcGkvdjEva3Yve2tleX0SZgoDR2V0EhYua3ZzdG9yZS52MS5HZXRSZXF1ZXN0Ghcua3ZzdG9yZS52MS5HZXRSZXNwb25zZSIugtPkkwIoWhQSEi9hcGkvdjEva2V5cy97a2V5fRIQL2FwaS92MS9rdi97a2V5fRJvCgZEZWxldGUSGS5rdnN0b3JlLnYxLkRlbGV0ZVJlcXVlc3QaGi5rdnN0b3JlLnYxLkRlbGV0ZVJlc3BvbnNlIi6C0+STAihaFCoSL2FwaS92MS9rZXlzL3trZXl9KhAvYXBpL3YxL2t2L3trZXl9ElYKBVRvdWNoEhgua3ZzdG9yZS52MS5Ub3VjaFJlcXVlc3QaGS5rdnN0b3JlLnYxLlRvdWNoUmVzcG9uc2UiGILT5JMCEjoBKiINL2FwaS92MS90b3VjaBJWCgVQYXRjaBIYLmt2c3RvcmUudjEuUGF0Y2hSZXF1ZXN0Ghkua3ZzdG9yZS52MS5QYXRjaFJlc3BvbnNlIhiC0+STAhI6ASoiDS9hcGkvdjEvcGF0Y2gSaAoIQmF0Y2hQdXQSGy5rdnN0b3JlLnYxLkJhdGNoUHV0UmVxdWVzdBocLmt2c3RvcmUudjEuQmF0Y2hQdXRSZXNwb25zZSIhgtPkkwIbOgdlbnRyaWVzIhAvYXBpL3YxL2t2L2JhdGNoEmYKCEJhdGNoR2V0Ehsua3ZzdG9yZS52MS5CYXRjaEdldFJlcXVlc3QaHC5rdnN0b3JlLnYxLkJhdGNoR2V0UmVzcG9uc2UiH4LT5JMCGToBKiIUL2FwaS92MS9rdi9iYXRjaC1nZXQSTgoDVHhuEhYua3ZzdG9yZS52MS5UeG5SZXF1ZXN0Ghcua3ZzdG9yZS52MS5UeG5SZXNwb25zZSIWgtPkkwIQOgEqIgsvYXBpL3YxL3R4bhJvCgtEZWxldGVSYW5nZRIeLmt2c3RvcmUudjEuRGVsZXRlUmFuZ2VSZXF1ZXN0Gh8ua3ZzdG9yZS52MS5EZWxldGVSYW5nZVJlc3BvbnNlIh+C0+STAhk6ASoiFC9hcGkvdjEvZGVsZXRlLXJhbmdlEmoKBVJhbmdlEhgua3ZzdG9yZS52MS5SYW5nZVJlcXVlc3QaGS5rdnN0b3JlLnYxLlJhbmdlUmVzcG9uc2UiLILT5JMCJloSOgEqIg0vYXBpL3YxL3JhbmdlEhAvYXBpL3YxL2t2L3JhbmdlEmcKBFNjYW4SFy5rdnN0b3JlLnYxLlNjYW5SZXF1ZXN0Ghgua3ZzdG9yZS52MS5TY2FuUmVzcG9uc2UiKoLT5JMCJFoROgEqIgwvYXBpL3YxL3NjYW4SDy9hcGkvdjEva3Yvc2NhbjABEmcKBUNvdW50Ehgua3ZzdG9yZS52MS5Db3VudFJlcXVlc3QaGS5rdnN0b3JlLnYxLkNvdW50UmVzcG9uc2UiKYLT5JMCI1oSOgEqIg0vYXBpL3YxL2NvdW50Eg0vYXBpL3YxL2NvdW50EmkKBVdhdGNoEhgua3ZzdG9yZS52MS5XYXRjaFJlcXVlc3QaGS5rdnN0b3JlLnYxLldhdGNoUmVzcG9uc2UiKYLT5JMCI1oSOgEqIg0vYXBpL3YxL3dhdGNoEg0vYXBpL3YxL3dhdGNoMAESYgoEUG9sbBIXLmt2c3RvcmUudjEuUG9sbFJlcXVlc3QaGC5rdnN0b3JlLnYxLlBvbGxSZXNwb25zZSIngtPkkwIhWhE6ASoiDC9hcGkvdjEvcG9sbBIML2FwaS92MS9wb2xsEmYKCkdyYW50TGVhc2USHS5rdnN0b3JlLnYxLkdyYW50TGVhc2VSZXF1ZXN0Gh4ua3ZzdG9yZS52MS5HcmFudExlYXNlUmVzcG9uc2UiGYLT5JMCEzoBKiIOL2FwaS92MS9sZWFzZXMSbwoLUmVuZXdMZWFzZXMSHi5rdnN0b3JlLnYxLlJlbmV3TGVhc2VzUmVxdWVzdBofLmt2c3RvcmUudjEuUmVuZXdMZWFzZXNSZXNwb25zZSIfgtPkkwIZOgEqIhQvYXBpL3YxL3JlbmV3LWxlYXNlcxJrCgtSZXZva2VMZWFzZRIeLmt2c3RvcmUudjEuUmV2b2tlTGVhc2VSZXF1ZXN0Gh8ua3ZzdG9yZS52MS5SZXZva2VMZWFzZVJlc3BvbnNlIhuC0+STAhUqEy9hcGkvdjEvbGVhc2VzL3tpZH0SYgoIR2V0TGVhc2USGy5rdnN0b3JlLnYxLkdldExlYXNlUmVxdWVzdBocLmt2c3RvcmUudjEuR2V0TGVhc2VSZXNwb25zZSIbgtPkkwIVEhMvYXBpL3YxL2xlYXNlcy97aWR9EmMKCkxpc3RMZWFzZXMSHS5rdnN0b3JlLnYxLkxpc3RMZWFzZXNSZXF1ZXN0Gh4ua3ZzdG9yZS52MS5MaXN0TGVhc2VzUmVzcG9uc2UiFoLT5JMCEBIOL2FwaS92MS9sZWFzZXMSRgoHU2Vzc2lvbhIaLmt2c3RvcmUudjEuU2Vzc2lvblJlcXVlc3QaGy5rdnN0b3JlLnYxLlNlc3Npb25SZXNwb25zZSgBMAESVgoFU3RhdHMSGC5rdnN0b3JlLnYxLlN0YXRzUmVxdWVzdBoZLmt2c3RvcmUudjEuU3RhdHNSZXNwb25zZSIYgtPkkwISEhAvYXBpL3YxL2t2L3N0YXRzElgKB0dldFJpbmcSGi5rdnN0b3JlLnYxLkdldFJpbmdSZXF1ZXN0Ghsua3ZzdG9yZS52MS5HZXRSaW5nUmVzcG9uc2UiFILT5JMCDhIML2FwaS92MS9yaW5nQmEKFGlvLmdpdGh1Yi5rdnN0b3JlLnYxQgdLdlByb3RvUAFaPmdpdGh1Yi5jb20va3ZzdG9yZS9rdnN0b3JlL2NsaWVudHMvZ28vZ2VuL2t2c3RvcmUvdjE7a3ZzdG9yZXYxYgZwcm90bzM", [file_google_api_annotations, file_google_rpc_status]), PutRequestSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 0);
 var GetRequestSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 2);
 var DeleteRequestSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 4);
-var BatchPutRequestSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 6);
-var BatchGetRequestSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 8);
-var TxnRequestSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 10);
-var OperationSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 12);
-var DeleteRangeRequestSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 21);
-var ItemSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 23), RangeRequestSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 24);
-var ScanRequestSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 26);
-var WatchRequestSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 28);
+var BatchPutRequestSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 10);
+var BatchGetRequestSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 12);
+var TxnRequestSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 14);
+var FieldTestSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 16), OperationSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 17);
+var DeleteRangeRequestSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 28);
+var ItemSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 30), RangeRequestSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 31);
+var ScanRequestSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 33);
+var CountRequestSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 35);
+var WatchRequestSchema = /* @__PURE__ */ messageDesc(file_kvstore_v1_kv, 37);
 var KvService = /* @__PURE__ */ serviceDesc(file_kvstore_v1_kv, 0);
 
 // ../clients/typescript/gen/google/rpc/error_details_pb.ts
@@ -4734,7 +4735,13 @@ var DOMAIN = "kvstore", CODES = {
   [Code.Unavailable]: "UNAVAILABLE",
   [Code.DataLoss]: "DATA_LOSS",
   [Code.Unauthenticated]: "UNAUTHENTICATED"
-}, KvError = class extends Error {
+}, KINDS_BY_REASON = /* @__PURE__ */ new Map([
+  ["OUTCOME_UNKNOWN", "outcome-unknown"],
+  ["KEY_NOT_FOUND", "key-not-found"],
+  ["FIELD_NOT_FOUND", "field-not-found"],
+  ["LEASE_NOT_FOUND", "lease-not-found"],
+  ["PATCH_FAILED", "patch-failed"]
+]), KvError = class extends Error {
   constructor(kind, code, reason, message, metadata = {}, options) {
     super(message, options);
     this.kind = kind;
@@ -4751,12 +4758,18 @@ var DOMAIN = "kvstore", CODES = {
 function invalid(reason, message) {
   return new KvError("invalid-argument", "INVALID_ARGUMENT", reason, message);
 }
+function undefinedOn(kind) {
+  return (error) => {
+    if (!(error instanceof KvError && error.kind === kind))
+      throw error;
+  };
+}
 function cancelled(signal, outcomeUnknown) {
   let kind = outcomeUnknown ? "outcome-unknown" : "other";
   return new KvError(kind, "CANCELLED", "", "the call was cancelled", {}, { cause: signal.reason });
 }
 function settles({ kind, code, reason }) {
-  return kind === "version-mismatch" || reason !== "" && (code === "INVALID_ARGUMENT" || code === "FAILED_PRECONDITION");
+  return kind === "version-mismatch" || reason !== "" && ["INVALID_ARGUMENT", "NOT_FOUND", "FAILED_PRECONDITION"].includes(code);
 }
 function failureOf(thrown, write, late = !1) {
   let cause = ConnectError.from(thrown), info = cause.findDetails(ErrorInfoSchema).find((info2) => info2.domain === DOMAIN);
@@ -4764,7 +4777,7 @@ function failureOf(thrown, write, late = !1) {
     let refused = unconnected(cause);
     return { error: refused === void 0 ? bare(cause, late ? Code.DeadlineExceeded : cause.code, write) : unreachable(refused, cause), retryAfterMs: 0, unsent: refused !== void 0 };
   }
-  let delay = cause.findDetails(RetryInfoSchema)[0]?.retryDelay, retryAfterMs = delay === void 0 ? 0 : Number(delay.seconds) * 1e3 + delay.nanos / 1e6, kind = info.reason === "OUTCOME_UNKNOWN" ? "outcome-unknown" : kindOf(cause.code, info.reason);
+  let delay = cause.findDetails(RetryInfoSchema)[0]?.retryDelay, retryAfterMs = delay === void 0 ? 0 : Number(delay.seconds) * 1e3 + delay.nanos / 1e6, kind = KINDS_BY_REASON.get(info.reason) ?? kindOf(cause.code, info.reason);
   return { error: new KvError(kind, CODES[cause.code], info.reason, cause.rawMessage, info.metadata, { cause }), retryAfterMs, unsent: !1 };
 }
 function kindOf(code, reason) {
@@ -4836,6 +4849,18 @@ function keyText(key) {
 function valueText(value) {
   return text(value, "a value", "INVALID_JSON");
 }
+function pointerText(pointer) {
+  return text(pointer, "a pointer", "INVALID_POINTER");
+}
+function pointerOf({ pointer }) {
+  return pointer === void 0 ? {} : { pointer: pointerText(pointer) };
+}
+function only(given, names, what) {
+  let [name, ...more] = names.filter((name2) => given[name2] !== void 0);
+  if (name === void 0 || more.length > 0)
+    throw invalid("INVALID_REQUEST", `${what} must have one of ${names.join(", ")}`);
+  return name;
+}
 function rawBytes(value) {
   if (!(value instanceof Uint8Array))
     throw invalid("INVALID_VALUE", "the raw value must be a Uint8Array");
@@ -4847,16 +4872,30 @@ function uint(name, value, reason, max = U32_MAX) {
   return value;
 }
 function version(name, value) {
+  return uint64(name, value, "INVALID_VERSION");
+}
+function leaseId(value) {
+  return uint64("the lease id", value, "INVALID_REQUEST");
+}
+function uint64(name, value, reason) {
   if (typeof value != "bigint" || value < 0n || value > U64_MAX)
-    throw invalid("INVALID_VERSION", `${name} is ${String(value)}; it must be a bigint from 0n to ${U64_MAX}n`);
+    throw invalid(reason, `${name} is ${String(value)}; it must be a bigint from 0n to ${U64_MAX}n`);
   return value;
 }
 function expiry({ ttl }) {
-  if (ttl === void 0)
-    return {};
+  return ttl === void 0 ? {} : { ttl: ttlSeconds(ttl) };
+}
+function lifetime(options) {
+  let { keepTtl, lease } = options;
+  return { ...expiry(options), keepTtl: keepTtl === !0, ...lease !== void 0 && { lease: leaseId(lease) } };
+}
+function touchTtl(ttl) {
+  return ttl === null ? {} : { ttl: ttlSeconds(ttl) };
+}
+function ttlSeconds(ttl) {
   if (!Number.isFinite(ttl) || ttl < 0 || ttl > U32_MAX)
     throw invalid("INVALID_TTL", `ttl is ${ttl}; it must be a number of seconds above 0 and at most ${U32_MAX}`);
-  return { ttl: Math.ceil(ttl) };
+  return Math.ceil(ttl);
 }
 function idOf(requestId) {
   return requestId === void 0 ? randomId() : text(requestId, "requestId", "INVALID_REQUEST_ID");
@@ -5084,8 +5123,8 @@ var Entry = class {
   /** The bytes of a value that was stored with `putRaw`. */
   raw;
   /** @internal */
-  constructor({ key, version: version2, ttl, content }) {
-    this.key = key, this.version = version2, this.ttl = ttl, this.text = content.case === "value" ? content.value : void 0, this.raw = content.case === "raw" ? content.value : void 0;
+  constructor({ key, version: version2, ttl, lease, content }) {
+    this.key = key, this.version = version2, this.ttl = ttl, this.text = content.case === "value" ? content.value : void 0, this.raw = content.case === "raw" ? content.value : void 0, lease !== void 0 && (this.lease = lease);
   }
   /** Decodes the value with `JSON.parse`. Numbers above 2^53 lose precision; use `text` for their exact digits. */
   json() {
@@ -5096,15 +5135,16 @@ var Entry = class {
     return JSON.parse(this.text);
   }
   /**
-   * Serializes the entry for `JSON.stringify`, with `version` as a decimal string and `raw` as base64. There is no
-   * inverse; pass `BigInt(version)` to `ifVersion`.
+   * Serializes the entry for `JSON.stringify`, with `version` and `lease` as decimal strings and `raw` as base64.
+   * There is no inverse; pass `BigInt(version)` to `ifVersion`.
    */
   toJSON() {
-    let { key, version: version2, ttl, text: text2, raw } = this;
+    let { key, version: version2, ttl, lease, text: text2, raw } = this;
     return {
       key,
       version: version2.toString(),
       ...ttl !== void 0 && { ttl },
+      ...lease !== void 0 && { lease: lease.toString() },
       ...text2 !== void 0 && { text: text2 },
       ...raw !== void 0 && { raw: base64Encode(raw) }
     };
@@ -5180,6 +5220,397 @@ function written(value, key) {
   return value;
 }
 
+// ../clients/typescript/src/options.ts
+var CALL = { timeoutMs: "other", signal: "other", headers: "object" }, WRITE = { requestId: "other", ...CALL }, READ = { consistency: "other", ...CALL }, BOUNDS = { prefix: "other", start: "other", end: "other" }, QUERY = { filter: "list", fields: "list" }, SCAN = { ...BOUNDS, limit: "other", reverse: "flag", keysOnly: "flag", ...QUERY, ...READ }, EXPIRY = { ttl: "other", keepTtl: "flag", lease: "other" }, CAMPAIGN = { ttl: "other", timeoutMs: "other", signal: "other" }, PATCH = { value: "other", text: "other", create: "flag" }, CONTENT = { value: "other", text: "other", raw: "other" }, SCHEMAS = {
+  client: {
+    endpoints: "other",
+    security: "other",
+    token: "other",
+    transport: "other",
+    timeoutMs: "other",
+    routing: "flag",
+    connect: "other"
+  },
+  call: CALL,
+  read: READ,
+  write: WRITE,
+  get: { pointer: "other", ...READ },
+  patch: { create: "flag", ifVersion: "other", ...WRITE },
+  put: { ...EXPIRY, ifVersion: "other", ...WRITE },
+  delete: { ifVersion: "other", ...WRITE },
+  deleteRange: { ...BOUNDS, all: "flag", ...CALL },
+  batchPut: { ttl: "other", perShard: "flag", ...WRITE },
+  txn: { when: "list", do: "list", otherwise: "list", ...WRITE },
+  scan: SCAN,
+  range: { pageSize: "other", ...SCAN },
+  listFolder: { delimiter: "other", pageSize: "other", ...SCAN },
+  count: { ...BOUNDS, filter: "list", ...READ },
+  getLease: { keys: "flag", ...CALL },
+  listLeases: { pageSize: "other", ...CALL },
+  lock: { value: "other", ...CAMPAIGN },
+  campaign: CAMPAIGN,
+  observe: { signal: "other" },
+  watch: {
+    keys: "list",
+    prefixes: "list",
+    ...BOUNDS,
+    token: "other",
+    state: "flag",
+    keysOnly: "flag",
+    ...QUERY,
+    progress: "flag",
+    signal: "other"
+  },
+  expiry: EXPIRY,
+  none: {},
+  condition: { key: "other", exists: "flag", version: "other", ...CONTENT, field: "object", lease: "other" },
+  fieldTest: { pointer: "other", exists: "flag", op: "other", value: "other", text: "other" },
+  putOperation: { put: "other", ...CONTENT, ...EXPIRY },
+  getOperation: { get: "other" },
+  deleteOperation: { delete: "other" },
+  addOperation: { add: "other", by: "other", pointer: "other", ttl: "other" },
+  touchOperation: { touch: "other", ttl: "other" },
+  mergePatchOperation: { mergePatch: "other", ...PATCH },
+  jsonPatchOperation: { jsonPatch: "other", ...PATCH }
+}, ALL_OPTIONS = new Set(Object.values(SCHEMAS).flatMap(Object.keys)), SYNONYMS = {
+  start: ["startkey", "from", "gte"],
+  end: ["endkey", "rangeend", "to", "lt"],
+  prefix: ["prefixes"],
+  when: ["conditions", "if", "compare"],
+  do: ["operations", "ops", "then", "success"],
+  otherwise: ["else", "failure"],
+  ifVersion: ["version", "ifmatch", "ifabsent", "expectedversion"],
+  version: ["ifversion"],
+  ttl: ["ttlseconds", "expiry", "expires", "expiresin"],
+  timeoutMs: ["timeout", "deadline"],
+  signal: ["abortsignal"],
+  token: ["watchtoken"],
+  endpoints: ["url", "host", "address"],
+  filter: ["where"],
+  pointer: ["path"],
+  routing: ["route"],
+  by: ["value", "amount", "delta"]
+}, EXPECTED_VALUES = {
+  flag: { description: "true or false", test: (value) => typeof value == "boolean" },
+  list: { description: "a list", test: isList },
+  object: { description: "a plain object", test: isPlainObject }
+};
+function isList(value) {
+  return typeof value == "object" && value !== null && Symbol.iterator in value;
+}
+function isPlainObject(value) {
+  return Object.prototype.toString.call(value) === "[object Object]";
+}
+function checkOptions(where, options, schema) {
+  if (!isPlainObject(options))
+    throw invalid("INVALID_OPTION", `${where}: options must be an object, not ${typeName(options)}`);
+  let values = options;
+  for (let name in values) {
+    let value = values[name], type = Object.hasOwn(schema, name) ? schema[name] : void 0;
+    if (type === void 0) {
+      if (value !== void 0 || !ALL_OPTIONS.has(name))
+        throw invalid("INVALID_OPTION", `${where}: ${unknownOption(name, Object.keys(schema))}`);
+    } else if (type !== "other" && value !== void 0 && value !== null && !EXPECTED_VALUES[type].test(value))
+      throw invalid("INVALID_OPTION", `${where}: ${name} must be ${EXPECTED_VALUES[type].description}, not ${typeName(value)}`);
+  }
+}
+function rejectOptions(method, extra) {
+  isPlainObject(extra) && checkOptions(method, extra, SCHEMAS.none);
+}
+function checkClientOptions(options) {
+  checkOptions("Client", options, SCHEMAS.client);
+  let transport2 = options.transport ?? "grpc";
+  if (transport2 !== "grpc" && transport2 !== "grpc-web")
+    throw invalid("INVALID_OPTION", `Client: transport is "${String(transport2)}"; allowed are grpc, grpc-web`);
+}
+function typeName(value) {
+  return Object.prototype.toString.call(value).slice(8, -1);
+}
+function unknownOption(name, allowed) {
+  let suggestion = closestOption(name, allowed), hint = suggestion === void 0 ? "." : `; did you mean "${suggestion}"?`;
+  return `unknown option ${JSON.stringify(name)}${hint} Allowed options: ${allowed.join(", ") || "none"}`;
+}
+function closestOption(name, allowed) {
+  let normalized = name.toLowerCase().replace(/[-_]/g, ""), tolerance = Math.min(2, Math.floor(normalized.length / 3));
+  return allowed.find((option) => option.toLowerCase() === normalized || SYNONYMS[option]?.includes(normalized)) ?? allowed.find((option) => withinEditDistance(normalized, option.toLowerCase(), tolerance));
+}
+function withinEditDistance(a4, b, edits) {
+  if (a4 === "" || b === "")
+    return a4.length + b.length <= edits;
+  let [restA, restB] = [a4.slice(1), b.slice(1)];
+  return a4[0] === b[0] ? withinEditDistance(restA, restB, edits) : edits > 0 && (withinEditDistance(restA, restB, edits - 1) || withinEditDistance(restA, b, edits - 1) || withinEditDistance(a4, restB, edits - 1));
+}
+
+// ../clients/typescript/src/documents.ts
+var TESTS = { "==": "equal", "!=": "notEqual", "<": "less", "<=": "lessOrEqual", ">": "greater", ">=": "greaterOrEqual" };
+function fieldTestMessage(test, where) {
+  checkOptions(where, test, SCHEMAS.fieldTest);
+  let given = test, pointer = pointerText(given.pointer), operand = only(given, ["exists", "value", "text"], where);
+  if (only(given, ["exists", "op"], where) === "exists")
+    return create(FieldTestSchema, { pointer, test: { case: "exists", value: given.exists === !0 } });
+  let op = given.op;
+  if (!Object.hasOwn(TESTS, op))
+    throw invalid("INVALID_REQUEST", `${where}: op is "${op}"; allowed values are ${Object.keys(TESTS).join(", ")}`);
+  let value = operand === "text" ? valueText(given.text) : jsonText(given.value);
+  return create(FieldTestSchema, { pointer, test: { case: TESTS[op], value } });
+}
+function queryOf({ filter, fields }) {
+  return {
+    filter: Array.from(filter ?? [], (test, index) => fieldTestMessage(test, `filter[${index}]`)),
+    fields: Array.from(fields ?? [], pointerText)
+  };
+}
+function queryNeedsV3({ filter, fields }) {
+  return filter.length > 0 || fields.length > 0;
+}
+function folderItems({ items, prefixes }, reverse) {
+  let keyOf = (item) => typeof item == "string" ? item : item.key;
+  return [...items.map((item) => new Entry(item)), ...prefixes].sort((a4, b) => (reverse ? -1 : 1) * compareKeys(keyOf(a4), keyOf(b)));
+}
+function compareKeys(a4, b) {
+  let index = 0;
+  for (; index < a4.length && a4[index] === b[index]; )
+    index++;
+  return (a4.codePointAt(index) ?? -1) - (b.codePointAt(index) ?? -1);
+}
+
+// ../clients/typescript/src/lease.ts
+var RETRY_MS = 50, RENEWAL_TIMEOUT_MAX_MS = 5e3, TIMER_MAX_MS = 2147483647, Lease = class {
+  /** @internal */
+  constructor(client, calls, id, ttl, sent, headers) {
+    this.id = id;
+    this.ttl = ttl;
+    this.#client = client, this.#calls = calls, this.#sent = sent, this.#headers = headers, this.#keepAlive(), this.#watchDeadline();
+  }
+  id;
+  ttl;
+  #client;
+  #calls;
+  /** The grant's headers. Later calls repeat them, because they may identify the lease's owner. */
+  #headers;
+  #loss = new AbortController();
+  /** When the grant or the last successful renewal was sent. */
+  #sent;
+  #lastError;
+  #closed = !1;
+  /** Aborts when the lease is lost. Its reason is a `lease-not-found` error. */
+  get signal() {
+    return this.#updateLoss(), this.#loss.signal;
+  }
+  /** True if the lease has ended, was not renewed in time or was closed. Loss is final. */
+  get lost() {
+    return this.signal.aborted;
+  }
+  /** Milliseconds until the lease is lost unless it is renewed, or 0 if it is lost. */
+  get timeLeftMs() {
+    let leftMs = this.#updateLoss();
+    return this.#loss.signal.aborted ? 0 : leftMs;
+  }
+  /** Stops the renewals and revokes the lease, which deletes its keys. After an error, the lease expires. */
+  async close(options = {}) {
+    checkOptions("Lease.close", options, SCHEMAS.call);
+    let open = this.open;
+    this.#closed = !0, this.stop("was closed"), open && await this.#client.revokeLease(this.id, { headers: this.#headers, ...options });
+  }
+  /** For `await using`. It ignores errors, because the lease expires anyway. */
+  async [Symbol.asyncDispose]() {
+    await this.close().catch(() => {
+    });
+  }
+  /** @internal False once the handle or its client is closed. */
+  get open() {
+    return !this.#closed && !this.#calls.closed;
+  }
+  /** @internal Stops the renewals and signals the loss. */
+  stop(why) {
+    if (!this.#loss.signal.aborted) {
+      let message = `lease ${this.id} ${why}`;
+      this.#loss.abort(new KvError("lease-not-found", "NOT_FOUND", "LEASE_NOT_FOUND", message, {}, { cause: this.#lastError }));
+    }
+  }
+  /** Checks the clock, because timers fire late in a paused or busy process. Returns the time until the deadline. */
+  #updateLoss() {
+    let leftMs = this.#sent + 1e3 * this.ttl - this.#calls.clock.now();
+    return this.#calls.closed ? this.stop("is no longer renewed, because the client is closed") : leftMs <= 0 && this.stop(`was not renewed within its ttl of ${this.ttl} s`), leftMs;
+  }
+  /** Signals the loss on time, even if a transport does not honor a renewal's timeout. */
+  async #watchDeadline() {
+    for (; !this.lost; )
+      await this.#sleep(1 / 0);
+  }
+  async #keepAlive() {
+    let { clock: clock2 } = this.#calls, ttlMs = 1e3 * this.ttl;
+    for (; ; ) {
+      await this.#sleep(this.#lastError === void 0 ? this.#sent + ttlMs / 3 - clock2.now() : RETRY_MS);
+      let timeoutMs = Math.min(ttlMs / 6, RENEWAL_TIMEOUT_MAX_MS, this.timeLeftMs);
+      if (timeoutMs === 0)
+        return;
+      let sent = clock2.now();
+      try {
+        let ended = await this.#client.renewLeases([this.id], { timeoutMs, signal: this.signal, headers: this.#headers });
+        this.#lastError = void 0, ended.length > 0 ? this.stop("has expired or was revoked") : this.lost || (this.#sent = sent);
+      } catch (error) {
+        this.#lastError = error;
+      }
+    }
+  }
+  /** Sleeps, but not beyond the deadline or the loss. */
+  #sleep(ms) {
+    return this.#calls.sleep(Math.max(Math.min(ms, this.timeLeftMs, TIMER_MAX_MS), 0), this.#loss.signal);
+  }
+};
+
+// ../clients/typescript/src/lock.ts
+var TTL_SECONDS = 10, CLEANUP_MS = 1e3, Lock = class {
+  /** @internal */
+  constructor(client, name, token, lease) {
+    this.name = name;
+    this.token = token;
+    this.lease = lease;
+    this.#client = client, this.guard = { key: name, version: token };
+  }
+  name;
+  token;
+  lease;
+  #client;
+  /** A transaction condition that holds only while this lock is held. */
+  guard;
+  /** Releases the lock if it is still held. After an error, the lock expires with its lease. */
+  async release(options = {}) {
+    if (checkOptions("Lock.release", options, SCHEMAS.call), !!this.lease.open) {
+      this.lease.stop("was closed, because its lock was released");
+      try {
+        await this.#client.delete(this.name, { ...options, ifVersion: this.token }).catch(undefinedOn("version-mismatch"));
+      } finally {
+        await discard(this.lease);
+      }
+    }
+  }
+  /** For `await using`. It ignores errors, because the lock expires anyway. */
+  async [Symbol.asyncDispose]() {
+    await this.release().catch(() => {
+    });
+  }
+}, Leadership = class extends Lock {
+  /** Releases the lock, so that another candidate becomes the leader. */
+  resign(options = {}) {
+    return this.release(options);
+  }
+}, Election = class {
+  #client;
+  /** The election's key. */
+  name;
+  /** @internal */
+  constructor(client, name) {
+    this.#client = client, this.name = keyText(name);
+  }
+  /** Waits to become the leader, like `lock`, and publishes `value`, such as an address. */
+  async campaign(value, options = {}) {
+    checkOptions("Election.campaign", options, SCHEMAS.campaign);
+    let { name, token, lease } = await this.#client.lock(this.name, { ...options, value });
+    return new Leadership(this.#client, name, token, lease);
+  }
+  /** Returns the leader's entry, whose version is its fencing token, or `undefined` if there is no leader. */
+  async leader(options = {}) {
+    return checkOptions("Election.leader", options, SCHEMAS.call), this.#client.get(this.name, options);
+  }
+  /** Yields the current result of `leader`, and then each change. */
+  async *observe(options = {}) {
+    checkOptions("Election.observe", options, SCHEMAS.observe), yield* holders(this.#client, this.name, options.signal);
+  }
+}, Acquisition = class {
+  constructor(client, calls, name, options) {
+    this.client = client;
+    this.calls = calls;
+    this.options = options;
+    this.#name = keyText(name), this.#text = jsonText(options.value ?? null);
+  }
+  client;
+  calls;
+  options;
+  #name;
+  #text;
+  /** Aborts when the caller cancels or the timeout of a waiting acquisition expires. */
+  #stop = new AbortController();
+  /** True once a lease was granted. Earlier errors are final, so that a wrong endpoint is noticed. */
+  #established = !1;
+  /** Acquires the lock if it is free. */
+  async once() {
+    let deadline = this.calls.deadline(this.options), rest = () => ({ signal: this.options.signal, timeoutMs: Math.max(deadline - this.calls.clock.now(), 1) });
+    return this.#withLease(rest(), (lease) => this.#put(lease, rest())).catch(undefinedOn("version-mismatch"));
+  }
+  /** Waits for the lock, and restarts with a new lease after transient errors. */
+  async wait() {
+    let { calls, options } = this, { signal } = this.#stop;
+    calls.check(options.signal), options.timeoutMs !== void 0 && this.#stopAt(calls.deadline(options));
+    let stop = () => this.#stop.abort();
+    options.signal?.addEventListener("abort", stop);
+    try {
+      for (; ; await calls.sleep(RETRY_MS, signal))
+        try {
+          return await this.#withLease({ signal }, (lease) => this.#compete(lease));
+        } catch (error) {
+          if (calls.check(options.signal), signal.aborted)
+            throw new KvError("deadline-exceeded", "DEADLINE_EXCEEDED", "", `timed out waiting for lock ${JSON.stringify(this.#name)}`);
+          if (!this.#established || !isTransient(error))
+            throw error;
+        }
+    } finally {
+      options.signal?.removeEventListener("abort", stop), stop();
+    }
+  }
+  async #stopAt(deadline) {
+    let { calls } = this, { signal } = this.#stop;
+    for (let leftMs; !signal.aborted && !calls.closed && (leftMs = deadline - calls.clock.now()) > 0; )
+      await calls.sleep(Math.min(leftMs, TIMER_MAX_MS), signal);
+    this.#stop.abort();
+  }
+  /** Grants a lease, and closes it again unless `acquire` returns a fencing token while the lease is alive. */
+  async #withLease(options, acquire) {
+    let lease = await this.client.lease(this.options.ttl ?? TTL_SECONDS, options);
+    this.#established = !0;
+    try {
+      let token = await acquire(lease);
+      return lease.signal.throwIfAborted(), new Lock(this.client, this.#name, token, lease);
+    } catch (error) {
+      throw await discard(lease), error;
+    }
+  }
+  /** Tries to create the key whenever it is absent. Returns the fencing token. */
+  async #compete(lease) {
+    let { signal } = this.#stop;
+    for (; ; ) {
+      let token = await this.#put(lease, { signal }).catch(undefinedOn("version-mismatch"));
+      if (token !== void 0)
+        return token;
+      for await (let holder of holders(this.client, this.#name, signal)) {
+        if (holder === void 0)
+          break;
+        if (holder.lease === lease.id)
+          return holder.version;
+      }
+    }
+  }
+  async #put(lease, options) {
+    return lease.signal.throwIfAborted(), this.client.putText(this.#name, this.#text, { ...options, ifVersion: 0n, lease: lease.id });
+  }
+};
+async function* holders(client, name, signal) {
+  let holder, reported, complete = !1;
+  for await (let change of client.watch({ keys: [name], state: !0, progress: !0, signal })) {
+    change.kind === "progress" ? complete = !0 : (holder = change.kind === "put" ? change.entry : void 0, complete &&= change.kind !== "reset");
+    let version2 = holder?.version ?? 0n;
+    complete && version2 !== reported && (reported = version2, yield holder);
+  }
+}
+function isTransient(error) {
+  return error instanceof KvError && (retryable(error) || error.kind === "deadline-exceeded" || error.kind === "lease-not-found");
+}
+async function discard(lease) {
+  await lease.close({ timeoutMs: CLEANUP_MS }).catch(() => {
+  });
+}
+
 // ../clients/typescript/src/login.ts
 function isPrivate(url) {
   let { protocol, hostname } = new URL(url);
@@ -5209,107 +5640,6 @@ function tokenOf(given) {
       throw invalid("INVALID_OPTION", "token must be one word of printable ASCII");
     return () => given;
   }
-}
-
-// ../clients/typescript/src/options.ts
-var CALL = { timeoutMs: "other", signal: "other", headers: "object" }, WRITE = { requestId: "other", ...CALL }, READ = { consistency: "other", ...CALL }, BOUNDS = { prefix: "other", start: "other", end: "other" }, SCAN = { ...BOUNDS, limit: "other", reverse: "flag", keysOnly: "flag", ...READ }, CONTENT = { value: "other", text: "other", raw: "other" }, SCHEMAS = {
-  client: {
-    endpoints: "other",
-    security: "other",
-    token: "other",
-    transport: "other",
-    timeoutMs: "other",
-    routing: "flag",
-    connect: "other"
-  },
-  call: CALL,
-  read: READ,
-  put: { ttl: "other", ifVersion: "other", ...WRITE },
-  delete: { ifVersion: "other", ...WRITE },
-  deleteRange: { ...BOUNDS, all: "flag", ...CALL },
-  batchPut: { ttl: "other", perShard: "flag", ...WRITE },
-  txn: { when: "list", do: "list", otherwise: "list", ...WRITE },
-  scan: SCAN,
-  range: { pageSize: "other", ...SCAN },
-  watch: {
-    keys: "list",
-    prefixes: "list",
-    ...BOUNDS,
-    token: "other",
-    state: "flag",
-    keysOnly: "flag",
-    progress: "flag",
-    signal: "other"
-  },
-  expiry: { ttl: "other" },
-  none: {},
-  condition: { key: "other", exists: "flag", version: "other", ...CONTENT },
-  putOperation: { put: "other", ...CONTENT, ttl: "other" },
-  getOperation: { get: "other" },
-  deleteOperation: { delete: "other" },
-  addOperation: { add: "other", by: "other" }
-}, ALL_OPTIONS = new Set(Object.values(SCHEMAS).flatMap(Object.keys)), SYNONYMS = {
-  start: ["startkey", "from", "gte"],
-  end: ["endkey", "rangeend", "to", "lt"],
-  prefix: ["prefixes"],
-  when: ["conditions", "if", "compare"],
-  do: ["operations", "ops", "then", "success"],
-  otherwise: ["else", "failure"],
-  ifVersion: ["version", "ifmatch", "ifabsent", "expectedversion"],
-  version: ["ifversion"],
-  ttl: ["ttlseconds", "expiry", "expires", "expiresin"],
-  timeoutMs: ["timeout", "deadline"],
-  signal: ["abortsignal"],
-  token: ["watchtoken"],
-  endpoints: ["url", "host", "address"],
-  routing: ["route"],
-  by: ["value", "amount", "delta"]
-}, EXPECTED_VALUES = {
-  flag: { description: "true or false", test: (value) => typeof value == "boolean" },
-  list: { description: "a list", test: isList },
-  object: { description: "a plain object", test: isPlainObject }
-};
-function isList(value) {
-  return typeof value == "object" && value !== null && Symbol.iterator in value;
-}
-function isPlainObject(value) {
-  return Object.prototype.toString.call(value) === "[object Object]";
-}
-function checkOptions(where, options, schema) {
-  if (!isPlainObject(options))
-    throw invalid("INVALID_OPTION", `${where}: options must be an object, not ${typeName(options)}`);
-  let values = options;
-  for (let name in values) {
-    let value = values[name], type = Object.hasOwn(schema, name) ? schema[name] : void 0;
-    if (type === void 0) {
-      if (value !== void 0 || !ALL_OPTIONS.has(name))
-        throw invalid("INVALID_OPTION", `${where}: ${unknownOption(name, Object.keys(schema))}`);
-    } else if (type !== "other" && value !== void 0 && value !== null && !EXPECTED_VALUES[type].test(value))
-      throw invalid("INVALID_OPTION", `${where}: ${name} must be ${EXPECTED_VALUES[type].description}, not ${typeName(value)}`);
-  }
-}
-function checkClientOptions(options) {
-  checkOptions("Client", options, SCHEMAS.client);
-  let transport2 = options.transport ?? "grpc";
-  if (transport2 !== "grpc" && transport2 !== "grpc-web")
-    throw invalid("INVALID_OPTION", `Client: transport is "${String(transport2)}"; allowed are grpc, grpc-web`);
-}
-function typeName(value) {
-  return Object.prototype.toString.call(value).slice(8, -1);
-}
-function unknownOption(name, allowed) {
-  let suggestion = closestOption(name, allowed), hint = suggestion === void 0 ? "." : `; did you mean "${suggestion}"?`;
-  return `unknown option ${JSON.stringify(name)}${hint} Allowed options: ${allowed.join(", ") || "none"}`;
-}
-function closestOption(name, allowed) {
-  let normalized = name.toLowerCase().replace(/[-_]/g, ""), tolerance = Math.min(2, Math.floor(normalized.length / 3));
-  return allowed.find((option) => option.toLowerCase() === normalized || SYNONYMS[option]?.includes(normalized)) ?? allowed.find((option) => withinEditDistance(normalized, option.toLowerCase(), tolerance));
-}
-function withinEditDistance(a4, b, edits) {
-  if (a4 === "" || b === "")
-    return a4.length + b.length <= edits;
-  let [restA, restB] = [a4.slice(1), b.slice(1)];
-  return a4[0] === b[0] ? withinEditDistance(restA, restB, edits) : edits > 0 && (withinEditDistance(restA, restB, edits - 1) || withinEditDistance(restA, b, edits - 1) || withinEditDistance(a4, restB, edits - 1));
 }
 
 // ../clients/typescript/src/stream.ts
@@ -5421,12 +5751,30 @@ function txnRequest({ when = [], do: operations = [], otherwise = [], requestId 
 function someKey({ conditions: conditions2, operations, otherwise }) {
   return conditions2[0]?.key ?? (operations[0] ?? otherwise[0])?.kind.value?.key;
 }
+function putNeedsV3({ keepTtl, lease }) {
+  return keepTtl || lease !== void 0;
+}
+function txnNeedsV3({ conditions: conditions2, operations, otherwise }) {
+  return conditions2.some(({ test }) => test.case === "field" || test.case === "lease") || [...operations, ...otherwise].some(operationNeedsV3);
+}
+function operationNeedsV3({ kind }) {
+  switch (kind.case) {
+    case "put":
+      return putNeedsV3(kind.value);
+    case "add":
+      return kind.value.pointer !== void 0 || kind.value.ttl !== void 0;
+    default:
+      return kind.case === "patch" || kind.case === "touch";
+  }
+}
 function txnResult({ succeeded, failedConditions, results }) {
   return { succeeded, failedConditions, results: results.map(operationResult) };
 }
 function operationResult({ kind }) {
   switch (kind.case) {
     case "put":
+    case "patch":
+    case "touch":
       return { version: kind.value.version };
     case "delete":
       return { deleted: kind.value.deleted };
@@ -5439,33 +5787,38 @@ function operationResult({ kind }) {
 function conditionOf(condition, where) {
   checkOptions(where, condition, SCHEMAS.condition);
   let key = keyText(condition.key), given = condition;
-  switch (only(given, ["exists", "version", "value", "text", "raw"], "a condition")) {
+  switch (only(given, ["exists", "version", "value", "text", "raw", "field", "lease"], "a condition")) {
     case "exists":
       return { key, test: { case: "exists", value: given.exists === !0 } };
     case "version":
       return { key, test: { case: "version", value: version("version", given.version) } };
+    case "field":
+      return { key, test: { case: "field", value: fieldTestMessage(given.field, `${where}.field`) } };
+    case "lease":
+      return { key, test: { case: "lease", value: leaseId(given.lease) } };
     default:
       return { key, test: contentOf(given) };
   }
 }
 function operationMessage(operation, where) {
-  let given = operation, kind = only(given, ["put", "get", "delete", "add"], "an operation");
+  let given = operation, kind = only(given, ["put", "get", "delete", "add", "touch", "mergePatch", "jsonPatch"], "an operation");
   checkOptions(where, given, SCHEMAS[`${kind}Operation`]);
   let key = keyText(given[kind]);
   switch (kind) {
     case "put":
-      return create(OperationSchema, { kind: { case: kind, value: { key, content: contentOf(given), ...expiry(given) } } });
+      return create(OperationSchema, { kind: { case: kind, value: { key, content: contentOf(given), ...lifetime(given) } } });
     case "add":
-      return create(OperationSchema, { kind: { case: kind, value: { key, by: summand(given.by ?? 1) } } });
+      return create(OperationSchema, { kind: { case: kind, value: { key, by: summand(given.by ?? 1), ...pointerOf(given), ...expiry(given) } } });
+    case "touch":
+      return create(OperationSchema, { kind: { case: kind, value: { key, ...touchTtl(given.ttl) } } });
+    case "mergePatch":
+    case "jsonPatch": {
+      let value = only(given, ["value", "text"], "a patch") === "text" ? valueText(given.text) : jsonText(given.value);
+      return create(OperationSchema, { kind: { case: "patch", value: { key, patch: { case: kind === "mergePatch" ? "merge" : kind, value }, create: given.create === !0 } } });
+    }
     default:
       return create(OperationSchema, { kind: { case: kind, value: { key } } });
   }
-}
-function only(given, names, what) {
-  let [name, ...more] = names.filter((name2) => given[name2] !== void 0);
-  if (name === void 0 || more.length > 0)
-    throw invalid("INVALID_REQUEST", `${what} must have one of ${names.join(", ")}`);
-  return name;
 }
 function contentOf(given) {
   switch (only(given, ["value", "text", "raw"], "a value")) {
@@ -5513,19 +5866,24 @@ var WAIT_FIRST_MS = 5, WAIT_MAX_MS = 500, Transaction = class {
   }
   /** Stores `value` as JSON on commit. */
   put(key, value, options = {}) {
-    checkOptions("Transaction.put", options, SCHEMAS.expiry), this.#write(key, { put: key, value, ttl: options.ttl });
+    checkOptions("Transaction.put", options, SCHEMAS.expiry), this.#write(key, { put: key, value, ...this.#lifetime(key, options) });
   }
   /** Stores already encoded JSON text, byte for byte, on commit. */
   putText(key, text2, options = {}) {
-    checkOptions("Transaction.putText", options, SCHEMAS.expiry), this.#write(key, { put: key, text: text2, ttl: options.ttl });
+    checkOptions("Transaction.putText", options, SCHEMAS.expiry), this.#write(key, { put: key, text: text2, ...this.#lifetime(key, options) });
   }
   /** Stores arbitrary bytes on commit. */
   putRaw(key, raw, options = {}) {
-    checkOptions("Transaction.putRaw", options, SCHEMAS.expiry), this.#write(key, { put: key, raw, ttl: options.ttl });
+    checkOptions("Transaction.putRaw", options, SCHEMAS.expiry), this.#write(key, { put: key, raw, ...this.#lifetime(key, options) });
   }
   /** Deletes one key on commit. */
   delete(key) {
     rejectOptions("Transaction.delete", arguments[1]), this.#write(key, { delete: key });
+  }
+  /** Only the last write of a key is sent, so `keepTtl` must carry the lifetime that an earlier write set. */
+  #lifetime(key, { ttl, keepTtl, lease }) {
+    let earlier = this.#writes.get(key)?.kind;
+    return earlier === void 0 || !keepTtl || ttl !== void 0 || lease !== void 0 ? { ttl, keepTtl, lease } : earlier.case === "put" ? lifetime(earlier.value) : {};
   }
   #write(key, operation) {
     this.#writes.set(key, operationMessage(operation, "Transaction"));
@@ -5547,11 +5905,8 @@ var WAIT_FIRST_MS = 5, WAIT_MAX_MS = 500, Transaction = class {
     return request.operations = well ? [...this.#writes.values()] : [], request.operations.length > 0 || when.length > 1 ? request : void 0;
   }
 };
-function rejectOptions(method, extra) {
-  isPlainObject(extra) && checkOptions(method, extra, SCHEMAS.none);
-}
-function entryOf({ key, content, ttl }) {
-  return new Entry(create(ItemSchema, { key, content, ...ttl !== void 0 && { ttl } }));
+function entryOf({ key, content, ttl, lease }) {
+  return new Entry(create(ItemSchema, { key, content, ...ttl !== void 0 && { ttl }, ...lease !== void 0 && { lease } }));
 }
 var Runs = class {
   #calls;
@@ -5577,6 +5932,42 @@ var Runs = class {
       throw new KvError("version-mismatch", "ABORTED", "VERSION_MISMATCH", message);
     }
     await this.#calls.sleep(waitMs, this.#signal);
+  }
+};
+
+// ../clients/typescript/src/version.ts
+var REQUIRED_VERSION = 3, STARTUP_MS = 3e3, RETRY_MS2 = 100, VersionCheck = class {
+  #calls;
+  /** Only success is cached, because the cluster may be upgraded at any time. */
+  #passed = !1;
+  constructor(calls) {
+    this.#calls = calls;
+  }
+  /** Throws `unsupported` if the cluster version is too low. Returns the call's options with the rest of its timeout. */
+  async require(options) {
+    let { signal, headers, timeoutMs } = options;
+    if (this.#passed)
+      return { signal, headers, timeoutMs };
+    let { clock: clock2 } = this.#calls, deadline = this.#calls.deadline(options), retryUntil = clock2.now() + Math.min(STARTUP_MS, (deadline - clock2.now()) / 2), rest = () => ({ signal, headers, timeoutMs: Math.max(deadline - clock2.now(), 1) });
+    for (; ; ) {
+      let version2 = await this.#clusterVersion(rest());
+      if (version2 >= REQUIRED_VERSION)
+        return this.#passed = !0, rest();
+      if (clock2.now() + RETRY_MS2 >= retryUntil) {
+        let message = `this request needs cluster version ${REQUIRED_VERSION}, but the node reports ${version2}; upgrade all nodes and run \`kvstore cluster upgrade\``;
+        throw new KvError("unsupported", "FAILED_PRECONDITION", "FAILED_PRECONDITION", message);
+      }
+      await this.#calls.sleep(RETRY_MS2, signal);
+    }
+  }
+  async #clusterVersion(options) {
+    try {
+      return (await this.#calls.run(!1, options, (stub, call) => stub.getRing({}, call))).clusterVersion;
+    } catch (error) {
+      if (error instanceof KvError && error.code === "UNIMPLEMENTED")
+        return 0;
+      throw error;
+    }
   }
 };
 
@@ -5620,8 +6011,13 @@ var Watch = class {
       token: text(token, "the token", "INVALID_TOKEN"),
       state: state === !0,
       keysOnly: keysOnly === !0,
-      heartbeats: !0
+      heartbeats: !0,
+      ...queryOf(options)
     }), this.#begin = new Attempts(calls, !1, signal, calls.clock.now() + BEGIN_MS);
+  }
+  /** True if the watch may start only after the cluster version check. */
+  get needsV3() {
+    return queryNeedsV3(this.#request);
   }
   /** Waits for the next message and returns the changes that have not been delivered yet. */
   async next() {
@@ -5663,7 +6059,7 @@ var Watch = class {
       if (item === void 0 || !this.#isNew(item.key, item.version, kind === 3 /* EXPIRED */))
         return;
       let { key, version: version2 } = item, told = { key, version: version2, token: index === events.length - 1 && token || request.token };
-      kind === 1 /* PUT */ ? changes2.push({ kind: "put", ...told, entry: new Entry(item) }) : changes2.push({ kind: kind === 3 /* EXPIRED */ ? "expired" : "deleted", ...told });
+      kind === 1 /* PUT */ ? changes2.push({ kind: "put", ...told, entry: new Entry(item) }) : kind === 4 /* UNMATCHED */ ? changes2.push({ kind: "unmatched", ...told }) : changes2.push({ kind: kind === 3 /* EXPIRED */ ? "expired" : "deleted", ...told });
     }), token !== "" && (request.token = token, request.state = this.#partial = !1, this.#told.clear(), this.#progress && changes2.push({ kind: "progress", token })), changes2;
   }
   /** Records a change. Returns false if it, or a later change to the key, was already delivered. */
@@ -5702,12 +6098,13 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
   lease: 3 /* LEASE */
 }, BaseClient = class {
   #calls;
+  #version;
   /** @internal */
   constructor(options, endpoints, connect, route, clock2 = SYSTEM_CLOCK, token) {
     let given = options.endpoints ?? endpoints, list2 = (typeof given == "string" ? given.split(",") : given).map(endpointUrl);
     if (list2.length === 0)
       throw invalid("INVALID_ENDPOINT", "endpoints is empty; at least one is needed");
-    token !== void 0 && checkPrivate(token, list2), this.#calls = new Calls(list2, options.connect ?? connect, options.timeoutMs ?? TIMEOUT_MS, clock2), options.routing !== !1 && options.connect === void 0 && list2.every((url) => url.startsWith(this.#calls.scheme)) && (this.#calls.router = route?.(this.#calls));
+    token !== void 0 && checkPrivate(token, list2), this.#calls = new Calls(list2, options.connect ?? connect, options.timeoutMs ?? TIMEOUT_MS, clock2), this.#version = new VersionCheck(this.#calls), options.routing !== !1 && options.connect === void 0 && list2.every((url) => url.startsWith(this.#calls.scheme)) && (this.#calls.router = route?.(this.#calls));
   }
   /** Stores `value` as JSON, replacing any existing value and its TTL. Returns the key's new version. */
   async put(key, value, options = {}) {
@@ -5722,20 +6119,43 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
     return checkOptions("putRaw", options, SCHEMAS.put), this.#put(key, { case: "raw", value: rawBytes(value) }, options);
   }
   async #put(key, content, options) {
-    let request = create(PutRequestSchema, { key: keyText(key), content, ...conditions(options), ...expiry(options) });
-    return (await this.#calls.run(!0, options, (stub, call) => stub.put(request, call), writeRoute(key))).version;
+    let request = create(PutRequestSchema, { key: keyText(key), content, ...conditions(options), ...lifetime(options) }), checked = putNeedsV3(request) ? await this.#version.require(options) : options;
+    return (await this.#calls.run(!0, checked, (stub, call) => stub.put(request, call), writeRoute(key))).version;
   }
   /** Reads one key; `undefined` when it is missing or has expired. */
   async get(key, options = {}) {
-    checkOptions("get", options, SCHEMAS.read);
-    let request = create(GetRequestSchema, { key: keyText(key), ...freshness(options) });
-    try {
-      return new Entry(await this.#calls.run(!1, options, (stub, call) => stub.get(request, call), readRoute(key, options)));
-    } catch (error) {
-      if (error instanceof KvError && error.reason === "KEY_NOT_FOUND")
-        return;
-      throw error;
-    }
+    checkOptions("get", options, SCHEMAS.get);
+    let request = create(GetRequestSchema, { key: keyText(key), ...freshness(options), ...pointerOf(options) }), checked = request.pointer === void 0 ? options : await this.#version.require(options);
+    return this.#calls.run(!1, checked, (stub, call) => stub.get(request, call), readRoute(key, options)).then((response) => new Entry(response), undefinedOn("key-not-found"));
+  }
+  /**
+   * Sets a key's TTL in seconds, or removes it with `null`, and detaches the key from its lease. Returns the unchanged
+   * version. Watchers receive no event. A missing key throws `key-not-found`.
+   */
+  async touch(key, ttl, options = {}) {
+    checkOptions("touch", options, SCHEMAS.delete);
+    let request = { key: keyText(key), ...touchTtl(ttl), ...conditions(options) };
+    return (await this.#runV3(!0, options, (stub, call) => stub.touch(request, call), writeRoute(key))).version;
+  }
+  /** Atomically applies a JSON Merge Patch (RFC 7396), in which `null` removes a member. Returns the new version. */
+  async mergePatch(key, patch, options = {}) {
+    return checkOptions("mergePatch", options, SCHEMAS.patch), this.#patch(key, "merge", jsonText(patch, "patch"), options);
+  }
+  /** Like `mergePatch`, but takes already encoded JSON text. */
+  async mergePatchText(key, patch, options = {}) {
+    return checkOptions("mergePatchText", options, SCHEMAS.patch), this.#patch(key, "merge", valueText(patch), options);
+  }
+  /** Atomically applies a JSON Patch (RFC 6902), or throws `patch-failed`. Returns the new version. */
+  async jsonPatch(key, patch, options = {}) {
+    return checkOptions("jsonPatch", options, SCHEMAS.patch), this.#patch(key, "jsonPatch", jsonText(patch, "patch"), options);
+  }
+  /** Like `jsonPatch`, but takes already encoded JSON text. */
+  async jsonPatchText(key, patch, options = {}) {
+    return checkOptions("jsonPatchText", options, SCHEMAS.patch), this.#patch(key, "jsonPatch", valueText(patch), options);
+  }
+  async #patch(key, kind, value, options) {
+    let request = { key: keyText(key), patch: { case: kind, value }, create: options.create === !0, ...conditions(options) };
+    return (await this.#runV3(!0, options, (stub, call) => stub.patch(request, call), writeRoute(key))).version;
   }
   /** Deletes one key. Returns whether it existed. */
   async delete(key, options = {}) {
@@ -5781,7 +6201,8 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
     return checkOptions("txn", options, SCHEMAS.txn), this.#txn(txnRequest(options), options);
   }
   async #txn(request, options) {
-    return txnResult(await this.#calls.run(!0, options, (stub, call) => stub.txn(request, call), writeRoute(someKey(request))));
+    let checked = txnNeedsV3(request) ? await this.#version.require(options) : options;
+    return txnResult(await this.#calls.run(!0, checked, (stub, call) => stub.txn(request, call), writeRoute(someKey(request))));
   }
   /**
    * Calls `run` in an optimistic transaction and returns its result. Its reads and writes are atomic.
@@ -5813,25 +6234,53 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
    * retries.
    */
   async *range(options = {}) {
-    checkOptions("range", options, SCHEMAS.range);
-    let request = create(RangeRequestSchema, { ...bounds(options), ...freshness(options) }), route = readRoute(lowerBound(options), options), { pageSize } = options, pageMax = pageSize === void 0 ? PAGE_SIZE : uint("pageSize", pageSize, "INVALID_LIMIT"), left = limitOf(options) ?? 1 / 0;
+    checkOptions("range", options, SCHEMAS.range), yield* this.#range(options, queryOf(options), pageEntries);
+  }
+  /**
+   * Like `range`, but lists one folder level. Keys that contain the delimiter after `prefix` are replaced by their
+   * common prefix, a string that ends with the delimiter. Prefixes count towards `limit`, and `filter` applies only to
+   * entries.
+   */
+  async *listFolder(options = {}) {
+    checkOptions("listFolder", options, SCHEMAS.listFolder);
+    let delimiter = text(options.delimiter ?? "/", "delimiter", "INVALID_REQUEST");
+    if (delimiter === "")
+      throw invalid("INVALID_REQUEST", "delimiter is empty; use range to list all keys");
+    yield* this.#range(options, { ...queryOf(options), delimiter }, (page) => folderItems(page, options.reverse === !0));
+  }
+  async *#range(options, query, itemsOf) {
+    let request = create(RangeRequestSchema, { ...bounds(options), ...freshness(options), ...query }), needsV3 = queryNeedsV3(request) || request.delimiter !== "", route = readRoute(lowerBound(options), options), { pageSize } = options, pageMax = pageSize === void 0 ? PAGE_SIZE : uint("pageSize", pageSize, "INVALID_LIMIT"), left = limitOf(options) ?? 1 / 0;
     do {
       (pageSize !== void 0 || left < PAGE_SIZE) && (request.limit = Math.min(left, pageMax));
-      let page = await this.#calls.run(!1, options, (stub, call) => stub.range(request, call), route), items = page.items.slice(0, left);
+      let checked = needsV3 ? await this.#version.require(options) : options, page = await this.#calls.run(!1, checked, (stub, call) => stub.range(request, call), route), items = itemsOf(page).slice(0, left);
       for (let item of items)
-        this.#calls.check(options.signal), yield new Entry(item);
+        this.#calls.check(options.signal), yield item;
       left -= items.length, request.pageToken = page.nextPageToken;
     } while (left > 0 && request.pageToken !== "");
+  }
+  /** Counts the keys that `range` would return. The server counts in pages, and `timeoutMs` applies to each page. */
+  async count(options = {}) {
+    checkOptions("count", options, SCHEMAS.count);
+    let request = create(CountRequestSchema, { ...bounds(options), ...freshness(options), filter: queryOf(options).filter }), route = readRoute(lowerBound(options), options), total = 0;
+    do {
+      let page = await this.#runV3(!1, options, (stub, call) => stub.count(request, call), route);
+      total += Number(page.count), request.pageToken = page.nextPageToken;
+    } while (request.pageToken !== "");
+    return total;
   }
   /**
    * Iterates over a key range in order, using one stream, which is closed when the loop exits. A broken stream is
    * resumed after its last key. `timeoutMs` covers the whole scan; without it, the client's timeout applies to each
    * entry. With consistency `snapshot`, it reads pages instead, because a paged snapshot survives a broken connection.
+   * It also reads pages with a `filter`, because a filtered stream can be silent for longer than any timeout.
    */
   async *scan(options = {}) {
-    if (checkOptions("scan", options, SCHEMAS.scan), options.consistency === "snapshot")
-      return yield* this.range(options);
-    let limit = limitOf(options), request = { ...bounds(options), ...freshness(options), ...limit !== void 0 && { limit: BigInt(limit) } }, scan = new Scan(this.#calls, request, options);
+    checkOptions("scan", options, SCHEMAS.scan);
+    let query = queryOf(options);
+    if (options.consistency === "snapshot" || query.filter.length > 0)
+      return yield* this.#range(options, query, pageEntries);
+    let limit = limitOf(options), request = { ...bounds(options), ...freshness(options), ...query, ...limit !== void 0 && { limit: BigInt(limit) } }, scan = new Scan(this.#calls, request, options);
+    queryNeedsV3(query) && await this.#version.require(options);
     try {
       for (let item = await scan.next(); item !== void 0; item = await scan.next())
         yield new Entry(item);
@@ -5839,13 +6288,10 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
       await scan.close();
     }
   }
-  /**
-   * Streams changes to keys: puts, deletes and expirations. A broken stream is resumed, on another endpoint if
-   * necessary. The watch runs until the loop exits, `signal` is aborted or a non-retryable error occurs.
-   */
   async *watch(options = {}) {
     checkOptions("watch", options, SCHEMAS.watch);
     let watch = new Watch(this.#calls, options);
+    watch.needsV3 && await this.#version.require(options);
     try {
       for (; ; )
         for (let change of await watch.next())
@@ -5854,11 +6300,73 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
       await watch.close();
     }
   }
+  /** Creates a lease of `ttl` seconds that the caller must renew, and returns its id. See `lease` for automatic renewal. */
+  async grantLease(ttl, options = {}) {
+    checkOptions("grantLease", options, SCHEMAS.write);
+    let request = { ttl: ttlSeconds(ttl), requestId: idOf(options.requestId) };
+    return (await this.#runV3(!0, options, (stub, call) => stub.grantLease(request, call))).id;
+  }
+  /** Restarts the TTLs of leases. Returns the ids of the leases that have ended. */
+  async renewLeases(ids, options = {}) {
+    if (checkOptions("renewLeases", options, SCHEMAS.call), !isList(ids))
+      throw invalid("INVALID_REQUEST", "ids must be a list of lease ids");
+    let request = { ids: Array.from(ids, leaseId) };
+    return (await this.#runV3(!0, options, (stub, call) => stub.renewLeases(request, call))).ended;
+  }
+  /** Ends a lease and deletes its keys. Returns false if the lease had already ended. */
+  async revokeLease(id, options = {}) {
+    checkOptions("revokeLease", options, SCHEMAS.call);
+    let request = { id: leaseId(id) };
+    return (await this.#runV3(!0, options, (stub, call) => stub.revokeLease(request, call))).revoked;
+  }
+  /** Describes a lease. Returns `undefined` if the lease has ended. */
+  async getLease(id, options = {}) {
+    checkOptions("getLease", options, SCHEMAS.getLease);
+    let request = { id: leaseId(id), keys: options.keys === !0 };
+    return this.#runV3(!1, options, (stub, call) => stub.getLease(request, call)).then(
+      ({ grantedTtl, ttl, owner, keys, moreKeys }) => ({ id, grantedTtl, ttl, owner, keys, moreKeys }),
+      undefinedOn("lease-not-found")
+    );
+  }
+  /** Iterates over the user's leases, or all leases for an administrator. `timeoutMs` applies to each page. */
+  async *listLeases(options = {}) {
+    checkOptions("listLeases", options, SCHEMAS.listLeases);
+    let { pageSize } = options, request = { pageToken: "", ...pageSize !== void 0 && { limit: uint("pageSize", pageSize, "INVALID_LIMIT") } };
+    do {
+      let page = await this.#runV3(!1, options, (stub, call) => stub.listLeases(request, call));
+      for (let { id, grantedTtl, ttl, owner } of page.leases)
+        this.#calls.check(options.signal), yield { id, grantedTtl, ttl, owner };
+      request.pageToken = page.nextPageToken;
+    } while (request.pageToken !== "");
+  }
+  /**
+   * Grants a lease of `ttl` seconds, and renews it in the background until it is closed or lost. `timeoutMs` and
+   * `signal` apply only to the grant.
+   */
+  async lease(ttl, options = {}) {
+    checkOptions("lease", options, SCHEMAS.call);
+    let seconds2 = ttlSeconds(ttl), checked = await this.#version.require(options), sent = this.#calls.clock.now();
+    return new Lease(this, this.#calls, await this.grantLease(seconds2, checked), seconds2, sent, options.headers);
+  }
+  /** Waits for the lock whose key is `name`, and acquires it. Locks are neither reentrant nor fair. */
+  async lock(name, options = {}) {
+    return checkOptions("lock", options, SCHEMAS.lock), new Acquisition(this, this.#calls, name, options).wait();
+  }
+  /** Like `lock`, but returns `undefined` if the lock is held. */
+  async tryLock(name, options = {}) {
+    return checkOptions("tryLock", options, SCHEMAS.lock), new Acquisition(this, this.#calls, name, options).once();
+  }
+  /** Returns the leader election whose key is `name`, without sending a request. */
+  election(name) {
+    return rejectOptions("election", arguments[1]), new Election(this, name);
+  }
+  /** Runs a call that needs cluster version 3. */
+  #runV3 = async (write, options, attempt, route) => this.#calls.run(write, await this.#version.require(options), attempt, route);
   /** Returns the storage and operation statistics of the responding node. */
   async stats(options = {}) {
     return checkOptions("stats", options, SCHEMAS.call), this.#calls.run(!1, options, (stub, call) => stub.stats({}, call));
   }
-  /** Closes all connections. Running calls and loops fail, and so do later calls. */
+  /** Closes all connections. Running calls and loops fail, and so do later calls. Leases are left to expire. */
   close() {
     this.#calls.close();
   }
@@ -5872,6 +6380,9 @@ function endpointUrl(endpoint) {
   } catch {
   }
   throw invalid("INVALID_ENDPOINT", `endpoint ${JSON.stringify(endpoint)} is not http://host:port, https://host:port or host:port`);
+}
+function pageEntries({ items }) {
+  return items.map((item) => new Entry(item));
 }
 function writeRoute(key) {
   return { key, policy: "leader-unless-busy" };
@@ -5929,7 +6440,7 @@ var file_google_api_http2 = /* @__PURE__ */ fileDesc("ChVnb29nbGUvYXBpL2h0dHAucH
 var file_google_api_annotations2 = /* @__PURE__ */ fileDesc("Chxnb29nbGUvYXBpL2Fubm90YXRpb25zLnByb3RvEgpnb29nbGUuYXBpOksKBGh0dHASHi5nb29nbGUucHJvdG9idWYuTWV0aG9kT3B0aW9ucxiwyrwiIAEoCzIULmdvb2dsZS5hcGkuSHR0cFJ1bGVSBGh0dHBCbgoOY29tLmdvb2dsZS5hcGlCEEFubm90YXRpb25zUHJvdG9QAVpBZ29vZ2xlLmdvbGFuZy5vcmcvZ2VucHJvdG8vZ29vZ2xlYXBpcy9hcGkvYW5ub3RhdGlvbnM7YW5ub3RhdGlvbnOiAgRHQVBJYgZwcm90bzM", [file_google_api_http2, file_google_protobuf_descriptor]);
 
 // gen/kvstore/admin/v1/admin_pb.ts
-var file_kvstore_admin_v1_admin = /* @__PURE__ */ fileDesc("ChxrdnN0b3JlL2FkbWluL3YxL2FkbWluLnByb3RvEhBrdnN0b3JlLmFkbWluLnYxIg8KDVN0YXR1c1JlcXVlc3QiyAMKDlN0YXR1c1Jlc3BvbnNlEgwKBG5vZGUYASABKAkSDwoHdmVyc2lvbhgCIAEoCRIOCgZlbmdpbmUYAyABKAkSDQoFcmVhZHkYBCABKAgSGAoQbm90X3JlYWR5X3JlYXNvbhgFIAEoCRIQCgh3cml0YWJsZRgGIAEoCBIOCgZzaGFyZHMYByABKA0SFgoOdXB0aW1lX3NlY29uZHMYCCABKAESEgoKZGlza19ieXRlcxgJIAEoARIUCgxtZW1vcnlfYnl0ZXMYCiABKAESSwoOZW5naW5lX2ZpZ3VyZXMYCyADKAsyMy5rdnN0b3JlLmFkbWluLnYxLlN0YXR1c1Jlc3BvbnNlLkVuZ2luZUZpZ3VyZXNFbnRyeRIOCgZkYW1hZ2UYDCADKAkSFgoOYmFja3VwX3NlY29uZHMYDSABKAESFgoOYmFja3VwX3Ryb3VibGUYDiABKAkSJwoGYWxhcm1zGA8gAygLMhcua3ZzdG9yZS5hZG1pbi52MS5BbGFybRIOCgZub3dfbXMYECABKAQaNAoSRW5naW5lRmlndXJlc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoAToCOAEiVAoFQWxhcm0SDAoEbmFtZRgBIAEoCRIQCghzZXZlcml0eRgCIAEoCRIMCgR0ZXh0GAMgASgJEg4KBnJlbWVkeRgEIAEoCRINCgVub2RlcxgFIAMoCSIQCg5PYnNlcnZlUmVxdWVzdCKoAQoPT2JzZXJ2ZVJlc3BvbnNlEicKBmFsYXJtcxgBIAMoCzIXLmt2c3RvcmUuYWRtaW4udjEuQWxhcm0SLAoFbm9kZXMYAiADKAsyHS5rdnN0b3JlLmFkbWluLnYxLk5vZGVGaWd1cmVzEiwKBnNpbGVudBgDIAMoCzIcLmt2c3RvcmUuYWRtaW4udjEuU2lsZW50Tm9kZRIQCghsZWZ0X291dBgEIAEoDSLrAQoLTm9kZUZpZ3VyZXMSCgoCaWQYASABKAkSDwoHcmVsZWFzZRgCIAEoCRIPCgdsZWFkZXJzGAMgASgNEg0KBWNhbGxzGAQgASgBEg4KBmVycm9ycxgFIAEoARIYCgtwOTlfc2Vjb25kcxgGIAEoAUgAiAEBEh0KEHN5bmNfcDk5X3NlY29uZHMYByABKAFIAYgBARIYChBkaXNrX3RvdGFsX2J5dGVzGAggASgBEhcKD2Rpc2tfZnJlZV9ieXRlcxgJIAEoAUIOCgxfcDk5X3NlY29uZHNCEwoRX3N5bmNfcDk5X3NlY29uZHMiKAoKU2lsZW50Tm9kZRIKCgJpZBgBIAEoCRIOCgZyZWFzb24YAiABKAkiEgoQTGlzdE5vZGVzUmVxdWVzdCJaChFMaXN0Tm9kZXNSZXNwb25zZRIlCgVub2RlcxgBIAMoCzIWLmt2c3RvcmUuYWRtaW4udjEuTm9kZRINCgVlcG9jaBgCIAEoBBIPCgd2ZXJzaW9uGAMgASgNItABCgROb2RlEgoKAmlkGAEgASgJEg8KB2FkZHJlc3MYAiABKAkSDQoFc3RhdGUYAyABKAkSEAoIcmVwbGljYXMYBCABKA0SDwoHbGVhZGVycxgFIAEoDRIMCgR6b25lGAYgASgJEg4KBndlaWdodBgHIAEoDRIOCgZtb3ZpbmcYCCABKA0SEgoKbWV0YV92b3RlchgJIAEoCBIOCgZkZXRhaWwYCiABKAkSDwoHcmVsZWFzZRgLIAEoCRIWCg5uZXdlc3RfdmVyc2lvbhgMIAEoDSItCg5BZGROb2RlUmVxdWVzdBIKCgJpZBgBIAEoCRIPCgdhZGRyZXNzGAIgASgJIigKD0FkZE5vZGVSZXNwb25zZRIVCg1zdGFydF9jb21tYW5kGAEgASgJIi4KEVJlbW92ZU5vZGVSZXF1ZXN0EgoKAmlkGAEgASgJEg0KBWZvcmNlGAIgASgIIhQKElJlbW92ZU5vZGVSZXNwb25zZSIeChBEcmFpbk5vZGVSZXF1ZXN0EgoKAmlkGAEgASgJIhMKEURyYWluTm9kZVJlc3BvbnNlIiwKElJlcGxhY2VOb2RlUmVxdWVzdBIKCgJpZBgBIAEoCRIKCgJieRgCIAEoCSIVChNSZXBsYWNlTm9kZVJlc3BvbnNlIh4KEFJlbmV3Tm9kZVJlcXVlc3QSCgoCaWQYASABKAkiEwoRUmVuZXdOb2RlUmVzcG9uc2UiGwoZR2V0Q2x1c3RlclNldHRpbmdzUmVxdWVzdCJRChpHZXRDbHVzdGVyU2V0dGluZ3NSZXNwb25zZRIzCghzZXR0aW5ncxgBIAEoCzIhLmt2c3RvcmUuYWRtaW4udjEuQ2x1c3RlclNldHRpbmdzIqsBCg9DbHVzdGVyU2V0dGluZ3MSGgoScmVwbGljYXRpb25fZmFjdG9yGAEgASgNEh0KFXJlcGxhY2VfYWZ0ZXJfc2Vjb25kcxgCIAEoDRIRCgltb3Zlc19tYXgYAyABKA0SFwoPdXBncmFkZV9ieV9oYW5kGAQgASgIEjEKB2JhY2t1cHMYBSABKAsyIC5rdnN0b3JlLmFkbWluLnYxLkJhY2t1cFNjaGVkdWxlIngKDkJhY2t1cFNjaGVkdWxlEhUKDWV2ZXJ5X3NlY29uZHMYASABKA0SEQoJa2VlcF9sYXN0GAIgASgNEhMKC2tlZXBfaG91cmx5GAMgASgNEhIKCmtlZXBfZGFpbHkYBCABKA0SEwoLa2VlcF93ZWVrbHkYBSABKA0isAIKHFVwZGF0ZUNsdXN0ZXJTZXR0aW5nc1JlcXVlc3QSHwoScmVwbGljYXRpb25fZmFjdG9yGAEgASgNSACIAQESIgoVcmVwbGFjZV9hZnRlcl9zZWNvbmRzGAIgASgNSAGIAQESFgoJbW92ZXNfbWF4GAMgASgNSAKIAQESHAoPdXBncmFkZV9ieV9oYW5kGAQgASgISAOIAQESNgoHYmFja3VwcxgFIAEoCzIgLmt2c3RvcmUuYWRtaW4udjEuQmFja3VwU2NoZWR1bGVIBIgBAUIVChNfcmVwbGljYXRpb25fZmFjdG9yQhgKFl9yZXBsYWNlX2FmdGVyX3NlY29uZHNCDAoKX21vdmVzX21heEISChBfdXBncmFkZV9ieV9oYW5kQgoKCF9iYWNrdXBzIhYKFEZpbmlzaFVwZ3JhZGVSZXF1ZXN0IigKFUZpbmlzaFVwZ3JhZGVSZXNwb25zZRIPCgd2ZXJzaW9uGAEgASgNIjMKDEtleUdyb3VwUnVsZRIRCglkZWxpbWl0ZXIYASABKAkSEAoIc2VnbWVudHMYAiABKA0iegoTU3BsaXRDbHVzdGVyUmVxdWVzdBITCgZzaGFyZHMYASABKA1IAIgBARIyCgprZXlfZ3JvdXBzGAIgASgLMh4ua3ZzdG9yZS5hZG1pbi52MS5LZXlHcm91cFJ1bGUSDwoHZHJ5X3J1bhgDIAEoCEIJCgdfc2hhcmRzInkKFFNwbGl0Q2x1c3RlclJlc3BvbnNlEg4KBnNoYXJkcxgBIAEoDRIyCgprZXlfZ3JvdXBzGAIgASgLMh4ua3ZzdG9yZS5hZG1pbi52MS5LZXlHcm91cFJ1bGUSDwoHc3RhcnRlZBgDIAEoCBIMCgRkb25lGAQgASgIIjEKEVN0YXJ0Q2hlY2tSZXF1ZXN0EhIKBXNoYXJkGAEgASgNSACIAQFCCAoGX3NoYXJkIi4KElN0YXJ0Q2hlY2tSZXNwb25zZRIMCgRub2RlGAEgASgJEgoKAmlkGAIgASgEIjsKD0dldENoZWNrUmVxdWVzdBIMCgRub2RlGAEgASgJEgoKAmlkGAIgASgEEg4KBm9mZnNldBgDIAEoDSJOChBHZXRDaGVja1Jlc3BvbnNlEiwKBmdyb3VwcxgBIAMoCzIcLmt2c3RvcmUuYWRtaW4udjEuR3JvdXBDaGVjaxIMCgRkb25lGAIgASgIIosBCgpHcm91cENoZWNrEhIKBXNoYXJkGAEgASgNSACIAQESDgoGcmVzdWx0GAIgASgJEg0KBWluZGV4GAMgASgEEg4KBmRldGFpbBgEIAEoCRIwCghyZXBsaWNhcxgFIAMoCzIeLmt2c3RvcmUuYWRtaW4udjEuUmVwbGljYUNoZWNrQggKBl9zaGFyZCKbAQoMUmVwbGljYUNoZWNrEgwKBG5vZGUYASABKAkSDgoGcmVzdWx0GAIgASgJEg4KBmRldGFpbBgDIAEoCRIMCgRoYXNoGAQgASgJEgwKBGtleXMYBSABKAQSGwoOdmVyaWZpZWRfYnl0ZXMYBiABKARIAIgBARIRCglyZXBsYWNpbmcYByABKAhCEQoPX3ZlcmlmaWVkX2J5dGVzIlQKHVVwZGF0ZUNsdXN0ZXJTZXR0aW5nc1Jlc3BvbnNlEjMKCHNldHRpbmdzGAEgASgLMiEua3ZzdG9yZS5hZG1pbi52MS5DbHVzdGVyU2V0dGluZ3MiEwoRTGlzdFNoYXJkc1JlcXVlc3QiPQoSTGlzdFNoYXJkc1Jlc3BvbnNlEicKBnNoYXJkcxgBIAMoCzIXLmt2c3RvcmUuYWRtaW4udjEuU2hhcmQiswEKBVNoYXJkEgoKAmlkGAEgASgNEg4KBmxlYWRlchgCIAEoCRIQCghyZXBsaWNhcxgDIAMoCRIMCgRrZXlzGAQgASgBEg0KBWJ5dGVzGAUgASgBEg4KBnZvdGVycxgGIAMoCRIQCghsZWFybmVycxgHIAMoCRIOCgZ0YXJnZXQYCCADKAkSLQoGY2hhbmdlGAkgASgLMh0ua3ZzdG9yZS5hZG1pbi52MS5TaGFyZENoYW5nZSKLAQoLU2hhcmRDaGFuZ2USDAoEZnJvbRgBIAEoCRIKCgJ0bxgCIAEoCRIMCgRzdGVwGAMgASgJEhYKDmVudHJpZXNfYmVoaW5kGAQgASgEEhAKCHByb2dyZXNzGAUgASgBEhkKDHNlY29uZHNfbGVmdBgGIAEoAUgAiAEBQg8KDV9zZWNvbmRzX2xlZnQiMAoRTW92ZUxlYWRlclJlcXVlc3QSDQoFc2hhcmQYASABKA0SDAoEbm9kZRgCIAEoCSIUChJNb3ZlTGVhZGVyUmVzcG9uc2UiLgoOQ29tcGFjdFJlcXVlc3QSEgoFc2hhcmQYASABKA1IAIgBAUIICgZfc2hhcmQiIQoPQ29tcGFjdFJlc3BvbnNlEg4KBnNoYXJkcxgBIAEoDSIOCgxGbHVzaFJlcXVlc3QiDwoNRmx1c2hSZXNwb25zZSISChBHZXRDb25maWdSZXF1ZXN0IkIKEUdldENvbmZpZ1Jlc3BvbnNlEi0KBnZhbHVlcxgBIAMoCzIdLmt2c3RvcmUuYWRtaW4udjEuQ29uZmlnVmFsdWUiOQoLQ29uZmlnVmFsdWUSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJEg4KBm9yaWdpbhgDIAEoCSIxChNDcmVhdGVCYWNrdXBSZXF1ZXN0EhEKBG5hbWUYASABKAlIAIgBAUIHCgVfbmFtZSJQChRDcmVhdGVCYWNrdXBSZXNwb25zZRIMCgRwYXRoGAEgASgJEg0KBWJ5dGVzGAIgASgBEg0KBWZpbGVzGAMgASgNEgwKBGtleXMYBCABKAEiMQoSQmVnaW5CYWNrdXBSZXF1ZXN0EhsKE3N1cHBvcnRzX2tleV9ncm91cHMYASABKAgiygEKE0JlZ2luQmFja3VwUmVzcG9uc2USCwoDcnVuGAEgASgJEg8KB2NsdXN0ZXIYAiABKAkSDgoGZW5naW5lGAMgASgJEhIKCmNvbnNpc3RlbnQYBCABKAgSDgoGYWNjZXNzGAUgASgJEi0KBnNoYXJkcxgGIAMoCzIdLmt2c3RvcmUuYWRtaW4udjEuQmFja3VwU2hhcmQSMgoKa2V5X2dyb3VwcxgHIAEoCzIeLmt2c3RvcmUuYWRtaW4udjEuS2V5R3JvdXBSdWxlIosBCgtCYWNrdXBTaGFyZBINCgVzaGFyZBgBIAEoDRIMCgRub2RlGAIgASgJEgwKBGtleXMYAyABKAESFAoMbGFzdF92ZXJzaW9uGAQgASgEEg4KBm5vd19tcxgFIAEoBBIrCgVmaWxlcxgGIAMoCzIcLmt2c3RvcmUuYWRtaW4udjEuQmFja3VwRmlsZSJDCgpCYWNrdXBGaWxlEgwKBG5hbWUYASABKAkSDQoFYnl0ZXMYAiABKAQSEAoDdWlkGAMgASgESACIAQFCBgoEX3VpZCJbChFSZWFkQmFja3VwUmVxdWVzdBILCgNydW4YASABKAkSDAoEbm9kZRgCIAEoCRINCgVzaGFyZBgDIAEoDRIMCgRmaWxlGAQgASgJEg4KBm9mZnNldBgFIAEoBCIyChJSZWFkQmFja3VwUmVzcG9uc2USDAoEZGF0YRgBIAEoDBIOCgZjcmMzMmMYAiABKA0iUQoXVmVyaWZ5QmFja3VwRmlsZVJlcXVlc3QSCwoDcnVuGAEgASgJEgwKBG5vZGUYAiABKAkSDQoFc2hhcmQYAyABKA0SDAoEZmlsZRgEIAEoCSI/ChhWZXJpZnlCYWNrdXBGaWxlUmVzcG9uc2USDwoHY29ycnVwdBgBIAEoCBISCgpyZXBsaWNhdGVkGAIgASgIIi4KEEVuZEJhY2t1cFJlcXVlc3QSCwoDcnVuGAEgASgJEg0KBW5vZGVzGAIgAygJIhMKEUVuZEJhY2t1cFJlc3BvbnNlIkcKE0JlZ2luUmVzdG9yZVJlcXVlc3QSEwoLZmluZ2VycHJpbnQYASABKA0SGwoTc3VwcG9ydHNfa2V5X2dyb3VwcxgCIAEoCCKIAQoUQmVnaW5SZXN0b3JlUmVzcG9uc2USCwoDcnVuGAEgASgEEi8KBnNsaWNlcxgCIAMoCzIfLmt2c3RvcmUuYWRtaW4udjEuUmVzdG9yZWRTbGljZRIyCgprZXlfZ3JvdXBzGAMgASgLMh4ua3ZzdG9yZS5hZG1pbi52MS5LZXlHcm91cFJ1bGUiKwoNUmVzdG9yZWRTbGljZRIMCgRuZXh0GAEgASgEEgwKBGRvbmUYAiABKAgiaAoPTG9hZFJvd3NSZXF1ZXN0EgsKA3J1bhgBIAEoBBINCgVzbGljZRgCIAEoDRIOCgZudW1iZXIYAyABKAQSKQoEcm93cxgEIAMoCzIbLmt2c3RvcmUuYWRtaW4udjEuTG9hZGVkUm93InUKCUxvYWRlZFJvdxILCgNrZXkYASABKAkSDgoEanNvbhgCIAEoDEgAEg0KA3JhdxgDIAEoDEgAEg8KB3ZlcnNpb24YBCABKAQSFQoIbGl2ZXNfbXMYBSABKARIAYgBAUIHCgV2YWx1ZUILCglfbGl2ZXNfbXMiEgoQTG9hZFJvd3NSZXNwb25zZSJzChVMb2FkUmVxdWVzdElkc1JlcXVlc3QSCwoDcnVuGAEgASgEEg0KBXNsaWNlGAIgASgNEg4KBm51bWJlchgDIAEoBBIuCgNpZHMYBCADKAsyIS5rdnN0b3JlLmFkbWluLnYxLkxvYWRlZFJlcXVlc3RJZCI/Cg9Mb2FkZWRSZXF1ZXN0SWQSCgoCaWQYASABKAkSDgoGcmVzdWx0GAIgASgMEhAKCGxpdmVzX21zGAMgASgEIhgKFkxvYWRSZXF1ZXN0SWRzUmVzcG9uc2UiRwoRRW5kUmVzdG9yZVJlcXVlc3QSCwoDcnVuGAEgASgEEhQKDGxhc3RfdmVyc2lvbhgCIAEoBBIPCgdnaXZlX3VwGAMgASgIIhQKEkVuZFJlc3RvcmVSZXNwb25zZSK1AQoWUmVzdG9yZU1ldGFkYXRhUmVxdWVzdBITCgZhY2Nlc3MYASABKAlIAIgBARIyCghzY2hlZHVsZRgCIAEoCzIgLmt2c3RvcmUuYWRtaW4udjEuQmFja3VwU2NoZWR1bGUSMAoDZW5kGAMgASgLMiMua3ZzdG9yZS5hZG1pbi52MS5FbmRSZXN0b3JlUmVxdWVzdBIVCg12YWxpZGF0ZV9vbmx5GAQgASgIQgkKB19hY2Nlc3MiKgoXUmVzdG9yZU1ldGFkYXRhUmVzcG9uc2USDwoHcGVuZGluZxgBIAMoCSIRCg9MaXN0U2xvd1JlcXVlc3QiSwoQTGlzdFNsb3dSZXNwb25zZRIMCgRub2RlGAEgASgJEikKBWNhbGxzGAIgAygLMhoua3ZzdG9yZS5hZG1pbi52MS5TbG93Q2FsbCKYAQoIU2xvd0NhbGwSCgoCb3AYASABKAkSCwoDa2V5GAIgASgJEhEKCW1vcmVfa2V5cxgDIAEoDRIQCghiZWdhbl9tcxgEIAEoBBIPCgdzZWNvbmRzGAUgASgBEi0KBnN0YWdlcxgGIAEoCzIdLmt2c3RvcmUuYWRtaW4udjEuV3JpdGVTdGFnZXMSDgoGcmVhc29uGAcgASgJImoKC1dyaXRlU3RhZ2VzEhUKDXF1ZXVlX3NlY29uZHMYASABKAESEwoLbG9nX3NlY29uZHMYAiABKAESGAoQbWFqb3JpdHlfc2Vjb25kcxgDIAEoARIVCg1hcHBseV9zZWNvbmRzGAQgASgBIh4KC0VjaG9SZXF1ZXN0Eg8KB3BheWxvYWQYASABKAwiHwoMRWNob1Jlc3BvbnNlEg8KB3BheWxvYWQYASABKAwiMAoRRWNob1N0cmVhbVJlcXVlc3QSCgoCaWQYASABKAQSDwoHcGF5bG9hZBgCIAEoDCIxChJFY2hvU3RyZWFtUmVzcG9uc2USCgoCaWQYASABKAQSDwoHcGF5bG9hZBgCIAEoDCIPCg1XaG9BbUlSZXF1ZXN0IoABCg5XaG9BbUlSZXNwb25zZRIMCgR1c2VyGAEgASgJEhIKCmNyZWRlbnRpYWwYAiABKAkSDAoEcmVhZBgDIAMoCRINCgV3cml0ZRgEIAMoCRIPCgdvYnNlcnZlGAUgASgIEg0KBWFkbWluGAYgASgIEg8KB2VuZHNfbXMYByABKAQiEgoQR2V0QWNjZXNzUmVxdWVzdCKKAQoRR2V0QWNjZXNzUmVzcG9uc2USJQoFcm9sZXMYASADKAsyFi5rdnN0b3JlLmFkbWluLnYxLlJvbGUSJQoFdXNlcnMYAiADKAsyFi5rdnN0b3JlLmFkbWluLnYxLlVzZXISJwoGdG9rZW5zGAMgAygLMhcua3ZzdG9yZS5hZG1pbi52MS5Ub2tlbiIjCgZDaGFuZ2USCgoCYnkYASABKAkSDQoFYXRfbXMYAiABKAQibQoEUm9sZRIMCgRuYW1lGAEgASgJEgwKBHJlYWQYAiADKAkSDQoFd3JpdGUYAyADKAkSDwoHb2JzZXJ2ZRgEIAEoCBIpCgdjaGFuZ2VkGAUgASgLMhgua3ZzdG9yZS5hZG1pbi52MS5DaGFuZ2UilwEKBFVzZXISDAoEbmFtZRgBIAEoCRINCgVyb2xlcxgCIAMoCRIQCghkaXNhYmxlZBgDIAEoCBIUCgxjZXJ0aWZpY2F0ZXMYBCADKAkSDAoEcmF0ZRgFIAEoDRIRCglpbl9mbGlnaHQYBiABKA0SKQoHY2hhbmdlZBgHIAEoCzIYLmt2c3RvcmUuYWRtaW4udjEuQ2hhbmdlIl0KBVRva2VuEgoKAmlkGAEgASgJEgwKBHVzZXIYAiABKAkSDwoHZW5kc19tcxgDIAEoBBIpCgdjaGFuZ2VkGAQgASgLMhgua3ZzdG9yZS5hZG1pbi52MS5DaGFuZ2UiTAoOU2V0Um9sZVJlcXVlc3QSDAoEbmFtZRgBIAEoCRIMCgRyZWFkGAIgAygJEg0KBXdyaXRlGAMgAygJEg8KB29ic2VydmUYBCABKAgiIgoPU2V0Um9sZVJlc3BvbnNlEg8KB3BlbmRpbmcYASADKAkiIQoRRGVsZXRlUm9sZVJlcXVlc3QSDAoEbmFtZRgBIAEoCSI2ChJEZWxldGVSb2xlUmVzcG9uc2USDwoHZGVsZXRlZBgBIAEoCBIPCgdwZW5kaW5nGAIgAygJIhYKBU5hbWVzEg0KBW5hbWVzGAEgAygJIoQCCg5TZXRVc2VyUmVxdWVzdBIMCgRuYW1lGAEgASgJEiYKBXJvbGVzGAIgASgLMhcua3ZzdG9yZS5hZG1pbi52MS5OYW1lcxIVCghkaXNhYmxlZBgDIAEoCEgAiAEBEi0KDGNlcnRpZmljYXRlcxgEIAEoCzIXLmt2c3RvcmUuYWRtaW4udjEuTmFtZXMSGAoQbmV3X2NlcnRpZmljYXRlcxgFIAEoCBIRCgRyYXRlGAYgASgNSAGIAQESFgoJaW5fZmxpZ2h0GAcgASgNSAKIAQESDQoFZm9yY2UYCCABKAhCCwoJX2Rpc2FibGVkQgcKBV9yYXRlQgwKCl9pbl9mbGlnaHQiIgoPU2V0VXNlclJlc3BvbnNlEg8KB3BlbmRpbmcYASADKAkiMAoRRGVsZXRlVXNlclJlcXVlc3QSDAoEbmFtZRgBIAEoCRINCgVmb3JjZRgCIAEoCCI2ChJEZWxldGVVc2VyUmVzcG9uc2USDwoHZGVsZXRlZBgBIAEoCBIPCgdwZW5kaW5nGAIgAygJIkIKD0FkZFRva2VuUmVxdWVzdBIMCgR1c2VyGAEgASgJEgwKBGhhc2gYAiABKAwSEwoLdHRsX3NlY29uZHMYAyABKAQiLwoQQWRkVG9rZW5SZXNwb25zZRIKCgJpZBgBIAEoCRIPCgdwZW5kaW5nGAIgAygJIiAKEkRlbGV0ZVRva2VuUmVxdWVzdBIKCgJpZBgBIAEoCSI3ChNEZWxldGVUb2tlblJlc3BvbnNlEg8KB2RlbGV0ZWQYASABKAgSDwoHcGVuZGluZxgCIAMoCTKUHgoMQWRtaW5TZXJ2aWNlEksKBlN0YXR1cxIfLmt2c3RvcmUuYWRtaW4udjEuU3RhdHVzUmVxdWVzdBogLmt2c3RvcmUuYWRtaW4udjEuU3RhdHVzUmVzcG9uc2USTgoHT2JzZXJ2ZRIgLmt2c3RvcmUuYWRtaW4udjEuT2JzZXJ2ZVJlcXVlc3QaIS5rdnN0b3JlLmFkbWluLnYxLk9ic2VydmVSZXNwb25zZRJUCglMaXN0Tm9kZXMSIi5rdnN0b3JlLmFkbWluLnYxLkxpc3ROb2Rlc1JlcXVlc3QaIy5rdnN0b3JlLmFkbWluLnYxLkxpc3ROb2Rlc1Jlc3BvbnNlEk4KB0FkZE5vZGUSIC5rdnN0b3JlLmFkbWluLnYxLkFkZE5vZGVSZXF1ZXN0GiEua3ZzdG9yZS5hZG1pbi52MS5BZGROb2RlUmVzcG9uc2USVwoKUmVtb3ZlTm9kZRIjLmt2c3RvcmUuYWRtaW4udjEuUmVtb3ZlTm9kZVJlcXVlc3QaJC5rdnN0b3JlLmFkbWluLnYxLlJlbW92ZU5vZGVSZXNwb25zZRJUCglEcmFpbk5vZGUSIi5rdnN0b3JlLmFkbWluLnYxLkRyYWluTm9kZVJlcXVlc3QaIy5rdnN0b3JlLmFkbWluLnYxLkRyYWluTm9kZVJlc3BvbnNlEloKC1JlcGxhY2VOb2RlEiQua3ZzdG9yZS5hZG1pbi52MS5SZXBsYWNlTm9kZVJlcXVlc3QaJS5rdnN0b3JlLmFkbWluLnYxLlJlcGxhY2VOb2RlUmVzcG9uc2USVAoJUmVuZXdOb2RlEiIua3ZzdG9yZS5hZG1pbi52MS5SZW5ld05vZGVSZXF1ZXN0GiMua3ZzdG9yZS5hZG1pbi52MS5SZW5ld05vZGVSZXNwb25zZRJXCgpMaXN0U2hhcmRzEiMua3ZzdG9yZS5hZG1pbi52MS5MaXN0U2hhcmRzUmVxdWVzdBokLmt2c3RvcmUuYWRtaW4udjEuTGlzdFNoYXJkc1Jlc3BvbnNlElcKCk1vdmVMZWFkZXISIy5rdnN0b3JlLmFkbWluLnYxLk1vdmVMZWFkZXJSZXF1ZXN0GiQua3ZzdG9yZS5hZG1pbi52MS5Nb3ZlTGVhZGVyUmVzcG9uc2USbwoSR2V0Q2x1c3RlclNldHRpbmdzEisua3ZzdG9yZS5hZG1pbi52MS5HZXRDbHVzdGVyU2V0dGluZ3NSZXF1ZXN0Giwua3ZzdG9yZS5hZG1pbi52MS5HZXRDbHVzdGVyU2V0dGluZ3NSZXNwb25zZRJ4ChVVcGRhdGVDbHVzdGVyU2V0dGluZ3MSLi5rdnN0b3JlLmFkbWluLnYxLlVwZGF0ZUNsdXN0ZXJTZXR0aW5nc1JlcXVlc3QaLy5rdnN0b3JlLmFkbWluLnYxLlVwZGF0ZUNsdXN0ZXJTZXR0aW5nc1Jlc3BvbnNlEmAKDUZpbmlzaFVwZ3JhZGUSJi5rdnN0b3JlLmFkbWluLnYxLkZpbmlzaFVwZ3JhZGVSZXF1ZXN0Gicua3ZzdG9yZS5hZG1pbi52MS5GaW5pc2hVcGdyYWRlUmVzcG9uc2USXQoMU3BsaXRDbHVzdGVyEiUua3ZzdG9yZS5hZG1pbi52MS5TcGxpdENsdXN0ZXJSZXF1ZXN0GiYua3ZzdG9yZS5hZG1pbi52MS5TcGxpdENsdXN0ZXJSZXNwb25zZRJXCgpTdGFydENoZWNrEiMua3ZzdG9yZS5hZG1pbi52MS5TdGFydENoZWNrUmVxdWVzdBokLmt2c3RvcmUuYWRtaW4udjEuU3RhcnRDaGVja1Jlc3BvbnNlElEKCEdldENoZWNrEiEua3ZzdG9yZS5hZG1pbi52MS5HZXRDaGVja1JlcXVlc3QaIi5rdnN0b3JlLmFkbWluLnYxLkdldENoZWNrUmVzcG9uc2USTgoHQ29tcGFjdBIgLmt2c3RvcmUuYWRtaW4udjEuQ29tcGFjdFJlcXVlc3QaIS5rdnN0b3JlLmFkbWluLnYxLkNvbXBhY3RSZXNwb25zZRJICgVGbHVzaBIeLmt2c3RvcmUuYWRtaW4udjEuRmx1c2hSZXF1ZXN0Gh8ua3ZzdG9yZS5hZG1pbi52MS5GbHVzaFJlc3BvbnNlElQKCUdldENvbmZpZxIiLmt2c3RvcmUuYWRtaW4udjEuR2V0Q29uZmlnUmVxdWVzdBojLmt2c3RvcmUuYWRtaW4udjEuR2V0Q29uZmlnUmVzcG9uc2USXQoMQ3JlYXRlQmFja3VwEiUua3ZzdG9yZS5hZG1pbi52MS5DcmVhdGVCYWNrdXBSZXF1ZXN0GiYua3ZzdG9yZS5hZG1pbi52MS5DcmVhdGVCYWNrdXBSZXNwb25zZRJaCgtCZWdpbkJhY2t1cBIkLmt2c3RvcmUuYWRtaW4udjEuQmVnaW5CYWNrdXBSZXF1ZXN0GiUua3ZzdG9yZS5hZG1pbi52MS5CZWdpbkJhY2t1cFJlc3BvbnNlElkKClJlYWRCYWNrdXASIy5rdnN0b3JlLmFkbWluLnYxLlJlYWRCYWNrdXBSZXF1ZXN0GiQua3ZzdG9yZS5hZG1pbi52MS5SZWFkQmFja3VwUmVzcG9uc2UwARJpChBWZXJpZnlCYWNrdXBGaWxlEikua3ZzdG9yZS5hZG1pbi52MS5WZXJpZnlCYWNrdXBGaWxlUmVxdWVzdBoqLmt2c3RvcmUuYWRtaW4udjEuVmVyaWZ5QmFja3VwRmlsZVJlc3BvbnNlElQKCUVuZEJhY2t1cBIiLmt2c3RvcmUuYWRtaW4udjEuRW5kQmFja3VwUmVxdWVzdBojLmt2c3RvcmUuYWRtaW4udjEuRW5kQmFja3VwUmVzcG9uc2USXQoMQmVnaW5SZXN0b3JlEiUua3ZzdG9yZS5hZG1pbi52MS5CZWdpblJlc3RvcmVSZXF1ZXN0GiYua3ZzdG9yZS5hZG1pbi52MS5CZWdpblJlc3RvcmVSZXNwb25zZRJRCghMb2FkUm93cxIhLmt2c3RvcmUuYWRtaW4udjEuTG9hZFJvd3NSZXF1ZXN0GiIua3ZzdG9yZS5hZG1pbi52MS5Mb2FkUm93c1Jlc3BvbnNlEmMKDkxvYWRSZXF1ZXN0SWRzEicua3ZzdG9yZS5hZG1pbi52MS5Mb2FkUmVxdWVzdElkc1JlcXVlc3QaKC5rdnN0b3JlLmFkbWluLnYxLkxvYWRSZXF1ZXN0SWRzUmVzcG9uc2USVwoKRW5kUmVzdG9yZRIjLmt2c3RvcmUuYWRtaW4udjEuRW5kUmVzdG9yZVJlcXVlc3QaJC5rdnN0b3JlLmFkbWluLnYxLkVuZFJlc3RvcmVSZXNwb25zZRJmCg9SZXN0b3JlTWV0YWRhdGESKC5rdnN0b3JlLmFkbWluLnYxLlJlc3RvcmVNZXRhZGF0YVJlcXVlc3QaKS5rdnN0b3JlLmFkbWluLnYxLlJlc3RvcmVNZXRhZGF0YVJlc3BvbnNlElEKCExpc3RTbG93EiEua3ZzdG9yZS5hZG1pbi52MS5MaXN0U2xvd1JlcXVlc3QaIi5rdnN0b3JlLmFkbWluLnYxLkxpc3RTbG93UmVzcG9uc2USRQoERWNobxIdLmt2c3RvcmUuYWRtaW4udjEuRWNob1JlcXVlc3QaHi5rdnN0b3JlLmFkbWluLnYxLkVjaG9SZXNwb25zZRJbCgpFY2hvU3RyZWFtEiMua3ZzdG9yZS5hZG1pbi52MS5FY2hvU3RyZWFtUmVxdWVzdBokLmt2c3RvcmUuYWRtaW4udjEuRWNob1N0cmVhbVJlc3BvbnNlKAEwARJjCgZXaG9BbUkSHy5rdnN0b3JlLmFkbWluLnYxLldob0FtSVJlcXVlc3QaIC5rdnN0b3JlLmFkbWluLnYxLldob0FtSVJlc3BvbnNlIhaC0+STAhASDi9hcGkvdjEvd2hvYW1pEmwKCUdldEFjY2VzcxIiLmt2c3RvcmUuYWRtaW4udjEuR2V0QWNjZXNzUmVxdWVzdBojLmt2c3RvcmUuYWRtaW4udjEuR2V0QWNjZXNzUmVzcG9uc2UiFoLT5JMCEBIOL2FwaS92MS9hY2Nlc3MSdgoHU2V0Um9sZRIgLmt2c3RvcmUuYWRtaW4udjEuU2V0Um9sZVJlcXVlc3QaIS5rdnN0b3JlLmFkbWluLnYxLlNldFJvbGVSZXNwb25zZSImgtPkkwIgOgEqGhsvYXBpL3YxL2FjY2Vzcy9yb2xlcy97bmFtZX0SfAoKRGVsZXRlUm9sZRIjLmt2c3RvcmUuYWRtaW4udjEuRGVsZXRlUm9sZVJlcXVlc3QaJC5rdnN0b3JlLmFkbWluLnYxLkRlbGV0ZVJvbGVSZXNwb25zZSIjgtPkkwIdKhsvYXBpL3YxL2FjY2Vzcy9yb2xlcy97bmFtZX0SdgoHU2V0VXNlchIgLmt2c3RvcmUuYWRtaW4udjEuU2V0VXNlclJlcXVlc3QaIS5rdnN0b3JlLmFkbWluLnYxLlNldFVzZXJSZXNwb25zZSImgtPkkwIgOgEqMhsvYXBpL3YxL2FjY2Vzcy91c2Vycy97bmFtZX0SfAoKRGVsZXRlVXNlchIjLmt2c3RvcmUuYWRtaW4udjEuRGVsZXRlVXNlclJlcXVlc3QaJC5rdnN0b3JlLmFkbWluLnYxLkRlbGV0ZVVzZXJSZXNwb25zZSIjgtPkkwIdKhsvYXBpL3YxL2FjY2Vzcy91c2Vycy97bmFtZX0SgAEKCEFkZFRva2VuEiEua3ZzdG9yZS5hZG1pbi52MS5BZGRUb2tlblJlcXVlc3QaIi5rdnN0b3JlLmFkbWluLnYxLkFkZFRva2VuUmVzcG9uc2UiLYLT5JMCJzoBKiIiL2FwaS92MS9hY2Nlc3MvdXNlcnMve3VzZXJ9L3Rva2VucxJ+CgtEZWxldGVUb2tlbhIkLmt2c3RvcmUuYWRtaW4udjEuRGVsZXRlVG9rZW5SZXF1ZXN0GiUua3ZzdG9yZS5hZG1pbi52MS5EZWxldGVUb2tlblJlc3BvbnNlIiKC0+STAhwqGi9hcGkvdjEvYWNjZXNzL3Rva2Vucy97aWR9Qm4KGmlvLmdpdGh1Yi5rdnN0b3JlLmFkbWluLnYxQgpBZG1pblByb3RvUAFaQmdpdGh1Yi5jb20va3ZzdG9yZS9rdnN0b3JlL2NsaWVudHMvZ28vZ2VuL2t2c3RvcmUvYWRtaW4vdjE7YWRtaW52MWIGcHJvdG8z", [file_google_api_annotations2]);
+var file_kvstore_admin_v1_admin = /* @__PURE__ */ fileDesc("ChxrdnN0b3JlL2FkbWluL3YxL2FkbWluLnByb3RvEhBrdnN0b3JlLmFkbWluLnYxIg8KDVN0YXR1c1JlcXVlc3QiyAMKDlN0YXR1c1Jlc3BvbnNlEgwKBG5vZGUYASABKAkSDwoHdmVyc2lvbhgCIAEoCRIOCgZlbmdpbmUYAyABKAkSDQoFcmVhZHkYBCABKAgSGAoQbm90X3JlYWR5X3JlYXNvbhgFIAEoCRIQCgh3cml0YWJsZRgGIAEoCBIOCgZzaGFyZHMYByABKA0SFgoOdXB0aW1lX3NlY29uZHMYCCABKAESEgoKZGlza19ieXRlcxgJIAEoARIUCgxtZW1vcnlfYnl0ZXMYCiABKAESSwoOZW5naW5lX2ZpZ3VyZXMYCyADKAsyMy5rdnN0b3JlLmFkbWluLnYxLlN0YXR1c1Jlc3BvbnNlLkVuZ2luZUZpZ3VyZXNFbnRyeRIOCgZkYW1hZ2UYDCADKAkSFgoOYmFja3VwX3NlY29uZHMYDSABKAESFgoOYmFja3VwX3Ryb3VibGUYDiABKAkSJwoGYWxhcm1zGA8gAygLMhcua3ZzdG9yZS5hZG1pbi52MS5BbGFybRIOCgZub3dfbXMYECABKAQaNAoSRW5naW5lRmlndXJlc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoAToCOAEiVAoFQWxhcm0SDAoEbmFtZRgBIAEoCRIQCghzZXZlcml0eRgCIAEoCRIMCgR0ZXh0GAMgASgJEg4KBnJlbWVkeRgEIAEoCRINCgVub2RlcxgFIAMoCSIQCg5PYnNlcnZlUmVxdWVzdCKoAQoPT2JzZXJ2ZVJlc3BvbnNlEicKBmFsYXJtcxgBIAMoCzIXLmt2c3RvcmUuYWRtaW4udjEuQWxhcm0SLAoFbm9kZXMYAiADKAsyHS5rdnN0b3JlLmFkbWluLnYxLk5vZGVGaWd1cmVzEiwKBnNpbGVudBgDIAMoCzIcLmt2c3RvcmUuYWRtaW4udjEuU2lsZW50Tm9kZRIQCghsZWZ0X291dBgEIAEoDSLrAQoLTm9kZUZpZ3VyZXMSCgoCaWQYASABKAkSDwoHcmVsZWFzZRgCIAEoCRIPCgdsZWFkZXJzGAMgASgNEg0KBWNhbGxzGAQgASgBEg4KBmVycm9ycxgFIAEoARIYCgtwOTlfc2Vjb25kcxgGIAEoAUgAiAEBEh0KEHN5bmNfcDk5X3NlY29uZHMYByABKAFIAYgBARIYChBkaXNrX3RvdGFsX2J5dGVzGAggASgBEhcKD2Rpc2tfZnJlZV9ieXRlcxgJIAEoAUIOCgxfcDk5X3NlY29uZHNCEwoRX3N5bmNfcDk5X3NlY29uZHMiKAoKU2lsZW50Tm9kZRIKCgJpZBgBIAEoCRIOCgZyZWFzb24YAiABKAkiEgoQTGlzdE5vZGVzUmVxdWVzdCJaChFMaXN0Tm9kZXNSZXNwb25zZRIlCgVub2RlcxgBIAMoCzIWLmt2c3RvcmUuYWRtaW4udjEuTm9kZRINCgVlcG9jaBgCIAEoBBIPCgd2ZXJzaW9uGAMgASgNItABCgROb2RlEgoKAmlkGAEgASgJEg8KB2FkZHJlc3MYAiABKAkSDQoFc3RhdGUYAyABKAkSEAoIcmVwbGljYXMYBCABKA0SDwoHbGVhZGVycxgFIAEoDRIMCgR6b25lGAYgASgJEg4KBndlaWdodBgHIAEoDRIOCgZtb3ZpbmcYCCABKA0SEgoKbWV0YV92b3RlchgJIAEoCBIOCgZkZXRhaWwYCiABKAkSDwoHcmVsZWFzZRgLIAEoCRIWCg5uZXdlc3RfdmVyc2lvbhgMIAEoDSItCg5BZGROb2RlUmVxdWVzdBIKCgJpZBgBIAEoCRIPCgdhZGRyZXNzGAIgASgJIigKD0FkZE5vZGVSZXNwb25zZRIVCg1zdGFydF9jb21tYW5kGAEgASgJIi4KEVJlbW92ZU5vZGVSZXF1ZXN0EgoKAmlkGAEgASgJEg0KBWZvcmNlGAIgASgIIhQKElJlbW92ZU5vZGVSZXNwb25zZSIeChBEcmFpbk5vZGVSZXF1ZXN0EgoKAmlkGAEgASgJIhMKEURyYWluTm9kZVJlc3BvbnNlIiwKElJlcGxhY2VOb2RlUmVxdWVzdBIKCgJpZBgBIAEoCRIKCgJieRgCIAEoCSIVChNSZXBsYWNlTm9kZVJlc3BvbnNlIh4KEFJlbmV3Tm9kZVJlcXVlc3QSCgoCaWQYASABKAkiEwoRUmVuZXdOb2RlUmVzcG9uc2UiGwoZR2V0Q2x1c3RlclNldHRpbmdzUmVxdWVzdCJRChpHZXRDbHVzdGVyU2V0dGluZ3NSZXNwb25zZRIzCghzZXR0aW5ncxgBIAEoCzIhLmt2c3RvcmUuYWRtaW4udjEuQ2x1c3RlclNldHRpbmdzIqsBCg9DbHVzdGVyU2V0dGluZ3MSGgoScmVwbGljYXRpb25fZmFjdG9yGAEgASgNEh0KFXJlcGxhY2VfYWZ0ZXJfc2Vjb25kcxgCIAEoDRIRCgltb3Zlc19tYXgYAyABKA0SFwoPdXBncmFkZV9ieV9oYW5kGAQgASgIEjEKB2JhY2t1cHMYBSABKAsyIC5rdnN0b3JlLmFkbWluLnYxLkJhY2t1cFNjaGVkdWxlIngKDkJhY2t1cFNjaGVkdWxlEhUKDWV2ZXJ5X3NlY29uZHMYASABKA0SEQoJa2VlcF9sYXN0GAIgASgNEhMKC2tlZXBfaG91cmx5GAMgASgNEhIKCmtlZXBfZGFpbHkYBCABKA0SEwoLa2VlcF93ZWVrbHkYBSABKA0isAIKHFVwZGF0ZUNsdXN0ZXJTZXR0aW5nc1JlcXVlc3QSHwoScmVwbGljYXRpb25fZmFjdG9yGAEgASgNSACIAQESIgoVcmVwbGFjZV9hZnRlcl9zZWNvbmRzGAIgASgNSAGIAQESFgoJbW92ZXNfbWF4GAMgASgNSAKIAQESHAoPdXBncmFkZV9ieV9oYW5kGAQgASgISAOIAQESNgoHYmFja3VwcxgFIAEoCzIgLmt2c3RvcmUuYWRtaW4udjEuQmFja3VwU2NoZWR1bGVIBIgBAUIVChNfcmVwbGljYXRpb25fZmFjdG9yQhgKFl9yZXBsYWNlX2FmdGVyX3NlY29uZHNCDAoKX21vdmVzX21heEISChBfdXBncmFkZV9ieV9oYW5kQgoKCF9iYWNrdXBzIhYKFEZpbmlzaFVwZ3JhZGVSZXF1ZXN0IigKFUZpbmlzaFVwZ3JhZGVSZXNwb25zZRIPCgd2ZXJzaW9uGAEgASgNIjMKDEtleUdyb3VwUnVsZRIRCglkZWxpbWl0ZXIYASABKAkSEAoIc2VnbWVudHMYAiABKA0iegoTU3BsaXRDbHVzdGVyUmVxdWVzdBITCgZzaGFyZHMYASABKA1IAIgBARIyCgprZXlfZ3JvdXBzGAIgASgLMh4ua3ZzdG9yZS5hZG1pbi52MS5LZXlHcm91cFJ1bGUSDwoHZHJ5X3J1bhgDIAEoCEIJCgdfc2hhcmRzInkKFFNwbGl0Q2x1c3RlclJlc3BvbnNlEg4KBnNoYXJkcxgBIAEoDRIyCgprZXlfZ3JvdXBzGAIgASgLMh4ua3ZzdG9yZS5hZG1pbi52MS5LZXlHcm91cFJ1bGUSDwoHc3RhcnRlZBgDIAEoCBIMCgRkb25lGAQgASgIIjEKEVN0YXJ0Q2hlY2tSZXF1ZXN0EhIKBXNoYXJkGAEgASgNSACIAQFCCAoGX3NoYXJkIi4KElN0YXJ0Q2hlY2tSZXNwb25zZRIMCgRub2RlGAEgASgJEgoKAmlkGAIgASgEIjsKD0dldENoZWNrUmVxdWVzdBIMCgRub2RlGAEgASgJEgoKAmlkGAIgASgEEg4KBm9mZnNldBgDIAEoDSJOChBHZXRDaGVja1Jlc3BvbnNlEiwKBmdyb3VwcxgBIAMoCzIcLmt2c3RvcmUuYWRtaW4udjEuR3JvdXBDaGVjaxIMCgRkb25lGAIgASgIIosBCgpHcm91cENoZWNrEhIKBXNoYXJkGAEgASgNSACIAQESDgoGcmVzdWx0GAIgASgJEg0KBWluZGV4GAMgASgEEg4KBmRldGFpbBgEIAEoCRIwCghyZXBsaWNhcxgFIAMoCzIeLmt2c3RvcmUuYWRtaW4udjEuUmVwbGljYUNoZWNrQggKBl9zaGFyZCKbAQoMUmVwbGljYUNoZWNrEgwKBG5vZGUYASABKAkSDgoGcmVzdWx0GAIgASgJEg4KBmRldGFpbBgDIAEoCRIMCgRoYXNoGAQgASgJEgwKBGtleXMYBSABKAQSGwoOdmVyaWZpZWRfYnl0ZXMYBiABKARIAIgBARIRCglyZXBsYWNpbmcYByABKAhCEQoPX3ZlcmlmaWVkX2J5dGVzIlQKHVVwZGF0ZUNsdXN0ZXJTZXR0aW5nc1Jlc3BvbnNlEjMKCHNldHRpbmdzGAEgASgLMiEua3ZzdG9yZS5hZG1pbi52MS5DbHVzdGVyU2V0dGluZ3MiEwoRTGlzdFNoYXJkc1JlcXVlc3QiPQoSTGlzdFNoYXJkc1Jlc3BvbnNlEicKBnNoYXJkcxgBIAMoCzIXLmt2c3RvcmUuYWRtaW4udjEuU2hhcmQiswEKBVNoYXJkEgoKAmlkGAEgASgNEg4KBmxlYWRlchgCIAEoCRIQCghyZXBsaWNhcxgDIAMoCRIMCgRrZXlzGAQgASgBEg0KBWJ5dGVzGAUgASgBEg4KBnZvdGVycxgGIAMoCRIQCghsZWFybmVycxgHIAMoCRIOCgZ0YXJnZXQYCCADKAkSLQoGY2hhbmdlGAkgASgLMh0ua3ZzdG9yZS5hZG1pbi52MS5TaGFyZENoYW5nZSKLAQoLU2hhcmRDaGFuZ2USDAoEZnJvbRgBIAEoCRIKCgJ0bxgCIAEoCRIMCgRzdGVwGAMgASgJEhYKDmVudHJpZXNfYmVoaW5kGAQgASgEEhAKCHByb2dyZXNzGAUgASgBEhkKDHNlY29uZHNfbGVmdBgGIAEoAUgAiAEBQg8KDV9zZWNvbmRzX2xlZnQiMAoRTW92ZUxlYWRlclJlcXVlc3QSDQoFc2hhcmQYASABKA0SDAoEbm9kZRgCIAEoCSIUChJNb3ZlTGVhZGVyUmVzcG9uc2UiLgoOQ29tcGFjdFJlcXVlc3QSEgoFc2hhcmQYASABKA1IAIgBAUIICgZfc2hhcmQiIQoPQ29tcGFjdFJlc3BvbnNlEg4KBnNoYXJkcxgBIAEoDSIOCgxGbHVzaFJlcXVlc3QiDwoNRmx1c2hSZXNwb25zZSISChBHZXRDb25maWdSZXF1ZXN0IkIKEUdldENvbmZpZ1Jlc3BvbnNlEi0KBnZhbHVlcxgBIAMoCzIdLmt2c3RvcmUuYWRtaW4udjEuQ29uZmlnVmFsdWUiOQoLQ29uZmlnVmFsdWUSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJEg4KBm9yaWdpbhgDIAEoCSIxChNDcmVhdGVCYWNrdXBSZXF1ZXN0EhEKBG5hbWUYASABKAlIAIgBAUIHCgVfbmFtZSJQChRDcmVhdGVCYWNrdXBSZXNwb25zZRIMCgRwYXRoGAEgASgJEg0KBWJ5dGVzGAIgASgBEg0KBWZpbGVzGAMgASgNEgwKBGtleXMYBCABKAEiMQoSQmVnaW5CYWNrdXBSZXF1ZXN0EhsKE3N1cHBvcnRzX2tleV9ncm91cHMYASABKAgi3gEKE0JlZ2luQmFja3VwUmVzcG9uc2USCwoDcnVuGAEgASgJEg8KB2NsdXN0ZXIYAiABKAkSDgoGZW5naW5lGAMgASgJEhIKCmNvbnNpc3RlbnQYBCABKAgSDgoGYWNjZXNzGAUgASgJEi0KBnNoYXJkcxgGIAMoCzIdLmt2c3RvcmUuYWRtaW4udjEuQmFja3VwU2hhcmQSMgoKa2V5X2dyb3VwcxgHIAEoCzIeLmt2c3RvcmUuYWRtaW4udjEuS2V5R3JvdXBSdWxlEhIKCmhhc19sZWFzZXMYCCABKAgiiwEKC0JhY2t1cFNoYXJkEg0KBXNoYXJkGAEgASgNEgwKBG5vZGUYAiABKAkSDAoEa2V5cxgDIAEoARIUCgxsYXN0X3ZlcnNpb24YBCABKAQSDgoGbm93X21zGAUgASgEEisKBWZpbGVzGAYgAygLMhwua3ZzdG9yZS5hZG1pbi52MS5CYWNrdXBGaWxlIkMKCkJhY2t1cEZpbGUSDAoEbmFtZRgBIAEoCRINCgVieXRlcxgCIAEoBBIQCgN1aWQYAyABKARIAIgBAUIGCgRfdWlkIlsKEVJlYWRCYWNrdXBSZXF1ZXN0EgsKA3J1bhgBIAEoCRIMCgRub2RlGAIgASgJEg0KBXNoYXJkGAMgASgNEgwKBGZpbGUYBCABKAkSDgoGb2Zmc2V0GAUgASgEIjIKElJlYWRCYWNrdXBSZXNwb25zZRIMCgRkYXRhGAEgASgMEg4KBmNyYzMyYxgCIAEoDSJRChdWZXJpZnlCYWNrdXBGaWxlUmVxdWVzdBILCgNydW4YASABKAkSDAoEbm9kZRgCIAEoCRINCgVzaGFyZBgDIAEoDRIMCgRmaWxlGAQgASgJIj8KGFZlcmlmeUJhY2t1cEZpbGVSZXNwb25zZRIPCgdjb3JydXB0GAEgASgIEhIKCnJlcGxpY2F0ZWQYAiABKAgiLgoQRW5kQmFja3VwUmVxdWVzdBILCgNydW4YASABKAkSDQoFbm9kZXMYAiADKAkiEwoRRW5kQmFja3VwUmVzcG9uc2UiRwoTQmVnaW5SZXN0b3JlUmVxdWVzdBITCgtmaW5nZXJwcmludBgBIAEoDRIbChNzdXBwb3J0c19rZXlfZ3JvdXBzGAIgASgIIogBChRCZWdpblJlc3RvcmVSZXNwb25zZRILCgNydW4YASABKAQSLwoGc2xpY2VzGAIgAygLMh8ua3ZzdG9yZS5hZG1pbi52MS5SZXN0b3JlZFNsaWNlEjIKCmtleV9ncm91cHMYAyABKAsyHi5rdnN0b3JlLmFkbWluLnYxLktleUdyb3VwUnVsZSIrCg1SZXN0b3JlZFNsaWNlEgwKBG5leHQYASABKAQSDAoEZG9uZRgCIAEoCCKXAQoPTG9hZFJvd3NSZXF1ZXN0EgsKA3J1bhgBIAEoBBINCgVzbGljZRgCIAEoDRIOCgZudW1iZXIYAyABKAQSKQoEcm93cxgEIAMoCzIbLmt2c3RvcmUuYWRtaW4udjEuTG9hZGVkUm93Ei0KBmxlYXNlcxgFIAMoCzIdLmt2c3RvcmUuYWRtaW4udjEuTG9hZGVkTGVhc2UiTwoLTG9hZGVkTGVhc2USCgoCaWQYASABKAQSEwoLZ3JhbnRlZF90dGwYAiABKA0SEAoIbGl2ZXNfbXMYAyABKAQSDQoFb3duZXIYBCABKAkikwEKCUxvYWRlZFJvdxILCgNrZXkYASABKAkSDgoEanNvbhgCIAEoDEgAEg0KA3JhdxgDIAEoDEgAEg8KB3ZlcnNpb24YBCABKAQSFQoIbGl2ZXNfbXMYBSABKARIAYgBARISCgVsZWFzZRgGIAEoBEgCiAEBQgcKBXZhbHVlQgsKCV9saXZlc19tc0IICgZfbGVhc2UiEgoQTG9hZFJvd3NSZXNwb25zZSJzChVMb2FkUmVxdWVzdElkc1JlcXVlc3QSCwoDcnVuGAEgASgEEg0KBXNsaWNlGAIgASgNEg4KBm51bWJlchgDIAEoBBIuCgNpZHMYBCADKAsyIS5rdnN0b3JlLmFkbWluLnYxLkxvYWRlZFJlcXVlc3RJZCI/Cg9Mb2FkZWRSZXF1ZXN0SWQSCgoCaWQYASABKAkSDgoGcmVzdWx0GAIgASgMEhAKCGxpdmVzX21zGAMgASgEIhgKFkxvYWRSZXF1ZXN0SWRzUmVzcG9uc2UiRwoRRW5kUmVzdG9yZVJlcXVlc3QSCwoDcnVuGAEgASgEEhQKDGxhc3RfdmVyc2lvbhgCIAEoBBIPCgdnaXZlX3VwGAMgASgIIhQKEkVuZFJlc3RvcmVSZXNwb25zZSK1AQoWUmVzdG9yZU1ldGFkYXRhUmVxdWVzdBITCgZhY2Nlc3MYASABKAlIAIgBARIyCghzY2hlZHVsZRgCIAEoCzIgLmt2c3RvcmUuYWRtaW4udjEuQmFja3VwU2NoZWR1bGUSMAoDZW5kGAMgASgLMiMua3ZzdG9yZS5hZG1pbi52MS5FbmRSZXN0b3JlUmVxdWVzdBIVCg12YWxpZGF0ZV9vbmx5GAQgASgIQgkKB19hY2Nlc3MiKgoXUmVzdG9yZU1ldGFkYXRhUmVzcG9uc2USDwoHcGVuZGluZxgBIAMoCSIRCg9MaXN0U2xvd1JlcXVlc3QiSwoQTGlzdFNsb3dSZXNwb25zZRIMCgRub2RlGAEgASgJEikKBWNhbGxzGAIgAygLMhoua3ZzdG9yZS5hZG1pbi52MS5TbG93Q2FsbCKYAQoIU2xvd0NhbGwSCgoCb3AYASABKAkSCwoDa2V5GAIgASgJEhEKCW1vcmVfa2V5cxgDIAEoDRIQCghiZWdhbl9tcxgEIAEoBBIPCgdzZWNvbmRzGAUgASgBEi0KBnN0YWdlcxgGIAEoCzIdLmt2c3RvcmUuYWRtaW4udjEuV3JpdGVTdGFnZXMSDgoGcmVhc29uGAcgASgJImoKC1dyaXRlU3RhZ2VzEhUKDXF1ZXVlX3NlY29uZHMYASABKAESEwoLbG9nX3NlY29uZHMYAiABKAESGAoQbWFqb3JpdHlfc2Vjb25kcxgDIAEoARIVCg1hcHBseV9zZWNvbmRzGAQgASgBIh4KC0VjaG9SZXF1ZXN0Eg8KB3BheWxvYWQYASABKAwiHwoMRWNob1Jlc3BvbnNlEg8KB3BheWxvYWQYASABKAwiMAoRRWNob1N0cmVhbVJlcXVlc3QSCgoCaWQYASABKAQSDwoHcGF5bG9hZBgCIAEoDCIxChJFY2hvU3RyZWFtUmVzcG9uc2USCgoCaWQYASABKAQSDwoHcGF5bG9hZBgCIAEoDCIPCg1XaG9BbUlSZXF1ZXN0IoABCg5XaG9BbUlSZXNwb25zZRIMCgR1c2VyGAEgASgJEhIKCmNyZWRlbnRpYWwYAiABKAkSDAoEcmVhZBgDIAMoCRINCgV3cml0ZRgEIAMoCRIPCgdvYnNlcnZlGAUgASgIEg0KBWFkbWluGAYgASgIEg8KB2VuZHNfbXMYByABKAQiEgoQR2V0QWNjZXNzUmVxdWVzdCKKAQoRR2V0QWNjZXNzUmVzcG9uc2USJQoFcm9sZXMYASADKAsyFi5rdnN0b3JlLmFkbWluLnYxLlJvbGUSJQoFdXNlcnMYAiADKAsyFi5rdnN0b3JlLmFkbWluLnYxLlVzZXISJwoGdG9rZW5zGAMgAygLMhcua3ZzdG9yZS5hZG1pbi52MS5Ub2tlbiIjCgZDaGFuZ2USCgoCYnkYASABKAkSDQoFYXRfbXMYAiABKAQibQoEUm9sZRIMCgRuYW1lGAEgASgJEgwKBHJlYWQYAiADKAkSDQoFd3JpdGUYAyADKAkSDwoHb2JzZXJ2ZRgEIAEoCBIpCgdjaGFuZ2VkGAUgASgLMhgua3ZzdG9yZS5hZG1pbi52MS5DaGFuZ2UilwEKBFVzZXISDAoEbmFtZRgBIAEoCRINCgVyb2xlcxgCIAMoCRIQCghkaXNhYmxlZBgDIAEoCBIUCgxjZXJ0aWZpY2F0ZXMYBCADKAkSDAoEcmF0ZRgFIAEoDRIRCglpbl9mbGlnaHQYBiABKA0SKQoHY2hhbmdlZBgHIAEoCzIYLmt2c3RvcmUuYWRtaW4udjEuQ2hhbmdlIl0KBVRva2VuEgoKAmlkGAEgASgJEgwKBHVzZXIYAiABKAkSDwoHZW5kc19tcxgDIAEoBBIpCgdjaGFuZ2VkGAQgASgLMhgua3ZzdG9yZS5hZG1pbi52MS5DaGFuZ2UiTAoOU2V0Um9sZVJlcXVlc3QSDAoEbmFtZRgBIAEoCRIMCgRyZWFkGAIgAygJEg0KBXdyaXRlGAMgAygJEg8KB29ic2VydmUYBCABKAgiIgoPU2V0Um9sZVJlc3BvbnNlEg8KB3BlbmRpbmcYASADKAkiIQoRRGVsZXRlUm9sZVJlcXVlc3QSDAoEbmFtZRgBIAEoCSI2ChJEZWxldGVSb2xlUmVzcG9uc2USDwoHZGVsZXRlZBgBIAEoCBIPCgdwZW5kaW5nGAIgAygJIhYKBU5hbWVzEg0KBW5hbWVzGAEgAygJIoQCCg5TZXRVc2VyUmVxdWVzdBIMCgRuYW1lGAEgASgJEiYKBXJvbGVzGAIgASgLMhcua3ZzdG9yZS5hZG1pbi52MS5OYW1lcxIVCghkaXNhYmxlZBgDIAEoCEgAiAEBEi0KDGNlcnRpZmljYXRlcxgEIAEoCzIXLmt2c3RvcmUuYWRtaW4udjEuTmFtZXMSGAoQbmV3X2NlcnRpZmljYXRlcxgFIAEoCBIRCgRyYXRlGAYgASgNSAGIAQESFgoJaW5fZmxpZ2h0GAcgASgNSAKIAQESDQoFZm9yY2UYCCABKAhCCwoJX2Rpc2FibGVkQgcKBV9yYXRlQgwKCl9pbl9mbGlnaHQiIgoPU2V0VXNlclJlc3BvbnNlEg8KB3BlbmRpbmcYASADKAkiMAoRRGVsZXRlVXNlclJlcXVlc3QSDAoEbmFtZRgBIAEoCRINCgVmb3JjZRgCIAEoCCI2ChJEZWxldGVVc2VyUmVzcG9uc2USDwoHZGVsZXRlZBgBIAEoCBIPCgdwZW5kaW5nGAIgAygJIkIKD0FkZFRva2VuUmVxdWVzdBIMCgR1c2VyGAEgASgJEgwKBGhhc2gYAiABKAwSEwoLdHRsX3NlY29uZHMYAyABKAQiLwoQQWRkVG9rZW5SZXNwb25zZRIKCgJpZBgBIAEoCRIPCgdwZW5kaW5nGAIgAygJIiAKEkRlbGV0ZVRva2VuUmVxdWVzdBIKCgJpZBgBIAEoCSI3ChNEZWxldGVUb2tlblJlc3BvbnNlEg8KB2RlbGV0ZWQYASABKAgSDwoHcGVuZGluZxgCIAMoCTKUHgoMQWRtaW5TZXJ2aWNlEksKBlN0YXR1cxIfLmt2c3RvcmUuYWRtaW4udjEuU3RhdHVzUmVxdWVzdBogLmt2c3RvcmUuYWRtaW4udjEuU3RhdHVzUmVzcG9uc2USTgoHT2JzZXJ2ZRIgLmt2c3RvcmUuYWRtaW4udjEuT2JzZXJ2ZVJlcXVlc3QaIS5rdnN0b3JlLmFkbWluLnYxLk9ic2VydmVSZXNwb25zZRJUCglMaXN0Tm9kZXMSIi5rdnN0b3JlLmFkbWluLnYxLkxpc3ROb2Rlc1JlcXVlc3QaIy5rdnN0b3JlLmFkbWluLnYxLkxpc3ROb2Rlc1Jlc3BvbnNlEk4KB0FkZE5vZGUSIC5rdnN0b3JlLmFkbWluLnYxLkFkZE5vZGVSZXF1ZXN0GiEua3ZzdG9yZS5hZG1pbi52MS5BZGROb2RlUmVzcG9uc2USVwoKUmVtb3ZlTm9kZRIjLmt2c3RvcmUuYWRtaW4udjEuUmVtb3ZlTm9kZVJlcXVlc3QaJC5rdnN0b3JlLmFkbWluLnYxLlJlbW92ZU5vZGVSZXNwb25zZRJUCglEcmFpbk5vZGUSIi5rdnN0b3JlLmFkbWluLnYxLkRyYWluTm9kZVJlcXVlc3QaIy5rdnN0b3JlLmFkbWluLnYxLkRyYWluTm9kZVJlc3BvbnNlEloKC1JlcGxhY2VOb2RlEiQua3ZzdG9yZS5hZG1pbi52MS5SZXBsYWNlTm9kZVJlcXVlc3QaJS5rdnN0b3JlLmFkbWluLnYxLlJlcGxhY2VOb2RlUmVzcG9uc2USVAoJUmVuZXdOb2RlEiIua3ZzdG9yZS5hZG1pbi52MS5SZW5ld05vZGVSZXF1ZXN0GiMua3ZzdG9yZS5hZG1pbi52MS5SZW5ld05vZGVSZXNwb25zZRJXCgpMaXN0U2hhcmRzEiMua3ZzdG9yZS5hZG1pbi52MS5MaXN0U2hhcmRzUmVxdWVzdBokLmt2c3RvcmUuYWRtaW4udjEuTGlzdFNoYXJkc1Jlc3BvbnNlElcKCk1vdmVMZWFkZXISIy5rdnN0b3JlLmFkbWluLnYxLk1vdmVMZWFkZXJSZXF1ZXN0GiQua3ZzdG9yZS5hZG1pbi52MS5Nb3ZlTGVhZGVyUmVzcG9uc2USbwoSR2V0Q2x1c3RlclNldHRpbmdzEisua3ZzdG9yZS5hZG1pbi52MS5HZXRDbHVzdGVyU2V0dGluZ3NSZXF1ZXN0Giwua3ZzdG9yZS5hZG1pbi52MS5HZXRDbHVzdGVyU2V0dGluZ3NSZXNwb25zZRJ4ChVVcGRhdGVDbHVzdGVyU2V0dGluZ3MSLi5rdnN0b3JlLmFkbWluLnYxLlVwZGF0ZUNsdXN0ZXJTZXR0aW5nc1JlcXVlc3QaLy5rdnN0b3JlLmFkbWluLnYxLlVwZGF0ZUNsdXN0ZXJTZXR0aW5nc1Jlc3BvbnNlEmAKDUZpbmlzaFVwZ3JhZGUSJi5rdnN0b3JlLmFkbWluLnYxLkZpbmlzaFVwZ3JhZGVSZXF1ZXN0Gicua3ZzdG9yZS5hZG1pbi52MS5GaW5pc2hVcGdyYWRlUmVzcG9uc2USXQoMU3BsaXRDbHVzdGVyEiUua3ZzdG9yZS5hZG1pbi52MS5TcGxpdENsdXN0ZXJSZXF1ZXN0GiYua3ZzdG9yZS5hZG1pbi52MS5TcGxpdENsdXN0ZXJSZXNwb25zZRJXCgpTdGFydENoZWNrEiMua3ZzdG9yZS5hZG1pbi52MS5TdGFydENoZWNrUmVxdWVzdBokLmt2c3RvcmUuYWRtaW4udjEuU3RhcnRDaGVja1Jlc3BvbnNlElEKCEdldENoZWNrEiEua3ZzdG9yZS5hZG1pbi52MS5HZXRDaGVja1JlcXVlc3QaIi5rdnN0b3JlLmFkbWluLnYxLkdldENoZWNrUmVzcG9uc2USTgoHQ29tcGFjdBIgLmt2c3RvcmUuYWRtaW4udjEuQ29tcGFjdFJlcXVlc3QaIS5rdnN0b3JlLmFkbWluLnYxLkNvbXBhY3RSZXNwb25zZRJICgVGbHVzaBIeLmt2c3RvcmUuYWRtaW4udjEuRmx1c2hSZXF1ZXN0Gh8ua3ZzdG9yZS5hZG1pbi52MS5GbHVzaFJlc3BvbnNlElQKCUdldENvbmZpZxIiLmt2c3RvcmUuYWRtaW4udjEuR2V0Q29uZmlnUmVxdWVzdBojLmt2c3RvcmUuYWRtaW4udjEuR2V0Q29uZmlnUmVzcG9uc2USXQoMQ3JlYXRlQmFja3VwEiUua3ZzdG9yZS5hZG1pbi52MS5DcmVhdGVCYWNrdXBSZXF1ZXN0GiYua3ZzdG9yZS5hZG1pbi52MS5DcmVhdGVCYWNrdXBSZXNwb25zZRJaCgtCZWdpbkJhY2t1cBIkLmt2c3RvcmUuYWRtaW4udjEuQmVnaW5CYWNrdXBSZXF1ZXN0GiUua3ZzdG9yZS5hZG1pbi52MS5CZWdpbkJhY2t1cFJlc3BvbnNlElkKClJlYWRCYWNrdXASIy5rdnN0b3JlLmFkbWluLnYxLlJlYWRCYWNrdXBSZXF1ZXN0GiQua3ZzdG9yZS5hZG1pbi52MS5SZWFkQmFja3VwUmVzcG9uc2UwARJpChBWZXJpZnlCYWNrdXBGaWxlEikua3ZzdG9yZS5hZG1pbi52MS5WZXJpZnlCYWNrdXBGaWxlUmVxdWVzdBoqLmt2c3RvcmUuYWRtaW4udjEuVmVyaWZ5QmFja3VwRmlsZVJlc3BvbnNlElQKCUVuZEJhY2t1cBIiLmt2c3RvcmUuYWRtaW4udjEuRW5kQmFja3VwUmVxdWVzdBojLmt2c3RvcmUuYWRtaW4udjEuRW5kQmFja3VwUmVzcG9uc2USXQoMQmVnaW5SZXN0b3JlEiUua3ZzdG9yZS5hZG1pbi52MS5CZWdpblJlc3RvcmVSZXF1ZXN0GiYua3ZzdG9yZS5hZG1pbi52MS5CZWdpblJlc3RvcmVSZXNwb25zZRJRCghMb2FkUm93cxIhLmt2c3RvcmUuYWRtaW4udjEuTG9hZFJvd3NSZXF1ZXN0GiIua3ZzdG9yZS5hZG1pbi52MS5Mb2FkUm93c1Jlc3BvbnNlEmMKDkxvYWRSZXF1ZXN0SWRzEicua3ZzdG9yZS5hZG1pbi52MS5Mb2FkUmVxdWVzdElkc1JlcXVlc3QaKC5rdnN0b3JlLmFkbWluLnYxLkxvYWRSZXF1ZXN0SWRzUmVzcG9uc2USVwoKRW5kUmVzdG9yZRIjLmt2c3RvcmUuYWRtaW4udjEuRW5kUmVzdG9yZVJlcXVlc3QaJC5rdnN0b3JlLmFkbWluLnYxLkVuZFJlc3RvcmVSZXNwb25zZRJmCg9SZXN0b3JlTWV0YWRhdGESKC5rdnN0b3JlLmFkbWluLnYxLlJlc3RvcmVNZXRhZGF0YVJlcXVlc3QaKS5rdnN0b3JlLmFkbWluLnYxLlJlc3RvcmVNZXRhZGF0YVJlc3BvbnNlElEKCExpc3RTbG93EiEua3ZzdG9yZS5hZG1pbi52MS5MaXN0U2xvd1JlcXVlc3QaIi5rdnN0b3JlLmFkbWluLnYxLkxpc3RTbG93UmVzcG9uc2USRQoERWNobxIdLmt2c3RvcmUuYWRtaW4udjEuRWNob1JlcXVlc3QaHi5rdnN0b3JlLmFkbWluLnYxLkVjaG9SZXNwb25zZRJbCgpFY2hvU3RyZWFtEiMua3ZzdG9yZS5hZG1pbi52MS5FY2hvU3RyZWFtUmVxdWVzdBokLmt2c3RvcmUuYWRtaW4udjEuRWNob1N0cmVhbVJlc3BvbnNlKAEwARJjCgZXaG9BbUkSHy5rdnN0b3JlLmFkbWluLnYxLldob0FtSVJlcXVlc3QaIC5rdnN0b3JlLmFkbWluLnYxLldob0FtSVJlc3BvbnNlIhaC0+STAhASDi9hcGkvdjEvd2hvYW1pEmwKCUdldEFjY2VzcxIiLmt2c3RvcmUuYWRtaW4udjEuR2V0QWNjZXNzUmVxdWVzdBojLmt2c3RvcmUuYWRtaW4udjEuR2V0QWNjZXNzUmVzcG9uc2UiFoLT5JMCEBIOL2FwaS92MS9hY2Nlc3MSdgoHU2V0Um9sZRIgLmt2c3RvcmUuYWRtaW4udjEuU2V0Um9sZVJlcXVlc3QaIS5rdnN0b3JlLmFkbWluLnYxLlNldFJvbGVSZXNwb25zZSImgtPkkwIgOgEqGhsvYXBpL3YxL2FjY2Vzcy9yb2xlcy97bmFtZX0SfAoKRGVsZXRlUm9sZRIjLmt2c3RvcmUuYWRtaW4udjEuRGVsZXRlUm9sZVJlcXVlc3QaJC5rdnN0b3JlLmFkbWluLnYxLkRlbGV0ZVJvbGVSZXNwb25zZSIjgtPkkwIdKhsvYXBpL3YxL2FjY2Vzcy9yb2xlcy97bmFtZX0SdgoHU2V0VXNlchIgLmt2c3RvcmUuYWRtaW4udjEuU2V0VXNlclJlcXVlc3QaIS5rdnN0b3JlLmFkbWluLnYxLlNldFVzZXJSZXNwb25zZSImgtPkkwIgOgEqMhsvYXBpL3YxL2FjY2Vzcy91c2Vycy97bmFtZX0SfAoKRGVsZXRlVXNlchIjLmt2c3RvcmUuYWRtaW4udjEuRGVsZXRlVXNlclJlcXVlc3QaJC5rdnN0b3JlLmFkbWluLnYxLkRlbGV0ZVVzZXJSZXNwb25zZSIjgtPkkwIdKhsvYXBpL3YxL2FjY2Vzcy91c2Vycy97bmFtZX0SgAEKCEFkZFRva2VuEiEua3ZzdG9yZS5hZG1pbi52MS5BZGRUb2tlblJlcXVlc3QaIi5rdnN0b3JlLmFkbWluLnYxLkFkZFRva2VuUmVzcG9uc2UiLYLT5JMCJzoBKiIiL2FwaS92MS9hY2Nlc3MvdXNlcnMve3VzZXJ9L3Rva2VucxJ+CgtEZWxldGVUb2tlbhIkLmt2c3RvcmUuYWRtaW4udjEuRGVsZXRlVG9rZW5SZXF1ZXN0GiUua3ZzdG9yZS5hZG1pbi52MS5EZWxldGVUb2tlblJlc3BvbnNlIiKC0+STAhwqGi9hcGkvdjEvYWNjZXNzL3Rva2Vucy97aWR9Qm4KGmlvLmdpdGh1Yi5rdnN0b3JlLmFkbWluLnYxQgpBZG1pblByb3RvUAFaQmdpdGh1Yi5jb20va3ZzdG9yZS9rdnN0b3JlL2NsaWVudHMvZ28vZ2VuL2t2c3RvcmUvYWRtaW4vdjE7YWRtaW52MWIGcHJvdG8z", [file_google_api_annotations2]);
 var AdminService = /* @__PURE__ */ serviceDesc(file_kvstore_admin_v1_admin, 0);
 
 // src/api.ts
@@ -6495,9 +7006,9 @@ function begin(key, base) {
   let expires = base?.ttl === void 0 ? "" : shortSpan(base.ttl);
   return { base, read: Date.now(), key, text: base?.text ?? "", expires };
 }
-function ttlOf({ base, read: read2, expires }) {
+function lifetimeOf({ base, read: read2, expires }, lease) {
   if (expires.trim() === "")
-    return {};
+    return lease === void 0 ? {} : { lease };
   let ttl = seconds(expires);
   if (ttl === void 0 || ttl === 0)
     throw new KvError(
@@ -6512,7 +7023,7 @@ function randomId2() {
   return [...crypto.getRandomValues(new Uint32Array(4))].map((part) => part.toString(16)).join("-");
 }
 function Editor({ name, base, done, folder = "" }) {
-  let draft = _2(drafts.get(name) ?? begin(name || folder, base)).current, [, redraw] = s2(0), [saving, setSaving] = s2(!1), [failure, setFailure] = s2(), [other, setOther] = s2(), attempt = _2(void 0), form = _2(null), first = useFocus();
+  let draft = _2(drafts.get(name) ?? begin(name || folder, base)).current, [, redraw] = s2(0), [saving, setSaving] = s2(!1), [failure, setFailure] = s2(), [other, setOther] = s2(), lease = (other?.entry ?? draft.base)?.lease, attempt = _2(void 0), form = _2(null), first = useFocus();
   d2(() => {
     let caret = name === "" ? draft.key.length : 0;
     first.current?.setSelectionRange(caret, caret);
@@ -6526,7 +7037,12 @@ function Editor({ name, base, done, folder = "" }) {
     if (last?.key === key && last.text === text2 && last.expires === expires)
       return last;
     let ifVersion = (other ? other.entry : draft.base)?.version ?? 0n;
-    return { key, text: text2, expires, options: { ...ttlOf(draft), ifVersion, requestId: randomId2() } };
+    return {
+      key,
+      text: text2,
+      expires,
+      options: { ...lifetimeOf(draft, lease), ifVersion, requestId: randomId2() }
+    };
   }, save = async () => {
     if (!saving) {
       setSaving(!0), setFailure(void 0);
@@ -6599,13 +7115,17 @@ function Editor({ name, base, done, folder = "" }) {
             {
               class: "short",
               readOnly: saving,
-              placeholder: "never",
+              placeholder: lease === void 0 ? "never" : "with its lease",
               value: draft.expires,
               "aria-describedby": "times",
               onInput: ({ currentTarget }) => change({ expires: currentTarget.value })
             }
           ),
-          /* @__PURE__ */ a3("small", { id: "times", children: "for example 90s, 10m, 2h or 7d; leave empty for no expiry" })
+          /* @__PURE__ */ a3("small", { id: "times", children: [
+            "for example 90s, 10m, 2h or 7d; leave empty",
+            " ",
+            lease === void 0 ? "for no expiry" : "to keep the lease"
+          ] })
         ] }),
         failure && /* @__PURE__ */ a3(Failure, { error: failure }),
         /* @__PURE__ */ a3("p", { class: "actions", children: [
@@ -6785,6 +7305,9 @@ function useChanges(entry, shown, changed) {
     return () => clearInterval(timer);
   }, [entry, shown]);
 }
+function expiryOf({ ttl, lease }) {
+  return lease !== void 0 ? `Expires with lease ${lease}` : ttl === void 0 ? "Does not expire" : `Expires in ${span(ttl)}`;
+}
 function Facts({ entry, cluster }) {
   let number = useShardOf(entry.key), shard = number === void 0 ? void 0 : cluster?.shards[number];
   return /* @__PURE__ */ a3("ul", { class: "facts", children: [
@@ -6803,7 +7326,7 @@ function Facts({ entry, cluster }) {
       `${entry.version}`
     ] }),
     /* @__PURE__ */ a3("li", { children: bytes(sizeOf(entry)) }),
-    /* @__PURE__ */ a3("li", { children: entry.ttl === void 0 ? "Does not expire" : `Expires in ${span(entry.ttl)}` })
+    /* @__PURE__ */ a3("li", { children: expiryOf(entry) })
   ] });
 }
 function Deletion({ entry, close, again }) {

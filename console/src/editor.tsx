@@ -33,7 +33,12 @@ interface Attempt {
   readonly key: string;
   readonly text: string;
   readonly expires: string;
-  readonly options: { ttl?: number; ifVersion: bigint; requestId: string };
+  readonly options: Lifetime & { ifVersion: bigint; requestId: string };
+}
+
+interface Lifetime {
+  ttl?: number;
+  lease?: bigint;
 }
 
 interface Props {
@@ -51,10 +56,10 @@ function begin(key: string, base: Entry | undefined): Draft {
   return { base, read: Date.now(), key, text: base?.text ?? "", expires };
 }
 
-/** Returns the TTL to save. The original expiry time is kept unless the user changed the field. */
-function ttlOf({ base, read, expires }: Draft): { ttl?: number } {
+/** Returns the lifetime to save. The expiry time or lease is kept unless the user changed the field. */
+function lifetimeOf({ base, read, expires }: Draft, lease: bigint | undefined): Lifetime {
   if (expires.trim() === "") {
-    return {};
+    return lease === undefined ? {} : { lease };
   }
   const ttl = seconds(expires);
   if (ttl === undefined || ttl === 0) {
@@ -80,6 +85,7 @@ export function Editor({ name, base, done, folder = "" }: Props) {
   const [failure, setFailure] = useState<KvError>();
   /** The conflicting document, after a version mismatch. */
   const [other, setOther] = useState<{ entry: Entry | undefined }>();
+  const lease = (other?.entry ?? draft.base)?.lease;
   const attempt = useRef<Attempt | undefined>(undefined);
   const form = useRef<HTMLFormElement>(null);
   const first = useFocus<HTMLInputElement & HTMLTextAreaElement>();
@@ -109,7 +115,12 @@ export function Editor({ name, base, done, folder = "" }: Props) {
       return last;
     }
     const ifVersion = (other ? other.entry : draft.base)?.version ?? 0n;
-    return { key, text, expires, options: { ...ttlOf(draft), ifVersion, requestId: randomId() } };
+    return {
+      key,
+      text,
+      expires,
+      options: { ...lifetimeOf(draft, lease), ifVersion, requestId: randomId() },
+    };
   };
   const save = async (): Promise<void> => {
     if (saving) {
@@ -192,12 +203,15 @@ export function Editor({ name, base, done, folder = "" }: Props) {
         <input
           class="short"
           readOnly={saving}
-          placeholder="never"
+          placeholder={lease === undefined ? "never" : "with its lease"}
           value={draft.expires}
           aria-describedby="times"
           onInput={({ currentTarget }) => change({ expires: currentTarget.value })}
         />
-        <small id="times">for example 90s, 10m, 2h or 7d; leave empty for no expiry</small>
+        <small id="times">
+          for example 90s, 10m, 2h or 7d; leave empty{" "}
+          {lease === undefined ? "for no expiry" : "to keep the lease"}
+        </small>
       </label>
       {failure && <Failure error={failure} />}
       <p class="actions">

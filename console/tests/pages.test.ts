@@ -166,6 +166,21 @@ describe("the console", () => {
       assert.ok(ttl > 3_500 && ttl <= 3_600, `${ttl}`);
     }));
 
+  test("an edit keeps the key's lease", () =>
+    at("", async (page) => {
+      const granted = await fetch(`${NODE}/api/v1/leases`, { method: "POST", body: '{"ttl":600}' });
+      const { id } = (await granted.json()) as { id: string };
+      await fetch(`${url("leased")}?lease=${id}`, { method: "PUT", body: "1" });
+      await page.goto(`${site.url}#/document?key=leased`);
+      await page.getByText(`Expires with lease ${id}`).waitFor();
+      await page.getByText("Edit").click();
+      await page.keyboard.type("2");
+      await page.keyboard.press("Control+s");
+      await page.getByText("Saved as version").waitFor();
+      await fetch(`${NODE}/api/v1/leases/${id}`, { method: "DELETE" });
+      assert.match(await get("leased"), /KEY_NOT_FOUND/);
+    }));
+
   test("a document that is changed elsewhere is shown anew", () =>
     at("#/document?key=brief", async (page) => {
       await put("brief", '"first"');

@@ -92,6 +92,13 @@ function useChanges(entry: Entry | undefined, shown: boolean, changed: () => voi
   }, [entry, shown]);
 }
 
+function expiryOf({ ttl, lease }: Entry): string {
+  if (lease !== undefined) {
+    return `Expires with lease ${lease}`;
+  }
+  return ttl === undefined ? "Does not expire" : `Expires in ${span(ttl)}`;
+}
+
 function Facts({ entry, cluster }: { entry: Entry; cluster: Cluster | undefined }) {
   const number = useShardOf(entry.key);
   const shard = number === undefined ? undefined : cluster?.shards[number];
@@ -109,7 +116,7 @@ function Facts({ entry, cluster }: { entry: Entry; cluster: Cluster | undefined 
       )}
       <li>Version {`${entry.version}`}</li>
       <li>{bytes(sizeOf(entry))}</li>
-      <li>{entry.ttl === undefined ? "Does not expire" : `Expires in ${span(entry.ttl)}`}</li>
+      <li>{expiryOf(entry)}</li>
     </ul>
   );
 }
