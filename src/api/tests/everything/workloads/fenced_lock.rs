@@ -7,13 +7,13 @@
 use super::super::Check;
 use super::super::client::Client;
 use super::expiry::TOLERANCE_MS;
-use super::requests::{add, condition, put, store, txn};
+use super::requests::{condition, get, put, store, txn};
 use super::{Profile, Step, Workload};
 use crate::cluster::Feature;
 use crate::error::Reason;
 use crate::proto::v1::condition::Test;
 use crate::proto::v1::{
-    GrantLeaseRequest, PutRequest, RevokeLeaseRequest, TxnRequest, operation_result,
+    GrantLeaseRequest, PutRequest, RevokeLeaseRequest, TxnRequest, item, operation_result,
 };
 
 const LOCK: &str = "lock/holder";
@@ -26,14 +26,15 @@ async fn write(client: &Client<'_>, lease: u64, token: u64) -> Check<Option<bool
     let world = client.world;
     let resource = format!("lock/resource-{}", world.random(0..2));
     let guard = condition(LOCK, world.pick(&[Test::Version(token), Test::Lease(lease)]));
-    // Adding 0 returns the previous token.
-    let request = txn([add(&resource, 0), store(&resource, token.to_string())]);
+    let request = txn([get(&resource), store(&resource, token.to_string())]);
     let Ok(response) = client.send(TxnRequest { conditions: vec![guard], ..request }).await else {
         return Ok(None);
     };
-    if let Some(operation_result::Kind::Add(previous)) =
+    if let Some(operation_result::Kind::Get(found)) =
         response.results.first().and_then(|it| it.kind.as_ref())
-        && previous.sum.unsigned_abs() > token
+        && let Some(item::Content::Value(previous)) =
+            found.item.as_ref().and_then(|it| it.content.as_ref())
+        && previous.parse::<u64>().expect("a token") > token
     {
         return Err(format!("{resource} accepted the fencing token {token} after {previous:?}"));
     }
