@@ -205,6 +205,24 @@ def test_a_fork_waits_for_slow_calls_only_so_long(run) -> None:  # type: ignore[
     assert printed in (["256 True"], ["0 False"]), errors
 
 
+def test_garbage_of_a_closed_asyncio_client_does_not_break_a_child(run) -> None:  # type: ignore[no-untyped-def]
+    printed, errors = run("""
+        import gc
+
+        async def work():
+            async with AsyncClient(endpoints) as client:
+                try:
+                    await client.put(key, 1, if_version=7)
+                except KvError as error:
+                    cycle = error
+
+        gc.disable()
+        asyncio.run(work())
+        print(forked(lambda: asyncio.run(work())))
+    """)
+    assert printed == ["0"], errors
+
+
 def test_a_child_of_a_closed_asyncio_client_works(run) -> None:  # type: ignore[no-untyped-def]
     printed, errors = run("""
         async def work():

@@ -12,6 +12,7 @@ are not tracked.
 
 from __future__ import annotations
 
+import gc
 import os
 import threading
 from collections.abc import Callable
@@ -54,6 +55,7 @@ class Forks:
         #: Counts the forks that this process has begun or comes from.
         self.count = 0
         self._broken = False
+        self._collect_before_fork = False
 
     def _renew(self) -> None:
         # Calls use the lock directly, because going through the condition costs a microsecond more.
@@ -96,6 +98,7 @@ class Forks:
     def left(self, inside: object) -> None:
         """Records that `inside` no longer keeps a thread in gRPC."""
         self._staying.discard(inside)
+        self._collect_before_fork = True
 
     def ends(self, stream: Any) -> None:
         """Makes the next fork cancel `stream`, a gRPC call that is only read inside `with FORKS:`."""
@@ -135,6 +138,11 @@ class Forks:
         os.register_at_fork(before=self._before, after_in_parent=self._after, after_in_child=self._in_child)
 
     def _before(self) -> None:
+        if self._collect_before_fork:
+            # grpc.aio stops its polling thread only when its last call and channel are freed. The traceback of a failed
+            # or cancelled call can keep them in a reference cycle after the client is closed.
+            self._collect_before_fork = False
+            gc.collect()
         with self._changed:
             self._forking += 1
             self.count += 1
