@@ -156,11 +156,13 @@ async fn follow(router: Router, slices: ShardMap, shard: ShardId, feed: Weak<Fee
             |error: &&Error| [Reason::NoQuorum, Reason::NoLeader].contains(&error.reason());
         *feed.failure.lock() = told.as_ref().err().filter(is_cut_off).cloned();
         match told {
-            Ok(ShardChanges { changes: Some(changes), .. }) if changes.rows.is_empty() => continue,
-            Ok(ShardChanges { changes: Some(changes), .. }) => {
+            Ok(ShardChanges { changes: Some(changes), .. }) if !changes.rows.is_empty() => {
                 let added = feed.add(&changes);
                 index.read().notify(shard, changes.from, &added);
             }
+            // The long poll timed out. In contrast, a replica that is still backfilling its expiry
+            // index reports 0 without waiting, so that case needs the pause below.
+            Ok(ShardChanges { changes: Some(_), next: 1.., .. }) => continue,
             Ok(ShardChanges { next, .. }) if next > 0 => {
                 feed.restart(next);
                 index.read().notify_all(shard, 0);

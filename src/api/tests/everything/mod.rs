@@ -120,9 +120,9 @@ fn all_features_work_together_under_faults() {
 }
 
 /// Runs only the workloads that `select` returns.
-fn run_subset(test: &str, select: fn() -> Vec<Box<dyn Workload>>) {
+fn run_subset(test: &str, regressions: &[u64], select: fn() -> Vec<Box<dyn Workload>>) {
     let failed = Mutex::new(Vec::new());
-    run_all(test, selected(1, &[]), |seed| {
+    run_all(test, selected(1, regressions), |seed| {
         if let Some(violation) = run_with(seed, Extent::Full, select).violation {
             println!("seed {seed}: {violation}\nreplay with {}", replay_command(test, seed));
             failed.lock().push(seed);
@@ -136,13 +136,14 @@ fn run_subset(test: &str, select: fn() -> Vec<Box<dyn Workload>>) {
 #[test]
 #[ignore = "long"]
 fn leases_work_under_faults() {
-    run_subset("everything::leases_work", workloads::of_leases);
+    run_subset("everything::leases_work", &[], workloads::of_leases);
 }
 
 #[test]
 #[ignore = "long"]
 fn documents_work_under_faults() {
-    run_subset("everything::documents_work", workloads::of_documents);
+    // In seed 31, a watch follows a replica that has not finished backfilling its expiry index.
+    run_subset("everything::documents_work", &[31], workloads::of_documents);
 }
 
 /// Two runs of a seed have the same messages, responses and states at every millisecond.
