@@ -217,8 +217,9 @@ async fn a_metric_is_summed_over_the_tags_that_match() {
         "baseUnit": "operations",
         "measurements": [{"statistic": "COUNT", "value": 3.0}],
         "availableTags": [{"tag": "op", "values": [
-            "batch_get", "batch_put", "delete", "delete_range", "get", "poll", "put", "range", "scan",
-            "stats", "txn", "watch",
+            "batch_get", "batch_put", "count", "delete", "delete_range", "get", "get_lease",
+            "grant_lease", "list_leases", "patch", "poll", "put", "range", "renew_leases",
+            "revoke_lease", "scan", "stats", "touch", "txn", "watch",
         ]}],
     });
     assert_eq!((got.status, got.header("content-type"), got.json()), (200, V3, expected));

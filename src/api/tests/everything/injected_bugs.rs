@@ -65,7 +65,7 @@ fn rejected_batch_retry_after_the_split_is_found() {
 #[test]
 #[ignore = "long"]
 fn key_that_reappears_after_the_split_is_found() {
-    assert_found(Bug::RelativeExpiryAtSplit, UntilSplit, 8, &["reappeared"]);
+    assert_found(Bug::RelativeExpiryAtSplit, UntilSplit, 22, &["reappeared"]);
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn request_ids_lost_in_a_restore_are_found() {
 #[test]
 #[ignore = "long"]
 fn lease_that_ends_despite_renewals_is_found() {
-    assert_found_by(Bug::IgnoredRenewal, run_leases, 0, &["ended early"]);
+    assert_found_by(Bug::IgnoredRenewal, run_leases, 4, &["ended early"]);
 }
 
 #[test]
