@@ -63,17 +63,16 @@ async fn below_cluster_version_3_each_key_has_its_own_command() {
 async fn keys_that_are_written_meanwhile_stay() {
     let bench = Bench::new(1);
     bench.batch_put(entries("a/", 0..5_000)).await.expect("stored");
-    let write = async {
-        while bench.text("a/00000").await.is_some() {
-            tokio::task::yield_now().await;
-        }
-        for name in ["a/00000", "a/04999", "a/x"] {
-            bench.put(name, "new").await;
-        }
-    };
-    let deleted = bench.router.delete_range(below("a/"), deadline());
-    let (deleted, ()) = tokio::join!(deleted, write);
-    assert_eq!(deleted.expect("done"), 4_999, "the last key was overwritten first");
+    // The call advances only when it is polled, so it waits for the writes below.
+    let mut deleted = std::pin::pin!(bench.router.delete_range(below("a/"), deadline()));
+    while bench.text("a/00000").await.is_some() {
+        assert!(futures::poll!(&mut deleted).is_pending());
+        tokio::task::yield_now().await;
+    }
+    for name in ["a/00000", "a/04999", "a/x"] {
+        bench.put(name, "new").await;
+    }
+    assert_eq!(deleted.await.expect("done"), 4_999, "the last key was overwritten first");
     assert_eq!(left(&bench.router, "").await, ["a/00000", "a/04999", "a/x"]);
 }
 
