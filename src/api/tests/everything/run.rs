@@ -18,7 +18,7 @@ use super::deployment::Deployment;
 use super::lifecycle::{Extent, Operator};
 use super::workloads::{self, Workload};
 use super::world::World;
-use super::{Check, REGRESSIONS};
+use super::Check;
 use crate::cluster::{KeyGroups, ShardLayout};
 use crate::node::LogLimits;
 use crate::node::sim::{Invariants, Shape, panics, shape, simulate};
@@ -89,7 +89,7 @@ pub(super) fn run_with(
 
 /// True if the cluster of this seed is split with key groups.
 pub(super) fn has_key_groups(seed: u64) -> bool {
-    seed.is_multiple_of(3) && !REGRESSIONS.contains(&seed)
+    seed.is_multiple_of(3)
 }
 
 /// Creates the cluster. In every third seed, the operator splits it with key groups, and into fewer
