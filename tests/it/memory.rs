@@ -4,6 +4,7 @@
 //! cgroup to move the node into.
 #![cfg(target_os = "linux")]
 
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -151,6 +152,10 @@ async fn greedy_loads_together_leave_the_node_and_other_users_unharmed() {
         drop(open);
         is_over.store(true, Ordering::Relaxed);
     };
+    // The probe has its own address, because the greedy clients may use up their address's share of
+    // the connections before they authenticate.
+    let probe = reqwest::Client::builder().local_address(IpAddr::from([127, 0, 0, 2]));
+    let probe = probe.pool_max_idle_per_host(0).build().expect("a client");
     let well_behaved = async {
         let mut rounds = 0;
         while !is_over.load(Ordering::Relaxed) {
@@ -158,7 +163,7 @@ async fn greedy_loads_together_leave_the_node_and_other_users_unharmed() {
             good.get(get("big/1")).await.expect("a get succeeds");
             let page = good.range(big_range()).await.expect("a range succeeds");
             assert_eq!(page.into_inner().items.len(), 4);
-            let health = reqwest::get(format!("{}/actuator/health", node.program.http)).await;
+            let health = probe.get(format!("{}/actuator/health", node.program.http)).send().await;
             assert_eq!(health.expect("a probe can connect").status(), 200);
             rounds += 1;
             tokio::time::sleep(Duration::from_millis(200)).await;
