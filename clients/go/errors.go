@@ -43,12 +43,13 @@ var (
 	ErrPermissionDenied = errors.New("kvstore: permission denied")
 	// ErrCorruption means that stored data is corrupt.
 	ErrCorruption = errors.New("kvstore: corruption")
-	// ErrClosed means that the client, the session or the lease handle was closed.
+	// ErrClosed means that the client, the session, the cache or the lease handle was closed.
 	ErrClosed = errors.New("kvstore: closed")
 )
 
 const (
 	errorDomain              = "kvstore"
+	reasonCacheTooLarge      = "CACHE_TOO_LARGE"
 	reasonFailedPrecondition = "FAILED_PRECONDITION"
 	reasonFieldNotFound      = "FIELD_NOT_FOUND"
 	reasonInvalidEndpoint    = "INVALID_ENDPOINT"

@@ -29,7 +29,7 @@ func TestExamplesRun(t *testing.T) {
 		"lock":       "the lock is taken: true\nthe holder writes: true\nthe former holder writes: false\n",
 		"election":   "leader: \"n1\"\nleader: \"n2\"\n",
 		"counter":    "visits: 80\n",
-		"cache":      "at first: \"red\"\nchanged: \"blue\"\nexpired: true\n",
+		"cache":      "at first: \"red\"\nthe cache has dropped the deleted key\n",
 		"transfer":   "refused: there is not enough money\nexample/account/ada 40\nexample/account/bob 60\n",
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -42,6 +42,7 @@ const (
 	callListLeases
 	callLock
 	callCampaign
+	callCache
 
 	writes = callPut | callDelete | callBatchPut | callTxn | callTouch | callPatch | callGrantLease
 	reads  = callGet | callBatchGet | ranges | callCount
@@ -55,7 +56,7 @@ var callNames = map[calls]string{
 	callWatch: "Watch", callDeleteRange: "DeleteRange", callTouch: "Touch or Persist", callPatch: "Patch",
 	callOpPatch: "OpPatch", callOpAdd: "OpAddWith", callCount: "Count", callListFolder: "ListFolder",
 	callGrantLease: "GrantLease", callGetLease: "GetLease", callListLeases: "ListLeases", callLock: "Lock",
-	callCampaign: "Campaign",
+	callCampaign: "Campaign", callCache: "Cache",
 }
 
 type options struct {
@@ -92,6 +93,8 @@ type options struct {
 	fields       []string
 	delimiter    string
 	holder       any
+	maxKeys      int
+	maxBytes     int
 }
 
 // WithTTL makes the written keys expire after ttl, which must be positive and is rounded up to whole seconds.
@@ -239,7 +242,7 @@ func option(name string, calls calls, set func(*options)) Option {
 
 // collect applies the given options and rejects those that call does not accept.
 func collect(call calls, given []Option) (options, error) {
-	o := options{window: defaultWindow}
+	o := options{window: defaultWindow, maxKeys: defaultCacheKeys, maxBytes: defaultCacheBytes}
 	for _, option := range given {
 		if option.calls&call == 0 {
 			return o, invalid(reasonInvalidOption, "%s does not apply to %s", option.name, callNames[call])

@@ -39,7 +39,7 @@ PRINTED = {
     ],
     "counter": ["visits: 100", "every visit has a number of its own: True"],
     "transfer": ["refused: examples/account/ada has less than 50", "balances: [40, 60]"],
-    "cache": ["at first: {'color': 'red'}", "changed: {'color': 'blue', 'size': 7}", "expired: {'size': 7}"],
+    "cache": ["at first: red", "keys after the delete: 0"],
     "ranges": ["first week: [1, 2, 3, 4, 5, 6, 7]", "newest: [31, 30, 29]", "found: examples/day/15", "days: 31"],
     "with_asyncio": ["total: 45", "removed: 10"],
     "sessions": ["stored: 1000", "refused: True", "last: 999", "removed: 1000"],

@@ -247,3 +247,19 @@ def test_a_session_of_the_parent_refuses_the_child(run) -> None:  # type: ignore
     """)
     assert printed == ["256", "3 0"], errors
     assert "the session belongs to the parent of this forked process" in errors
+
+
+def test_a_cache_stays_current_in_parent_and_child(run) -> None:  # type: ignore[no-untyped-def]
+    printed, errors = run("""
+        def follows(value):
+            client.put(key, value)
+            while cache.get(key).json() != value:
+                time.sleep(0.005)
+
+        with Client(endpoints) as client:
+            client.put(key, 0)
+            with client.cache(key) as cache:
+                print(forked(lambda: (follows(1), follows(2))), forked(cache.close))
+                follows(3)
+    """)
+    assert printed == ["0 0"], errors

@@ -20,6 +20,7 @@ import {
   type TxnRequest,
 } from "../gen/kvstore/v1/kv_pb.js";
 import { expiry, idOf, keyText, leaseId, lifetime, pointerOf, rawBytes, text, touchTtl, ttlSeconds, uint, valueText, version } from "./arguments.js";
+import { Cache, type CacheOptions } from "./cache.js";
 import { Calls, SYSTEM_CLOCK, type CallOptions, type Channel, type Clock, type Route } from "./calls.js";
 import { folderItems, queryNeedsV3, queryOf, type JsonPatchOperation, type Query, type QueryOptions } from "./documents.js";
 import { Entry } from "./entry.js";
@@ -496,6 +497,15 @@ export abstract class BaseClient {
     } finally {
       await watch.close();
     }
+  }
+
+  /**
+   * Loads the keys under `prefix` into memory, and keeps them current with a watch until the cache is closed. A cache
+   * never evicts: if it would exceed `maxKeys` or `maxBytes`, it fails with the reason CACHE_TOO_LARGE.
+   */
+  async cache(prefix: string, options: CacheOptions = {}): Promise<Cache> {
+    checkOptions("cache", options, SCHEMAS.cache);
+    return Cache.load(this, this.#calls, prefix, options);
   }
 
   /** Creates a lease of `ttl` seconds that the caller must renew, and returns its id. See `lease` for automatic renewal. */

@@ -78,7 +78,7 @@ export function folderItems({ items, prefixes }: RangeResponse, reverse: boolean
 }
 
 /** Compares by code point, which equals the server's order of UTF-8 bytes. `<` would compare UTF-16 code units. */
-function compareKeys(a: string, b: string): number {
+export function compareKeys(a: string, b: string): number {
   let index = 0;
   while (index < a.length && a[index] === b[index]) {
     index++;

@@ -1,5 +1,6 @@
 // The common exports of both entry points, besides their `Client`.
 
+export type { Cache, CacheOptions } from "./cache.js";
 export type { CallOptions, Channel } from "./calls.js";
 export type {
   BatchPutOptions,

@@ -1,5 +1,5 @@
 /// <reference lib="esnext.disposable" preserve="true" />
-// Locks and leader elections. `clients/README.md` specifies the protocol.
+// Locks and leader elections. `clients/SPECIFICATION.md` specifies the protocol.
 
 import { keyText } from "./arguments.js";
 import { retryable, type CallOptions, type Calls } from "./calls.js";

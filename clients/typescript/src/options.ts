@@ -1,6 +1,7 @@
 // Rejects options that would otherwise be ignored. TypeScript checks only object literals, and plain
 // JavaScript checks nothing, so a misspelled condition or bound would overwrite or delete too much.
 
+import type { CacheOptions } from "./cache.js";
 import type { CallOptions } from "./calls.js";
 import type {
   BatchPutOptions,
@@ -81,6 +82,7 @@ export const SCHEMAS = {
     progress: "flag",
     signal: "other",
   } satisfies Schema<FilteredWatchOptions>,
+  cache: { filter: "list", maxKeys: "other", maxBytes: "other", timeoutMs: "other", signal: "other" } satisfies Schema<CacheOptions>,
   expiry: EXPIRY,
   none: {},
   condition: { key: "other", exists: "flag", version: "other", ...CONTENT, field: "object", lease: "other" },

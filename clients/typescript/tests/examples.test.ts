@@ -37,7 +37,7 @@ const PRINTED = {
     "example/account/ada 40",
     "example/account/bob 60",
   ],
-  cache: ["at first: red", "changed: blue", "expired: true"],
+  cache: ["at first: red", "keys after the delete: 0"],
 };
 
 for (const [name, lines] of Object.entries(PRINTED)) {
@@ -115,21 +115,4 @@ test("the election survives an unavailable cluster", async (t) => {
   t.after(() => void child.kill("SIGKILL"));
   const lines = createInterface(child.stdout)[Symbol.asyncIterator]();
   for (let round = 0; round < 2; round++) assert.match((await lines.next()).value ?? "", /^n1 will retry/);
-});
-
-test("the cache after a reset keeps its entries until complete", async () => {
-  const { Cache } = await import(example("cache").href);
-  const cache = new Cache();
-  const put = (key: string) => ({ kind: "put", key, entry: { json: () => key } });
-  const [reset, progress] = [{ kind: "reset" }, { kind: "progress" }];
-  const seen: string[] = [];
-  async function* watch() {
-    for (const change of [put("a"), progress, reset, put("b"), progress, put("c")]) {
-      yield change;
-      seen.push(["a", "b", "c"].map((key) => cache.get(key)).join(""));
-    }
-  }
-  await cache.open({ watch }, "");
-  await cache.followed;
-  assert.deepEqual(seen, ["", "a", "a", "a", "b", "bc"]);
 });

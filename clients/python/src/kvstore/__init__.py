@@ -11,6 +11,7 @@
 from kvstore._aio_client import AsyncClient
 from kvstore._aio_lock import AsyncElection, AsyncLeadership, AsyncLock
 from kvstore._aio_session import AsyncSession
+from kvstore._cache import AsyncCache, Cache
 from kvstore._client import Client
 from kvstore._fields import Comparison, field, field_exists, field_text
 from kvstore._keep_alive import AsyncLease, Lease
@@ -64,6 +65,7 @@ from kvstore.errors import (
 __version__ = "0.3.0"
 
 __all__ = [
+    "AsyncCache",
     "AsyncClient",
     "AsyncElection",
     "AsyncLeadership",
@@ -71,6 +73,7 @@ __all__ = [
     "AsyncLock",
     "AsyncSession",
     "AsyncTransaction",
+    "Cache",
     "Change",
     "ChangeKind",
     "Client",

@@ -19,11 +19,13 @@ from kvstore import _operations as operations
 from kvstore._aio_lock import AsyncElection, AsyncLock, acquire
 from kvstore._aio_session import AsyncSession
 from kvstore._arguments import Ttl
+from kvstore._cache import AsyncCache
 from kvstore._channels import LOOP_INTERCEPTORS, LoopConnector, certificates
 from kvstore._fork import FORKS
 from kvstore._keep_alive import AsyncLease, BaseLease
 from kvstore._leases import LeaseInfo
 from kvstore._locking import LOCK_TTL_SECONDS, Acquisition
+from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions
 from kvstore._operations import Consistency, CountPages, Entry, FolderPages, Operation, Pages, Stats, Walk
 from kvstore._retry import Attempts
 from kvstore._routing import LoopRouter
@@ -620,6 +622,25 @@ class AsyncClient:
             if self._endpoints.closed:
                 return
             await asyncio.sleep(min(watching.wait_after(error, number), left))
+
+    async def cache(
+        self,
+        prefix: str,
+        *,
+        filter: Iterable[FieldTest] = (),
+        max_keys: int = MAX_KEYS,
+        max_bytes: int = MAX_BYTES,
+        timeout: float | None = None,
+    ) -> AsyncCache:
+        """Loads the keys under `prefix` into memory, and keeps them current with a watch until the cache is closed.
+
+        filter: cache only the documents that pass all of these tests.
+        max_keys, max_bytes: bounds on the entries, and on the size of their keys and values. A cache never evicts: if
+        it would exceed a bound, it fails with the reason CACHE_TOO_LARGE.
+        timeout: the time limit in seconds for loading the initial state.
+        """
+        options = CacheOptions(prefix, filter, max_keys, max_bytes, self._call_timeout(timeout))
+        return await AsyncCache(self, options)._load()
 
     async def grant_lease(self, ttl: Ttl, *, request_id: str | None = None, timeout: float | None = None) -> int:
         """Creates a lease that the caller must renew. Returns its id. See `lease` for automatic renewal."""

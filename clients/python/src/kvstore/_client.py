@@ -15,12 +15,14 @@ from kvstore import _arguments as arguments
 from kvstore import _leases as leases
 from kvstore import _operations as operations
 from kvstore._arguments import Ttl
+from kvstore._cache import Cache
 from kvstore._channels import THREAD_INTERCEPTORS, ThreadConnector, certificates
 from kvstore._fork import FORKS
 from kvstore._keep_alive import BaseLease, Lease
 from kvstore._leases import LeaseInfo
 from kvstore._lock import Election, Lock, acquire
 from kvstore._locking import LOCK_TTL_SECONDS, Acquisition
+from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions
 from kvstore._operations import Consistency, CountPages, Entry, FolderPages, Operation, Pages, Stats, Walk
 from kvstore._retry import Attempts
 from kvstore._routing import ThreadRouter
@@ -562,7 +564,7 @@ class Client:
                     return
                 raise
         watching.begins(len(self._endpoints))
-        while True:
+        while not watching.stopped:
             timeout = watching.time_left()
             with FORKS:
                 forks = FORKS.count
@@ -578,6 +580,7 @@ class Client:
                 cancel = getattr(call, "cancel", None)
                 if cancel is not None:
                     FORKS.ends(call)
+                    watching.opened(cancel)
             with ThreadWatchdog(SILENCE_SECONDS, cancel or time.monotonic, first=watching.silence) as watchdog:
                 try:
                     while True:
@@ -596,8 +599,8 @@ class Client:
                 finally:
                     (cancel or cast(Any, call).close)()
                     slot.release()
-            if FORKS.count != forks and not watchdog.barked:
-                continue  # A fork has ended the stream.
+            if watching.stopped or (FORKS.count != forks and not watchdog.barked):
+                continue  # `stop` or a fork has ended the stream, which is no reason to fail over.
             left = (
                 watching.time_left() or math.inf
             )  # Raises first, because the caller's timeout is no reason to fail over.
@@ -605,6 +608,25 @@ class Client:
             if self._endpoints.closed:
                 return
             time.sleep(min(watching.wait_after(error, number), left))
+
+    def cache(
+        self,
+        prefix: str,
+        *,
+        filter: Iterable[FieldTest] = (),
+        max_keys: int = MAX_KEYS,
+        max_bytes: int = MAX_BYTES,
+        timeout: float | None = None,
+    ) -> Cache:
+        """Loads the keys under `prefix` into memory, and keeps them current with a watch until the cache is closed.
+
+        filter: cache only the documents that pass all of these tests.
+        max_keys, max_bytes: bounds on the entries, and on the size of their keys and values. A cache never evicts: if
+        it would exceed a bound, it fails with the reason CACHE_TOO_LARGE.
+        timeout: the time limit in seconds for loading the initial state.
+        """
+        options = CacheOptions(prefix, filter, max_keys, max_bytes, self._call_timeout(timeout))
+        return Cache(self, options)
 
     def grant_lease(self, ttl: Ttl, *, request_id: str | None = None, timeout: float | None = None) -> int:
         """Creates a lease that the caller must renew. Returns its id. See `lease` for automatic renewal."""

@@ -1,4 +1,4 @@
-"""The lock and election logic that both clients share. `clients/README.md` specifies the protocol.
+"""The lock and election logic that both clients share. `clients/SPECIFICATION.md` specifies the protocol.
 
 This module does no I/O and does not sleep.
 """

@@ -117,6 +117,19 @@ class Watching:
         #: The current silence limit. It doubles after each timeout until a token arrives, so that a large message can
         #: still pass a slow link.
         self.silence = SILENCE_SECONDS
+        self.stopped = False
+        self._cancel: Callable[[], object] = lambda: None
+
+    def stop(self) -> None:
+        """Ends a blocking watch from another thread."""
+        self.stopped = True
+        self._cancel()
+
+    def opened(self, cancel: Callable[[], object]) -> None:
+        """Registers the function with which `stop` cancels the current stream."""
+        self._cancel = cancel
+        if self.stopped:
+            cancel()
 
     def begins(self, endpoints: int) -> None:
         """Limits the watch to the retries of a normal call until one of its `endpoints` responds."""

@@ -1,0 +1,228 @@
+package kvstore
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+)
+
+const (
+	defaultCacheKeys  = 100_000
+	defaultCacheBytes = 64 << 20
+)
+
+// WithMaxKeys limits the number of cached entries. The default is 100,000. For Cache.
+func WithMaxKeys(keys int) Option {
+	return cacheBound("WithMaxKeys", keys, func(o *options) { o.maxKeys = keys })
+}
+
+// WithMaxBytes limits the total size of the cached keys and values. The default is 64 MiB. For Cache.
+func WithMaxBytes(size int) Option {
+	return cacheBound("WithMaxBytes", size, func(o *options) { o.maxBytes = size })
+}
+
+func cacheBound(name string, bound int, set func(*options)) Option {
+	return Option{name, callCache, func(o *options) error {
+		if bound < 1 {
+			return invalid(reasonInvalidOption, "%s is %d; it must be at least 1", name, bound)
+		}
+		set(o)
+		return nil
+	}}
+}
+
+// Cache is an eventually consistent, in-memory copy of the keys under a prefix. It is safe for concurrent use.
+//
+// During an outage, it serves its last state; see [Cache.Age]. After a non-retryable error, reads return that
+// error. Once the cache or its client is closed, reads return [ErrClosed].
+type Cache struct {
+	client            *Client
+	prefix            string
+	maxKeys, maxBytes int
+	cancel            context.CancelFunc // ends the watch
+	ready             chan struct{}      // closed when the initial state is complete
+	done              chan struct{}      // closed when the watch has ended
+
+	mutex        sync.RWMutex
+	visible      map[string]*Entry
+	latest       map[string]*Entry // receives the changes; the same map as visible, except while a state is loading
+	latestBytes  int
+	progressTime time.Time
+	failure      error
+}
+
+// Cache loads the keys under prefix, and keeps them current with a watch until [Cache.Close]. The deadline and
+// cancellation of ctx apply only to loading.
+//
+// Options: [WithFilter], [WithMaxKeys], [WithMaxBytes]. A cache never evicts: if it would exceed a bound, it fails
+// with the reason CACHE_TOO_LARGE.
+func (c *Client) Cache(ctx context.Context, prefix string, given ...Option) (*Cache, error) {
+	o, err := collect(callCache, given)
+	if err != nil {
+		return nil, err
+	}
+	if err := c.mayBegin(ctx); err != nil {
+		return nil, err
+	}
+	watch := []Option{WithState(), WithProgress(), option("WithFilter", callWatch, func(w *options) { w.filter = o.filter })}
+	if prefix != "" {
+		watch = append(watch, WithPrefix(prefix))
+	}
+	// Keep the context's values, because they may carry credentials.
+	background, stop := context.WithCancel(context.WithoutCancel(ctx))
+	cache := &Cache{
+		client: c, prefix: prefix, maxKeys: o.maxKeys, maxBytes: o.maxBytes, cancel: stop,
+		ready: make(chan struct{}), done: make(chan struct{}), latest: make(map[string]*Entry),
+	}
+	go cache.follow(background, watch)
+
+	ctx, cancel := deadline(ctx, c.timeout)
+	defer cancel()
+	select {
+	case <-cache.ready:
+		return cache, nil
+	case <-cache.done:
+		return nil, cache.failure
+	case <-ctx.Done():
+		_ = cache.Close()
+		failure := &Error{Message: fmt.Sprintf("the cache of %q did not finish loading: %v", prefix, ctx.Err())}
+		failure.endedBy(ctx.Err())
+		return nil, failure
+	}
+}
+
+// Get returns a copy of the entry, or nil if the key is missing or fails the filter. The key includes the prefix;
+// any other key is an [ErrInvalidArgument].
+func (c *Cache) Get(key string) (entry *Entry, err error) {
+	if !strings.HasPrefix(key, c.prefix) {
+		return nil, invalid(reasonInvalidKey, "the key %q is outside the cached prefix %q", key, c.prefix)
+	}
+	err = c.read(func() { entry = c.visible[key] })
+	return cloneEntry(entry), err
+}
+
+// Entries returns a copy of all entries, in key order.
+func (c *Cache) Entries() (entries []*Entry, err error) {
+	err = c.read(func() { entries = slices.Collect(maps.Values(c.visible)) })
+	for i, entry := range entries {
+		entries[i] = cloneEntry(entry)
+	}
+	slices.SortFunc(entries, func(a, b *Entry) int { return strings.Compare(a.Key, b.Key) })
+	return entries, err
+}
+
+// Len returns the number of entries.
+func (c *Cache) Len() (keys int, err error) {
+	err = c.read(func() { keys = len(c.visible) })
+	return keys, err
+}
+
+// Age returns the time since the cache was last known to be current. It stays below about 30 s while the watch
+// is healthy.
+func (c *Cache) Age() time.Duration {
+	c.mutex.RLock()
+	defer c.mutex.RUnlock()
+	return time.Since(c.progressTime)
+}
+
+// Close ends the watch and drops the entries. It may be called more than once, and always returns nil.
+func (c *Cache) Close() error {
+	c.mutex.Lock()
+	c.failure = closed("the cache")
+	c.mutex.Unlock()
+	c.cancel()
+	<-c.done
+	return nil
+}
+
+// read runs view under the read lock, unless the cache has failed or is closed.
+func (c *Cache) read(view func()) error {
+	if c.client.closed.Load() {
+		return closed("the client")
+	}
+	c.mutex.RLock()
+	defer c.mutex.RUnlock()
+	if c.failure == nil {
+		view()
+	}
+	return c.failure
+}
+
+func (c *Cache) follow(ctx context.Context, watch []Option) {
+	defer close(c.done)
+	defer c.cancel()
+	for change, err := range c.client.Watch(ctx, watch...) {
+		if err == nil {
+			err = c.apply(change)
+		}
+		if err != nil {
+			c.fail(err)
+			return
+		}
+	}
+}
+
+func (c *Cache) fail(err error) {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	if c.failure == nil {
+		c.failure = err
+	}
+	c.visible, c.latest = nil, nil
+}
+
+func (c *Cache) apply(change *Change) error {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	switch change.Kind {
+	case ChangeReset:
+		c.latest, c.latestBytes = make(map[string]*Entry), 0
+	case ChangeProgress:
+		c.progressTime = time.Now()
+		if c.visible == nil {
+			close(c.ready)
+		}
+		c.visible = c.latest
+	default:
+		previous := c.latest[change.Key]
+		c.latestBytes += entrySize(change.Entry) - entrySize(previous)
+		if c.latestBytes > c.maxBytes {
+			return c.tooLarge("WithMaxBytes", c.latestBytes, c.maxBytes)
+		}
+		if previous == nil && change.Entry != nil && len(c.latest) == c.maxKeys {
+			return c.tooLarge("WithMaxKeys", len(c.latest)+1, c.maxKeys)
+		}
+		change.ApplyTo(c.latest)
+	}
+	return nil
+}
+
+func (c *Cache) tooLarge(option string, size, allowed int) error {
+	return &Error{Code: codes.OutOfRange, Reason: reasonCacheTooLarge, Message: fmt.Sprintf(
+		"the cache of %q needs a %s of at least %d, but it is %d; raise it, or use a longer prefix or a filter",
+		c.prefix, option, size, allowed)}
+}
+
+func entrySize(entry *Entry) int {
+	if entry == nil {
+		return 0
+	}
+	return len(entry.Key) + len(entry.Text) + len(entry.Raw)
+}
+
+// cloneEntry copies an entry, so that a caller cannot modify what other readers see.
+func cloneEntry(entry *Entry) *Entry {
+	if entry == nil {
+		return nil
+	}
+	clone := *entry
+	clone.Raw = bytes.Clone(entry.Raw)
+	return &clone
+}

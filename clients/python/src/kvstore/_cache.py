@@ -1,0 +1,183 @@
+"""Prefix caches: in-memory copies of a prefix that a watch keeps current. See `clients/SPECIFICATION.md`."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from contextlib import aclosing, closing
+from typing import TYPE_CHECKING
+
+from kvstore import _arguments as arguments
+from kvstore._fork import FORKS
+from kvstore._mirror import CacheOptions, Mirror
+from kvstore._operations import Entry
+
+if TYPE_CHECKING:
+    from kvstore._aio_client import AsyncClient
+    from kvstore._client import Client
+
+CLOSED = "the cache is closed"
+
+
+class BaseCache:
+    """The reads, which both caches share. They raise once the watch has failed, or the cache or client is closed."""
+
+    def __init__(self, client: Client | AsyncClient, options: CacheOptions) -> None:
+        self._endpoints = client._endpoints
+        self._options = options
+        self._mirror = Mirror(options)
+        self._closed = False
+        self._check_open()
+
+    def get(self, key: str) -> Entry | None:
+        """Returns the entry, or `None` if the key is missing or fails the filter. `key` includes the prefix."""
+        if not arguments.text("key", key).startswith(self._options.prefix):
+            raise ValueError(f"key {key!r} is outside the cached prefix {self._options.prefix!r}")
+        return self._read().get(key)
+
+    def entries(self) -> list[Entry]:
+        """Returns a copy of all entries, in key order."""
+        return sorted(self._read().copy().values(), key=lambda entry: entry.key)
+
+    def __contains__(self, key: str) -> bool:
+        return self.get(key) is not None
+
+    def __len__(self) -> int:
+        return len(self._read())
+
+    @property
+    def age(self) -> float:
+        """Seconds since the cache was last known to be current. It exceeds about 30 only during an outage."""
+        self._read()
+        return time.monotonic() - self._mirror.progress_time
+
+    def _check_open(self) -> None:
+        FORKS.check()
+        self._endpoints.check()
+        if self._closed:
+            raise RuntimeError(CLOSED)
+
+    def _read(self) -> dict[str, Entry]:
+        self._check_open()
+        return self._mirror.read()
+
+
+class Cache(BaseCache):
+    """A thread-safe prefix cache, created by `Client.cache`. Call `close`, or use it as a context manager."""
+
+    def __init__(self, client: Client, options: CacheOptions) -> None:
+        super().__init__(client, options)
+        self._client = client
+        self._loading = threading.Lock()
+        #: False until a thread of this process has loaded the state.
+        self._loaded = False
+        FORKS.follow(self)
+        self._read()
+
+    def __enter__(self) -> Cache:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Ends the watch and drops the entries. Later reads raise `RuntimeError`."""
+        self._closed = True
+        self._stop()
+
+    def _stop(self) -> None:
+        mirror = self._mirror
+        mirror.fail(RuntimeError(CLOSED))
+        with FORKS:
+            mirror.watching.stop()
+
+    def _read(self) -> dict[str, Entry]:
+        if not self._loaded:
+            deadline = time.monotonic() + self._options.timeout
+            with self._loading:
+                if not self._loaded:
+                    self._load(deadline)
+        return super()._read()
+
+    def _load(self, deadline: float) -> None:
+        # Replace the mirror before the check, so that a concurrent `close` either stops it or fails the check.
+        mirror = self._mirror = Mirror(self._options)
+        self._check_open()
+        ready = threading.Event()
+        try:
+            threading.Thread(target=self._follow, args=(mirror, ready), name="kvstore-cache", daemon=True).start()
+            if not ready.wait(min(deadline - time.monotonic(), threading.TIMEOUT_MAX)):
+                raise self._options.timed_out()
+            super()._read()
+        except BaseException:
+            self._stop()
+            raise
+        self._loaded = True
+
+    def _follow(self, mirror: Mirror, ready: threading.Event) -> None:
+        try:
+            with closing(self._client._watch(mirror.watching)) as changes:
+                for change in changes:
+                    if mirror.failure is not None:
+                        break
+                    mirror.apply(change)
+                    if change.kind == "progress":
+                        ready.set()
+        except Exception as error:
+            mirror.fail(error)
+        finally:
+            mirror.fail(RuntimeError(CLOSED))
+            ready.set()
+
+    def _forked(self) -> object:
+        """Makes the next read reload the state, because a forked child does not inherit the thread that updates it."""
+        self._loading, self._loaded = threading.Lock(), False
+        parents, self._mirror = self._mirror, Mirror(self._options)
+        return parents
+
+
+class AsyncCache(BaseCache):
+    """The asyncio version of `Cache`, which a task updates. Reads are not awaited."""
+
+    def __init__(self, client: AsyncClient, options: CacheOptions) -> None:
+        super().__init__(client, options)
+        self._ready: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._task = asyncio.create_task(self._follow(client), name="kvstore-cache")
+
+    async def __aenter__(self) -> AsyncCache:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Ends the watch and drops the entries. Later reads raise `RuntimeError`."""
+        self._closed = True
+        self._task.cancel()
+        await asyncio.wait([self._task])
+
+    async def _load(self) -> AsyncCache:
+        try:
+            done, _ = await asyncio.wait(
+                [self._ready, self._task], timeout=self._options.timeout, return_when=asyncio.FIRST_COMPLETED
+            )
+            if not done:
+                raise self._options.timed_out()
+            self._read()
+        except BaseException:
+            await self.close()
+            raise
+        return self
+
+    async def _follow(self, client: AsyncClient) -> None:
+        try:
+            async with aclosing(client._watch(self._mirror.watching)) as changes:
+                async for change in changes:
+                    self._mirror.apply(change)
+                    if change.kind == "progress" and not self._ready.done():
+                        self._ready.set_result(None)
+        except Exception as error:
+            self._mirror.fail(error)
+        finally:
+            self._mirror.fail(RuntimeError(CLOSED))

@@ -1,0 +1,100 @@
+"""The entries of a prefix cache. This module does no I/O."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+
+from kvstore import _arguments as arguments
+from kvstore._operations import Entry
+from kvstore._watch import Change, Watching
+from kvstore.errors import DeadlineExceeded, KvError
+from kvstore.v1.kv_pb2 import FieldTest
+
+MAX_KEYS = 100_000
+MAX_BYTES = 64 << 20
+
+
+class CacheOptions:
+    """The validated arguments of `cache`."""
+
+    def __init__(self, prefix: str, filter: Iterable[FieldTest], max_keys: int, max_bytes: int, timeout: float) -> None:
+        self.prefix = arguments.text("prefix", prefix)
+        self.filter = arguments.instances("filter", filter, FieldTest)
+        self.max_keys = arguments.number("max_keys", max_keys, 1, arguments.U64_MAX)
+        self.max_bytes = arguments.number("max_bytes", max_bytes, 1, arguments.U64_MAX)
+        self.timeout = timeout
+
+    def timed_out(self) -> DeadlineExceeded:
+        """Returns the error for an initial state that was not complete in time."""
+        message = f"the cache of {self.prefix!r} did not load within {self.timeout:g} s; a large prefix needs a longer timeout"
+        return DeadlineExceeded(message, "DEADLINE_EXCEEDED")
+
+
+class Mirror:
+    """Applies the changes of one watch.
+
+    Only one thread calls `apply`. Readers need no lock, because each read is a single atomic operation on a dict.
+    """
+
+    def __init__(self, options: CacheOptions) -> None:
+        self._options = options
+        self.watching = Watching(
+            (),
+            options.prefix or None,
+            None,
+            None,
+            None,
+            state=True,
+            keys_only=False,
+            progress=True,
+            filter=options.filter,
+        )
+        self._visible: dict[str, Entry] = {}
+        #: Receives the changes. It is the same dict as `_visible`, except while a state is loading.
+        self._latest: dict[str, Entry] = {}
+        self._latest_bytes = 0
+        #: The monotonic time of the last progress event.
+        self.progress_time = 0.0
+        self.failure: Exception | None = None
+
+    def read(self) -> dict[str, Entry]:
+        """Returns the live entries, or raises the error that ended the watch."""
+        # In this order, so that a concurrent `fail` cannot make the cache appear empty.
+        entries = self._visible
+        if self.failure is not None:
+            # Otherwise the traceback would grow with each read.
+            raise self.failure.with_traceback(None)
+        return entries
+
+    def apply(self, change: Change) -> None:
+        """Applies a change. Raises if the change would exceed a size bound."""
+        if change.kind == "reset":
+            self._latest, self._latest_bytes = {}, 0
+        elif change.kind == "progress":
+            self._visible, self.progress_time = self._latest, time.monotonic()
+        else:
+            previous = self._latest.get(change.key)
+            self._latest_bytes += _size(change.entry) - _size(previous)
+            self._check("max_bytes", self._latest_bytes, self._options.max_bytes)
+            if previous is None and change.entry is not None:
+                self._check("max_keys", len(self._latest) + 1, self._options.max_keys)
+            change.apply_to(self._latest)
+
+    def fail(self, error: Exception) -> None:
+        """Drops the entries, and makes reads raise the first error that was reported."""
+        self.failure = self.failure or error
+        self._visible, self._latest = {}, {}
+
+    def _check(self, option: str, size: int, allowed: int) -> None:
+        if size > allowed:
+            raise KvError(
+                f"the cache of {self._options.prefix!r} needs a {option} of at least {size}, but it is {allowed};"
+                " raise it, or use a longer prefix or a filter",
+                "OUT_OF_RANGE",
+                "CACHE_TOO_LARGE",
+            )
+
+
+def _size(entry: Entry | None) -> int:
+    return 0 if entry is None else len(entry.key.encode()) + len(entry.raw or (entry.text or "").encode())
