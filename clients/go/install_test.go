@@ -11,8 +11,8 @@ import (
 	"testing"
 )
 
-// Runs the README's first example in an empty project that imports the module from this directory, as the README
-// describes.
+// Runs the README's first example in an empty project that installs the module in each way that the README describes.
+// The archive and the git URL contain only committed files.
 func TestTheFirstExampleRunsInAnEmptyProject(t *testing.T) {
 	serve(t)
 	readme, err := os.ReadFile("README.md")
@@ -34,8 +34,11 @@ func TestTheFirstExampleRunsInAnEmptyProject(t *testing.T) {
 	}))
 	defer proxy.Close()
 	const path = "github.com/kvstore/kvstore/clients/go"
+	unpacked, revision := exportModule(t)
 	for name, install := range map[string][][]string{
 		"replace":   {{"mod", "edit", "-replace", path + "=" + module}, {"mod", "tidy"}},
+		"archive":   {{"mod", "edit", "-replace", path + "=" + unpacked}, {"mod", "tidy"}},
+		"git":       {{"mod", "edit", "-replace", path + "=" + revision}, {"mod", "tidy"}},
 		"workspace": {{"work", "init", ".", module}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -67,6 +70,31 @@ func TestTheFirstExampleRunsInAnEmptyProject(t *testing.T) {
 			}
 		})
 	}
+}
+
+// exportModule returns the directory of an unpacked archive of the module, and a module path with a revision that
+// git resolves to a local repository.
+func exportModule(t *testing.T) (unpacked, revision string) {
+	repository := t.TempDir()
+	// A new repository, because the checkout may be shallow, or have a detached HEAD that is on no branch.
+	script := exec.Command("sh", "-ec", `
+		git -C ../.. archive --output "$1/kvstore-go.tar.gz" HEAD clients/go
+		cd "$1"
+		tar -xzf kvstore-go.tar.gz
+		git init --quiet --initial-branch main
+		git add clients
+		# Fixed dates, so that repeated runs add only one version to the module cache.
+		export GIT_AUTHOR_DATE=2025-01-01T00:00:00Z GIT_COMMITTER_DATE=2025-01-01T00:00:00Z
+		git -c user.name=test -c user.email=test@kvstore.invalid -c commit.gpgSign=false commit --quiet --message Export`, "sh", repository)
+	if output, err := script.CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, output)
+	}
+	t.Setenv("GOPRIVATE", "kvstore.invalid")
+	t.Setenv("GIT_ALLOW_PROTOCOL", "file")
+	t.Setenv("GIT_CONFIG_COUNT", "1")
+	t.Setenv("GIT_CONFIG_KEY_0", "url.file://"+repository+".insteadOf")
+	t.Setenv("GIT_CONFIG_VALUE_0", "https://kvstore.invalid/kvstore")
+	return filepath.Join(repository, "clients/go"), "kvstore.invalid/kvstore.git/clients/go@main"
 }
 
 func TestTheModuleHasTheLicenceOfTheProject(t *testing.T) {

@@ -1,13 +1,13 @@
 // Packs the package, installs it in an empty project, and imports it in every way that TypeScript and Node support.
-// Needs a running server (KVSTORE_ENDPOINTS) and the npm registry.
+// Also installs it from a git URL. Needs a running server (KVSTORE_ENDPOINTS) and the npm registry.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
+import { mkdir, mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
-import { fileURLToPath } from "node:url";
+import { fileURLToPath, pathToFileURL } from "node:url";
 import { promisify } from "node:util";
 
 import { fake } from "./fake.js";
@@ -98,4 +98,34 @@ test("a program in CommonJS requires both halves", async () => {
        .finally(() => kv.close());`,
   );
   assert.equal(await run(process.execPath, "use.cjs"), '{"a":1} KvError Client\n');
+});
+
+test("the manifest in the repository's root describes the same package", async () => {
+  const manifest = async (path: string): Promise<unknown> => {
+    const text = (await readFile(join(ROOT, path), "utf8")).replaceAll("clients/typescript/", "");
+    return { ...JSON.parse(text), "//": null, private: null, scripts: null, devDependencies: null };
+  };
+  assert.deepEqual(await manifest("../../package.json"), await manifest("package.json"));
+});
+
+test("the committed package installs from a git URL", async () => {
+  // A new repository, because the checkout may have a detached HEAD that is on no branch.
+  await run("git", "init", "--quiet", "--bare", "--initial-branch=main", "kvstore.git");
+  await run("git", "--git-dir=kvstore.git", "fetch", "--quiet", "--depth=1", join(ROOT, "../.."), "HEAD:main");
+  const url = `git+${pathToFileURL(join(project, "kvstore.git"))}`;
+  await mkdir(join(project, "from-git"));
+  await writeFile(join(project, "from-git/package.json"), "{}");
+  await run("sh", "-c", 'cd from-git && npm install --omit=dev --prefer-offline --no-audit --no-fund "$0"', url);
+  const installed = await readdir(join(project, "from-git/node_modules/@kvstore/client"));
+  assert.deepEqual(installed.sort(), ["LICENSE", "README.md", "clients", "package.json"]);
+
+  const program = `${USE}
+    const kv = new Client();
+    kv.put("from-git", 1).then(async (stored) => console.log(stored === (await version(kv, "from-git")))).finally(() => kv.close());`;
+  const sources = ["from-git/use.mts", "from-git/use.cts"];
+  await Promise.all(sources.map((file) => writeFile(join(project, file), program)));
+  await run(process.execPath, "node_modules/typescript/bin/tsc", ...sources, "--strict", "--target", "es2022", "--module", "nodenext");
+  for (const file of ["from-git/use.mjs", "from-git/use.cjs"]) {
+    assert.equal(await run(process.execPath, file), "true\n");
+  }
 });
