@@ -90,7 +90,7 @@ func exportModule(t *testing.T) (unpacked, revision string) {
 		t.Fatalf("%v\n%s", err, output)
 	}
 	t.Setenv("GOPRIVATE", "kvstore.invalid")
-	t.Setenv("GIT_ALLOW_PROTOCOL", "file")
+	t.Setenv("GIT_ALLOW_PROTOCOL", "https:file")
 	t.Setenv("GIT_CONFIG_COUNT", "1")
 	t.Setenv("GIT_CONFIG_KEY_0", "url.file://"+repository+".insteadOf")
 	t.Setenv("GIT_CONFIG_VALUE_0", "https://kvstore.invalid/kvstore")

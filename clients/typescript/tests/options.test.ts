@@ -76,6 +76,7 @@ const METHODS: Record<Methods, (kv: Client, options: never) => unknown> = {
   lease: (kv, options) => kv.lease(1, options),
   lock: (kv, options) => kv.lock("a", options),
   tryLock: (kv, options) => kv.tryLock("a", options),
+  cache: (kv, options) => kv.cache("a", options),
 };
 
 const OTHER_CALLS: Record<string, (kv: Client, options: never) => unknown> = {
