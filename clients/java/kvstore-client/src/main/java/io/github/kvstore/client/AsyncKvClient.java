@@ -1,0 +1,243 @@
+package io.github.kvstore.client;
+
+import io.github.kvstore.v1.CountResponse;
+import io.github.kvstore.v1.GetRingResponse;
+import io.github.kvstore.v1.StatsResponse;
+import java.time.Duration;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.function.Consumer;
+import java.util.function.Function;
+import java.util.function.Supplier;
+
+/**
+ * The asynchronous API of a {@link KvClient}.
+ *
+ * <p>Futures complete on the client's {@linkplain KvClientBuilder#executor executor} and never on a
+ * network thread, so callbacks may block. Cancelling a future cancels its call, although a
+ * cancelled write may still be applied. Concurrent calls are not ordered.
+ */
+public final class AsyncKvClient extends AsyncKvCommands {
+  final Transport transport;
+  final Duration timeout;
+
+  AsyncKvClient(Transport transport, Duration timeout) {
+    super(transport.calls());
+    this.transport = transport;
+    this.timeout = timeout;
+  }
+
+  /** Returns a view of this client with another timeout. */
+  public AsyncKvClient withTimeout(Duration timeout) {
+    return new AsyncKvClient(transport, Checks.timeout(timeout));
+  }
+
+  /** Reads the first page of a range. */
+  public CompletableFuture<Page<Entry>> range(KeyRange range) {
+    return range(range, RangeOptions.defaults());
+  }
+
+  /** Like {@link #range(KeyRange)}, with options. */
+  public CompletableFuture<Page<Entry>> range(KeyRange range, RangeOptions options) {
+    return submit(() -> RangeQuery.entries(range, options, transport.json()).page(this));
+  }
+
+  /**
+   * Reads the first page of one folder level; see {@link KvClient#listFolder(KeyRange, String)}.
+   */
+  public CompletableFuture<Page<FolderItem>> listFolder(KeyRange range, String delimiter) {
+    return listFolder(range, delimiter, RangeOptions.defaults());
+  }
+
+  /** Like {@link #listFolder(KeyRange, String)}, with options. */
+  public CompletableFuture<Page<FolderItem>> listFolder(
+      KeyRange range, String delimiter, RangeOptions options) {
+    return submit(() -> RangeQuery.folder(range, delimiter, options, transport.json()).page(this));
+  }
+
+  /** Counts the keys in a range. A large range takes several calls, each with its own timeout. */
+  public CompletableFuture<Long> count(KeyRange range) {
+    return count(range, CountOptions.defaults());
+  }
+
+  /** Like {@link #count(KeyRange)}, with options. */
+  public CompletableFuture<Long> count(KeyRange range, CountOptions options) {
+    var result = new CompletableFuture<Long>();
+    countFrom(range, options, "", 0, result);
+    return result;
+  }
+
+  private void countFrom(
+      KeyRange range,
+      CountOptions options,
+      String token,
+      long counted,
+      CompletableFuture<Long> result) {
+    this.<CountResponse>submit(() -> calls.count(range, options, token))
+        .whenComplete(
+            (page, error) -> {
+              if (error != null) {
+                result.completeExceptionally(error);
+              } else if (page.getNextPageToken().isEmpty()) {
+                result.complete(counted + page.getCount());
+              } else if (!result.isDone()) {
+                countFrom(
+                    range, options, page.getNextPageToken(), counted + page.getCount(), result);
+              }
+            });
+  }
+
+  /**
+   * Runs a conditional transaction. A failed condition is reported in the result, and is not an
+   * error.
+   */
+  public CompletableFuture<TxnResult> txn(Txn txn) {
+    return submit(() -> calls.txn(txn));
+  }
+
+  /**
+   * Deletes the keys in a range, and returns their number. The call is not atomic, and the number
+   * omits keys that a failed attempt deleted. Deleting every key requires {@link KeyRange#all}.
+   */
+  public CompletableFuture<Long> deleteRange(KeyRange range) {
+    return submit(() -> calls.deleteRange(range));
+  }
+
+  /** Returns storage and operation statistics. */
+  public CompletableFuture<StatsResponse> stats() {
+    return submit(() -> calls.stats());
+  }
+
+  /** Returns the current endpoint's view of the nodes, shards and leaders. */
+  public CompletableFuture<GetRingResponse> ring() {
+    return submit(() -> calls.ring());
+  }
+
+  /** Runs {@link KvClient#transact} on the client's executor, where the function's reads block. */
+  public <T> CompletableFuture<T> transact(Function<Transaction, T> function) {
+    var result = new CompletableFuture<T>();
+    return result.completeAsync(
+        () -> Transaction.run(transport, timeout, function, result::isDone), transport.executor());
+  }
+
+  /**
+   * Passes the entries of {@link KvClient#scan(KeyRange)} to an action, on one thread of the
+   * client's executor. Cancelling the future or timing it out ends the scan.
+   */
+  public CompletableFuture<Void> scan(KeyRange range, Consumer<? super Entry> action) {
+    return scan(range, RangeOptions.defaults(), action);
+  }
+
+  /** Like {@link #scan(KeyRange, Consumer)}, with options other than a page size. */
+  public CompletableFuture<Void> scan(
+      KeyRange range, RangeOptions options, Consumer<? super Entry> action) {
+    return PendingResource.submit(
+        transport, () -> new Scan(this, range, options, null).forEach(action));
+  }
+
+  /**
+   * Passes changes to a listener. Completes once the watch is established, so no later write is
+   * missed. The client's timeout does not apply.
+   */
+  public CompletableFuture<Subscription> watch(
+      WatchOptions options, Consumer<? super Change> listener) {
+    return PendingResource.submit(
+        transport, () -> Subscription.open(transport, timeout, options, listener));
+  }
+
+  /**
+   * Keeps an in-memory copy of the keys under a prefix. Completes once the keys are loaded, within
+   * the client's timeout.
+   */
+  public CompletableFuture<PrefixCache<Entry>> cache(String prefix) {
+    return cache(prefix, CacheOptions.defaults());
+  }
+
+  /** Like {@link #cache(String)}, with options. */
+  public CompletableFuture<PrefixCache<Entry>> cache(String prefix, CacheOptions options) {
+    return PendingResource.submit(
+        transport, () -> PrefixCache.open(transport, timeout, prefix, options, entry -> entry));
+  }
+
+  /** Like {@link #cache(String)}, for typed documents. */
+  public <T> CompletableFuture<PrefixCache<T>> cache(String prefix, Class<T> type) {
+    return cache(prefix, type, CacheOptions.defaults());
+  }
+
+  /** Like {@link #cache(String, Class)}, with options. */
+  public <T> CompletableFuture<PrefixCache<T>> cache(
+      String prefix, Class<T> type, CacheOptions options) {
+    return PendingResource.submit(
+        transport,
+        () -> PrefixCache.open(transport, timeout, prefix, options, entry -> entry.value(type)));
+  }
+
+  /**
+   * Grants a lease and keeps it alive until the handle is closed. The TTL is rounded up to whole
+   * seconds.
+   */
+  public CompletableFuture<Lease> lease(Duration ttl) {
+    return PendingResource.submit(transport, () -> Lease.open(transport, timeout, ttl));
+  }
+
+  /**
+   * Passes the results of {@link KvClient#listLeases()} to an action, on one thread of the client's
+   * executor.
+   */
+  public CompletableFuture<Void> listLeases(Consumer<? super LeaseInfo> action) {
+    return LeaseCalls.forEach(transport, timeout, action);
+  }
+
+  /**
+   * Acquires the lock whose key is {@code name}, waiting indefinitely, even through an outage.
+   * Cancelling the future ends the wait. Locks are not reentrant, and waiters are not served in
+   * order.
+   */
+  public CompletableFuture<KvLock> lock(String name) {
+    return lock(name, LockOptions.defaults());
+  }
+
+  /** Like {@link #lock(String)}, with options. */
+  public CompletableFuture<KvLock> lock(String name, LockOptions options) {
+    return PendingResource.submit(
+        transport, () -> LockAcquisition.lock(transport, timeout, name, options));
+  }
+
+  /** Acquires a lock if it is free. The result is empty if the lock is held. */
+  public CompletableFuture<Optional<KvLock>> tryLock(String name) {
+    return tryLock(name, LockOptions.defaults());
+  }
+
+  /**
+   * Like {@link #tryLock(String)}, with options. Even with a timeout, it does not wait for a
+   * holder.
+   */
+  public CompletableFuture<Optional<KvLock>> tryLock(String name, LockOptions options) {
+    return PendingResource.submit(
+        transport, () -> LockAcquisition.tryLock(transport, timeout, name, options));
+  }
+
+  /** Returns the election whose key is {@code name}, without making a call. */
+  public AsyncElection election(String name) {
+    return new AsyncElection(this, name);
+  }
+
+  /** Opens a stream for pipelined operations, with at most 512 in flight. */
+  public CompletableFuture<KvSession> session() {
+    return session(KvSession.DEFAULT_WINDOW);
+  }
+
+  /** Like {@link #session()}, with at most {@code window} operations in flight. */
+  public CompletableFuture<KvSession> session(int window) {
+    return PendingResource.submit(transport, () -> KvSession.open(transport, timeout, window));
+  }
+
+  @Override
+  <T> CompletableFuture<T> submit(Supplier<Call<?, ?, T>> call) {
+    try {
+      return transport.submit(call.get(), timeout);
+    } catch (RuntimeException e) {
+      return CompletableFuture.failedFuture(e);
+    }
+  }
+}

@@ -1,0 +1,46 @@
+package io.github.kvstore.client;
+
+import io.github.kvstore.v1.DeleteRangeRequest;
+import io.github.kvstore.v1.GrantLeaseRequest;
+import io.github.kvstore.v1.RevokeLeaseRequest;
+import io.grpc.MethodDescriptor;
+import java.util.Optional;
+import java.util.function.Function;
+
+/**
+ * A unary request and the conversion of its response. If {@code absentReason} is not null, an error
+ * with that reason is decoded as a null response.
+ */
+record Call<Q, R, T>(
+    MethodDescriptor<Q, R> method, Q request, Function<R, T> decoder, String absentReason) {
+  static <Q, R, T> Call<Q, R, T> of(
+      MethodDescriptor<Q, R> method, Q request, Function<R, T> decoder) {
+    return new Call<>(method, request, decoder, null);
+  }
+
+  static <Q, R, T> Call<Q, R, Optional<T>> optional(
+      MethodDescriptor<Q, R> method, Q request, Function<R, T> decoder, String absentReason) {
+    return new Call<>(
+        method, request, response -> Optional.ofNullable(response).map(decoder), absentReason);
+  }
+
+  /** Returns whether a lost response leaves the outcome unknown. */
+  boolean isWrite() {
+    return RoutingHint.isKeyWrite(request)
+        || request instanceof DeleteRangeRequest
+        || request instanceof GrantLeaseRequest
+        || request instanceof RevokeLeaseRequest;
+  }
+
+  boolean isFailure(KvException error) {
+    return error != null && !error.reason().equals(absentReason);
+  }
+
+  /** Decodes the response, or throws the error. */
+  T result(R response, KvException error) {
+    if (isFailure(error)) {
+      throw error;
+    }
+    return decoder.apply(error == null ? response : null);
+  }
+}

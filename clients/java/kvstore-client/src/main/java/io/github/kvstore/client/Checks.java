@@ -1,0 +1,82 @@
+package io.github.kvstore.client;
+
+import java.security.SecureRandom;
+import java.time.Duration;
+import java.util.HexFormat;
+import java.util.Objects;
+
+/** Validates arguments that protobuf would otherwise alter silently. The server checks the rest. */
+final class Checks {
+  private static final Duration MAX_TTL = Duration.ofSeconds(0xffff_ffffL);
+
+  /** Longer timeouts are clamped, so that nanosecond arithmetic cannot overflow. */
+  private static final Duration MAX_TIMEOUT = Duration.ofDays(36_500);
+
+  private static final SecureRandom RANDOM = new SecureRandom();
+
+  private Checks() {}
+
+  static String key(String key) {
+    return text("INVALID_KEY", "the key", key);
+  }
+
+  static String pointer(String pointer) {
+    return text("INVALID_POINTER", "the pointer", pointer);
+  }
+
+  /** Rejects unpaired surrogates, which protobuf would replace with question marks. */
+  static String text(String reason, String what, String text) {
+    Objects.requireNonNull(text, what);
+    int index = 0;
+    while (index < text.length()) {
+      int codePoint = text.codePointAt(index);
+      if (codePoint >= Character.MIN_SURROGATE && codePoint <= Character.MAX_SURROGATE) {
+        throw Errors.invalid(reason, what + " has an unpaired surrogate at index " + index);
+      }
+      index += Character.charCount(codePoint);
+    }
+    return text;
+  }
+
+  /** Rounds a TTL up to seconds, as an unsigned integer. */
+  static int ttlSeconds(Duration ttl) {
+    if (ttl.isNegative() || ttl.isZero() || ttl.compareTo(MAX_TTL) > 0) {
+      throw Errors.invalid(
+          "INVALID_TTL",
+          "the TTL is " + ttl + "; it must be above 0 and at most " + MAX_TTL.toSeconds() + " s");
+    }
+    return (int) ttl.plusNanos(999_999_999).toSeconds();
+  }
+
+  static Duration timeout(Duration timeout) {
+    if (timeout.isNegative() || timeout.isZero()) {
+      throw Errors.invalid("INVALID_OPTION", "the timeout is " + timeout + "; it must be above 0");
+    }
+    return timeout.compareTo(MAX_TIMEOUT) > 0 ? MAX_TIMEOUT : timeout;
+  }
+
+  static long version(long version) {
+    if (version < 0) {
+      throw Errors.invalid(
+          "INVALID_OPTION", "the version is " + version + "; it must be at least 0");
+    }
+    return version;
+  }
+
+  static long limit(String what, long limit) {
+    if (limit < 1) {
+      throw Errors.invalid("INVALID_LIMIT", what + " is " + limit + "; it must be at least 1");
+    }
+    return limit;
+  }
+
+  /** Returns the given request id, or 128 random bits if the id is null. */
+  static String requestId(String given) {
+    if (given != null) {
+      return text("INVALID_REQUEST_ID", "the request id", given);
+    }
+    byte[] bits = new byte[16];
+    RANDOM.nextBytes(bits);
+    return HexFormat.of().formatHex(bits);
+  }
+}

@@ -1,0 +1,481 @@
+package io.github.kvstore.client;
+
+import io.github.kvstore.v1.CountResponse;
+import io.github.kvstore.v1.GetRingResponse;
+import io.github.kvstore.v1.StatsResponse;
+import java.time.Duration;
+import java.util.Collection;
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import java.util.function.Consumer;
+import java.util.function.Function;
+import java.util.stream.Stream;
+
+/**
+ * A blocking kvstore client. The client is thread-safe, and an application normally needs only one.
+ *
+ * <pre>{@code
+ * try (KvClient client = KvClient.create("http://127.0.0.1:9090")) {
+ *   client.put("user/1", new User("Ada", 36));
+ *   Optional<User> user = client.get("user/1", User.class);
+ * }
+ * }</pre>
+ *
+ * <p>Calls retry and fail over within their timeout, and a retried write is applied only once.
+ * Errors are subclasses of {@link KvException}. Interrupting a thread cancels its call and leaves
+ * the interrupt flag set.
+ */
+public final class KvClient implements AutoCloseable {
+  final Transport transport;
+  final Calls calls;
+  final Duration timeout;
+  private final AsyncKvClient async;
+
+  KvClient(Transport transport, Duration timeout) {
+    this.transport = transport;
+    this.calls = transport.calls();
+    this.timeout = timeout;
+    this.async = new AsyncKvClient(transport, timeout);
+  }
+
+  /** Returns a builder with the default settings. */
+  public static KvClientBuilder builder() {
+    return new KvClientBuilder();
+  }
+
+  /** Creates a client for the given endpoints, or for the default endpoints if none is given. */
+  public static KvClient create(String... endpoints) {
+    return endpoints.length == 0 ? builder().build() : builder().endpoints(endpoints).build();
+  }
+
+  /** Returns the asynchronous API, which shares this client's connections and timeout. */
+  public AsyncKvClient async() {
+    return async;
+  }
+
+  /**
+   * Returns a view of this client with another timeout. The view is cheap and needs no closing;
+   * closing it closes this client.
+   */
+  public KvClient withTimeout(Duration timeout) {
+    return new KvClient(transport, Checks.timeout(timeout));
+  }
+
+  /** Returns the codec that converts documents. */
+  public JsonCodec codec() {
+    return transport.json().codec();
+  }
+
+  /** Reads a key. The result is empty if the key does not exist. */
+  public Optional<Entry> get(String key) {
+    return get(key, GetOptions.defaults());
+  }
+
+  /** Like {@link #get(String)}, with options. */
+  public Optional<Entry> get(String key, GetOptions options) {
+    return execute(calls.get(key, options, entry -> entry));
+  }
+
+  /**
+   * Reads and decodes a document. The result is empty if the key does not exist or holds JSON null.
+   */
+  public <T> Optional<T> get(String key, Class<T> type) {
+    return get(key, type, GetOptions.defaults());
+  }
+
+  /** Like {@link #get(String, Class)}, with options. */
+  public <T> Optional<T> get(String key, Class<T> type, GetOptions options) {
+    return execute(calls.get(key, options, entry -> entry.value(type)));
+  }
+
+  /** Stores a value as JSON, and returns the new version. */
+  public long put(String key, Object value) {
+    return put(key, value, PutOptions.defaults());
+  }
+
+  /** Like {@link #put(String, Object)}, with options. */
+  public long put(String key, Object value, PutOptions options) {
+    return execute(calls.put(key, value, options));
+  }
+
+  /** Stores JSON text byte for byte, and returns the new version. */
+  public long putText(String key, String json) {
+    return putText(key, json, PutOptions.defaults());
+  }
+
+  /** Like {@link #putText(String, String)}, with options. */
+  public long putText(String key, String json, PutOptions options) {
+    return execute(calls.put(key, new JsonText(json), options));
+  }
+
+  /** Stores arbitrary bytes, and returns the new version. */
+  public long putRaw(String key, byte[] bytes) {
+    return putRaw(key, bytes, PutOptions.defaults());
+  }
+
+  /** Like {@link #putRaw(String, byte[])}, with options. */
+  public long putRaw(String key, byte[] bytes, PutOptions options) {
+    return execute(calls.putRaw(key, bytes, options));
+  }
+
+  /** Deletes a key, and returns whether the key existed. */
+  public boolean delete(String key) {
+    return delete(key, WriteOptions.defaults());
+  }
+
+  /** Like {@link #delete(String)}, with options. */
+  public boolean delete(String key, WriteOptions options) {
+    return execute(calls.delete(key, options));
+  }
+
+  /** Sets an existing key's TTL, and returns the unchanged version. */
+  public long touch(String key, Duration ttl) {
+    return touch(key, ttl, WriteOptions.defaults());
+  }
+
+  /** Like {@link #touch(String, Duration)}, with options. */
+  public long touch(String key, Duration ttl, WriteOptions options) {
+    return execute(calls.touch(key, ttl, options));
+  }
+
+  /** Removes an existing key's TTL or lease, and returns the unchanged version. */
+  public long persist(String key) {
+    return persist(key, WriteOptions.defaults());
+  }
+
+  /** Like {@link #persist(String)}, with options. */
+  public long persist(String key, WriteOptions options) {
+    return execute(calls.persist(key, options));
+  }
+
+  /** Applies a JSON Merge Patch (RFC 7396), and returns the new version. */
+  public long mergePatch(String key, Object patch) {
+    return mergePatch(key, patch, PatchOptions.defaults());
+  }
+
+  /** Like {@link #mergePatch(String, Object)}, with options. */
+  public long mergePatch(String key, Object patch, PatchOptions options) {
+    return execute(calls.mergePatch(key, patch, options));
+  }
+
+  /** Applies a JSON Merge Patch given as text, and returns the new version. */
+  public long mergePatchText(String key, String json) {
+    return mergePatchText(key, json, PatchOptions.defaults());
+  }
+
+  /** Like {@link #mergePatchText(String, String)}, with options. */
+  public long mergePatchText(String key, String json, PatchOptions options) {
+    return execute(calls.mergePatch(key, new JsonText(json), options));
+  }
+
+  /** Applies a list of JSON Patch (RFC 6902) operations, and returns the new version. */
+  public long jsonPatch(String key, Object operations) {
+    return jsonPatch(key, operations, PatchOptions.defaults());
+  }
+
+  /** Like {@link #jsonPatch(String, Object)}, with options. */
+  public long jsonPatch(String key, Object operations, PatchOptions options) {
+    return execute(calls.jsonPatch(key, operations, options));
+  }
+
+  /** Applies a JSON Patch given as text, and returns the new version. */
+  public long jsonPatchText(String key, String json) {
+    return jsonPatchText(key, json, PatchOptions.defaults());
+  }
+
+  /** Like {@link #jsonPatchText(String, String)}, with options. */
+  public long jsonPatchText(String key, String json, PatchOptions options) {
+    return execute(calls.jsonPatch(key, new JsonText(json), options));
+  }
+
+  /** Stores several values as JSON atomically, and returns their number. */
+  public int batchPut(Map<String, ?> entries) {
+    return batchPut(entries, BatchPutOptions.defaults());
+  }
+
+  /** Like {@link #batchPut(Map)}, with options. */
+  public int batchPut(Map<String, ?> entries, BatchPutOptions options) {
+    return execute(calls.batchPut(entries, options));
+  }
+
+  /** Stores several JSON texts atomically, and returns their number. */
+  public int batchPutText(Map<String, String> entries) {
+    return batchPutText(entries, BatchPutOptions.defaults());
+  }
+
+  /** Like {@link #batchPutText(Map)}, with options. */
+  public int batchPutText(Map<String, String> entries, BatchPutOptions options) {
+    return execute(calls.batchPutText(entries, options));
+  }
+
+  /** Reads several keys, in the given order. Missing keys are omitted. */
+  public List<Entry> batchGet(Collection<String> keys) {
+    return batchGet(keys, Consistency.LINEARIZABLE);
+  }
+
+  /** Like {@link #batchGet(Collection)}, with a consistency level. */
+  public List<Entry> batchGet(Collection<String> keys, Consistency consistency) {
+    return execute(calls.batchGet(keys, consistency));
+  }
+
+  /**
+   * Returns the entries of a range in key order. The stream fetches pages on demand, each with its
+   * own timeout, and needs no closing.
+   */
+  public Stream<Entry> range(KeyRange range) {
+    return range(range, RangeOptions.defaults());
+  }
+
+  /** Like {@link #range(KeyRange)}, with options. */
+  public Stream<Entry> range(KeyRange range, RangeOptions options) {
+    return RangeQuery.entries(range, options, transport.json()).stream(this);
+  }
+
+  /**
+   * Lists one folder level lazily. Keys that contain the delimiter after the range's prefix are
+   * grouped into subfolders.
+   */
+  public Stream<FolderItem> listFolder(KeyRange range, String delimiter) {
+    return listFolder(range, delimiter, RangeOptions.defaults());
+  }
+
+  /** Like {@link #listFolder(KeyRange, String)}, with options. */
+  public Stream<FolderItem> listFolder(KeyRange range, String delimiter, RangeOptions options) {
+    return RangeQuery.folder(range, delimiter, options, transport.json()).stream(this);
+  }
+
+  /** Counts the keys in a range. A large range takes several calls, each with its own timeout. */
+  public long count(KeyRange range) {
+    return count(range, CountOptions.defaults());
+  }
+
+  /** Like {@link #count(KeyRange)}, with options. */
+  public long count(KeyRange range, CountOptions options) {
+    long total = 0;
+    String token = "";
+    do {
+      CountResponse page = execute(calls.count(range, options, token));
+      total += page.getCount();
+      token = page.getNextPageToken();
+    } while (!token.isEmpty());
+    return total;
+  }
+
+  /**
+   * Runs a conditional transaction. A failed condition is reported in the result, and is not an
+   * error.
+   */
+  public TxnResult txn(Txn txn) {
+    return execute(calls.txn(txn));
+  }
+
+  /**
+   * Deletes the keys in a range, and returns their number. The call is not atomic, and the number
+   * omits keys that a failed attempt deleted. Deleting every key requires {@link KeyRange#all}.
+   */
+  public long deleteRange(KeyRange range) {
+    return execute(calls.deleteRange(range));
+  }
+
+  /** Returns storage and operation statistics. */
+  public StatsResponse stats() {
+    return execute(calls.stats());
+  }
+
+  /** Returns the current endpoint's view of the nodes, shards and leaders. */
+  public GetRingResponse ring() {
+    return execute(calls.ring());
+  }
+
+  /**
+   * Runs a function in an optimistic transaction, and returns the function's result.
+   *
+   * <p>The function runs again whenever another writer has changed a key that it read, so it must
+   * have no other side effects. If the function throws, nothing is written. One timeout covers all
+   * runs.
+   *
+   * @throws VersionMismatchException if conflicts persist until the timeout
+   */
+  public <T> T transact(Function<Transaction, T> function) {
+    return Transaction.run(transport, timeout, function, () -> false);
+  }
+
+  /** Like {@link #transact}, for a function without a result. */
+  public void transactWithoutResult(Consumer<Transaction> function) {
+    transact(
+        transaction -> {
+          function.accept(transaction);
+          return null;
+        });
+  }
+
+  /**
+   * Returns the entries of a range over one server stream, which resumes after a broken connection.
+   * The client's timeout limits the wait for each entry. Close the stream unless you read it to the
+   * end.
+   */
+  public Stream<Entry> scan(KeyRange range) {
+    return scan(range, RangeOptions.defaults());
+  }
+
+  /**
+   * Like {@link #scan(KeyRange)}, with options other than a page size. With a filter or snapshot
+   * consistency, the scan reads pages.
+   */
+  public Stream<Entry> scan(KeyRange range, RangeOptions options) {
+    return new Scan(async, range, options, null).stream();
+  }
+
+  /** Like {@link #scan(KeyRange, RangeOptions)}, with one timeout for the whole scan. */
+  public Stream<Entry> scan(KeyRange range, RangeOptions options, Duration total) {
+    return new Scan(async, range, options, Checks.timeout(total)).stream();
+  }
+
+  /**
+   * Watches keys. Returns once the watch is established, so no later write is missed. The client's
+   * timeout does not apply.
+   */
+  public Watch<Change> watch(WatchOptions options) {
+    return Watch.open(transport, timeout, options, changes -> changes).await();
+  }
+
+  /**
+   * Passes changes to a listener. Returns once the watch is established, so no later write is
+   * missed. The client's timeout does not apply.
+   */
+  public Subscription watch(WatchOptions options, Consumer<? super Change> listener) {
+    return Subscription.open(transport, timeout, options, listener).await();
+  }
+
+  /**
+   * Keeps an in-memory copy of the keys under a prefix. Returns once the keys are loaded, within
+   * the client's timeout.
+   */
+  public PrefixCache<Entry> cache(String prefix) {
+    return cache(prefix, CacheOptions.defaults());
+  }
+
+  /** Like {@link #cache(String)}, with options. */
+  public PrefixCache<Entry> cache(String prefix, CacheOptions options) {
+    return PrefixCache.open(transport, timeout, prefix, options, entry -> entry).await();
+  }
+
+  /** Like {@link #cache(String)}, for typed documents. */
+  public <T> PrefixCache<T> cache(String prefix, Class<T> type) {
+    return cache(prefix, type, CacheOptions.defaults());
+  }
+
+  /** Like {@link #cache(String, Class)}, with options. */
+  public <T> PrefixCache<T> cache(String prefix, Class<T> type, CacheOptions options) {
+    return PrefixCache.open(transport, timeout, prefix, options, entry -> entry.value(type))
+        .await();
+  }
+
+  /**
+   * Grants a lease and keeps it alive until the handle is closed. The TTL is rounded up to whole
+   * seconds.
+   */
+  public Lease lease(Duration ttl) {
+    return Lease.open(transport, timeout, ttl).await();
+  }
+
+  /** Grants a lease that the caller must renew, and returns its id. */
+  public long grantLease(Duration ttl) {
+    return execute(LeaseCalls.grant(ttl, null));
+  }
+
+  /** Like {@link #grantLease(Duration)}, with the caller's idempotency key. */
+  public long grantLease(Duration ttl, String requestId) {
+    return execute(LeaseCalls.grant(ttl, requestId));
+  }
+
+  /** Restarts the TTLs of leases, and returns the ids that have ended or never existed. */
+  public List<Long> renewLeases(long... ids) {
+    return execute(LeaseCalls.renew(ids));
+  }
+
+  /**
+   * Ends a lease and deletes its keys. Returns false if the lease had already ended, possibly
+   * through an earlier attempt of this call.
+   */
+  public boolean revokeLease(long id) {
+    return execute(LeaseCalls.revoke(id));
+  }
+
+  /** Describes a lease. The result is empty if the lease has ended. */
+  public Optional<LeaseInfo> getLease(long id) {
+    return execute(LeaseCalls.get(id, false));
+  }
+
+  /** Like {@link #getLease}, but also lists the attached keys, which reads every shard. */
+  public Optional<LeaseInfo> getLeaseWithKeys(long id) {
+    return execute(LeaseCalls.get(id, true));
+  }
+
+  /** Lists the user's leases lazily, or all leases for an administrator. */
+  public Stream<LeaseInfo> listLeases() {
+    return LeaseCalls.list(transport, timeout, 0);
+  }
+
+  /** Like {@link #listLeases()}, with at most this many leases per call. */
+  public Stream<LeaseInfo> listLeases(int pageSize) {
+    return LeaseCalls.list(transport, timeout, (int) Checks.limit("the page size", pageSize));
+  }
+
+  /**
+   * Acquires the lock whose key is {@code name}, waiting indefinitely, even through an outage. An
+   * interrupt ends the wait. Locks are not reentrant, and waiters are not served in order.
+   */
+  public KvLock lock(String name) {
+    return lock(name, LockOptions.defaults());
+  }
+
+  /** Like {@link #lock(String)}, with options. */
+  public KvLock lock(String name, LockOptions options) {
+    return LockAcquisition.lock(transport, timeout, name, options).await();
+  }
+
+  /** Acquires a lock if it is free. The result is empty if the lock is held. */
+  public Optional<KvLock> tryLock(String name) {
+    return tryLock(name, LockOptions.defaults());
+  }
+
+  /**
+   * Like {@link #tryLock(String)}, with options. Even with a timeout, it does not wait for a
+   * holder.
+   */
+  public Optional<KvLock> tryLock(String name, LockOptions options) {
+    return LockAcquisition.tryLock(transport, timeout, name, options).await();
+  }
+
+  /** Returns the election whose key is {@code name}, without making a call. */
+  public Election election(String name) {
+    return new Election(this, name);
+  }
+
+  /** Opens a stream for pipelined operations, with at most 512 in flight. */
+  public KvSession session() {
+    return session(KvSession.DEFAULT_WINDOW);
+  }
+
+  /** Like {@link #session()}, with at most {@code window} operations in flight. */
+  public KvSession session(int window) {
+    return KvSession.open(transport, timeout, window).await();
+  }
+
+  /** Closes all connections, and fails the calls in flight. Closing twice is harmless. */
+  @Override
+  public void close() {
+    transport.close();
+  }
+
+  @Override
+  public String toString() {
+    return "KvClient" + transport.endpoints();
+  }
+
+  <T> T execute(Call<?, ?, T> call) {
+    return transport.execute(call, timeout);
+  }
+}

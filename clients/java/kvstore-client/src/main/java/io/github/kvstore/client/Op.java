@@ -1,0 +1,173 @@
+package io.github.kvstore.client;
+
+import com.google.protobuf.ByteString;
+import io.github.kvstore.v1.AddOperation;
+import io.github.kvstore.v1.Operation;
+import io.github.kvstore.v1.PatchOperation;
+import io.github.kvstore.v1.PutOperation;
+import java.time.Duration;
+import java.util.function.BiConsumer;
+
+/**
+ * An operation in a {@link Txn}. Values are encoded when the transaction is sent. Options must not
+ * have a version or a request id; use {@link Condition#version} and {@link Txn#withRequestId}
+ * instead.
+ */
+public final class Op {
+  private final BiConsumer<Operation.Builder, Json> writer;
+
+  private Op(BiConsumer<Operation.Builder, Json> writer) {
+    this.writer = writer;
+  }
+
+  /** Reads a key as it was before the transaction. */
+  public static Op get(String key) {
+    Checks.key(key);
+    return new Op((op, json) -> op.getGetBuilder().setKey(key));
+  }
+
+  /** Stores a value as JSON. */
+  public static Op put(String key, Object value) {
+    return put(key, value, PutOptions.defaults());
+  }
+
+  /** Like {@link #put(String, Object)}, with options. */
+  public static Op put(String key, Object value, PutOptions options) {
+    PutOperation put = putOperation(key, options);
+    return new Op((op, json) -> op.setPut(put.toBuilder().setValue(json.encode(value))));
+  }
+
+  /** Stores JSON text byte for byte. */
+  public static Op putText(String key, String json) {
+    return putText(key, json, PutOptions.defaults());
+  }
+
+  /** Like {@link #putText(String, String)}, with options. */
+  public static Op putText(String key, String json, PutOptions options) {
+    return put(key, new JsonText(json), options);
+  }
+
+  /** Stores arbitrary bytes. */
+  public static Op putRaw(String key, byte[] bytes) {
+    return putRaw(key, bytes, PutOptions.defaults());
+  }
+
+  /** Like {@link #putRaw(String, byte[])}, with options. */
+  public static Op putRaw(String key, byte[] bytes, PutOptions options) {
+    PutOperation put =
+        putOperation(key, options).toBuilder().setRaw(ByteString.copyFrom(bytes)).build();
+    return new Op((op, json) -> op.setPut(put));
+  }
+
+  /** Deletes a key, if the key exists. */
+  public static Op delete(String key) {
+    Checks.key(key);
+    return new Op((op, json) -> op.getDeleteBuilder().setKey(key));
+  }
+
+  /** Adds to a 64-bit integer. A missing key counts as 0. */
+  public static Op add(String key, long amount) {
+    return add(key, amount, AddOptions.defaults());
+  }
+
+  /** Like {@link #add(String, long)}, with options. */
+  public static Op add(String key, long amount, AddOptions options) {
+    var builder = AddOperation.newBuilder().setKey(Checks.key(key)).setBy(amount);
+    if (options.pointer != null) {
+      builder.setPointer(options.pointer);
+    }
+    if (options.ttl != 0) {
+      builder.setTtl(options.ttl);
+    }
+    AddOperation add = builder.build();
+    return new Op((op, json) -> op.setAdd(add));
+  }
+
+  /** Sets an existing key's TTL. */
+  public static Op touch(String key, Duration ttl) {
+    Checks.key(key);
+    int seconds = Checks.ttlSeconds(ttl);
+    return new Op((op, json) -> op.getTouchBuilder().setKey(key).setTtl(seconds));
+  }
+
+  /** Removes an existing key's TTL or lease. */
+  public static Op persist(String key) {
+    Checks.key(key);
+    return new Op((op, json) -> op.getTouchBuilder().setKey(key));
+  }
+
+  /** Applies a JSON Merge Patch (RFC 7396). */
+  public static Op mergePatch(String key, Object patch) {
+    return mergePatch(key, patch, PatchOptions.defaults());
+  }
+
+  /** Like {@link #mergePatch(String, Object)}, with options. */
+  public static Op mergePatch(String key, Object patch, PatchOptions options) {
+    PatchOperation base = patchOperation(key, options);
+    return new Op((op, json) -> op.setPatch(base.toBuilder().setMerge(json.encode(patch))));
+  }
+
+  /** Applies a JSON Merge Patch given as text. */
+  public static Op mergePatchText(String key, String json) {
+    return mergePatchText(key, json, PatchOptions.defaults());
+  }
+
+  /** Like {@link #mergePatchText(String, String)}, with options. */
+  public static Op mergePatchText(String key, String json, PatchOptions options) {
+    return mergePatch(key, new JsonText(json), options);
+  }
+
+  /** Applies a list of JSON Patch (RFC 6902) operations. */
+  public static Op jsonPatch(String key, Object operations) {
+    return jsonPatch(key, operations, PatchOptions.defaults());
+  }
+
+  /** Like {@link #jsonPatch(String, Object)}, with options. */
+  public static Op jsonPatch(String key, Object operations, PatchOptions options) {
+    PatchOperation base = patchOperation(key, options);
+    return new Op(
+        (op, json) -> op.setPatch(base.toBuilder().setJsonPatch(json.encode(operations))));
+  }
+
+  /** Applies a JSON Patch given as text. */
+  public static Op jsonPatchText(String key, String json) {
+    return jsonPatchText(key, json, PatchOptions.defaults());
+  }
+
+  /** Like {@link #jsonPatchText(String, String)}, with options. */
+  public static Op jsonPatchText(String key, String json, PatchOptions options) {
+    return jsonPatch(key, new JsonText(json), options);
+  }
+
+  Operation toProto(Json json) {
+    var op = Operation.newBuilder();
+    writer.accept(op, json);
+    return op.build();
+  }
+
+  private static PutOperation putOperation(String key, PutOptions options) {
+    rejectCallOptions(options.ifVersion, options.requestId);
+    var put = PutOperation.newBuilder().setKey(Checks.key(key)).setKeepTtl(options.keepTtl);
+    if (options.ttl != 0) {
+      put.setTtl(options.ttl);
+    }
+    if (options.lease != null) {
+      put.setLease(options.lease);
+    }
+    return put.build();
+  }
+
+  private static PatchOperation patchOperation(String key, PatchOptions options) {
+    rejectCallOptions(options.ifVersion, options.requestId);
+    return PatchOperation.newBuilder().setKey(Checks.key(key)).setCreate(options.create).build();
+  }
+
+  private static void rejectCallOptions(Long ifVersion, String requestId) {
+    if (ifVersion != null || requestId != null) {
+      throw Errors.invalid(
+          "INVALID_OPTION",
+          "an operation in a transaction takes no version or request id;"
+              + " use Condition.version or Txn.withRequestId");
+    }
+  }
+}

@@ -1,0 +1,45 @@
+package io.github.kvstore.client;
+
+/** Immutable options for a patch. */
+public final class PatchOptions {
+  private static final PatchOptions DEFAULTS = new PatchOptions(false, null, null);
+
+  final boolean create;
+  final Long ifVersion; // null if unset
+  final String requestId; // null if unset
+
+  private PatchOptions(boolean create, Long ifVersion, String requestId) {
+    this.create = create;
+    this.ifVersion = ifVersion;
+    this.requestId = requestId;
+  }
+
+  /** Returns the default options. */
+  public static PatchOptions defaults() {
+    return DEFAULTS;
+  }
+
+  /** Returns the defaults with {@link #withIfVersion} applied. */
+  public static PatchOptions ifVersion(long version) {
+    return DEFAULTS.withIfVersion(version);
+  }
+
+  /** Treats a missing key as an empty object. */
+  public PatchOptions withCreate() {
+    return new PatchOptions(true, ifVersion, requestId);
+  }
+
+  /**
+   * Writes only if the key has this version, where 0 means that the key does not exist. Otherwise
+   * the call fails with {@link VersionMismatchException}.
+   */
+  public PatchOptions withIfVersion(long version) {
+    return new PatchOptions(create, Checks.version(version), requestId);
+  }
+
+  /** Sets the idempotency key, of 1 to 64 bytes. By default, each call generates a random id. */
+  public PatchOptions withRequestId(String requestId) {
+    return new PatchOptions(
+        create, ifVersion, Checks.text("INVALID_REQUEST_ID", "the request id", requestId));
+  }
+}

@@ -1,0 +1,80 @@
+package io.github.kvstore.client;
+
+import java.time.Duration;
+
+/** Immutable options for a put. */
+public final class PutOptions {
+  private static final PutOptions DEFAULTS = new PutOptions(0, false, null, null, null);
+
+  final int ttl; // 0 if unset
+  final boolean keepTtl;
+  final Long lease; // null if unset
+  final Long ifVersion; // null if unset
+  final String requestId; // null if unset
+
+  private PutOptions(int ttl, boolean keepTtl, Long lease, Long ifVersion, String requestId) {
+    this.ttl = ttl;
+    this.keepTtl = keepTtl;
+    this.lease = lease;
+    this.ifVersion = ifVersion;
+    this.requestId = requestId;
+  }
+
+  /** Returns the default options. */
+  public static PutOptions defaults() {
+    return DEFAULTS;
+  }
+
+  /** Returns the defaults with {@link #withTtl} applied. */
+  public static PutOptions ttl(Duration ttl) {
+    return DEFAULTS.withTtl(ttl);
+  }
+
+  /** Returns the defaults with {@link #withLease} applied. */
+  public static PutOptions lease(long lease) {
+    return DEFAULTS.withLease(lease);
+  }
+
+  /** Returns the defaults with {@link #withIfVersion} applied. */
+  public static PutOptions ifVersion(long version) {
+    return DEFAULTS.withIfVersion(version);
+  }
+
+  /** Sets the time to live, which is rounded up to whole seconds. */
+  public PutOptions withTtl(Duration ttl) {
+    return new PutOptions(Checks.ttlSeconds(ttl), keepTtl, lease, ifVersion, requestId);
+  }
+
+  /** Keeps the key's current TTL or lease. Cannot be combined with a new TTL or lease. */
+  public PutOptions withKeepTtl() {
+    return new PutOptions(ttl, true, lease, ifVersion, requestId);
+  }
+
+  /** Attaches the key to a lease. Cannot be combined with a TTL. */
+  public PutOptions withLease(long lease) {
+    return new PutOptions(ttl, keepTtl, lease, ifVersion, requestId);
+  }
+
+  /**
+   * Writes only if the key has this version, where 0 means that the key does not exist. Otherwise
+   * the call fails with {@link VersionMismatchException}.
+   */
+  public PutOptions withIfVersion(long version) {
+    return new PutOptions(ttl, keepTtl, lease, Checks.version(version), requestId);
+  }
+
+  /** Sets the idempotency key, of 1 to 64 bytes. By default, each call generates a random id. */
+  public PutOptions withRequestId(String requestId) {
+    return new PutOptions(
+        ttl,
+        keepTtl,
+        lease,
+        ifVersion,
+        Checks.text("INVALID_REQUEST_ID", "the request id", requestId));
+  }
+
+  /** Returns options that write only if the key does not exist. */
+  public static PutOptions ifAbsent() {
+    return ifVersion(0);
+  }
+}

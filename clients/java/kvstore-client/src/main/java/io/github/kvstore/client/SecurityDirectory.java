@@ -1,0 +1,116 @@
+package io.github.kvstore.client;
+
+import com.google.protobuf.ByteString;
+import io.grpc.ChannelCredentials;
+import io.grpc.TlsChannelCredentials;
+import java.io.IOException;
+import java.io.InputStream;
+import java.nio.file.Files;
+import java.nio.file.NoSuchFileException;
+import java.nio.file.Path;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicLong;
+
+/**
+ * The reloading view of a security directory. If a file becomes invalid, the last valid version
+ * stays in use, because the files may be in the middle of being replaced.
+ */
+final class SecurityDirectory {
+  private static final System.Logger LOG = System.getLogger(SecurityDirectory.class.getName());
+  private static final int MAX_FILE_BYTES = 1 << 20;
+  private static final long TOKEN_MAX_AGE = TimeUnit.SECONDS.toNanos(1);
+
+  private final Path directory; // null without security
+  private final AtomicLong tokenReadAt = new AtomicLong(System.nanoTime());
+  private volatile String token = "";
+  private TlsFiles files = new TlsFiles(null, null, null);
+  private ChannelCredentials credentials = TlsChannelCredentials.create();
+
+  SecurityDirectory(Path directory) {
+    this.directory = directory;
+    if (directory == null) {
+      return;
+    }
+    if (!Files.isDirectory(directory)) {
+      throw invalid(directory, "is not a directory; create it with `kvstore cert create`");
+    }
+    loadToken();
+    loadCertificates();
+  }
+
+  /** Returns whether the client's credential may be used at an address. */
+  boolean permits(Address address) {
+    return address.isPrivate() || token().isEmpty();
+  }
+
+  /** Returns the token, or "" if there is none. */
+  String token() {
+    if (directory != null) {
+      long readAt = tokenReadAt.get();
+      long now = System.nanoTime();
+      if (now - readAt >= TOKEN_MAX_AGE && tokenReadAt.compareAndSet(readAt, now)) {
+        reload(this::loadToken);
+      }
+    }
+    return token;
+  }
+
+  /** Returns the TLS credentials, which are the same object while the files are unchanged. */
+  synchronized ChannelCredentials credentials() {
+    if (directory != null) {
+      reload(this::loadCertificates);
+    }
+    return credentials;
+  }
+
+  private static void reload(Runnable load) {
+    try {
+      load.run();
+    } catch (InvalidArgumentException e) {
+      LOG.log(System.Logger.Level.DEBUG, "keeping the previous credentials", e);
+    }
+  }
+
+  private void loadToken() {
+    ByteString content = read("token");
+    String text = content == null ? "" : content.toStringUtf8().strip();
+    if (text.chars().anyMatch(c -> c < '!' || c > '~')) {
+      throw invalid(directory.resolve("token"), "must contain exactly one token");
+    }
+    if (!text.isEmpty()) {
+      token = text;
+    }
+  }
+
+  private void loadCertificates() {
+    // A client with a token presents no certificate.
+    TlsFiles current =
+        token.isEmpty()
+            ? new TlsFiles(read("ca.crt"), read("tls.crt"), read("tls.key"))
+            : new TlsFiles(read("ca.crt"), null, null);
+    if (!current.equals(files)) {
+      credentials = current.toCredentials(directory);
+      files = current;
+    }
+  }
+
+  /** Returns null if the file does not exist. */
+  private ByteString read(String name) {
+    Path file = directory.resolve(name);
+    try (InputStream in = Files.newInputStream(file)) {
+      byte[] content = in.readNBytes(MAX_FILE_BYTES + 1);
+      if (content.length > MAX_FILE_BYTES) {
+        throw invalid(file, "has more than " + MAX_FILE_BYTES + " bytes");
+      }
+      return ByteString.copyFrom(content);
+    } catch (NoSuchFileException e) {
+      return null;
+    } catch (IOException e) {
+      throw invalid(file, "cannot be read: " + e);
+    }
+  }
+
+  static KvException invalid(Path file, String problem) {
+    return Errors.invalid("INVALID_SECURITY", file + " " + problem);
+  }
+}

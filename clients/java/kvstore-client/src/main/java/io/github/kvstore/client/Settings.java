@@ -1,0 +1,17 @@
+package io.github.kvstore.client;
+
+import io.grpc.ClientInterceptor;
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.Executor;
+
+/** A client's validated configuration. */
+record Settings(
+    List<Address> endpoints,
+    Duration timeout,
+    SecurityDirectory security,
+    boolean routing,
+    Json json,
+    Executor executor,
+    List<CallListener> listeners,
+    List<ClientInterceptor> interceptors) {}

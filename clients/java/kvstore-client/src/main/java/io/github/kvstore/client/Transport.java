@@ -1,0 +1,236 @@
+package io.github.kvstore.client;
+
+import io.grpc.ClientCall;
+import io.grpc.Metadata;
+import io.grpc.MethodDescriptor;
+import io.grpc.Status;
+import io.grpc.Status.Code;
+import java.time.Duration;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.CancellationException;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.Executor;
+import java.util.concurrent.Future;
+import java.util.concurrent.RejectedExecutionException;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicReference;
+
+/**
+ * The state that all views of a client share: endpoints, routing and lifecycle.
+ *
+ * <p>Responses arrive on a Netty event loop, which runs no callbacks, codecs or listeners. A
+ * blocking call finishes on its own thread and an asynchronous call on the executor, so either
+ * needs only one thread switch per response.
+ */
+final class Transport {
+  private static final System.Logger LOG = System.getLogger(Transport.class.getName());
+
+  private final Settings settings;
+  private final Calls calls;
+  private final List<Node> endpoints;
+  private final AtomicReference<Node> preferred;
+  private final Router router;
+  private final VersionCheck versionCheck = new VersionCheck(this);
+  private final Map<Object, Runnable> closeHooks = new ConcurrentHashMap<>();
+  private final AtomicBoolean closed = new AtomicBoolean();
+
+  Transport(Settings settings) {
+    this.settings = settings;
+    calls = new Calls(settings.json());
+    endpoints =
+        settings.endpoints().stream()
+            .distinct()
+            .map(address -> new Node(address, settings))
+            .toList();
+    preferred = new AtomicReference<>(endpoints.get(0));
+    router = new Router(this, settings);
+  }
+
+  Json json() {
+    return settings.json();
+  }
+
+  Calls calls() {
+    return calls;
+  }
+
+  Duration timeout() {
+    return settings.timeout();
+  }
+
+  Router router() {
+    return router;
+  }
+
+  List<Node> endpoints() {
+    return endpoints;
+  }
+
+  /** Returns the endpoint that receives unrouted calls. */
+  Node endpoint() {
+    return preferred.get();
+  }
+
+  /** Returns the executor for application code, which never rejects a task. */
+  Executor executor() {
+    return this::dispatch;
+  }
+
+  private void dispatch(Runnable task) {
+    try {
+      settings.executor().execute(task);
+    } catch (RejectedExecutionException e) {
+      Threads.POOL.execute(task);
+    }
+  }
+
+  /** Runs a task, which must not block, after a delay, even if the client is closed by then. */
+  Future<?> schedule(Runnable task, long nanos) {
+    return Threads.schedule(task, nanos);
+  }
+
+  /** Starts a call with retries. The future completes on an event loop or the timer. */
+  <R> CompletableFuture<R> invoke(Call<?, R, ?> call, Duration timeout) {
+    return new UnaryCall<>(this, call, timeout).start();
+  }
+
+  /** Makes a blocking call. */
+  <R, T> T execute(Call<?, R, T> call, Duration timeout) {
+    if (Thread.currentThread().isInterrupted()) {
+      throw Errors.interrupted();
+    }
+    long started = System.nanoTime();
+    CompletableFuture<R> future = invoke(call, timeout);
+    R response = null;
+    KvException error = null;
+    try {
+      response = Futures.await(future);
+    } catch (KvException e) {
+      error =
+          e.code() == Code.CANCELLED && Thread.currentThread().isInterrupted()
+              ? abandoned(call, "the thread was interrupted")
+              : e;
+      if (call.isFailure(error)) {
+        error.fillInStackTrace(); // Shows the application's frames instead of Netty's.
+      }
+    }
+    return finish(call, started, response, error);
+  }
+
+  /** Makes an asynchronous call, whose future completes on the executor. */
+  <R, T> CompletableFuture<T> submit(Call<?, R, T> call, Duration timeout) {
+    long started = System.nanoTime();
+    CompletableFuture<R> future = invoke(call, timeout);
+    var result = new CompletableFuture<T>();
+    result.whenComplete((value, error) -> future.cancel(false));
+    future.whenComplete(
+        (response, thrown) ->
+            dispatch(
+                () -> {
+                  try {
+                    KvException error =
+                        thrown instanceof CancellationException
+                            ? abandoned(call, "the call was cancelled")
+                            : (KvException) thrown;
+                    result.complete(finish(call, started, response, error));
+                  } catch (Throwable e) {
+                    result.completeExceptionally(e);
+                  }
+                }));
+    return result;
+  }
+
+  private static KvException abandoned(Call<?, ?, ?> call, String message) {
+    return call.isWrite()
+        ? Errors.outcomeUnknown(Code.CANCELLED, message)
+        : Errors.cancelled(message);
+  }
+
+  private <R, T> T finish(Call<?, R, T> call, long started, R response, KvException error) {
+    for (CallListener listener : settings.listeners()) {
+      try {
+        listener.onCall(
+            call.method().getBareMethodName(),
+            Duration.ofNanos(System.nanoTime() - started),
+            call.isFailure(error) ? error : null);
+      } catch (RuntimeException e) {
+        LOG.log(System.Logger.Level.WARNING, "a CallListener failed", e);
+      }
+    }
+    return call.result(response, error);
+  }
+
+  /** Completes once the cluster is known to support the request. */
+  CompletableFuture<Void> checkVersion(Object request, Duration timeout) {
+    return versionCheck.check(request, timeout);
+  }
+
+  /** Creates a streaming call, whose listener must not block. */
+  <Q, R> ClientCall<Q, R> newStream(Node node, MethodDescriptor<Q, R> method) {
+    return new PooledStream<>(node, method, endpoints.size() > 1);
+  }
+
+  /** Converts the status of a call from {@link #newStream}. */
+  KvException errorOf(Status status, Metadata trailers, boolean write) {
+    return errorOf(
+        status, trailers, write, trailers == null || !trailers.containsKey(PooledStream.UNSENT));
+  }
+
+  /** Converts the status of an attempt. A write that was not sent cannot have been applied. */
+  KvException errorOf(Status status, Metadata trailers, boolean write, boolean sent) {
+    KvException error = Errors.of(status, trailers, write && sent);
+    if (isClosed() && error.reason().isEmpty()) {
+      return write && sent
+          ? Errors.outcomeUnknown(Code.CANCELLED, "the client is closed")
+          : Errors.closed("the client");
+    }
+    error.unsent = !sent && status.getCode() != Code.CANCELLED;
+    return error;
+  }
+
+  /** Steers later calls away from a node after a timeout or a retryable error. */
+  void failedAt(Node node, KvException error) {
+    if (!Errors.isRetryable(error) && error.code() != Code.DEADLINE_EXCEEDED) {
+      return;
+    }
+    preferred.compareAndSet(node, endpoints.get((endpoints.indexOf(node) + 1) % endpoints.size()));
+    if (error.code() != Code.RESOURCE_EXHAUSTED) {
+      router.failedAt(node);
+    }
+  }
+
+  boolean isClosed() {
+    return closed.get();
+  }
+
+  /** Runs a hook when the client closes, or now if it is closed. Returns the unregister action. */
+  Runnable onClose(Runnable hook) {
+    var key = new Object();
+    closeHooks.put(key, hook);
+    if (isClosed()) {
+      runHook(key);
+    }
+    return () -> closeHooks.remove(key);
+  }
+
+  private void runHook(Object key) {
+    Runnable hook = closeHooks.remove(key);
+    if (hook != null) {
+      hook.run();
+    }
+  }
+
+  void close() {
+    if (closed.getAndSet(true)) {
+      return;
+    }
+    try {
+      closeHooks.keySet().forEach(this::runHook);
+    } finally {
+      router.close();
+      endpoints.forEach(Node::close);
+    }
+  }
+}

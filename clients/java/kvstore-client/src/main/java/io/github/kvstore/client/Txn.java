@@ -1,0 +1,66 @@
+package io.github.kvstore.client;
+
+import io.github.kvstore.v1.TxnRequest;
+import java.util.List;
+import java.util.Objects;
+import java.util.stream.Stream;
+
+/**
+ * An immutable conditional transaction, whose keys may be in different shards.
+ *
+ * <pre>{@code
+ * client.txn(Txn.create().when(Condition.absent("a")).then(Op.put("a", 1)).otherwise(Op.get("a")));
+ * }</pre>
+ */
+public final class Txn {
+  private final List<Condition> conditions;
+  private final List<Op> operations;
+  private final List<Op> otherwise;
+  private final String requestId;
+
+  private Txn(
+      List<Condition> conditions, List<Op> operations, List<Op> otherwise, String requestId) {
+    this.conditions = conditions;
+    this.operations = operations;
+    this.otherwise = otherwise;
+    this.requestId = requestId;
+  }
+
+  /** Returns an empty transaction. */
+  public static Txn create() {
+    return new Txn(List.of(), List.of(), List.of(), null);
+  }
+
+  /** Returns a copy with further conditions, all of which must hold. */
+  public Txn when(Condition... added) {
+    return new Txn(concat(conditions, added), operations, otherwise, requestId);
+  }
+
+  /** Returns a copy with further operations that run if all conditions hold. */
+  public Txn then(Op... added) {
+    return new Txn(conditions, concat(operations, added), otherwise, requestId);
+  }
+
+  /** Returns a copy with further operations that run if a condition fails. */
+  public Txn otherwise(Op... added) {
+    return new Txn(conditions, operations, concat(otherwise, added), requestId);
+  }
+
+  /** Returns a copy with an idempotency key. By default, each call generates a random id. */
+  public Txn withRequestId(String requestId) {
+    return new Txn(
+        conditions, operations, otherwise, Objects.requireNonNull(requestId, "requestId"));
+  }
+
+  TxnRequest toProto(Json json) {
+    var request = TxnRequest.newBuilder().setRequestId(Checks.requestId(requestId));
+    conditions.forEach(condition -> request.addConditions(condition.toProto(json)));
+    operations.forEach(op -> request.addOperations(op.toProto(json)));
+    otherwise.forEach(op -> request.addOtherwise(op.toProto(json)));
+    return request.build();
+  }
+
+  private static <T> List<T> concat(List<T> first, T[] second) {
+    return Stream.concat(first.stream(), Stream.of(second)).toList();
+  }
+}

@@ -1,0 +1,238 @@
+package io.github.kvstore.client;
+
+import io.grpc.Attributes;
+import io.grpc.CallOptions;
+import io.grpc.ClientCall;
+import io.grpc.ClientStreamTracer;
+import io.grpc.Context;
+import io.grpc.Deadline;
+import io.grpc.Metadata;
+import io.grpc.Status;
+import io.grpc.Status.Code;
+import java.time.Duration;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicReference;
+
+/**
+ * One unary call with its attempts, which run one at a time: first at the routed follower and
+ * leader, if any, and then at the endpoints.
+ */
+final class UnaryCall<Q, R> {
+  private final Transport transport;
+  private final Call<Q, R, ?> call;
+  private final Duration timeout;
+  private final long deadline;
+  private final Retries retries;
+
+  // Keeps the caller's tracing values, but not the cancellation of a surrounding server call.
+  private final Context context = Context.current().fork();
+  private final CompletableFuture<R> result = new CompletableFuture<>();
+  private Node follower;
+  private Node leader;
+  private volatile Attempt current;
+
+  UnaryCall(Transport transport, Call<Q, R, ?> call, Duration timeout) {
+    this.transport = transport;
+    this.call = call;
+    this.timeout = timeout;
+    this.deadline = System.nanoTime() + timeout.toNanos();
+    this.retries = new Retries(transport, deadline);
+  }
+
+  CompletableFuture<R> start() {
+    Router router = transport.router();
+    RoutingHint hint = RoutingHint.of(call.request());
+    Router.Route route = router.begin(hint);
+    follower = route.follower();
+    leader = route.leader();
+    CompletableFuture<Void> supported = transport.checkVersion(call.request(), timeout);
+    result.whenComplete(
+        (response, error) -> {
+          router.end(hint);
+          supported.cancel(false);
+          cancelIfAbandoned();
+        });
+    supported.whenComplete(
+        (ignored, error) -> {
+          if (error == null) {
+            attempt();
+          } else {
+            result.completeExceptionally(error);
+          }
+        });
+    return result;
+  }
+
+  private void cancelIfAbandoned() {
+    Attempt attempt = current;
+    if (attempt != null && result.isCancelled()) {
+      attempt.cancel("the call was cancelled");
+    }
+  }
+
+  private void attempt() {
+    if (result.isDone()) {
+      return;
+    }
+    long remaining = deadline - System.nanoTime();
+    if (transport.isClosed() || remaining <= 0) {
+      fail(
+          transport.isClosed()
+              ? Errors.closed("the client")
+              : Errors.deadlineExceeded("the call timed out before the request was sent"));
+      return;
+    }
+    Attempt attempt;
+    if (follower != null) {
+      // Keep half of the time for the leader, so that a frozen follower fails no call.
+      attempt = new Attempt(follower, remaining / 2, true);
+      follower = null;
+    } else {
+      attempt = new Attempt(leader != null ? leader : transport.endpoint(), remaining, false);
+      leader = null;
+    }
+    current = attempt;
+    Context previous = context.attach();
+    try {
+      attempt.send();
+      cancelIfAbandoned();
+    } catch (RuntimeException | LinkageError e) {
+      // An interceptor failed, or the class path has mismatched gRPC versions.
+      String message = "cannot start the call: " + e;
+      KvException error =
+          attempt.sent && call.isWrite()
+              ? Errors.outcomeUnknown(Code.INTERNAL, message)
+              : new KvException(Code.INTERNAL, "", message, Map.of());
+      error.initCause(e);
+      fail(error);
+    } finally {
+      context.detach(previous);
+    }
+  }
+
+  private void fail(KvException error) {
+    result.completeExceptionally(retries.finalError(error));
+  }
+
+  private void retry(Attempt failed, KvException error) {
+    if (failed.atFollower && error instanceof DeadlineExceededException) {
+      transport.failedAt(failed.node, error);
+      attemptAfter(0);
+      return;
+    }
+    try {
+      attemptAfter(retries.failed(failed.node, error));
+    } catch (KvException last) {
+      result.completeExceptionally(last);
+    }
+  }
+
+  /** Waits for the delay, or until the client is closed. */
+  private void attemptAfter(long nanos) {
+    var due = new CompletableFuture<Void>();
+    Runnable unregister = transport.onClose(() -> due.complete(null));
+    due.thenRun(unregister).thenRun(this::attempt);
+    Threads.schedule(() -> due.complete(null), nanos);
+  }
+
+  private final class Attempt extends ClientCall.Listener<R> {
+    private final Node node;
+    private final Deadline limit;
+    private final boolean atFollower;
+
+    // Set only after the request is written, because ClientCall is not thread-safe.
+    private final AtomicReference<ClientCall<Q, R>> cancellable = new AtomicReference<>();
+    private volatile boolean sent;
+    private R response;
+
+    Attempt(Node node, long nanos, boolean atFollower) {
+      this.node = node;
+      this.limit = Deadline.after(nanos, TimeUnit.NANOSECONDS);
+      this.atFollower = atFollower;
+    }
+
+    void send() {
+      Metadata headers = node.headers();
+      transport.router().addEpoch(headers);
+      ClientCall<Q, R> rpc =
+          node.unary.newCall(
+              call.method(),
+              CallOptions.DEFAULT.withDeadline(limit).withStreamTracerFactory(new SendDetector()));
+      rpc.start(this, headers);
+      rpc.request(2); // The second slot lets a malformed response reach onClose.
+      rpc.sendMessage(call.request());
+      rpc.halfClose();
+      cancellable.set(rpc);
+      if (!sent && transport.endpoints().size() > 1) {
+        // A frozen node accepts TCP connections, and gRPC has no timeout for the HTTP/2 handshake.
+        Future<?> timer =
+            Threads.schedule(this::cancelIfUnsent, Connection.CONNECT_TIMEOUT.toNanos());
+        result.whenComplete((value, error) -> timer.cancel(false));
+      }
+    }
+
+    private void cancelIfUnsent() {
+      if (!sent) {
+        cancel("the connection attempt timed out");
+      }
+    }
+
+    void cancel(String message) {
+      ClientCall<Q, R> rpc = cancellable.getAndSet(null);
+      if (rpc != null) {
+        rpc.cancel(message, null);
+      }
+    }
+
+    @Override
+    public void onHeaders(Metadata headers) {
+      transport.router().observeEpoch(headers);
+    }
+
+    @Override
+    public void onMessage(R message) {
+      response = message;
+    }
+
+    @Override
+    public void onClose(Status status, Metadata trailers) {
+      if (status.isOk() && response != null) {
+        result.complete(response);
+      } else if (!result.isDone()) {
+        transport.router().observeEpoch(trailers);
+        retry(this, transport.errorOf(explain(status), trailers, call.isWrite(), sent));
+      }
+    }
+
+    private Status explain(Status status) {
+      if (status.isOk()) {
+        return Status.INTERNAL.withDescription(node + " sent no response");
+      }
+      if (sent) {
+        return status;
+      }
+      return status.withDescription(
+          "no connection to "
+              + node
+              + ", so nothing was sent (check the address and its scheme): "
+              + status.getDescription());
+    }
+
+    /** Records that the attempt reached a connection, after which a write may have been applied. */
+    private final class SendDetector extends ClientStreamTracer.Factory {
+      @Override
+      public ClientStreamTracer newClientStreamTracer(
+          ClientStreamTracer.StreamInfo info, Metadata headers) {
+        return new ClientStreamTracer() {
+          @Override
+          public void streamCreated(Attributes attributes, Metadata sentHeaders) {
+            sent = true;
+          }
+        };
+      }
+    }
+  }
+}

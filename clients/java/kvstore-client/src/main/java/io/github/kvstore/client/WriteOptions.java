@@ -1,0 +1,38 @@
+package io.github.kvstore.client;
+
+/** Immutable options for a delete or a TTL change. */
+public final class WriteOptions {
+  private static final WriteOptions DEFAULTS = new WriteOptions(null, null);
+
+  final Long ifVersion; // null if unset
+  final String requestId; // null if unset
+
+  private WriteOptions(Long ifVersion, String requestId) {
+    this.ifVersion = ifVersion;
+    this.requestId = requestId;
+  }
+
+  /** Returns the default options. */
+  public static WriteOptions defaults() {
+    return DEFAULTS;
+  }
+
+  /** Returns the defaults with {@link #withIfVersion} applied. */
+  public static WriteOptions ifVersion(long version) {
+    return DEFAULTS.withIfVersion(version);
+  }
+
+  /**
+   * Writes only if the key has this version, where 0 means that the key does not exist. Otherwise
+   * the call fails with {@link VersionMismatchException}.
+   */
+  public WriteOptions withIfVersion(long version) {
+    return new WriteOptions(Checks.version(version), requestId);
+  }
+
+  /** Sets the idempotency key, of 1 to 64 bytes. By default, each call generates a random id. */
+  public WriteOptions withRequestId(String requestId) {
+    return new WriteOptions(
+        ifVersion, Checks.text("INVALID_REQUEST_ID", "the request id", requestId));
+  }
+}
