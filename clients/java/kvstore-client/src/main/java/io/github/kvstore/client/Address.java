@@ -22,14 +22,16 @@ record Address(boolean tls, String host, int port) {
           "INVALID_ENDPOINT",
           "the endpoint \""
               + shown
-              + "\" must be host:port, http://host:port or https://host:port");
+              + "\" must be host:port, http://host:port or https://host:port"
+              + ", with an IP address or a host name without underscores");
     }
     return new Address("https://".equals(parts.group(1)), parts.group(2), port);
   }
 
+  /** gRPC accepts only the host names that {@link URI} accepts, which excludes underscores. */
   private static boolean isUriAuthority(String authority) {
     try {
-      return new URI("//" + authority).getAuthority() != null;
+      return new URI("//" + authority).getHost() != null;
     } catch (URISyntaxException e) {
       return false;
     }

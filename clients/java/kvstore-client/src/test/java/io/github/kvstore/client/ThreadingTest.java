@@ -1,0 +1,135 @@
+package io.github.kvstore.client;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import io.github.kvstore.v1.GetRequest;
+import io.github.kvstore.v1.GetResponse;
+import io.github.kvstore.v1.PutRequest;
+import io.github.kvstore.v1.PutResponse;
+import io.grpc.CallOptions;
+import io.grpc.Channel;
+import io.grpc.ClientCall;
+import io.grpc.ClientInterceptor;
+import io.grpc.Context;
+import io.grpc.MethodDescriptor;
+import io.grpc.Status;
+import io.grpc.Status.Code;
+import io.grpc.stub.StreamObserver;
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.RejectedExecutionException;
+import org.junit.jupiter.api.Test;
+
+class ThreadingTest extends FakeNodeFixture {
+  @Test
+  void blockedCallbacksDoNotStallOtherCalls() throws Exception {
+    var attached = new CompletableFuture<Void>();
+    KvClient client =
+        connect(
+            serve(
+                new ScriptedService() {
+                  @Override
+                  public void get(GetRequest request, StreamObserver<GetResponse> out) {
+                    attached.join();
+                    super.get(request, out);
+                  }
+                }));
+    var blocked = new CountDownLatch(32);
+    var release = new CompletableFuture<Void>();
+    own(() -> release.complete(null));
+    for (int i = 0; i < 32; i++) {
+      client
+          .async()
+          .get("a")
+          .thenRun(
+              () -> {
+                blocked.countDown();
+                release.join();
+              });
+    }
+    attached.complete(null);
+    blocked.await();
+    assertThat(client.async().put("a", 1).get()).isEqualTo(7);
+  }
+
+  @Test
+  void listenerRunsOncePerCallOffTheEventLoopAndMayThrow() throws Exception {
+    var seen = new CopyOnWriteArrayList<String>();
+    KvClient client =
+        own(
+            builder(serve(service))
+                .listener(
+                    (operation, duration, error) -> {
+                      seen.add(operation + " " + error + " " + Thread.currentThread().getName());
+                      throw new IllegalStateException("expected by the test");
+                    })
+                .executor(
+                    task -> {
+                      throw new RejectedExecutionException();
+                    })
+                .build());
+    service.failures.addAll(
+        List.of(Status.UNAVAILABLE.asException(), FakeNode.error(Code.NOT_FOUND, "KEY_NOT_FOUND")));
+    assertThat(client.async().get("a").get()).isEmpty();
+    assertThat(seen).singleElement().asString().startsWith("Get null kvstore-worker-");
+  }
+
+  @Test
+  void cancellingAFutureCancelsTheRpc() throws Exception {
+    var received = new CompletableFuture<Context>();
+    KvClient client =
+        connect(
+            serve(
+                new ScriptedService() {
+                  @Override
+                  public void get(GetRequest request, StreamObserver<GetResponse> out) {
+                    received.complete(Context.current());
+                  }
+                }));
+    var get = client.async().withTimeout(Duration.ofHours(1)).get("a");
+    Context rpc = received.get();
+    get.cancel(false);
+    await(rpc::isCancelled);
+  }
+
+  @Test
+  void interruptedWriteHasAnUnknownOutcome() {
+    Thread caller = Thread.currentThread();
+    KvClient client =
+        connect(
+            serve(
+                new ScriptedService() {
+                  @Override
+                  public void put(PutRequest request, StreamObserver<PutResponse> out) {
+                    caller.interrupt();
+                  }
+                }));
+    assertThatThrownBy(() -> client.put("a", 1)).isInstanceOf(OutcomeUnknownException.class);
+    assertThat(Thread.interrupted()).isTrue();
+  }
+
+  @Test
+  void everyAttemptSeesTheCallersContextButNotItsCancellation() {
+    Context.Key<String> trace = Context.key("trace");
+    var seen = new CopyOnWriteArrayList<String>();
+    var interceptor =
+        new ClientInterceptor() {
+          @Override
+          public <Q, R> ClientCall<Q, R> interceptCall(
+              MethodDescriptor<Q, R> method, CallOptions options, Channel next) {
+            seen.add(trace.get());
+            return next.newCall(method, options);
+          }
+        };
+    KvClient client = own(builder(serve(service)).interceptor(interceptor).build());
+    service.failures.add(Status.UNAVAILABLE.asException());
+    var context = Context.current().withValue(trace, "t").withCancellation();
+    context.cancel(null);
+    context.run(() -> client.get("a"));
+    assertThat(seen).containsExactly("t", "t");
+  }
+}

@@ -1,0 +1,94 @@
+package io.github.kvstore.client;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import io.github.kvstore.v1.PutOperation;
+import io.github.kvstore.v1.TxnRequest;
+import io.github.kvstore.v1.TxnResponse;
+import io.grpc.Status.Code;
+import io.grpc.stub.StreamObserver;
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.Consumer;
+import org.junit.jupiter.api.Test;
+
+class TransactTest extends FakeNodeFixture {
+  private final List<TxnRequest> commits = new CopyOnWriteArrayList<>();
+  private final AtomicInteger conflicts = new AtomicInteger();
+  private final ScriptedService store =
+      new ScriptedService() {
+        @Override
+        public void txn(TxnRequest request, StreamObserver<TxnResponse> out) {
+          commits.add(request);
+          respond(
+              out, TxnResponse.newBuilder().setSucceeded(conflicts.getAndDecrement() <= 0).build());
+        }
+      };
+  private final KvClient client = connect(serve(store));
+
+  @Test
+  void conflictRerunsTheFunctionWithFreshReads() throws Exception {
+    conflicts.set(1);
+    var result =
+        client
+            .async()
+            .transact(
+                tx -> {
+                  tx.put("a", tx.get("a", Integer.class).orElseThrow() + 1);
+                  return tx.get("a", Integer.class);
+                });
+    assertThat(result.get()).contains(2);
+    assertThat(commits)
+        .extracting(txn -> txn.getConditions(0).getVersion())
+        .containsExactly(1L, 2L);
+    assertThat(commits).extracting(TxnRequest::getRequestId).doesNotHaveDuplicates();
+  }
+
+  @Test
+  void exceptionIsThrownOnlyAfterConsistentReads() {
+    conflicts.set(1);
+    Consumer<Transaction> function =
+        tx -> {
+          tx.get("a");
+          tx.get("b");
+          tx.delete("a");
+          throw new ArithmeticException();
+        };
+    assertThatThrownBy(() -> client.transactWithoutResult(function))
+        .isInstanceOf(ArithmeticException.class);
+    assertThat(commits).extracting(TxnRequest::getOperationsCount).containsExactly(0, 0);
+  }
+
+  @Test
+  void ignoredReadErrorPreventsTheCommit() {
+    store.failures.add(FakeNode.error(Code.DATA_LOSS, "CORRUPTION"));
+    Consumer<Transaction> function =
+        tx -> {
+          assertThatThrownBy(() -> tx.get("a"));
+          tx.put("a", 1);
+        };
+    assertThatThrownBy(() -> client.transactWithoutResult(function))
+        .isInstanceOf(CorruptionException.class);
+    assertThat(commits).isEmpty();
+  }
+
+  @Test
+  void keepTtlInheritsFromABufferedWrite() {
+    client.transactWithoutResult(
+        tx -> {
+          tx.putRaw("a", new byte[1], PutOptions.ttl(Duration.ofSeconds(9)));
+          tx.put("a", 2, PutOptions.defaults().withKeepTtl());
+        });
+    assertThat(commits.get(0).getOperations(0).getPut())
+        .isEqualTo(PutOperation.newBuilder().setKey("a").setValue("2").setTtl(9).build());
+  }
+
+  @Test
+  void singleReadSendsNoCommit() {
+    client.transact(tx -> tx.get("a"));
+    assertThat(commits).isEmpty();
+  }
+}
