@@ -1,0 +1,52 @@
+package io.github.kvstore.spring;
+
+import java.util.List;
+import java.util.stream.Stream;
+import org.springframework.boot.context.properties.bind.BindException;
+import org.springframework.boot.context.properties.bind.BindHandler;
+import org.springframework.boot.context.properties.bind.Bindable;
+import org.springframework.boot.context.properties.bind.Binder;
+import org.springframework.boot.context.properties.bind.UnboundConfigurationPropertiesException;
+import org.springframework.boot.context.properties.bind.handler.NoUnboundElementsBindHandler;
+import org.springframework.boot.context.properties.source.ConfigurationProperty;
+import org.springframework.boot.context.properties.source.ConfigurationPropertyName;
+import org.springframework.boot.context.properties.source.InvalidConfigurationPropertyValueException;
+import org.springframework.core.env.Environment;
+import org.springframework.core.env.SystemEnvironmentPropertySource;
+
+/**
+ * Rejects misspelled properties. {@code ignoreUnknownFields = false} is too strict, because an
+ * application may still have the earlier Spring Boot store's settings under the same prefix.
+ */
+final class UnknownProperties {
+  private static final List<ConfigurationPropertyName> SERVER_SECTIONS =
+      Stream.of("cluster", "compaction", "grpc", "hash-ring", "node", "raft", "storage")
+          .map(section -> ConfigurationPropertyName.of("kvstore." + section))
+          .toList();
+
+  private UnknownProperties() {}
+
+  static void reject(Environment environment) {
+    // The server, the CLI and Kubernetes service links all define KVSTORE_* variables.
+    var handler =
+        new NoUnboundElementsBindHandler(
+            BindHandler.DEFAULT,
+            source -> !(source.getUnderlyingSource() instanceof SystemEnvironmentPropertySource));
+    try {
+      Binder.get(environment).bind("kvstore", Bindable.of(KvProperties.class), handler);
+    } catch (BindException e) {
+      if (!(e.getCause() instanceof UnboundConfigurationPropertiesException unbound)) {
+        throw e;
+      }
+      for (ConfigurationProperty property : unbound.getUnboundProperties()) {
+        if (SERVER_SECTIONS.stream()
+            .noneMatch(section -> section.isAncestorOf(property.getName()))) {
+          throw new InvalidConfigurationPropertyValueException(
+              property.getName().toString(),
+              property.getValue(),
+              "The kvstore starter has no such property. Check its spelling, or remove it.");
+        }
+      }
+    }
+  }
+}

@@ -1,0 +1,127 @@
+package io.github.kvstore.spring;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.awaitility.Awaitility.await;
+
+import io.github.kvstore.client.Entry;
+import io.github.kvstore.client.KeyRange;
+import io.github.kvstore.client.KvClient;
+import java.time.Duration;
+import java.time.Instant;
+import java.util.List;
+import java.util.UUID;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
+
+/** Needs a node, for example from scripts/with-node. */
+@EnabledIfEnvironmentVariable(named = "KVSTORE_HTTP", matches = ".+")
+class SessionRepositoryTest {
+  private final String prefix = "test/" + UUID.randomUUID() + "/";
+  private final KvClient client = KvClient.builder().timeout(Duration.ofSeconds(30)).build();
+  private final KvSessionRepository sessions =
+      new KvSessionRepository(client, prefix, List.of(), getClass().getClassLoader());
+
+  @AfterEach
+  void close() {
+    client.close();
+  }
+
+  private String create() {
+    KvHttpSession session = sessions.createSession();
+    session.setAttribute("user", "ada");
+    session.removeAttribute("never set");
+    sessions.save(session);
+    return session.getId();
+  }
+
+  /** Loads a session as the servlet filter does. */
+  private KvHttpSession request(String id) {
+    KvHttpSession session = sessions.findById(id);
+    session.setLastAccessedTime(Instant.now());
+    return session;
+  }
+
+  private Entry stored() {
+    List<Entry> entries = client.range(KeyRange.prefix(prefix)).toList();
+    assertThat(entries).hasSize(1);
+    return entries.get(0);
+  }
+
+  @Test
+  void accessRestartsTheTimeout() {
+    String id = create();
+    assertThat(stored().key()).doesNotContain(id);
+    assertThat(stored().ttl()).isPresent();
+    client.touch(stored().key(), Duration.ofMinutes(5));
+    KvHttpSession session = request(id);
+    sessions.save(session);
+    assertThat(stored().ttl().orElseThrow().toMinutes()).isBetween(28L, 30L);
+    assertThat(sessions.findById(id).getLastAccessedTime())
+        .isEqualTo(session.getLastAccessedTime());
+
+    long version = stored().version();
+    sessions.save(session);
+    assertThat(stored().version()).isEqualTo(version);
+  }
+
+  @Test
+  void idleSessionsExpire() {
+    KvHttpSession session = request(create());
+    session.setMaxInactiveInterval(Duration.ofSeconds(1));
+    sessions.save(session);
+    await().atMost(Duration.ofSeconds(60)).until(() -> sessions.findById(session.getId()) == null);
+  }
+
+  @Test
+  void concurrentRequestsKeepEachOthersChanges() {
+    String id = create();
+    List<KvHttpSession> requests = List.of(request(id), request(id), request(id));
+    requests.get(0).setAttribute("a/~", 1);
+    requests.get(0).removeAttribute("user");
+    requests.get(1).setAttribute("b", 2);
+    requests.get(1).setMaxInactiveInterval(Duration.ofSeconds(-1));
+    requests.get(2).setAttribute("c", 3);
+    requests.forEach(sessions::save);
+    assertThat(request(id).getAttributeNames()).containsOnly("a/~", "b", "c");
+    assertThat(request(id).getMaxInactiveInterval()).isNegative();
+    assertThat(stored().ttl()).isEmpty();
+  }
+
+  @Test
+  void slowRequestsDoNotReviveASessionAfterLogout() {
+    String id = create();
+    List<KvHttpSession> requests = List.of(request(id), request(id), request(id));
+    sessions.deleteById(id);
+    requests.get(0).setAttribute("a", 1);
+    requests.get(1).setMaxInactiveInterval(Duration.ofHours(1));
+    requests.get(2).changeSessionId();
+    requests.forEach(sessions::save);
+    assertThat(client.count(KeyRange.prefix(prefix))).isZero();
+  }
+
+  @Test
+  void changingTheIdInvalidatesTheOldId() {
+    String id = create();
+    KvHttpSession login = request(id);
+    KvHttpSession slow = request(id);
+    slow.setAttribute("before", 1);
+    sessions.save(slow);
+    String newId = login.changeSessionId();
+    slow.setAttribute("after", 1);
+    sessions.save(slow);
+    assertThat(sessions.findById(id)).isNull();
+    assertThat(stored().ttl()).isPresent();
+    login.setAttribute("role", "admin");
+    sessions.save(login);
+    assertThat(request(newId).getAttributeNames()).containsOnly("user", "before", "role");
+  }
+
+  @Test
+  void unreadableSessionsAndMalformedIdsAreNotFound() {
+    String id = create();
+    client.mergePatchText(stored().key(), "{\"attributes\":{\"a\":\"AAAA\"}}");
+    assertThat(sessions.findById(id)).isNull();
+    assertThat(sessions.findById("x".repeat(9000))).isNull();
+  }
+}
