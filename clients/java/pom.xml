@@ -19,6 +19,7 @@
 
   <modules>
     <module>kvstore-client</module>
+    <module>kvstore-spring-boot-starter</module>
   </modules>
 
   <properties>
