@@ -39,7 +39,7 @@ final class Errors {
     KvException error =
         of(
             status.getCode(),
-            cause == null ? message : message + ": " + cause.getMessage(),
+            cause == null ? message : describe(message, cause),
             details(trailers),
             write);
     if (cause != null) {
@@ -85,6 +85,17 @@ final class Errors {
                 .create(code, info.getReason(), message, info.getMetadataMap());
     error.retryAfterNanos = retryAfter;
     return error;
+  }
+
+  /** Replaces Netty's pipeline dump with the root cause, such as an untrusted certificate. */
+  private static String describe(String message, Throwable cause) {
+    Throwable root = cause;
+    while (root.getCause() != null) {
+      root = root.getCause();
+    }
+    return message.lines().findFirst().orElse("")
+        + ": "
+        + Objects.requireNonNullElse(root.getMessage(), root.toString());
   }
 
   private static List<Any> details(Metadata trailers) {
