@@ -14,6 +14,7 @@ import org.springframework.boot.autoconfigure.condition.ConditionalOnBean;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnSingleCandidate;
+import org.springframework.boot.context.properties.ConfigurationPropertiesBindHandlerAdvisor;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
@@ -32,6 +33,11 @@ import tools.jackson.databind.json.JsonMapper;
 public final class KvAutoConfiguration {
   KvAutoConfiguration(Environment environment) {
     UnknownProperties.reject(environment);
+  }
+
+  @Bean
+  static ConfigurationPropertiesBindHandlerAdvisor kvDefaultsAdvisor() {
+    return DefaultsBindHandler::new;
   }
 
   @Bean

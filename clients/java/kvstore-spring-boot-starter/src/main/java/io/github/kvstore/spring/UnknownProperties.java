@@ -2,14 +2,17 @@ package io.github.kvstore.spring;
 
 import java.util.List;
 import java.util.stream.Stream;
+import java.util.stream.StreamSupport;
 import org.springframework.boot.context.properties.bind.BindException;
 import org.springframework.boot.context.properties.bind.BindHandler;
 import org.springframework.boot.context.properties.bind.Bindable;
 import org.springframework.boot.context.properties.bind.Binder;
+import org.springframework.boot.context.properties.bind.PropertySourcesPlaceholdersResolver;
 import org.springframework.boot.context.properties.bind.UnboundConfigurationPropertiesException;
 import org.springframework.boot.context.properties.bind.handler.NoUnboundElementsBindHandler;
 import org.springframework.boot.context.properties.source.ConfigurationProperty;
 import org.springframework.boot.context.properties.source.ConfigurationPropertyName;
+import org.springframework.boot.context.properties.source.ConfigurationPropertySources;
 import org.springframework.boot.context.properties.source.InvalidConfigurationPropertyValueException;
 import org.springframework.core.env.Environment;
 import org.springframework.core.env.SystemEnvironmentPropertySource;
@@ -32,8 +35,14 @@ final class UnknownProperties {
         new NoUnboundElementsBindHandler(
             BindHandler.DEFAULT,
             source -> !(source.getUnderlyingSource() instanceof SystemEnvironmentPropertySource));
+    // Hide a variable named just KVSTORE, which would abort the binding before the check.
+    var sources =
+        StreamSupport.stream(ConfigurationPropertySources.get(environment).spliterator(), false)
+            .map(source -> source.filter(name -> name.getNumberOfElements() > 1))
+            .toList();
     try {
-      Binder.get(environment).bind("kvstore", Bindable.of(KvProperties.class), handler);
+      new Binder(sources, new PropertySourcesPlaceholdersResolver(environment))
+          .bind("kvstore", Bindable.of(KvProperties.class), handler);
     } catch (BindException e) {
       if (!(e.getCause() instanceof UnboundConfigurationPropertiesException unbound)) {
         throw e;

@@ -181,6 +181,27 @@ class AutoConfigurationTest {
   }
 
   @Test
+  void ignoresAVariableNamedLikeThePrefix() {
+    var bare =
+        runner.withInitializer(
+            context ->
+                context
+                    .getEnvironment()
+                    .getPropertySources()
+                    .addFirst(
+                        new SystemEnvironmentPropertySource(
+                            "systemEnvironment", Map.of("KVSTORE", "/bin/kvstore"))));
+    bare.run(context -> assertThat(context.getBean(KvProperties.class).timeout()).hasSeconds(5));
+    bare.withPropertyValues("kvstore.endpoint=a:1")
+        .run(
+            context ->
+                assertThat(context)
+                    .getFailure()
+                    .rootCause()
+                    .hasMessageContaining("no such property"));
+  }
+
+  @Test
   void usesTheApplicationsMapper() {
     var jackson2 =
         runner.withBean(
