@@ -1,0 +1,87 @@
+package io.github.kvstore.conformance;
+
+import io.github.kvstore.client.Entry;
+import io.github.kvstore.client.FolderItem;
+import io.github.kvstore.client.LeaseInfo;
+import io.github.kvstore.client.OpResult;
+import io.github.kvstore.client.TxnResult;
+import io.github.kvstore.v1.StatsResponse;
+import java.util.Base64;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+
+/** Converts the client's results to the suite's field names. */
+final class Results {
+  private static final Map<String, Object> MISSING = Map.of("missing", true);
+
+  private Results() {}
+
+  static Map<String, Object> found(Optional<Entry> entry) {
+    return entry.map(Results::entry).orElse(MISSING);
+  }
+
+  static Map<String, Object> entries(List<Entry> entries) {
+    return Map.of("items", entries.stream().map(Results::entry).toList(), "count", entries.size());
+  }
+
+  static Map<String, Object> folder(List<FolderItem> items) {
+    var fields = new HashMap<>(entries(items.stream().flatMap(i -> i.entry().stream()).toList()));
+    fields.put(
+        "prefixes", items.stream().filter(i -> i.entry().isEmpty()).map(FolderItem::name).toList());
+    return fields;
+  }
+
+  static Map<String, Object> lease(Optional<LeaseInfo> found) {
+    if (found.isEmpty()) {
+      return MISSING;
+    }
+    LeaseInfo lease = found.get();
+    return Map.of(
+        "granted_ttl", lease.grantedTtl().toSeconds(),
+        "ttl", lease.ttl().toSeconds(),
+        "keys", lease.keys(),
+        "more_keys", lease.moreKeys());
+  }
+
+  static Map<String, Object> txn(TxnResult result) {
+    return Map.of(
+        "succeeded", result.succeeded(),
+        "failed_conditions", result.failedConditions(),
+        "results", result.results().stream().map(Results::operation).toList());
+  }
+
+  static Map<String, Object> stats(StatsResponse stats) {
+    return Map.of(
+        "keys", stats.getKeys(),
+        "bytes", stats.getBytes(),
+        "uptime_seconds", stats.getUptimeSeconds());
+  }
+
+  private static Map<String, Object> operation(OpResult result) {
+    if (result.entry().isPresent()) {
+      return entry(result.entry().get());
+    }
+    return Map.of(
+        "version", result.version(),
+        "deleted", result.deleted(),
+        "sum", result.sum(),
+        "missing", result.version() == 0);
+  }
+
+  private static Map<String, Object> entry(Entry entry) {
+    Map<String, Object> fields = new HashMap<>();
+    fields.put("key", entry.key());
+    fields.put("version", entry.version());
+    entry.ttl().ifPresent(ttl -> fields.put("ttl", ttl.toSeconds()));
+    entry.lease().ifPresent(lease -> fields.put("lease", lease));
+    if (entry.isJson()) {
+      fields.put("value", entry.text());
+    }
+    if (entry.isRaw()) {
+      fields.put("raw_base64", Base64.getEncoder().encodeToString(entry.raw()));
+    }
+    return fields;
+  }
+}
