@@ -1,0 +1,232 @@
+package io.github.kvstore.client;
+
+import io.github.kvstore.v1.KvServiceGrpc;
+import io.github.kvstore.v1.WatchRequest;
+import io.github.kvstore.v1.WatchResponse;
+import io.grpc.ClientCall;
+import io.grpc.Metadata;
+import io.grpc.Status;
+import io.grpc.Status.Code;
+import io.grpc.SynchronizationContext;
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
+import java.util.concurrent.TimeUnit;
+
+/**
+ * A reconnecting Watch call that occupies no thread.
+ *
+ * <p>Each {@link #next} requests one message, so HTTP/2 flow control holds back the server while
+ * the consumer is busy. All state changes run in {@code serial}, and futures complete on network or
+ * timer threads.
+ */
+final class WatchStream {
+  /** Nodes send a heartbeat every 4 seconds. */
+  private static final Duration SILENCE = Duration.ofSeconds(10);
+
+  /** Release 0.2.0 has no heartbeats, and sends a token every 30 seconds. */
+  private static final long MAX_SILENCE_NANOS = TimeUnit.SECONDS.toNanos(90);
+
+  /** Only the retry count limits the start, because a node may be reading a large state. */
+  private static final long START_NANOS = TimeUnit.DAYS.toNanos(1);
+
+  private final SynchronizationContext serial =
+      new SynchronizationContext((thread, error) -> end(error));
+  private final CompletableFuture<Void> ended = new CompletableFuture<>();
+  private final Transport transport;
+  private final WatchCursor cursor;
+  private final long minSilenceNanos;
+  private long silenceNanos;
+  private Retries startRetries; // null once a node has responded
+  private int retries;
+  private Attempt attempt; // null between streams
+  private CompletableFuture<List<Change>> demand; // null while the consumer is busy
+  private Future<?> timer; // the silence limit or the retry delay
+  private long timerGeneration;
+  private Throwable failure;
+
+  private WatchStream(Transport transport, WatchOptions options, Duration silence) {
+    this.transport = transport;
+    this.cursor = new WatchCursor(options, transport.json());
+    this.minSilenceNanos = silence.toNanos();
+    this.silenceNanos = minSilenceNanos;
+    this.startRetries = new Retries(transport, System.nanoTime() + START_NANOS);
+  }
+
+  /** Starts a watch. The timeout applies only to the cluster version check. */
+  static WatchStream open(Transport transport, Duration timeout, WatchOptions options) {
+    return open(transport, timeout, options, SILENCE);
+  }
+
+  static WatchStream open(
+      Transport transport, Duration timeout, WatchOptions options, Duration silence) {
+    var stream = new WatchStream(transport, options, silence);
+    stream.ended.thenRun(transport.onClose(() -> stream.end(Errors.closed("the client"))));
+    transport
+        .checkVersion(stream.cursor.request(), timeout)
+        .whenComplete(
+            (unused, error) -> {
+              if (error == null) {
+                stream.serial.execute(stream::connect);
+              } else {
+                stream.end(Futures.unwrap(error));
+              }
+            });
+    return stream;
+  }
+
+  /** Returns the changes of the next message, possibly none. Only one call may be pending. */
+  CompletableFuture<List<Change>> next() {
+    var changes = new CompletableFuture<List<Change>>();
+    serial.execute(
+        () -> {
+          if (failure != null) {
+            changes.completeExceptionally(failure);
+          } else {
+            demand = changes;
+            requestMessage();
+          }
+        });
+    return changes;
+  }
+
+  void close() {
+    end(Errors.closed("the watch"));
+  }
+
+  private void end(Throwable error) {
+    serial.execute(
+        () -> {
+          if (failure == null) {
+            failure = error;
+            disconnect();
+            ended.complete(null);
+            if (demand != null) {
+              demand.completeExceptionally(error);
+            }
+          }
+        });
+  }
+
+  private void connect() {
+    if (failure == null) {
+      attempt = new Attempt();
+      attempt.call.start(attempt, new Metadata());
+      attempt.call.sendMessage(cursor.request());
+      attempt.call.halfClose();
+      requestMessage();
+    }
+  }
+
+  private void disconnect() {
+    stopTimer();
+    if (attempt != null) {
+      attempt.call.cancel("the client closed the watch stream", null);
+      attempt = null;
+    }
+  }
+
+  private void requestMessage() {
+    if (attempt != null && demand != null) {
+      startTimer(this::timeOut, silenceNanos);
+      attempt.call.request(1);
+    }
+  }
+
+  private void receive(WatchResponse message) {
+    stopTimer();
+    boolean hasToken = !message.getToken().isEmpty();
+    if (!hasToken && message.getEventsCount() == 0 && !message.getReset()) {
+      attempt.heartbeats = true;
+      requestMessage();
+      return;
+    }
+    if (!attempt.heartbeats) {
+      silenceNanos = MAX_SILENCE_NANOS;
+    } else if (hasToken) {
+      silenceNanos = minSilenceNanos;
+    }
+    if (attempt.responded) {
+      retries = 0; // Even a stream that keeps breaking sends its first message.
+    }
+    List<Change> changes = cursor.advance(message, !attempt.responded);
+    attempt.responded = true;
+    startRetries = null;
+    demand.complete(changes);
+    demand = null;
+  }
+
+  private void timeOut() {
+    long millis = TimeUnit.NANOSECONDS.toMillis(silenceNanos);
+    // The limit doubles so that a large message can pass a slow link.
+    silenceNanos = Math.min(2 * silenceNanos, MAX_SILENCE_NANOS);
+    retry(
+        Status.UNAVAILABLE.withDescription("the watch received nothing for " + millis + " ms"),
+        new Metadata());
+  }
+
+  /** Schedules the next stream, or throws the error that ends the watch. */
+  private void retry(Status status, Metadata trailers) {
+    KvException error = transport.errorOf(status, trailers, false);
+    Node node = attempt.node;
+    disconnect();
+    if (startRetries != null) {
+      startTimer(this::connect, startRetries.failed(node, error));
+      return;
+    }
+    transport.failedAt(node, error);
+    // A watch has no deadline, so DEADLINE_EXCEEDED comes from a proxy.
+    if (!Errors.isRetryable(error) && error.code() != Code.DEADLINE_EXCEEDED) {
+      throw error;
+    }
+    startTimer(this::connect, Retries.backoff(retries++, error));
+  }
+
+  private void startTimer(Runnable action, long nanos) {
+    long generation = timerGeneration;
+    Runnable unlessStopped =
+        () -> {
+          if (generation == timerGeneration) {
+            action.run();
+          }
+        };
+    timer = transport.schedule(() -> serial.execute(unlessStopped), nanos);
+  }
+
+  private void stopTimer() {
+    timerGeneration++;
+    if (timer != null) {
+      timer.cancel(false);
+    }
+  }
+
+  private final class Attempt extends ClientCall.Listener<WatchResponse> {
+    final Node node = transport.endpoint();
+    final ClientCall<WatchRequest, WatchResponse> call =
+        transport.newStream(node, KvServiceGrpc.getWatchMethod());
+    boolean heartbeats;
+    boolean responded;
+
+    @Override
+    public void onMessage(WatchResponse message) {
+      ifCurrent(() -> receive(message));
+    }
+
+    @Override
+    public void onClose(Status status, Metadata trailers) {
+      Status cause =
+          status.isOk() ? Status.UNAVAILABLE.withDescription("the node ended the watch") : status;
+      ifCurrent(() -> retry(cause, trailers));
+    }
+
+    private void ifCurrent(Runnable action) {
+      serial.execute(
+          () -> {
+            if (attempt == this) {
+              action.run();
+            }
+          });
+    }
+  }
+}
