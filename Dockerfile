@@ -17,6 +17,7 @@ COPY proto proto
 COPY benches benches
 COPY tests tests
 COPY crates crates
+COPY clients/rust clients/rust
 RUN mkdir src \
  && touch src/lib.rs \
  && echo 'fn main() {}' >src/main.rs \

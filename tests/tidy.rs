@@ -5,6 +5,7 @@
 //!   this test within each crate.
 //! * The storage layer uses no async runtime, only the outer modules use gRPC, and only `net` opens
 //!   connections.
+//! * The Rust client depends on no other crate of the workspace.
 //! * The `dist` profile optimises every package.
 //! * The code in `docs/recipes.md` matches the clients' examples, which run in CI.
 //! * Only one package has binaries, because `cargo install --git` searches the whole repository and
@@ -103,6 +104,21 @@ fn convention_violations_are_detected() {
     assert_eq!(storage("//! A log.\nuse crate::util::time::Clock;\n"), 0);
     assert_eq!(storage("//! A log.\nuse crate::storage::Error;\n"), 1);
     assert_eq!(broken("crates/config/src/yaml.rs", "//! YAML.\nuse tonic::Status;\n"), 1);
+}
+
+/// Applications build the client without the server. Its modules have no ranks.
+#[test]
+fn rust_client_is_self_contained_and_documented() {
+    let client = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/rust");
+    let manifest = fs::read_to_string(client.join("Cargo.toml")).expect("a manifest");
+    for line in manifest.lines() {
+        let server_only = ["kvstore", "openraft", "rest_over_grpc", "x509-parser"];
+        assert!(!server_only.iter().any(|name| line.starts_with(name)), "the client has {line}");
+    }
+    for path in rust_files(&client.join("src")) {
+        let text = fs::read_to_string(&path).expect("a source file is text");
+        assert!(text.starts_with("//!"), "{} does not open with //!", path.display());
+    }
 }
 
 /// The Cargo profile `dist` inherits the lower per-package optimisation levels of the `release`

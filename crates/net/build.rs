@@ -1,9 +1,9 @@
-//! Compiles the top-level `proto/` into Rust: messages and gRPC traits (tonic), proto3 JSON
-//! (pbjson), the REST router and OpenAPI document (rest_over_grpc), and the descriptor set for
-//! reflection. protox parses the files, so `protoc` is not needed.
+//! Compiles the parts of the top-level `proto/` that only a node needs: the private protocols
+//! (tonic), the REST router and OpenAPI document (rest_over_grpc), and the descriptor set for
+//! reflection. `kvstore-client` generates the public messages and services.
 
 use std::error::Error;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::{env, fs};
 
 #[path = "build/openapi.rs"]
@@ -36,30 +36,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     let descriptors = compiler.encode_file_descriptor_set();
     fs::write(out_dir.join("descriptors.bin"), &descriptors)?;
 
-    tonic_prost_build::configure()
-        .bytes(".")
-        .codec_path("crate::proto::codec::PublicCodec")
-        .extern_path(".google.rpc", "::tonic_types")
-        .compile_well_known_types(true)
-        .extern_path(".google.protobuf", "::pbjson_types")
-        .compile_fds(compiler.file_descriptor_set())?;
-
     for (file, codec) in PRIVATE {
         let mut private = protox::Compiler::new([PROTO])?;
         private.include_source_info(true).open_file(file)?;
         let builder = tonic_prost_build::configure().bytes(".").codec_path(codec);
         builder.compile_fds(private.file_descriptor_set())?;
     }
-
-    pbjson_build::Builder::new()
-        .register_descriptors(&descriptors)?
-        // Emit fields that have their default value, because responses would otherwise omit
-        // `{"deleted": false}` and `"items": []`. Unknown fields in requests are still errors.
-        .emit_fields()
-        // Sessions are not exposed over REST, and google.protobuf.Any has no JSON form here.
-        .exclude([".kvstore.v1.SessionRequest", ".kvstore.v1.SessionResponse"])
-        .build(&PACKAGES.map(|package| format!(".{package}")))?;
-    omit_empty_prefixes(&out_dir.join("kvstore.v1.serde.rs"))?;
 
     let options = rest_over_grpc::build::DescriptorOptions::new();
     let info = rest_over_grpc::build::OpenApiInfo::new("kvstore", "v1");
@@ -76,21 +58,4 @@ fn main() -> Result<(), Box<dyn Error>> {
     let document = openapi::complete(&generated, &compiler.file_descriptor_set())?;
     fs::write(out_dir.join("openapi.json"), document)?;
     Ok(())
-}
-
-/// Makes the generated serializer in `file` omit an empty `RangeResponse.prefixes`, so that a range
-/// without a delimiter stays readable for clients that reject unknown fields. pbjson can only emit
-/// the default values of all fields or of none.
-fn omit_empty_prefixes(file: &Path) -> Result<(), Box<dyn Error>> {
-    const ALWAYS: &str = "if true {";
-    const CHANGED: &str = "pbjson generated an unexpected serializer for RangeResponse";
-    let mut code = fs::read_to_string(file)?;
-    let start = code.find("impl serde::Serialize for RangeResponse {").ok_or(CHANGED)?;
-    // The serializer first counts the fields and then writes them. `prefixes` is the last field.
-    for end in ["serialize_struct(", "serialize_field(\"prefixes\""] {
-        let end = start + code[start..].find(end).ok_or(CHANGED)?;
-        let at = start + code[start..end].rfind(ALWAYS).ok_or(CHANGED)?;
-        code.replace_range(at..at + ALWAYS.len(), "if !self.prefixes.is_empty() {");
-    }
-    Ok(fs::write(file, code)?)
 }

@@ -1,4 +1,5 @@
-//! The generated protobuf API of kvstore, outgoing connections with TLS, and the gRPC client.
+//! Extends `kvstore-client` with what a node needs: the REST router, the peer protocol's messages,
+//! node TLS and certificate issuing.
 //!
 //! This crate is internal. Programs use these modules through the `kvstore` crate.
 

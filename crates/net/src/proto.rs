@@ -1,18 +1,18 @@
 //! The generated protobuf API: messages, gRPC services, proto3 JSON, the REST router, and their
 //! descriptors.
 //!
-//! `build.rs` generates all of it from `proto/`. The modules mirror the protobuf packages, because
-//! the generated REST router refers to messages by those paths. Other code uses the short names
-//! [`v1`], [`admin`], [`raft`] and [`otlp`].
+//! The public messages and services come from `kvstore-client`, and `build.rs` generates the rest.
+//! The modules mirror the protobuf packages, because the generated REST router refers to messages
+//! by those paths. Other code uses the short names [`v1`], [`admin`], [`raft`] and [`otlp`].
 
-#[doc(hidden)]
-pub mod codec;
 #[doc(hidden)]
 pub mod peer_codec;
 
 pub use kvstore::admin::v1 as admin;
 pub use kvstore::raft::v1 as raft;
 pub use kvstore::v1;
+#[doc(hidden)]
+pub use kvstore_client::proto::codec;
 
 #[allow(
     missing_docs,
@@ -26,14 +26,12 @@ pub use kvstore::v1;
 )]
 mod kvstore {
     pub mod v1 {
-        include!(concat!(env!("OUT_DIR"), "/kvstore.v1.rs"));
-        include!(concat!(env!("OUT_DIR"), "/kvstore.v1.serde.rs"));
+        pub use kvstore_client::proto::v1::*;
         include!(concat!(env!("OUT_DIR"), "/kvstore.v1.rest.rs"));
     }
     pub mod admin {
         pub mod v1 {
-            include!(concat!(env!("OUT_DIR"), "/kvstore.admin.v1.rs"));
-            include!(concat!(env!("OUT_DIR"), "/kvstore.admin.v1.serde.rs"));
+            pub use kvstore_client::proto::admin::*;
             include!(concat!(env!("OUT_DIR"), "/kvstore.admin.v1.rest.rs"));
         }
     }

@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::transport::{self, Channel};
 use tower::service_fn;
 
-use super::endpoint::{Endpoint, connect};
+use super::{Endpoint, connect};
 
 /// HTTP/2 keepalive settings.
 #[derive(Debug, Clone, Copy)]

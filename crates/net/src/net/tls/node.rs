@@ -17,6 +17,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use kvstore_client::tls::caller::{builder, system_authorities};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
@@ -28,7 +29,6 @@ use rustls::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::caller::{builder, system_authorities};
 use super::certificate::usages;
 use super::{
     CA, CERTIFICATE, CertificateInfo, Files, ISSUER_CA, Identity, SECRET, SecurityDirError,
@@ -113,8 +113,8 @@ impl NodeFiles {
         }
         check_usages(&identity.chain[0], expected)
             .map_err(|why| files.file_error(CERTIFICATE, why))?;
-        let ca = content(files.ca.as_deref());
-        let authorities = ca.map(|pem| files.roots(CA, pem)).transpose()?;
+        let ca = content(files.common.ca.as_deref());
+        let authorities = ca.map(|pem| files.common.roots(CA, pem)).transpose()?;
         if expected.peer_certificates {
             if authorities.is_none() {
                 let why = "is missing or empty; kvstore.security.peer-certificates needs it";
@@ -128,17 +128,18 @@ impl NodeFiles {
                 return Err(files.file_error(CERTIFICATE, why));
             }
         }
-        let secrets = files.secrets()?;
+        let secrets = files.common.secrets()?;
         check_secrets(&secrets).map_err(|why| files.file_error(SECRET, why))?;
         let mut earliest = vec![(CERTIFICATE, facts.clone())];
         if let Some(pem) = ca {
-            let all = files.certificates(CA, pem)?;
+            let all = files.common.certificates(CA, pem)?;
             let all = all.iter().filter_map(|certificate| super::facts(certificate).ok());
             earliest.extend(all.min_by_key(|facts| facts.ends).map(|first| (CA, first)));
         }
         let ends = earliest.iter().map(|(file, facts)| (*file, facts.ends)).collect();
         let issuer_ca = files.issuer_ca.as_deref();
-        let issuer_authorities = issuer_ca.map(|pem| files.roots(ISSUER_CA, pem)).transpose()?;
+        let issuer_authorities =
+            issuer_ca.map(|pem| files.common.roots(ISSUER_CA, pem)).transpose()?;
         let roots = authorities.clone().filter(|_| expected.peer_certificates);
         let peer_client = peer_client(&identity, roots);
         let peer_client = peer_client.map_err(|error| files.file_error(CERTIFICATE, error))?;

@@ -17,8 +17,10 @@ use sha2::Sha256;
 use tokio::net::TcpStream;
 use tokio_util::either::Either;
 
-use super::{CA, Files, SecurityDirError, Stream, TOKEN, connect_secured, key_of, provider};
-use crate::net::endpoint::{Endpoint, connect};
+use super::dial::{Stream, connect_secured, key_of};
+use super::files::{CA, CERTIFICATE, CommonFiles, SecurityDirError, TOKEN};
+use super::provider;
+use crate::endpoint::{Endpoint, connect};
 
 /// The ALPN protocol id of the public API.
 const PROTOCOL: &[u8] = b"h2";
@@ -74,7 +76,10 @@ impl CallerSecurity {
     /// Reads a client's security directory. Given a node's security directory instead, the client
     /// authenticates as the operator with the cluster secret. Performs blocking I/O.
     pub fn read(directory: &Path) -> Result<Self, SecurityDirError> {
-        let files = Files::read(directory)?;
+        Self::parse(&CommonFiles::read(directory)?)
+    }
+
+    pub(super) fn parse(files: &CommonFiles) -> Result<Self, SecurityDirError> {
         let roots = match files.authorities()? {
             Some(roots) => roots,
             None => system_authorities().map_err(|why| files.file_error(CA, why))?,
@@ -90,7 +95,7 @@ impl CallerSecurity {
             Some(Credential::Token(token.to_owned()))
         };
         let builder = builder(roots);
-        let client = match files.identity()? {
+        let client = match files.key_pair()? {
             // Present the client certificate only if there is no other credential, because a node
             // rejects a client with an invalid certificate even if its other credential is valid.
             Some(identity) if credential.is_none() => {
@@ -98,7 +103,7 @@ impl CallerSecurity {
             }
             _ => Ok(builder.with_no_client_auth()),
         };
-        let client = client.map_err(|error| files.file_error(super::CERTIFICATE, error))?;
+        let client = client.map_err(|error| files.file_error(CERTIFICATE, error))?;
         let authorities = files.ca.as_deref().map(Arc::from);
         Ok(Self { client: with_alpn(client), authorities, credential })
     }
@@ -112,6 +117,20 @@ impl CallerSecurity {
     pub fn of_system() -> Result<Self, String> {
         let client = builder(system_authorities()?).with_no_client_auth();
         Ok(Self { client: with_alpn(client), authorities: None, credential: None })
+    }
+
+    /// Creates the configuration for a client that has at most a token. Loads the system CAs only
+    /// if the client `uses_tls`.
+    pub(crate) fn of_token(token: Option<String>, uses_tls: bool) -> Result<Self, String> {
+        let roots = if uses_tls { system_authorities()? } else { Arc::new(RootCertStore::empty()) };
+        let client = with_alpn(builder(roots).with_no_client_auth());
+        Ok(Self { client, authorities: None, credential: token.map(Credential::Token) })
+    }
+
+    /// True if the client has a token that it must not send to `endpoint`.
+    pub(crate) fn withholds_token(&self, endpoint: &Endpoint) -> bool {
+        matches!(self.credential, Some(Credential::Token(_)))
+            && self.authorization(endpoint, None).is_none()
     }
 
     /// The contents of `ca.crt`, or `None` if the system CAs are used.
@@ -166,7 +185,8 @@ pub async fn connect_as(
     Ok(ClientConnection { stream, authorization })
 }
 
-pub(super) fn builder(
+/// Starts a TLS configuration that trusts `roots`.
+pub fn builder(
     roots: Arc<RootCertStore>,
 ) -> rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert> {
     ClientConfig::builder_with_provider(Arc::clone(provider()))
@@ -181,7 +201,7 @@ fn with_alpn(mut client: ClientConfig) -> Arc<ClientConfig> {
 }
 
 /// Loads the system's CA certificates.
-pub(super) fn system_authorities() -> Result<Arc<RootCertStore>, String> {
+pub fn system_authorities() -> Result<Arc<RootCertStore>, String> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if roots.is_empty() {

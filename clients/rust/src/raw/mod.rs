@@ -1,9 +1,11 @@
-//! A gRPC client for a node's APIs, with failover between endpoints. A single deadline covers all
-//! attempts, and retries never apply a write twice.
+//! The message-level client, whose methods take and return [protobuf messages](crate::proto). It
+//! also covers the administration API. The typed client and the `kvstore` CLI are built on it.
 //!
-//! It follows the same rules as the other clients (`clients/README.md`):
+//! It follows the same rules as the other clients (`clients/SPECIFICATION.md`):
 //!
-//! * A call goes to the endpoint that responded last.
+//! * A call goes to the endpoint that responded last, unless it is routed to a replica. A client
+//!   from [`Client::new`] does not route.
+//! * A single deadline covers all attempts.
 //! * After a transient failure, the call is retried at the next endpoint, with jittered exponential
 //!   backoff.
 //! * A write uses the same `request_id` for all attempts, so it can be retried even if its outcome
@@ -11,36 +13,59 @@
 //! * Mutations without a request id are retried only if nothing was sent, or the node reported that
 //!   nothing was applied.
 
+mod attempt;
 mod backup;
-mod call;
+pub(crate) mod call;
+mod channel;
+mod config;
 mod delete_range;
 mod documents;
 mod failure;
 mod lease;
 mod lock;
+mod peer;
+mod policy;
+mod ring;
+mod route;
+mod router;
 mod scan;
+mod session;
+mod stream;
+#[cfg(test)]
+mod tests;
 mod version;
 mod watch;
 
+use std::borrow::Cow;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tonic::transport::Channel;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tonic::metadata::MetadataMap;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 use uuid::Uuid;
 
 pub use self::backup::BackupFile;
-use self::call::{CallPolicy, Peer};
+use self::call::CallPolicy;
+pub(crate) use self::channel::Channel;
+pub(crate) use self::config::Config;
 pub use self::failure::Failure;
 pub use self::lease::Lease;
+pub(crate) use self::lease::RevokeOnDrop;
 pub use self::lock::{Lock, LockWatch};
+use self::peer::Peer;
+use self::router::Router;
 pub use self::scan::Scan;
+pub(crate) use self::session::Session;
+pub(crate) use self::stream::Stream;
 pub use self::watch::Watch;
-use super::Endpoint;
-use super::tls::CallerSecurity;
+#[doc(hidden)]
+pub use crate::endpoint::connect;
 use crate::proto::admin::admin_service_client::AdminServiceClient;
 use crate::proto::admin::{
     AddNodeRequest, AddNodeResponse, AddTokenRequest, AddTokenResponse, BackupSchedule,
@@ -63,26 +88,42 @@ use crate::proto::admin::{
 };
 use crate::proto::v1::kv_service_client::KvServiceClient;
 use crate::proto::v1::{
-    BatchPutRequest, BatchPutResponse, DeleteRequest, DeleteResponse, GetRequest, GetResponse,
-    PutRequest, PutResponse, RangeRequest, RangeResponse, ScanRequest, StatsRequest, StatsResponse,
-    TxnRequest, TxnResponse, WatchRequest,
+    BatchGetRequest, BatchGetResponse, BatchPutRequest, BatchPutResponse, DeleteRequest,
+    DeleteResponse, GetRequest, GetResponse, GetRingRequest, GetRingResponse, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, ScanRequest, StatsRequest, StatsResponse, TxnRequest,
+    TxnResponse, WatchRequest,
 };
+use crate::tls::SecuritySource;
 
 /// Maximum response size. A range page can be configured to be up to 256 MiB, and the remaining 44
 /// MiB allow for encoding overhead.
 const RESPONSE_BYTES_MAX: usize = 300 << 20;
 
-/// A client of one cluster. It can be shared by reference for concurrent calls.
+/// A client of one cluster. Clones are cheap, and share their connections.
+#[derive(Clone)]
 pub struct Client {
-    peers: Vec<Peer>,
-    /// Failover counter, incremented to advance to the next endpoint.
-    turn: AtomicUsize,
-    timeout: Duration,
+    shared: Arc<Shared>,
+    pub(crate) timeout: Duration,
+    /// The time at which every call ends, regardless of its timeout.
+    deadline: Option<Instant>,
     /// How long to retry while no endpoint accepts a connection. With `None`, the normal timeout
     /// applies.
     connects_within: Option<Duration>,
+    headers: Arc<MetadataMap>,
+}
+
+/// The state that all clones of a client share.
+struct Shared {
+    /// The configured endpoints.
+    peers: Vec<Arc<Peer>>,
+    /// Failover counter, incremented to advance to the next endpoint.
+    turn: AtomicUsize,
+    security: SecuritySource,
+    /// `None` if routing is disabled.
+    router: Option<Router>,
     /// True once a node has reported cluster version 3 or later.
     has_version_3: AtomicBool,
+    closed: CancellationToken,
 }
 
 /// Defines the client methods for unary RPCs.
@@ -106,59 +147,24 @@ macro_rules! unary {
 }
 
 impl Client {
-    /// Default timeout of a call, including all retries.
-    pub const TIMEOUT: Duration = Duration::from_secs(5);
-
-    /// Creates a client for the nodes at `endpoints`, which must not be empty. Connects lazily on
-    /// the first call.
-    pub fn new(endpoints: impl IntoIterator<Item = Endpoint>, timeout: Duration) -> Self {
-        let peers: Vec<Peer> = endpoints.into_iter().map(Peer::new).collect();
-        assert!(!peers.is_empty(), "a client needs at least one endpoint");
-        Self {
-            peers,
-            turn: AtomicUsize::new(0),
-            timeout,
-            connects_within: None,
-            has_version_3: AtomicBool::new(false),
-        }
-    }
-
-    /// Authenticates with the credential in `security`. Nodes at `https://` endpoints must present
-    /// a certificate signed by one of its CAs.
-    #[must_use]
-    pub fn secured(mut self, security: &CallerSecurity) -> Self {
-        for peer in &mut self.peers {
-            peer.secure(security.clone());
-        }
-        self
-    }
-
-    /// Fails calls early if no endpoint accepts a connection within the given time. Every endpoint
-    /// is still tried at least once.
-    #[must_use]
-    pub fn connects_within(self, limit: Duration) -> Self {
-        Self { connects_within: Some(limit), ..self }
-    }
-
     /// Stores one value. Adds a `request_id` if there is none.
     pub async fn put(&self, mut request: PutRequest) -> Result<PutResponse, Failure> {
-        if request.keep_ttl || request.lease.is_some() {
-            self.require_version_3().await?;
-        }
+        let policy = CallPolicy::write(self.timeout)
+            .needs_version_3(request.keep_ttl || request.lease.is_some());
         request.request_id.get_or_insert_with(request_id);
-        self.call(CallPolicy::write(self.timeout), &request, |channel, request| async move {
-            kv(channel).put(request).await
-        })
+        self.routed(
+            policy,
+            &request,
+            |channel, request| async move { kv(channel).put(request).await },
+        )
         .await
     }
 
     /// Reads one key. Returns `None` if the key does not exist.
     pub async fn get(&self, request: GetRequest) -> Result<Option<GetResponse>, Failure> {
-        if request.pointer.is_some() {
-            self.require_version_3().await?;
-        }
-        let answer = self
-            .call(CallPolicy::read(self.timeout), &request, |channel, request| async move {
+        let policy = CallPolicy::read(self.timeout).needs_version_3(request.pointer.is_some());
+        let answer =
+            self.routed(policy, &request, |channel, request| async move {
                 kv(channel).get(request).await
             })
             .await;
@@ -171,7 +177,7 @@ impl Client {
     /// Removes one key. Adds a `request_id` if there is none.
     pub async fn delete(&self, mut request: DeleteRequest) -> Result<DeleteResponse, Failure> {
         request.request_id.get_or_insert_with(request_id);
-        self.call(CallPolicy::write(self.timeout), &request, |channel, request| async move {
+        self.routed(CallPolicy::write(self.timeout), &request, |channel, request| async move {
             kv(channel).delete(request).await
         })
         .await
@@ -179,13 +185,14 @@ impl Client {
 
     /// Executes a transaction. Adds a `request_id` if there is none.
     pub async fn txn(&self, mut request: TxnRequest) -> Result<TxnResponse, Failure> {
-        if version::txn_needs_version_3(&request) {
-            self.require_version_3().await?;
-        }
+        let policy =
+            CallPolicy::write(self.timeout).needs_version_3(version::txn_needs_version_3(&request));
         request.request_id.get_or_insert_with(request_id);
-        self.call(CallPolicy::write(self.timeout), &request, |channel, request| async move {
-            kv(channel).txn(request).await
-        })
+        self.routed(
+            policy,
+            &request,
+            |channel, request| async move { kv(channel).txn(request).await },
+        )
         .await
     }
 
@@ -195,8 +202,16 @@ impl Client {
         mut request: BatchPutRequest,
     ) -> Result<BatchPutResponse, Failure> {
         request.request_id.get_or_insert_with(request_id);
-        self.call(CallPolicy::write(self.timeout), &request, |channel, request| async move {
+        self.routed(CallPolicy::write(self.timeout), &request, |channel, request| async move {
             kv(channel).batch_put(request).await
+        })
+        .await
+    }
+
+    /// Reads many keys.
+    pub async fn batch_get(&self, request: BatchGetRequest) -> Result<BatchGetResponse, Failure> {
+        self.routed(CallPolicy::read(self.timeout), &request, |channel, request| async move {
+            kv(channel).batch_get(request).await
         })
         .await
     }
@@ -214,13 +229,12 @@ impl Client {
     /// Reads one page of a range.
     pub fn range(&self, request: RangeRequest) -> BoxFuture<'_, Result<RangeResponse, Failure>> {
         Box::pin(async move {
-            if !(request.filter.is_empty()
-                && request.fields.is_empty()
-                && request.delimiter.is_empty())
-            {
-                self.require_version_3().await?;
-            }
-            self.call(CallPolicy::read(self.timeout), &request, |channel, request| async move {
+            let policy = CallPolicy::read(self.timeout).needs_version_3(
+                !(request.filter.is_empty()
+                    && request.fields.is_empty()
+                    && request.delimiter.is_empty()),
+            );
+            self.routed(policy, &request, |channel, request| async move {
                 kv(channel).range(request).await
             })
             .await
@@ -229,12 +243,12 @@ impl Client {
 
     /// Streams a range. Resumes a broken stream after its last item.
     pub fn scan(&self, request: ScanRequest) -> Scan<'_> {
-        Scan::new(self, request)
+        Scan::new(Cow::Borrowed(self), request)
     }
 
     /// Watches keys. Reopens a broken stream from the last resume token.
     pub fn watch(&self, request: WatchRequest) -> Watch<'_> {
-        Watch::new(self, request)
+        Watch::new(Cow::Borrowed(self), request)
     }
 
     /// Reads a backup file from a node. Resumes a broken stream.
@@ -257,6 +271,8 @@ impl Client {
     }
 
     unary! {
+        /// Returns the shards, and their replicas and leaders.
+        get_ring: kv(GetRingRequest) -> GetRingResponse, read;
         /// Returns the statistics of the responding node.
         stats: kv(StatsRequest) -> StatsResponse, read;
         /// Returns the status of the responding node. Not retried.
@@ -336,7 +352,7 @@ impl Client {
     }
 }
 
-fn kv(channel: Channel) -> KvServiceClient<Channel> {
+pub(crate) fn kv(channel: Channel) -> KvServiceClient<Channel> {
     KvServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
@@ -345,6 +361,6 @@ fn admin(channel: Channel) -> AdminServiceClient<Channel> {
 }
 
 /// Generates a request id: a random UUID.
-fn request_id() -> String {
+pub(crate) fn request_id() -> String {
     Uuid::new_v4().simple().to_string()
 }

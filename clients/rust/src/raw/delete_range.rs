@@ -4,7 +4,9 @@
 //! client then sends the request again to delete the rest. This is always safe, because deletion is
 //! idempotent.
 
-use tokio::time::sleep;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
 
 use super::call::{Backoff, CallPolicy};
 use super::{Client, Failure, kv};
@@ -13,10 +15,10 @@ use crate::proto::v1::DeleteRangeRequest;
 impl Client {
     /// Deletes the keys in a range. Returns the total count that the nodes reported.
     pub async fn delete_range(&self, request: DeleteRangeRequest) -> Result<u64, Failure> {
-        let (mut deleted, mut waits) = (0, Backoff::default());
+        let (mut deleted, mut waits, mut unknown) = (0, Backoff::default(), None);
         loop {
             let delete = async |channel, request| kv(channel).delete_range(request).await;
-            let mut failure = match self.call(CallPolicy::part(), &request, delete).await {
+            let failure = match self.routed(CallPolicy::part(), &request, delete).await {
                 Ok(answer) => return Ok(deleted + answer.deleted),
                 Err(failure) => failure,
             };
@@ -25,13 +27,18 @@ impl Client {
                 deleted += more;
                 waits = Backoff::default();
             }
-            let Some(wait) = waits.next(&failure).filter(|_| failure.maybe_applied) else {
+            let left = self.deadline.map_or(Duration::MAX, |deadline| deadline - Instant::now());
+            let Some(wait) =
+                waits.next(&failure).filter(|wait| failure.maybe_applied && *wait < left)
+            else {
+                let mut failure = failure.after(unknown);
                 if deleted > 0 {
                     let message = &failure.message;
                     failure.message = format!("{message}; {deleted} keys were deleted in total");
                 }
                 return Err(failure);
             };
+            unknown = Some(failure);
             sleep(wait).await;
         }
     }

@@ -7,31 +7,35 @@ use crate::proto::v1::{CountRequest, PatchRequest, PatchResponse, TouchRequest, 
 impl Client {
     /// Sets or removes a key's TTL. Adds a `request_id` if there is none.
     pub async fn touch(&self, mut request: TouchRequest) -> Result<TouchResponse, Failure> {
-        self.require_version_3().await?;
+        let policy = CallPolicy::write(self.timeout).needs_version_3(true);
         request.request_id.get_or_insert_with(request_id);
-        self.call(CallPolicy::write(self.timeout), &request, |channel, request| async move {
-            kv(channel).touch(request).await
-        })
+        self.routed(
+            policy,
+            &request,
+            |channel, request| async move { kv(channel).touch(request).await },
+        )
         .await
     }
 
     /// Changes part of a document. Adds a `request_id` if there is none.
     pub async fn patch(&self, mut request: PatchRequest) -> Result<PatchResponse, Failure> {
-        self.require_version_3().await?;
+        let policy = CallPolicy::write(self.timeout).needs_version_3(true);
         request.request_id.get_or_insert_with(request_id);
-        self.call(CallPolicy::write(self.timeout), &request, |channel, request| async move {
-            kv(channel).patch(request).await
-        })
+        self.routed(
+            policy,
+            &request,
+            |channel, request| async move { kv(channel).patch(request).await },
+        )
         .await
     }
 
     /// Counts the keys in a range by adding up all pages. The timeout applies to each page.
     pub async fn count(&self, mut request: CountRequest) -> Result<u64, Failure> {
-        self.require_version_3().await?;
+        let policy = CallPolicy::read(self.timeout).needs_version_3(true);
         let mut total = 0;
         loop {
             let page = self
-                .call(CallPolicy::read(self.timeout), &request, |channel, request| async move {
+                .routed(policy, &request, |channel, request| async move {
                     kv(channel).count(request).await
                 })
                 .await?;

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::net::endpoint::{Endpoint, connect};
+use crate::endpoint::{Endpoint, connect};
 
 /// An outgoing TLS connection.
 pub type Stream = TlsStream<BufReader<TcpStream>>;

@@ -8,8 +8,8 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-use super::call::CallPolicy;
-use super::{Client, Failure, kv};
+use super::failure::Origin;
+use super::{Client, Failure};
 use crate::proto::v1::condition::Test;
 use crate::proto::v1::operation::Kind;
 use crate::proto::v1::{GetRingRequest, TxnRequest};
@@ -22,23 +22,34 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 impl Client {
     /// Fails if the cluster version is below 3. Only success is cached, so that a running client
     /// notices an upgrade.
-    pub(super) fn require_version_3(&self) -> BoxFuture<'_, Result<(), Failure>> {
+    pub(crate) fn require_version_3(&self) -> BoxFuture<'_, Result<(), Failure>> {
+        self.require_version_3_within(self.timeout)
+    }
+
+    pub(super) fn require_version_3_within(
+        &self,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<(), Failure>> {
         Box::pin(async move {
-            if self.has_version_3.load(Ordering::Relaxed) {
+            if self.shared.has_version_3.load(Ordering::Relaxed) {
                 return Ok(());
             }
-            let (policy, request) = (CallPolicy::read(self.timeout), GetRingRequest {});
-            let give_up = Instant::now() + STARTUP_WAIT.min(self.timeout / 2);
+            let (now, timeout) = (Instant::now(), timeout.min(self.timeout));
+            let (client, give_up) =
+                (self.with_deadline(now + timeout), now + STARTUP_WAIT.min(timeout / 2));
             let found = loop {
-                let ring = self.call(policy, &request, |channel, request| async move {
-                    kv(channel).get_ring(request).await
-                });
-                match ring.await?.cluster_version {
+                let version = match client.get_ring(GetRingRequest {}).await {
+                    Ok(ring) => ring.cluster_version,
+                    Err(failure) if failure.is_unimplemented() => 0,
+                    // The caller's own request has not been sent, whatever became of this call.
+                    Err(failure) => return Err(Failure { maybe_applied: false, ..failure }),
+                };
+                match version {
                     3.. => {
-                        self.has_version_3.store(true, Ordering::Relaxed);
+                        self.shared.has_version_3.store(true, Ordering::Relaxed);
                         return Ok(());
                     }
-                    _ if Instant::now() < give_up => sleep(RETRY_INTERVAL).await,
+                    _ if Instant::now() + RETRY_INTERVAL < give_up => sleep(RETRY_INTERVAL).await,
                     0 => break "a node runs release 0.2.0 or earlier".to_owned(),
                     version => break format!("the cluster has version {version}"),
                 }
@@ -46,7 +57,9 @@ impl Client {
             let message = format!(
                 "this request needs cluster version 3, but {found}; upgrade all nodes, then run `kvstore cluster upgrade`"
             );
-            Err(Failure::new(Code::FailedPrecondition, "FAILED_PRECONDITION", message, false))
+            let failure =
+                Failure::new(Code::FailedPrecondition, "FAILED_PRECONDITION", message, false);
+            Err(Failure { origin: Origin::VersionCheck, ..failure })
         })
     }
 }

@@ -6,11 +6,12 @@ use std::error::Error as _;
 use std::fmt;
 use std::time::Duration;
 
-use tonic::{Code, Status, TimeoutExpired};
+use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
-use crate::net::tls::plaintext_hint;
-use crate::net::{ChannelClosed, Endpoint};
+use super::channel::Unsent;
+use crate::Endpoint;
+use crate::tls::dial::plaintext_hint;
 
 /// The `ErrorInfo.domain` of every error that originates from a node.
 const DOMAIN: &str = "kvstore";
@@ -28,27 +29,28 @@ pub struct Failure {
     pub metadata: BTreeMap<String, String>,
     /// True if the call may have been applied.
     pub maybe_applied: bool,
-    pub(super) retry_after: Option<Duration>,
-    /// True if the TCP connection was accepted but the TLS handshake failed.
-    pub(super) refused_tls: bool,
-    /// True if the server responded to the TLS handshake in plaintext.
-    pub(super) plaintext_server: bool,
+    pub(crate) retry_after: Option<Duration>,
+    pub(super) origin: Origin,
+}
+
+/// Details of a failure that its code and reason do not show.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// The TCP connection was accepted, but the TLS handshake failed.
+    TlsHandshake,
+    /// The server responded to the TLS handshake in plaintext.
+    PlaintextServer,
+    /// The client found the cluster version too low.
+    VersionCheck,
+    /// A transport error with this code left the outcome of a write unknown.
+    Transport(Code),
+    Other,
 }
 
 impl Failure {
-    pub(super) fn new(code: Code, reason: &str, message: String, maybe_applied: bool) -> Self {
+    pub(crate) fn new(code: Code, reason: &str, message: String, maybe_applied: bool) -> Self {
         let (reason, metadata, retry_after) = (reason.to_owned(), BTreeMap::new(), None);
-        let (refused_tls, plaintext_server) = (false, false);
-        Self {
-            code,
-            reason,
-            message,
-            metadata,
-            maybe_applied,
-            retry_after,
-            refused_tls,
-            plaintext_server,
-        }
+        Self { code, reason, message, metadata, maybe_applied, retry_after, origin: Origin::Other }
     }
 
     /// True if the node runs a release that does not have the called method.
@@ -58,25 +60,24 @@ impl Failure {
     }
 
     /// Creates the failure of a call that was never sent.
-    pub(super) fn unconnected(endpoint: &Endpoint, why: impl fmt::Display) -> Self {
+    pub(crate) fn unconnected(endpoint: &Endpoint, why: impl fmt::Display) -> Self {
         let message = format!("cannot connect to {}: {why}", endpoint.url());
         Self::new(Code::Unavailable, "", message, false)
     }
 
     /// Creates the failure of a call that was never sent because the TLS handshake failed.
-    pub(super) fn refused_tls(endpoint: &Endpoint, error: std::io::Error) -> Self {
+    pub(crate) fn refused_tls(endpoint: &Endpoint, error: std::io::Error) -> Self {
         let hint = plaintext_hint(&error);
         let why = hint.map_or_else(|| error.to_string(), str::to_owned);
         Self {
-            refused_tls: true,
-            plaintext_server: hint.is_some(),
+            origin: if hint.is_some() { Origin::PlaintextServer } else { Origin::TlsHandshake },
             ..Self::unconnected(endpoint, why)
         }
     }
 
     /// Creates the failure of a call whose client-side deadline expired while waiting for
     /// `endpoint`.
-    pub(super) fn timed_out(endpoint: &Endpoint, timeout: Duration, is_write: bool) -> Self {
+    pub(crate) fn timed_out(endpoint: &Endpoint, timeout: Duration, is_write: bool) -> Self {
         let message = format!("no answer from {} within {timeout:?}", endpoint.url());
         if is_write {
             return Self::new(Code::DeadlineExceeded, "OUTCOME_UNKNOWN", message, true);
@@ -85,16 +86,25 @@ impl Failure {
     }
 
     /// Creates a failure from an error response of `endpoint` or from a transport error.
-    pub(super) fn of_status(status: &Status, endpoint: &Endpoint) -> Self {
+    pub(crate) fn of_status(status: &Status, endpoint: &Endpoint) -> Self {
         let details = status.get_error_details();
+        let retry_after = details.retry_info().and_then(|info| info.retry_delay);
         let Some(info) = details.error_info().filter(|info| info.domain == DOMAIN) else {
             if is_channel_closed(status) {
-                return Self::unconnected(endpoint, ChannelClosed);
+                return Self::unconnected(endpoint, Unsent);
             }
             let message = one_line(&format!("{}: {}", endpoint.url(), with_root(status)));
-            // UNIMPLEMENTED means that the node lacks the method, so the call was definitely not
-            // applied.
-            return Self::new(status.code(), "", message, status.code() != Code::Unimplemented);
+            // A broken connection or a proxy can produce the listed codes at any point of a call.
+            // Any other code means that the call was rejected.
+            let (code, maybe_applied) = match status.code() {
+                Code::Unavailable
+                | Code::Cancelled
+                | Code::Unknown
+                | Code::Internal
+                | Code::Aborted => (Code::Unavailable, true),
+                code => (code, matches!(code, Code::ResourceExhausted | Code::DeadlineExceeded)),
+            };
+            return Self { retry_after, ..Self::new(code, "", message, maybe_applied) };
         };
         Self {
             code: status.code(),
@@ -102,9 +112,8 @@ impl Failure {
             message: one_line(status.message()),
             metadata: info.metadata.iter().map(|(k, v)| (k.clone(), v.clone())).collect(),
             maybe_applied: info.reason == "OUTCOME_UNKNOWN",
-            retry_after: details.retry_info().and_then(|info| info.retry_delay),
-            refused_tls: false,
-            plaintext_server: false,
+            retry_after,
+            origin: Origin::Other,
         }
     }
 
@@ -116,41 +125,37 @@ impl Failure {
     /// True if the endpoint accepted the connection, but the server or client certificate was
     /// rejected.
     pub fn is_refused_tls(&self) -> bool {
-        self.refused_tls
+        matches!(self.origin, Origin::TlsHandshake | Origin::PlaintextServer)
     }
 
     /// True if an `https://` endpoint does not use TLS.
     #[doc(hidden)]
     pub fn is_plaintext_server(&self) -> bool {
-        self.plaintext_server
+        self.origin == Origin::PlaintextServer
     }
 
-    /// True if the call was ended by tonic's client-side deadline timer, and not by the node.
-    pub(super) fn is_own_deadline(status: &Status) -> bool {
-        let mut next = status.source();
-        while let Some(error) = next {
-            if error.is::<TimeoutExpired>() {
-                return true;
-            }
-            next = error.source();
-        }
-        false
+    /// True if the request was not sent because the cluster version is too low for it.
+    pub fn is_unsupported(&self) -> bool {
+        self.origin == Origin::VersionCheck
+    }
+
+    /// Creates the failure of a call on a closed client.
+    pub(crate) fn closed() -> Self {
+        Self::new(Code::Cancelled, "CLIENT_CLOSED", "the client is closed".to_owned(), false)
     }
 
     /// True if the failure is transient, so a retry at this or another endpoint may succeed.
-    pub(super) fn is_transient(&self) -> bool {
-        match self.code {
-            Code::Unavailable | Code::ResourceExhausted => true,
-            Code::DeadlineExceeded => self.reason == "OUTCOME_UNKNOWN",
-            // These status codes indicate a broken connection if `ErrorInfo.reason` is empty,
-            // because an error from a node always has a reason.
-            Code::Unknown | Code::Internal | Code::Cancelled => self.reason.is_empty(),
-            _ => false,
-        }
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(self.code, Code::Unavailable | Code::ResourceExhausted)
+            || self.reason == "OUTCOME_UNKNOWN"
+    }
+
+    pub(crate) fn is_timeout(&self) -> bool {
+        self.code == Code::DeadlineExceeded
     }
 
     /// True if this is a transport failure, after which the connection should be dropped.
-    pub(super) fn is_transport(&self) -> bool {
+    pub(crate) fn is_transport(&self) -> bool {
         self.reason.is_empty() && self.is_transient()
     }
 
@@ -158,26 +163,49 @@ impl Failure {
     /// the case when a node rejects the request because of its content, because the node first
     /// checks whether the request id already has a result.
     fn is_definitive(&self) -> bool {
-        let settling =
-            matches!(self.code, Code::InvalidArgument | Code::Aborted | Code::FailedPrecondition);
-        let is_missing =
-            matches!(self.reason.as_str(), "KEY_NOT_FOUND" | "FIELD_NOT_FOUND" | "LEASE_NOT_FOUND");
-        is_missing || (settling && !self.reason.is_empty())
+        match self.code {
+            Code::InvalidArgument | Code::NotFound | Code::FailedPrecondition => {
+                !self.reason.is_empty()
+            }
+            _ => self.reason == "VERSION_MISMATCH",
+        }
+    }
+
+    /// Returns the error of a write whose last attempt failed with `self`. `unknown` is the failure
+    /// of an earlier attempt that may have been applied.
+    pub(crate) fn after(self, unknown: Option<Self>) -> Self {
+        match unknown {
+            Some(unknown) if !self.maybe_applied && !self.is_definitive() => {
+                Self { message: format!("{}; then {self}", unknown.message), ..unknown }
+                    .for_write(true)
+            }
+            _ => self.for_write(false),
+        }
     }
 
     /// Converts the failure of a write to OUTCOME_UNKNOWN if any attempt may have been applied.
     /// `maybe_applied` says whether that is true of an earlier attempt. If a node rejected the
     /// request because of its content, the failure is kept: nodes deduplicate by request id, so the
     /// rejection shows that no earlier attempt was applied.
-    pub(super) fn for_write(mut self, maybe_applied: bool) -> Self {
+    pub(crate) fn for_write(mut self, maybe_applied: bool) -> Self {
         self.maybe_applied = !self.is_definitive() && (maybe_applied || self.maybe_applied);
         if self.maybe_applied && self.reason != "OUTCOME_UNKNOWN" {
+            self.origin = Origin::Transport(self.code);
             self.code = Code::DeadlineExceeded;
             "OUTCOME_UNKNOWN".clone_into(&mut self.reason);
             self.message =
                 format!("the request may or may not have been applied: {}", self.message);
         }
         self
+    }
+
+    /// Returns the code and reason of the failed attempt. They differ from the fields only after a
+    /// transport error during a write, which the fields present as OUTCOME_UNKNOWN.
+    pub fn reported(&self) -> (Code, &str) {
+        match self.origin {
+            Origin::Transport(code) => (code, ""),
+            _ => (self.code, &self.reason),
+        }
     }
 
     /// Returns the reason, or the name of the status code if there is no reason.
@@ -198,7 +226,7 @@ impl std::error::Error for Failure {}
 fn is_channel_closed(status: &Status) -> bool {
     let mut next = status.source();
     while let Some(error) = next {
-        if error.is::<ChannelClosed>() {
+        if error.is::<Unsent>() {
             return true;
         }
         next = error.source();
@@ -225,7 +253,7 @@ fn one_line(text: &str) -> String {
 }
 
 /// Returns the canonical gRPC name of a status code.
-const fn code_name(code: Code) -> &'static str {
+pub(crate) const fn code_name(code: Code) -> &'static str {
     match code {
         Code::Ok => "OK",
         Code::Cancelled => "CANCELLED",

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
-use tonic::{Code, Streaming};
+use tonic::Code;
 
 use super::call::{Backoff, CallPolicy};
-use super::{Client, Failure, admin};
+use super::{Client, Failure, Stream, admin};
 use crate::proto::admin::{ReadBackupRequest, ReadBackupResponse};
 
 /// A backup file that is read sequentially.
@@ -13,7 +13,7 @@ pub struct BackupFile<'a> {
     client: &'a Client,
     /// The request for the rest of the file.
     request: ReadBackupRequest,
-    stream: Option<Streaming<ReadBackupResponse>>,
+    stream: Option<Stream<ReadBackupResponse>>,
     waits: Backoff,
 }
 
@@ -48,10 +48,9 @@ impl<'a> BackupFile<'a> {
         if self.stream.is_none() {
             let calling = CallPolicy::stream(client.timeout);
             let read = async |channel, request| admin(channel).read_backup(request).await;
-            self.stream = Some(client.call(calling, &self.request, read).await?);
+            self.stream = Some(client.stream(calling, &self.request, read).await?);
         }
         let stream = self.stream.as_mut().expect("the stream was opened above");
-        let endpoint = client.endpoint();
         // Use a longer timeout, because the remote node's disk may be busy.
         match timeout(client.timeout.max(Client::TIMEOUT) * 6, stream.message()).await {
             Ok(Ok(Some(part))) if crc32c::crc32c(&part.data) != part.crc32c => {
@@ -60,15 +59,8 @@ impl<'a> BackupFile<'a> {
                     format!("checksum mismatch in a chunk of {file} received from {node}");
                 Err(Failure::new(Code::DataLoss, "CORRUPTION", message, false))
             }
-            Ok(Ok(part)) => Ok(part),
-            Ok(Err(status)) => {
-                let failure = Failure::of_status(&status, endpoint);
-                if failure.is_transient() {
-                    client.fail_over().await;
-                }
-                Err(failure)
-            }
-            Err(_) => Err(Failure::timed_out(endpoint, client.timeout, false)),
+            Ok(part) => part,
+            Err(_) => Err(Failure::timed_out(stream.endpoint(), client.timeout, false)),
         }
     }
 }

@@ -1,0 +1,32 @@
+//! The generated protobuf messages and gRPC stubs, for use with [`raw::Client`](crate::raw::Client).
+
+#[doc(hidden)]
+pub mod codec;
+
+pub use self::generated::{admin, v1};
+
+#[allow(
+    missing_docs,
+    unreachable_pub,
+    clippy::all,
+    clippy::pedantic,
+    clippy::allow_attributes_without_reason,
+    clippy::unwrap_used,
+    rustdoc::redundant_explicit_links,
+    reason = "generated code"
+)]
+mod generated {
+    /// The key/value API, `kvstore.v1`.
+    pub mod v1 {
+        include!(concat!(env!("OUT_DIR"), "/kvstore.v1.rs"));
+        #[cfg(feature = "server")]
+        include!(concat!(env!("OUT_DIR"), "/kvstore.v1.serde.rs"));
+    }
+
+    /// The administration API, `kvstore.admin.v1`.
+    pub mod admin {
+        include!(concat!(env!("OUT_DIR"), "/kvstore.admin.v1.rs"));
+        #[cfg(feature = "server")]
+        include!(concat!(env!("OUT_DIR"), "/kvstore.admin.v1.serde.rs"));
+    }
+}

@@ -1,0 +1,236 @@
+//! The retry loop of a call: endpoint failover and exponential backoff with full jitter, under a
+//! single deadline.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use tokio::time::{Instant, sleep};
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Request, Response, Status};
+
+use super::attempt::{Attempt, Sender};
+use super::peer::{Peer, Slot};
+pub(crate) use super::policy::{Backoff, CallPolicy};
+use super::route::{Routable, Route};
+use super::router::Plan;
+use super::{Channel, Client, Failure};
+
+/// The node that receives an attempt.
+pub(super) struct Target {
+    pub(super) peer: Arc<Peer>,
+    /// The failover counter when this endpoint was chosen, or `None` for a replica from the ring.
+    turn: Option<usize>,
+}
+
+/// The history of one call, which decides whether and when the call is retried.
+struct Retries {
+    started: Instant,
+    backoff: Backoff,
+    /// True once a request was sent, so that an unreachable node may only be restarting.
+    has_sent: bool,
+    /// The indexes of the endpoints that accepted no connection.
+    unreachable: Vec<usize>,
+}
+
+impl Retries {
+    /// Returns the delay before the next attempt, or `None` to give up.
+    fn delay(&mut self, client: &Client, target: &Target, failure: &Failure) -> Option<Duration> {
+        let endpoints = client.shared.peers.len();
+        self.has_sent |= !failure.is_unconnected();
+        let index = target.turn.map(|turn| turn % endpoints);
+        if let Some(index) = index
+            && !self.has_sent
+            && !self.unreachable.contains(&index)
+        {
+            self.unreachable.push(index);
+        }
+        let delay = self.backoff.next(failure)?;
+        match client.connects_within {
+            Some(limit) if !self.has_sent && self.unreachable.len() == endpoints => {
+                let left = limit.saturating_sub(self.started.elapsed());
+                (!left.is_zero()).then(|| delay.min(left))
+            }
+            _ => Some(delay),
+        }
+    }
+}
+
+impl Client {
+    /// Sends `message` to the current endpoint, retrying until the call succeeds, cannot be
+    /// retried, or times out.
+    pub(crate) async fn call<M, A, C, F>(
+        &self,
+        policy: CallPolicy,
+        message: &M,
+        method: C,
+    ) -> Result<A, Failure>
+    where
+        M: Clone + Sync,
+        A: Send,
+        C: Fn(Channel, Request<M>) -> F + Sync,
+        F: Future<Output = Result<Response<A>, Status>> + Send,
+    {
+        Ok(self.send(policy, None, message, method).await?.0)
+    }
+
+    /// Like [`Self::call`], but first tries the replicas of the message's shard if routing is on.
+    pub(super) async fn routed<M, A, C, F>(
+        &self,
+        policy: CallPolicy,
+        message: &M,
+        method: C,
+    ) -> Result<A, Failure>
+    where
+        M: Routable + Clone + Sync,
+        A: Send,
+        C: Fn(Channel, Request<M>) -> F + Sync,
+        F: Future<Output = Result<Response<A>, Status>> + Send,
+    {
+        Ok(self.send(policy, message.route(), message, method).await?.0)
+    }
+
+    /// Makes a call, and also returns the node and the connection that served it.
+    pub(super) async fn send<M, A, C, F>(
+        &self,
+        policy: CallPolicy,
+        route: Option<Route<'_>>,
+        message: &M,
+        method: C,
+    ) -> Result<(A, Target, Slot), Failure>
+    where
+        M: Clone + Sync,
+        A: Send,
+        C: Fn(Channel, Request<M>) -> F + Sync,
+        F: Future<Output = Result<Response<A>, Status>> + Send,
+    {
+        let response = parking_lot::Mutex::new(None);
+        let send = |channel, request: Request<()>| -> BoxFuture<'_, Result<MetadataMap, Status>> {
+            let sent = method(channel, request.map(|()| message.clone()));
+            Box::pin(async {
+                let (metadata, message, _) = sent.await?.into_parts();
+                *response.lock() = Some(message);
+                Ok(metadata)
+            })
+        };
+        let (target, slot) = self.start(policy, route, &send).await?;
+        let response = response.lock().take().expect("a successful attempt stores its response");
+        Ok((response, target, slot))
+    }
+
+    /// Runs a call. It is boxed and not generic over the message type, so that all methods share
+    /// one copy of the code and have small futures.
+    fn start<'a>(
+        &'a self,
+        policy: CallPolicy,
+        route: Option<Route<'a>>,
+        send: &'a Sender<'_>,
+    ) -> BoxFuture<'a, Result<(Target, Slot), Failure>> {
+        Box::pin(async move {
+            let now = Instant::now();
+            let left = self.deadline.map(|deadline| deadline.saturating_duration_since(now));
+            let timeout = policy.timeout.into_iter().chain(left).min();
+            let deadline = timeout.and_then(|timeout| now.checked_add(timeout));
+            if policy.needs_version_3 {
+                self.require_version_3_within(timeout.unwrap_or(self.timeout)).await?;
+            }
+            if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+                let message = "the deadline expired before the request was sent".to_owned();
+                return Err(Failure::new(
+                    Code::DeadlineExceeded,
+                    "DEADLINE_EXCEEDED",
+                    message,
+                    false,
+                ));
+            }
+            let routing = self.shared.router.as_ref().zip(route);
+            let plan = routing.map(|(router, route)| router.plan(self, route)).unwrap_or_default();
+            self.retry_loop(CallPolicy { timeout, ..policy }, deadline, plan, send).await
+        })
+    }
+
+    async fn retry_loop(
+        &self,
+        policy: CallPolicy,
+        deadline: Option<Instant>,
+        mut plan: Plan<'_>,
+        send: &Sender<'_>,
+    ) -> Result<(Target, Slot), Failure> {
+        let started = Instant::now();
+        let mut retries = Retries {
+            started,
+            backoff: Backoff::default(),
+            has_sent: false,
+            unreachable: Vec::new(),
+        };
+        // The last failure that left the outcome of a write unknown.
+        let mut unknown = None;
+        loop {
+            let at_follower = plan.follower.is_some();
+            let replica = plan.follower.take().or_else(|| plan.leader.take());
+            let target =
+                replica.map_or_else(|| self.current_endpoint(), |peer| Target { peer, turn: None });
+            let mut attempt = Attempt {
+                client: self,
+                peer: &target.peer,
+                policy,
+                deadline,
+                epoch: plan.epoch.as_ref(),
+            };
+            if at_follower {
+                // Keep half of the time for the leader, so that a frozen follower fails no call.
+                attempt.deadline = deadline.map(|deadline| started + (deadline - started) / 2);
+            }
+            let failure = match attempt.run(send).await {
+                Ok(slot) => return Ok((target, slot)),
+                Err(failure) => failure,
+            };
+            if policy.fails_over() {
+                self.record_failure(&target, &failure);
+            }
+            let delay = if at_follower && failure.is_timeout() {
+                retries.has_sent = true;
+                Some(Duration::ZERO)
+            } else if policy.allows_retry(&failure) {
+                retries.delay(self, &target, &failure)
+            } else {
+                None
+            };
+            let left = deadline.map_or(Duration::MAX, |deadline| deadline - Instant::now());
+            let Some(delay) = delay.filter(|delay| *delay < left) else {
+                return Err(if policy.is_change() { failure.after(unknown) } else { failure });
+            };
+            if failure.maybe_applied {
+                unknown = Some(failure);
+            }
+            self.shared.closed.run_until_cancelled(sleep(delay)).await;
+        }
+    }
+
+    fn current_endpoint(&self) -> Target {
+        let (peers, turn) = (&self.shared.peers, self.shared.turn.load(Ordering::Relaxed));
+        Target { peer: Arc::clone(&peers[turn % peers.len()]), turn: Some(turn) }
+    }
+
+    /// Directs later attempts away from `target` if another node might not fail in the same way.
+    pub(super) fn record_failure(&self, target: &Target, failure: &Failure) {
+        if failure.is_transient() || failure.is_timeout() {
+            self.fail_over_from(target);
+            if let Some(router) = &self.shared.router
+                && failure.code != Code::ResourceExhausted
+            {
+                router.exclude(&target.peer);
+            }
+        }
+    }
+
+    /// Fails over to the next endpoint if `target` is the current endpoint. Concurrent calls that
+    /// lose the same node therefore advance only once, and do not cycle back to it.
+    pub(super) fn fail_over_from(&self, target: &Target) {
+        let peers = &self.shared.peers;
+        let _ = self.shared.turn.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |turn| {
+            Arc::ptr_eq(&peers[turn % peers.len()], &target.peer).then(|| turn.wrapping_add(1))
+        });
+    }
+}

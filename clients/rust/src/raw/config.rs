@@ -1,0 +1,234 @@
+//! Creates clients, and clones with their own timeout, deadline or headers.
+
+use std::env;
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tonic::Code;
+use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue};
+
+use super::peer::Peer;
+use super::router::{EPOCH_HEADER, Router};
+use super::{Client, Failure, Shared};
+use crate::Endpoint;
+use crate::tls::{CallerSecurity, SecuritySource};
+
+/// How long a call retries if no endpoint accepts a connection. The call fails within a second, but
+/// survives a quick restart.
+const UNREACHABLE_MAX: Duration = Duration::from_millis(900);
+
+/// Longer timeouts are shortened to this, so that `Duration::MAX` does not overflow a deadline.
+const TIMEOUT_MAX: Duration = Duration::from_hours(10 * 365 * 24);
+
+/// Headers that the transport sets or that HTTP/2 forbids, besides those that start with `grpc-`.
+const RESERVED_HEADERS: [&str; 12] = [
+    "authorization",
+    "connection",
+    "content-length",
+    "content-type",
+    "host",
+    "keep-alive",
+    "proxy-connection",
+    "te",
+    "transfer-encoding",
+    "upgrade",
+    "user-agent",
+    EPOCH_HEADER,
+];
+
+/// The settings of the typed client's transport.
+#[derive(Clone)]
+pub(crate) struct Config {
+    /// If empty, `KVSTORE_ENDPOINTS` or else the default endpoint.
+    pub(crate) endpoints: Vec<Endpoint>,
+    pub(crate) timeout: Duration,
+    /// If `None`, `KVSTORE_SECURITY_DIR`.
+    pub(crate) security_dir: Option<PathBuf>,
+    /// A token that replaces the credential in the security directory.
+    pub(crate) token: Option<String>,
+    /// Whether calls go directly to the replicas of their shard.
+    pub(crate) routing: bool,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            endpoints: Vec::new(),
+            timeout: Client::TIMEOUT,
+            security_dir: None,
+            token: None,
+            routing: true,
+        }
+    }
+}
+
+impl fmt::Debug for Config {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Config").field("endpoints", &self.endpoints).finish_non_exhaustive()
+    }
+}
+
+impl Shared {
+    fn new(endpoints: Vec<Endpoint>, security: SecuritySource, routing: bool) -> Arc<Self> {
+        assert!(!endpoints.is_empty(), "a client needs at least one endpoint");
+        // The ring's addresses have no scheme, so routing needs endpoints that agree on TLS.
+        let uses_tls = endpoints[0].is_secure();
+        let routing = routing && endpoints.iter().all(|endpoint| endpoint.is_secure() == uses_tls);
+        Arc::new(Self {
+            peers: endpoints.into_iter().map(Peer::new).collect(),
+            turn: AtomicUsize::new(0),
+            security,
+            router: routing.then(|| Router::new(uses_tls)),
+            has_version_3: AtomicBool::new(false),
+            closed: CancellationToken::new(),
+        })
+    }
+}
+
+impl Client {
+    /// Default timeout of a call, including all retries.
+    pub const TIMEOUT: Duration = Duration::from_secs(5);
+
+    /// Creates a client for the nodes at `endpoints`, which must not be empty. Connects lazily on
+    /// the first call, and contacts no other nodes.
+    pub fn new(endpoints: impl IntoIterator<Item = Endpoint>, timeout: Duration) -> Self {
+        let endpoints = endpoints.into_iter().collect();
+        Self::over(Shared::new(endpoints, SecuritySource::Fixed(None), false), timeout)
+    }
+
+    fn over(shared: Arc<Shared>, timeout: Duration) -> Self {
+        let timeout = timeout.min(TIMEOUT_MAX);
+        Self { shared, timeout, deadline: None, connects_within: None, headers: Arc::default() }
+    }
+
+    /// Validates `config`, and reads the security directory. Needs no runtime.
+    pub(crate) fn from_config(config: Config) -> Result<Self, Failure> {
+        let Config { mut endpoints, timeout, security_dir, token, routing } = config;
+        let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
+        let security_dir =
+            security_dir.or_else(|| variable("KVSTORE_SECURITY_DIR").map(Into::into));
+        if endpoints.is_empty() {
+            let default =
+                if security_dir.is_some() { Endpoint::DEFAULT_SECURE } else { Endpoint::DEFAULT };
+            let list = variable("KVSTORE_ENDPOINTS").unwrap_or_else(|| default.into());
+            let parsed: Result<_, _> = list.to_string_lossy().split(',').map(str::parse).collect();
+            endpoints = parsed.map_err(|why| invalid(format!("KVSTORE_ENDPOINTS: {why}")))?;
+        }
+        if let Some(token) = &token
+            && (token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()))
+        {
+            return Err(invalid(
+                "the token must consist of printable ASCII characters, without spaces",
+            ));
+        }
+        let (source, security) = if let Some(directory) = security_dir {
+            SecuritySource::open(&directory, token).map_err(invalid)?
+        } else {
+            let security =
+                CallerSecurity::of_token(token, endpoints.iter().any(Endpoint::is_secure));
+            let security = Arc::new(
+                security
+                    .map_err(|why| invalid(format!("a security directory with ca.crt {why}")))?,
+            );
+            (SecuritySource::Fixed(Some(Arc::clone(&security))), security)
+        };
+        if let Some(plain) = endpoints.iter().find(|endpoint| security.withholds_token(endpoint)) {
+            return Err(invalid(format!(
+                "the token would be sent unencrypted to {}; use https://",
+                plain.url()
+            )));
+        }
+        Ok(Self::over(Shared::new(endpoints, source, routing), timeout)
+            .connects_within(UNREACHABLE_MAX))
+    }
+
+    /// Authenticates with the credential in `security`. Nodes at `https://` endpoints must present
+    /// a certificate signed by one of its CAs. The result shares nothing with earlier clones.
+    #[must_use]
+    pub fn secured(self, security: &CallerSecurity) -> Self {
+        let endpoints = self.shared.peers.iter().map(|peer| peer.endpoint.clone()).collect();
+        let security = SecuritySource::Fixed(Some(Arc::new(security.clone())));
+        Self { shared: Shared::new(endpoints, security, self.shared.router.is_some()), ..self }
+    }
+
+    /// Fails calls early if no endpoint accepts a connection within the given time. Every endpoint
+    /// is still tried at least once.
+    #[must_use]
+    pub fn connects_within(self, limit: Duration) -> Self {
+        Self { connects_within: Some(limit), ..self }
+    }
+
+    /// Returns the timeout of a call, including all retries.
+    pub fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Returns a clone whose calls have another timeout.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { timeout: timeout.min(TIMEOUT_MAX), ..self.clone() }
+    }
+
+    /// Returns a clone whose calls end at `deadline` at the latest, including calls that otherwise
+    /// have no deadline. It does not end streams that are already open.
+    #[must_use]
+    pub fn with_deadline(&self, deadline: Instant) -> Self {
+        Self {
+            deadline: Some(self.deadline.map_or(deadline, |own| own.min(deadline))),
+            ..self.clone()
+        }
+    }
+
+    /// Returns a clone that sends a header, such as `traceparent`, with every attempt. Fails if the
+    /// header is not valid gRPC text metadata, or is reserved for the transport.
+    pub fn with_header(&self, name: &str, value: &str) -> Result<Self, Failure> {
+        let key = AsciiMetadataKey::from_bytes(name.as_bytes())
+            .map_err(|_| invalid(format!("{name:?} is not a valid name for a text header")))?;
+        if key.as_str().starts_with("grpc-") || RESERVED_HEADERS.contains(&key.as_str()) {
+            return Err(invalid(format!("the header {key} is reserved for the transport")));
+        }
+        let value =
+            AsciiMetadataValue::try_from(value).ok().filter(|_| value.is_ascii()).ok_or_else(
+                || invalid(format!("the value of the header {key} is not printable ASCII")),
+            )?;
+        let mut client = self.clone();
+        Arc::make_mut(&mut client.headers).insert(key, value);
+        Ok(client)
+    }
+
+    /// Closes this client and all its clones. Their calls and streams fail with `CLIENT_CLOSED`, or
+    /// with `OUTCOME_UNKNOWN` for a write in flight. Dropping the last clone also closes the
+    /// connections.
+    pub fn close(&self) {
+        self.shared.closed.cancel();
+    }
+
+    /// True once [`Self::close`] has been called.
+    pub fn is_closed(&self) -> bool {
+        self.shared.closed.is_cancelled()
+    }
+
+    /// Waits until [`Self::close`] is called.
+    pub async fn closed(&self) {
+        self.shared.closed.cancelled().await;
+    }
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let endpoints: Vec<_> = self.shared.peers.iter().map(|peer| peer.endpoint.url()).collect();
+        f.debug_struct("Client")
+            .field("endpoints", &endpoints)
+            .field("timeout", &self.timeout)
+            .finish_non_exhaustive()
+    }
+}
+
+fn invalid(message: impl fmt::Display) -> Failure {
+    Failure::new(Code::InvalidArgument, "INVALID_ARGUMENT", message.to_string(), false)
+}

@@ -1,0 +1,132 @@
+//! When a call may be retried, and the delay before each retry.
+
+use std::time::Duration;
+
+use super::Failure;
+
+/// Maximum number of retries after the first attempt.
+const RETRIES_MAX: u32 = 10;
+
+/// Maximum backoff before the first retry. It doubles with each retry.
+const WAIT_FIRST: Duration = Duration::from_millis(50);
+
+/// Maximum backoff between two attempts.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// Timeout for calls that may take minutes.
+const LONG_TIMEOUT: Duration = Duration::from_mins(5);
+
+/// The retry and deadline policy of a call.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CallPolicy {
+    pub(super) repeat: RetryCondition,
+    /// Total timeout across all attempts.
+    pub(super) timeout: Option<Duration>,
+    /// Whether the deadline is sent to the node. False for streams, which the node would end at the
+    /// deadline.
+    pub(super) sends_deadline: bool,
+    /// Whether the call uses a connection for streams.
+    pub(super) is_stream: bool,
+    pub(super) needs_version_3: bool,
+}
+
+/// When a failed call may be retried.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RetryCondition {
+    /// Retry on any transient failure, because a read has no side effects.
+    Read,
+    /// Retry on any transient failure, because the request id makes the write idempotent.
+    Write,
+    /// Retry only if the call was definitely not applied.
+    Unsent,
+    Never,
+}
+
+impl CallPolicy {
+    const fn new(repeat: RetryCondition, timeout: Option<Duration>) -> Self {
+        Self { repeat, timeout, sends_deadline: true, is_stream: false, needs_version_3: false }
+    }
+
+    pub(crate) const fn read(timeout: Duration) -> Self {
+        Self::new(RetryCondition::Read, Some(timeout))
+    }
+
+    pub(crate) const fn write(timeout: Duration) -> Self {
+        Self::new(RetryCondition::Write, Some(timeout))
+    }
+
+    /// Policy for a mutation without a request id.
+    pub(crate) const fn mutation(timeout: Duration) -> Self {
+        Self::new(RetryCondition::Unsent, Some(timeout))
+    }
+
+    /// Policy for a mutation without a request id that may take hours.
+    pub(crate) const fn unbounded(_: Duration) -> Self {
+        Self { sends_deadline: false, ..Self::new(RetryCondition::Unsent, None) }
+    }
+
+    /// Policy for an idempotent mutation that may take minutes.
+    pub(crate) const fn slow_write(_: Duration) -> Self {
+        Self { sends_deadline: false, ..Self::new(RetryCondition::Write, Some(LONG_TIMEOUT)) }
+    }
+
+    /// Policy for one call of a long-running mutation, such as a range delete. The node may do only
+    /// part of the work, and the caller then sends another request for the rest.
+    pub(crate) const fn part() -> Self {
+        Self { sends_deadline: false, ..Self::new(RetryCondition::Unsent, Some(LONG_TIMEOUT)) }
+    }
+
+    pub(crate) const fn once(timeout: Duration) -> Self {
+        Self::new(RetryCondition::Never, Some(timeout))
+    }
+
+    /// Policy for opening a stream.
+    pub(crate) const fn stream(timeout: Duration) -> Self {
+        Self { sends_deadline: false, ..Self::new(RetryCondition::Read, Some(timeout)) }
+    }
+
+    /// Sets whether the call first checks the cluster version, within its deadline.
+    pub(crate) const fn needs_version_3(self, needs_version_3: bool) -> Self {
+        Self { needs_version_3, ..self }
+    }
+
+    /// False for calls that ask one particular node about itself.
+    pub(super) fn fails_over(self) -> bool {
+        self.repeat != RetryCondition::Never
+    }
+
+    pub(super) const fn is_change(self) -> bool {
+        matches!(self.repeat, RetryCondition::Write | RetryCondition::Unsent)
+    }
+
+    pub(super) fn allows_retry(self, failure: &Failure) -> bool {
+        let again = match self.repeat {
+            RetryCondition::Read | RetryCondition::Write => true,
+            RetryCondition::Unsent => !failure.maybe_applied,
+            RetryCondition::Never => false,
+        };
+        again
+            && (failure.is_transient()
+                || (self.is_change() && failure.is_timeout() && failure.maybe_applied))
+    }
+}
+
+/// Exponential backoff. Full jitter keeps clients that failed together from retrying together.
+#[derive(Debug, Default)]
+pub(crate) struct Backoff {
+    retries: u32,
+}
+
+impl Backoff {
+    /// Returns the delay before the next attempt, which is at least the retry delay that the node
+    /// requested. Returns `None` when the retries are exhausted.
+    pub(crate) fn next(&mut self, failure: &Failure) -> Option<Duration> {
+        if self.retries == RETRIES_MAX {
+            return None;
+        }
+        let most = WAIT_MAX.min(WAIT_FIRST * (1 << self.retries));
+        self.retries += 1;
+        let random = most.mul_f64(rand::random_range(0.0..=1.0));
+        Some(random.max(failure.retry_after.unwrap_or_default()))
+    }
+}
