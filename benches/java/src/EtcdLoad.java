@@ -1,0 +1,36 @@
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import io.etcd.jetcd.ByteSequence;
+import io.etcd.jetcd.Client;
+import io.etcd.jetcd.KV;
+
+/** Drives etcd through jetcd with its default settings. The arguments are the endpoints. */
+final class EtcdLoad extends Load {
+  private final KV client;
+
+  private EtcdLoad(KV client) {
+    this.client = client;
+  }
+
+  public static void main(String[] endpoints) throws Exception {
+    try (Client client = Client.builder().endpoints(endpoints).build()) {
+      new EtcdLoad(client.getKVClient()).serve();
+    }
+  }
+
+  @Override
+  void put(String key, String value) throws Exception {
+    client.put(ByteSequence.from(key, UTF_8), ByteSequence.from(value, UTF_8)).get();
+  }
+
+  @Override
+  String get(String key) throws Exception {
+    return client
+        .get(ByteSequence.from(key, UTF_8))
+        .get()
+        .getKvs()
+        .get(0)
+        .getValue()
+        .toString(UTF_8);
+  }
+}
