@@ -4904,6 +4904,356 @@ function randomId() {
   return Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");
 }
 
+// ../clients/typescript/src/entry.ts
+var Entry = class {
+  key;
+  /** The version of the write that stored it. */
+  version;
+  /** Seconds left until the key expires, rounded up, or `undefined` if it does not expire. */
+  ttl;
+  /** The JSON text, byte for byte as it was stored. */
+  text;
+  /** The bytes of a value that was stored with `putRaw`. */
+  raw;
+  /** @internal */
+  constructor({ key, version: version2, ttl, lease, content }) {
+    this.key = key, this.version = version2, this.ttl = ttl, this.text = content.case === "value" ? content.value : void 0, this.raw = content.case === "raw" ? content.value : void 0, lease !== void 0 && (this.lease = lease);
+  }
+  /** Decodes the value with `JSON.parse`. Numbers above 2^53 lose precision; use `text` for their exact digits. */
+  json() {
+    if (this.text === void 0) {
+      let what = this.raw === void 0 ? "was read without its value (keysOnly)" : "holds raw bytes, not JSON";
+      throw new TypeError(`the entry of key ${JSON.stringify(this.key)} ${what}`);
+    }
+    return JSON.parse(this.text);
+  }
+  /**
+   * Serializes the entry for `JSON.stringify`, with `version` and `lease` as decimal strings and `raw` as base64.
+   * There is no inverse; pass `BigInt(version)` to `ifVersion`.
+   */
+  toJSON() {
+    let { key, version: version2, ttl, lease, text: text2, raw } = this;
+    return {
+      key,
+      version: version2.toString(),
+      ...ttl !== void 0 && { ttl },
+      ...lease !== void 0 && { lease: lease.toString() },
+      ...text2 !== void 0 && { text: text2 },
+      ...raw !== void 0 && { raw: base64Encode(raw) }
+    };
+  }
+};
+
+// ../clients/typescript/src/json.ts
+var UNDEFINED = { path: "", what: "undefined" };
+function jsonText(value, name = "value") {
+  let text2, refused;
+  try {
+    text2 = JSON.stringify(value);
+  } catch (thrown) {
+    refused = thrown;
+  }
+  let fault = faultOf(value, "", []);
+  if (fault !== void 0) {
+    let message = `${name}${fault.path} is ${fault.what}, which JSON cannot express`;
+    throw fault.thrown ? new TypeError(message, { cause: refused }) : invalid("INVALID_JSON", message);
+  }
+  if (text2 === void 0)
+    throw refused;
+  return text2;
+}
+function faultOf(given, key, around) {
+  let value = written(given, String(key));
+  switch (typeof value) {
+    case "string":
+    case "boolean":
+      return;
+    case "number":
+      return Number.isFinite(value) ? void 0 : { path: "", what: String(value) };
+    case "undefined":
+      return UNDEFINED;
+    case "bigint":
+      return { path: "", what: "a bigint", thrown: !0 };
+    case "function":
+    case "symbol":
+      return { path: "", what: `a ${typeof value}` };
+  }
+  let object = value;
+  if (object === null)
+    return given instanceof Date ? { path: "", what: "an invalid date" } : void 0;
+  if (around.includes(object))
+    return { path: "", what: "an object that contains itself", thrown: !0 };
+  if (object instanceof Map || object instanceof Set || object instanceof Promise)
+    return { path: "", what: `a ${object.constructor.name}` };
+  around.push(object);
+  let fault = Array.isArray(object) ? faultInArray(object, around) : faultInObject(object, around);
+  return around.pop(), fault;
+}
+function faultInArray(items, around) {
+  for (let index = 0; index < items.length; index++) {
+    let fault = faultOf(items[index], index, around);
+    if (fault !== void 0)
+      return { ...fault, path: `[${index}]${fault.path}` };
+  }
+}
+function faultInObject(members, around) {
+  for (let key of Object.keys(members)) {
+    let fault = faultOf(members[key], key, around);
+    if (fault !== void 0 && fault !== UNDEFINED) {
+      let step = /^[\p{L}_$][\p{L}\p{N}_$]*$/u.test(key) ? `.${key}` : `[${JSON.stringify(key)}]`;
+      return { ...fault, path: step + fault.path };
+    }
+  }
+}
+function written(value, key) {
+  if (typeof value == "object" && value !== null || typeof value == "bigint") {
+    let { toJSON } = value;
+    return typeof toJSON == "function" ? toJSON.call(value, key) : value;
+  }
+  return value;
+}
+
+// ../clients/typescript/src/options.ts
+var CALL = { timeoutMs: "other", signal: "other", headers: "object" }, WRITE = { requestId: "other", ...CALL }, READ = { consistency: "other", ...CALL }, BOUNDS = { prefix: "other", start: "other", end: "other" }, QUERY = { filter: "list", fields: "list" }, SCAN = { ...BOUNDS, limit: "other", reverse: "flag", keysOnly: "flag", ...QUERY, ...READ }, EXPIRY = { ttl: "other", keepTtl: "flag", lease: "other" }, CAMPAIGN = { ttl: "other", timeoutMs: "other", signal: "other" }, PATCH = { value: "other", text: "other", create: "flag" }, CONTENT = { value: "other", text: "other", raw: "other" }, SCHEMAS = {
+  client: {
+    endpoints: "other",
+    security: "other",
+    token: "other",
+    transport: "other",
+    timeoutMs: "other",
+    routing: "flag",
+    connect: "other"
+  },
+  call: CALL,
+  read: READ,
+  write: WRITE,
+  get: { pointer: "other", ...READ },
+  patch: { create: "flag", ifVersion: "other", ...WRITE },
+  put: { ...EXPIRY, ifVersion: "other", ...WRITE },
+  delete: { ifVersion: "other", ...WRITE },
+  deleteRange: { ...BOUNDS, all: "flag", ...CALL },
+  batchPut: { ttl: "other", perShard: "flag", ...WRITE },
+  txn: { when: "list", do: "list", otherwise: "list", ...WRITE },
+  scan: SCAN,
+  range: { pageSize: "other", ...SCAN },
+  listFolder: { delimiter: "other", pageSize: "other", ...SCAN },
+  count: { ...BOUNDS, filter: "list", ...READ },
+  getLease: { keys: "flag", ...CALL },
+  listLeases: { pageSize: "other", ...CALL },
+  lock: { value: "other", ...CAMPAIGN },
+  campaign: CAMPAIGN,
+  observe: { signal: "other" },
+  watch: {
+    keys: "list",
+    prefixes: "list",
+    ...BOUNDS,
+    token: "other",
+    state: "flag",
+    keysOnly: "flag",
+    ...QUERY,
+    progress: "flag",
+    signal: "other"
+  },
+  cache: { filter: "list", maxKeys: "other", maxBytes: "other", timeoutMs: "other", signal: "other" },
+  expiry: EXPIRY,
+  none: {},
+  condition: { key: "other", exists: "flag", version: "other", ...CONTENT, field: "object", lease: "other" },
+  fieldTest: { pointer: "other", exists: "flag", op: "other", value: "other", text: "other" },
+  putOperation: { put: "other", ...CONTENT, ...EXPIRY },
+  getOperation: { get: "other" },
+  deleteOperation: { delete: "other" },
+  addOperation: { add: "other", by: "other", pointer: "other", ttl: "other" },
+  touchOperation: { touch: "other", ttl: "other" },
+  mergePatchOperation: { mergePatch: "other", ...PATCH },
+  jsonPatchOperation: { jsonPatch: "other", ...PATCH }
+}, ALL_OPTIONS = new Set(Object.values(SCHEMAS).flatMap(Object.keys)), SYNONYMS = {
+  start: ["startkey", "from", "gte"],
+  end: ["endkey", "rangeend", "to", "lt"],
+  prefix: ["prefixes"],
+  when: ["conditions", "if", "compare"],
+  do: ["operations", "ops", "then", "success"],
+  otherwise: ["else", "failure"],
+  ifVersion: ["version", "ifmatch", "ifabsent", "expectedversion"],
+  version: ["ifversion"],
+  ttl: ["ttlseconds", "expiry", "expires", "expiresin"],
+  timeoutMs: ["timeout", "deadline"],
+  signal: ["abortsignal"],
+  token: ["watchtoken"],
+  endpoints: ["url", "host", "address"],
+  filter: ["where"],
+  pointer: ["path"],
+  routing: ["route"],
+  by: ["value", "amount", "delta"]
+}, EXPECTED_VALUES = {
+  flag: { description: "true or false", test: (value) => typeof value == "boolean" },
+  list: { description: "a list", test: isList },
+  object: { description: "a plain object", test: isPlainObject }
+};
+function isList(value) {
+  return typeof value == "object" && value !== null && Symbol.iterator in value;
+}
+function isPlainObject(value) {
+  return Object.prototype.toString.call(value) === "[object Object]";
+}
+function checkOptions(where, options, schema) {
+  if (!isPlainObject(options))
+    throw invalid("INVALID_OPTION", `${where}: options must be an object, not ${typeName(options)}`);
+  let values = options;
+  for (let name in values) {
+    let value = values[name], type = Object.hasOwn(schema, name) ? schema[name] : void 0;
+    if (type === void 0) {
+      if (value !== void 0 || !ALL_OPTIONS.has(name))
+        throw invalid("INVALID_OPTION", `${where}: ${unknownOption(name, Object.keys(schema))}`);
+    } else if (type !== "other" && value !== void 0 && value !== null && !EXPECTED_VALUES[type].test(value))
+      throw invalid("INVALID_OPTION", `${where}: ${name} must be ${EXPECTED_VALUES[type].description}, not ${typeName(value)}`);
+  }
+}
+function rejectOptions(method, extra) {
+  isPlainObject(extra) && checkOptions(method, extra, SCHEMAS.none);
+}
+function checkClientOptions(options) {
+  checkOptions("Client", options, SCHEMAS.client);
+  let transport2 = options.transport ?? "grpc";
+  if (transport2 !== "grpc" && transport2 !== "grpc-web")
+    throw invalid("INVALID_OPTION", `Client: transport is "${String(transport2)}"; allowed are grpc, grpc-web`);
+}
+function typeName(value) {
+  return Object.prototype.toString.call(value).slice(8, -1);
+}
+function unknownOption(name, allowed) {
+  let suggestion = closestOption(name, allowed), hint = suggestion === void 0 ? "." : `; did you mean "${suggestion}"?`;
+  return `unknown option ${JSON.stringify(name)}${hint} Allowed options: ${allowed.join(", ") || "none"}`;
+}
+function closestOption(name, allowed) {
+  let normalized = name.toLowerCase().replace(/[-_]/g, ""), tolerance = Math.min(2, Math.floor(normalized.length / 3));
+  return allowed.find((option) => option.toLowerCase() === normalized || SYNONYMS[option]?.includes(normalized)) ?? allowed.find((option) => withinEditDistance(normalized, option.toLowerCase(), tolerance));
+}
+function withinEditDistance(a4, b, edits) {
+  if (a4 === "" || b === "")
+    return a4.length + b.length <= edits;
+  let [restA, restB] = [a4.slice(1), b.slice(1)];
+  return a4[0] === b[0] ? withinEditDistance(restA, restB, edits) : edits > 0 && (withinEditDistance(restA, restB, edits - 1) || withinEditDistance(restA, b, edits - 1) || withinEditDistance(a4, restB, edits - 1));
+}
+
+// ../clients/typescript/src/documents.ts
+var TESTS = { "==": "equal", "!=": "notEqual", "<": "less", "<=": "lessOrEqual", ">": "greater", ">=": "greaterOrEqual" };
+function fieldTestMessage(test, where) {
+  checkOptions(where, test, SCHEMAS.fieldTest);
+  let given = test, pointer = pointerText(given.pointer), operand = only(given, ["exists", "value", "text"], where);
+  if (only(given, ["exists", "op"], where) === "exists")
+    return create(FieldTestSchema, { pointer, test: { case: "exists", value: given.exists === !0 } });
+  let op = given.op;
+  if (!Object.hasOwn(TESTS, op))
+    throw invalid("INVALID_REQUEST", `${where}: op is "${op}"; allowed values are ${Object.keys(TESTS).join(", ")}`);
+  let value = operand === "text" ? valueText(given.text) : jsonText(given.value);
+  return create(FieldTestSchema, { pointer, test: { case: TESTS[op], value } });
+}
+function queryOf({ filter, fields }) {
+  return {
+    filter: Array.from(filter ?? [], (test, index) => fieldTestMessage(test, `filter[${index}]`)),
+    fields: Array.from(fields ?? [], pointerText)
+  };
+}
+function queryNeedsV3({ filter, fields }) {
+  return filter.length > 0 || fields.length > 0;
+}
+function folderItems({ items, prefixes }, reverse) {
+  let keyOf = (item) => typeof item == "string" ? item : item.key;
+  return [...items.map((item) => new Entry(item)), ...prefixes].sort((a4, b) => (reverse ? -1 : 1) * compareKeys(keyOf(a4), keyOf(b)));
+}
+function compareKeys(a4, b) {
+  let index = 0;
+  for (; index < a4.length && a4[index] === b[index]; )
+    index++;
+  return (a4.codePointAt(index) ?? -1) - (b.codePointAt(index) ?? -1);
+}
+
+// ../clients/typescript/src/lease.ts
+var RETRY_MS = 50, RENEWAL_TIMEOUT_MAX_MS = 5e3, TIMER_MAX_MS = 2147483647, Lease = class {
+  /** @internal */
+  constructor(client, calls, id, ttl, sent, headers) {
+    this.id = id;
+    this.ttl = ttl;
+    this.#client = client, this.#calls = calls, this.#sent = sent, this.#headers = headers, this.#keepAlive(), this.#watchDeadline();
+  }
+  id;
+  ttl;
+  #client;
+  #calls;
+  /** The grant's headers. Later calls repeat them, because they may identify the lease's owner. */
+  #headers;
+  #loss = new AbortController();
+  /** When the grant or the last successful renewal was sent. */
+  #sent;
+  #lastError;
+  #closed = !1;
+  /** Aborts when the lease is lost. Its reason is a `lease-not-found` error. */
+  get signal() {
+    return this.#updateLoss(), this.#loss.signal;
+  }
+  /** True if the lease has ended, was not renewed in time or was closed. Loss is final. */
+  get lost() {
+    return this.signal.aborted;
+  }
+  /** Milliseconds until the lease is lost unless it is renewed, or 0 if it is lost. */
+  get timeLeftMs() {
+    let leftMs = this.#updateLoss();
+    return this.#loss.signal.aborted ? 0 : leftMs;
+  }
+  /** Stops the renewals and revokes the lease, which deletes its keys. After an error, the lease expires. */
+  async close(options = {}) {
+    checkOptions("Lease.close", options, SCHEMAS.call);
+    let open = this.open;
+    this.#closed = !0, this.stop("was closed"), open && await this.#client.revokeLease(this.id, { headers: this.#headers, ...options });
+  }
+  /** For `await using`. It ignores errors, because the lease expires anyway. */
+  async [Symbol.asyncDispose]() {
+    await this.close().catch(() => {
+    });
+  }
+  /** @internal False once the handle or its client is closed. */
+  get open() {
+    return !this.#closed && !this.#calls.closed;
+  }
+  /** @internal Stops the renewals and signals the loss. */
+  stop(why) {
+    if (!this.#loss.signal.aborted) {
+      let message = `lease ${this.id} ${why}`;
+      this.#loss.abort(new KvError("lease-not-found", "NOT_FOUND", "LEASE_NOT_FOUND", message, {}, { cause: this.#lastError }));
+    }
+  }
+  /** Checks the clock, because timers fire late in a paused or busy process. Returns the time until the deadline. */
+  #updateLoss() {
+    let leftMs = this.#sent + 1e3 * this.ttl - this.#calls.clock.now();
+    return this.#calls.closed ? this.stop("is no longer renewed, because the client is closed") : leftMs <= 0 && this.stop(`was not renewed within its ttl of ${this.ttl} s`), leftMs;
+  }
+  /** Signals the loss on time, even if a transport does not honor a renewal's timeout. */
+  async #watchDeadline() {
+    for (; !this.lost; )
+      await this.#sleep(1 / 0);
+  }
+  async #keepAlive() {
+    let { clock: clock2 } = this.#calls, ttlMs = 1e3 * this.ttl;
+    for (; ; ) {
+      await this.#sleep(this.#lastError === void 0 ? this.#sent + ttlMs / 3 - clock2.now() : RETRY_MS);
+      let timeoutMs = Math.min(ttlMs / 6, RENEWAL_TIMEOUT_MAX_MS, this.timeLeftMs);
+      if (timeoutMs === 0)
+        return;
+      let sent = clock2.now();
+      try {
+        let ended = await this.#client.renewLeases([this.id], { timeoutMs, signal: this.signal, headers: this.#headers });
+        this.#lastError = void 0, ended.length > 0 ? this.stop("has expired or was revoked") : this.lost || (this.#sent = sent);
+      } catch (error) {
+        this.#lastError = error;
+      }
+    }
+  }
+  /** Sleeps, but not beyond the deadline or the loss. */
+  #sleep(ms) {
+    return this.#calls.sleep(Math.max(Math.min(ms, this.timeLeftMs, TIMER_MAX_MS), 0), this.#loss.signal);
+  }
+};
+
 // ../clients/typescript/src/calls.ts
 var RETRIES_MAX = 10, BACKOFF_FIRST_MS = 50, BACKOFF_MAX_MS = 2e3, UNREACHABLE_MS = 900, TIMEOUT_MAX_MS = 99999999;
 function backoffMs(n2, random) {
@@ -5111,354 +5461,256 @@ function checkedTimeoutMs(timeoutMs) {
   return timeoutMs;
 }
 
-// ../clients/typescript/src/entry.ts
-var Entry = class {
-  key;
-  /** The version of the write that stored it. */
-  version;
-  /** Seconds left until the key expires, rounded up, or `undefined` if it does not expire. */
-  ttl;
-  /** The JSON text, byte for byte as it was stored. */
-  text;
-  /** The bytes of a value that was stored with `putRaw`. */
-  raw;
-  /** @internal */
-  constructor({ key, version: version2, ttl, lease, content }) {
-    this.key = key, this.version = version2, this.ttl = ttl, this.text = content.case === "value" ? content.value : void 0, this.raw = content.case === "raw" ? content.value : void 0, lease !== void 0 && (this.lease = lease);
+// ../clients/typescript/src/stream.ts
+var deadlineExceeded = () => new ConnectError("timed out waiting for the server", Code.DeadlineExceeded), Stream = class {
+  #stop = new AbortController();
+  #signal;
+  #items;
+  /** `open` receives the signal that cancels the stream. `signal` is the caller's own signal. */
+  constructor(signal, open) {
+    this.#signal = signal, this.#items = open(this.#stop.signal)[Symbol.asyncIterator](), signal?.addEventListener("abort", this.#abort), signal?.aborted && this.#abort();
   }
-  /** Decodes the value with `JSON.parse`. Numbers above 2^53 lose precision; use `text` for their exact digits. */
-  json() {
-    if (this.text === void 0) {
-      let what = this.raw === void 0 ? "was read without its value (keysOnly)" : "holds raw bytes, not JSON";
-      throw new TypeError(`the entry of key ${JSON.stringify(this.key)} ${what}`);
-    }
-    return JSON.parse(this.text);
-  }
-  /**
-   * Serializes the entry for `JSON.stringify`, with `version` and `lease` as decimal strings and `raw` as base64.
-   * There is no inverse; pass `BigInt(version)` to `ifVersion`.
-   */
-  toJSON() {
-    let { key, version: version2, ttl, lease, text: text2, raw } = this;
-    return {
-      key,
-      version: version2.toString(),
-      ...ttl !== void 0 && { ttl },
-      ...lease !== void 0 && { lease: lease.toString() },
-      ...text2 !== void 0 && { text: text2 },
-      ...raw !== void 0 && { raw: base64Encode(raw) }
-    };
-  }
-};
-
-// ../clients/typescript/src/json.ts
-var UNDEFINED = { path: "", what: "undefined" };
-function jsonText(value, name = "value") {
-  let text2, refused;
-  try {
-    text2 = JSON.stringify(value);
-  } catch (thrown) {
-    refused = thrown;
-  }
-  let fault = faultOf(value, "", []);
-  if (fault !== void 0) {
-    let message = `${name}${fault.path} is ${fault.what}, which JSON cannot express`;
-    throw fault.thrown ? new TypeError(message, { cause: refused }) : invalid("INVALID_JSON", message);
-  }
-  if (text2 === void 0)
-    throw refused;
-  return text2;
-}
-function faultOf(given, key, around) {
-  let value = written(given, String(key));
-  switch (typeof value) {
-    case "string":
-    case "boolean":
-      return;
-    case "number":
-      return Number.isFinite(value) ? void 0 : { path: "", what: String(value) };
-    case "undefined":
-      return UNDEFINED;
-    case "bigint":
-      return { path: "", what: "a bigint", thrown: !0 };
-    case "function":
-    case "symbol":
-      return { path: "", what: `a ${typeof value}` };
-  }
-  let object = value;
-  if (object === null)
-    return given instanceof Date ? { path: "", what: "an invalid date" } : void 0;
-  if (around.includes(object))
-    return { path: "", what: "an object that contains itself", thrown: !0 };
-  if (object instanceof Map || object instanceof Set || object instanceof Promise)
-    return { path: "", what: `a ${object.constructor.name}` };
-  around.push(object);
-  let fault = Array.isArray(object) ? faultInArray(object, around) : faultInObject(object, around);
-  return around.pop(), fault;
-}
-function faultInArray(items, around) {
-  for (let index = 0; index < items.length; index++) {
-    let fault = faultOf(items[index], index, around);
-    if (fault !== void 0)
-      return { ...fault, path: `[${index}]${fault.path}` };
-  }
-}
-function faultInObject(members, around) {
-  for (let key of Object.keys(members)) {
-    let fault = faultOf(members[key], key, around);
-    if (fault !== void 0 && fault !== UNDEFINED) {
-      let step = /^[\p{L}_$][\p{L}\p{N}_$]*$/u.test(key) ? `.${key}` : `[${JSON.stringify(key)}]`;
-      return { ...fault, path: step + fault.path };
+  /** Returns the next item, or throws the result of `timedOut` if none arrives within `waitMs`. */
+  async next(waitMs, timedOut = deadlineExceeded) {
+    let timer = setTimeout(() => this.#stop.abort(timedOut()), waitMs);
+    try {
+      return await this.#items.next();
+    } finally {
+      clearTimeout(timer);
     }
   }
-}
-function written(value, key) {
-  if (typeof value == "object" && value !== null || typeof value == "bigint") {
-    let { toJSON } = value;
-    return typeof toJSON == "function" ? toJSON.call(value, key) : value;
-  }
-  return value;
-}
-
-// ../clients/typescript/src/options.ts
-var CALL = { timeoutMs: "other", signal: "other", headers: "object" }, WRITE = { requestId: "other", ...CALL }, READ = { consistency: "other", ...CALL }, BOUNDS = { prefix: "other", start: "other", end: "other" }, QUERY = { filter: "list", fields: "list" }, SCAN = { ...BOUNDS, limit: "other", reverse: "flag", keysOnly: "flag", ...QUERY, ...READ }, EXPIRY = { ttl: "other", keepTtl: "flag", lease: "other" }, CAMPAIGN = { ttl: "other", timeoutMs: "other", signal: "other" }, PATCH = { value: "other", text: "other", create: "flag" }, CONTENT = { value: "other", text: "other", raw: "other" }, SCHEMAS = {
-  client: {
-    endpoints: "other",
-    security: "other",
-    token: "other",
-    transport: "other",
-    timeoutMs: "other",
-    routing: "flag",
-    connect: "other"
-  },
-  call: CALL,
-  read: READ,
-  write: WRITE,
-  get: { pointer: "other", ...READ },
-  patch: { create: "flag", ifVersion: "other", ...WRITE },
-  put: { ...EXPIRY, ifVersion: "other", ...WRITE },
-  delete: { ifVersion: "other", ...WRITE },
-  deleteRange: { ...BOUNDS, all: "flag", ...CALL },
-  batchPut: { ttl: "other", perShard: "flag", ...WRITE },
-  txn: { when: "list", do: "list", otherwise: "list", ...WRITE },
-  scan: SCAN,
-  range: { pageSize: "other", ...SCAN },
-  listFolder: { delimiter: "other", pageSize: "other", ...SCAN },
-  count: { ...BOUNDS, filter: "list", ...READ },
-  getLease: { keys: "flag", ...CALL },
-  listLeases: { pageSize: "other", ...CALL },
-  lock: { value: "other", ...CAMPAIGN },
-  campaign: CAMPAIGN,
-  observe: { signal: "other" },
-  watch: {
-    keys: "list",
-    prefixes: "list",
-    ...BOUNDS,
-    token: "other",
-    state: "flag",
-    keysOnly: "flag",
-    ...QUERY,
-    progress: "flag",
-    signal: "other"
-  },
-  expiry: EXPIRY,
-  none: {},
-  condition: { key: "other", exists: "flag", version: "other", ...CONTENT, field: "object", lease: "other" },
-  fieldTest: { pointer: "other", exists: "flag", op: "other", value: "other", text: "other" },
-  putOperation: { put: "other", ...CONTENT, ...EXPIRY },
-  getOperation: { get: "other" },
-  deleteOperation: { delete: "other" },
-  addOperation: { add: "other", by: "other", pointer: "other", ttl: "other" },
-  touchOperation: { touch: "other", ttl: "other" },
-  mergePatchOperation: { mergePatch: "other", ...PATCH },
-  jsonPatchOperation: { jsonPatch: "other", ...PATCH }
-}, ALL_OPTIONS = new Set(Object.values(SCHEMAS).flatMap(Object.keys)), SYNONYMS = {
-  start: ["startkey", "from", "gte"],
-  end: ["endkey", "rangeend", "to", "lt"],
-  prefix: ["prefixes"],
-  when: ["conditions", "if", "compare"],
-  do: ["operations", "ops", "then", "success"],
-  otherwise: ["else", "failure"],
-  ifVersion: ["version", "ifmatch", "ifabsent", "expectedversion"],
-  version: ["ifversion"],
-  ttl: ["ttlseconds", "expiry", "expires", "expiresin"],
-  timeoutMs: ["timeout", "deadline"],
-  signal: ["abortsignal"],
-  token: ["watchtoken"],
-  endpoints: ["url", "host", "address"],
-  filter: ["where"],
-  pointer: ["path"],
-  routing: ["route"],
-  by: ["value", "amount", "delta"]
-}, EXPECTED_VALUES = {
-  flag: { description: "true or false", test: (value) => typeof value == "boolean" },
-  list: { description: "a list", test: isList },
-  object: { description: "a plain object", test: isPlainObject }
-};
-function isList(value) {
-  return typeof value == "object" && value !== null && Symbol.iterator in value;
-}
-function isPlainObject(value) {
-  return Object.prototype.toString.call(value) === "[object Object]";
-}
-function checkOptions(where, options, schema) {
-  if (!isPlainObject(options))
-    throw invalid("INVALID_OPTION", `${where}: options must be an object, not ${typeName(options)}`);
-  let values = options;
-  for (let name in values) {
-    let value = values[name], type = Object.hasOwn(schema, name) ? schema[name] : void 0;
-    if (type === void 0) {
-      if (value !== void 0 || !ALL_OPTIONS.has(name))
-        throw invalid("INVALID_OPTION", `${where}: ${unknownOption(name, Object.keys(schema))}`);
-    } else if (type !== "other" && value !== void 0 && value !== null && !EXPECTED_VALUES[type].test(value))
-      throw invalid("INVALID_OPTION", `${where}: ${name} must be ${EXPECTED_VALUES[type].description}, not ${typeName(value)}`);
-  }
-}
-function rejectOptions(method, extra) {
-  isPlainObject(extra) && checkOptions(method, extra, SCHEMAS.none);
-}
-function checkClientOptions(options) {
-  checkOptions("Client", options, SCHEMAS.client);
-  let transport2 = options.transport ?? "grpc";
-  if (transport2 !== "grpc" && transport2 !== "grpc-web")
-    throw invalid("INVALID_OPTION", `Client: transport is "${String(transport2)}"; allowed are grpc, grpc-web`);
-}
-function typeName(value) {
-  return Object.prototype.toString.call(value).slice(8, -1);
-}
-function unknownOption(name, allowed) {
-  let suggestion = closestOption(name, allowed), hint = suggestion === void 0 ? "." : `; did you mean "${suggestion}"?`;
-  return `unknown option ${JSON.stringify(name)}${hint} Allowed options: ${allowed.join(", ") || "none"}`;
-}
-function closestOption(name, allowed) {
-  let normalized = name.toLowerCase().replace(/[-_]/g, ""), tolerance = Math.min(2, Math.floor(normalized.length / 3));
-  return allowed.find((option) => option.toLowerCase() === normalized || SYNONYMS[option]?.includes(normalized)) ?? allowed.find((option) => withinEditDistance(normalized, option.toLowerCase(), tolerance));
-}
-function withinEditDistance(a4, b, edits) {
-  if (a4 === "" || b === "")
-    return a4.length + b.length <= edits;
-  let [restA, restB] = [a4.slice(1), b.slice(1)];
-  return a4[0] === b[0] ? withinEditDistance(restA, restB, edits) : edits > 0 && (withinEditDistance(restA, restB, edits - 1) || withinEditDistance(restA, b, edits - 1) || withinEditDistance(a4, restB, edits - 1));
-}
-
-// ../clients/typescript/src/documents.ts
-var TESTS = { "==": "equal", "!=": "notEqual", "<": "less", "<=": "lessOrEqual", ">": "greater", ">=": "greaterOrEqual" };
-function fieldTestMessage(test, where) {
-  checkOptions(where, test, SCHEMAS.fieldTest);
-  let given = test, pointer = pointerText(given.pointer), operand = only(given, ["exists", "value", "text"], where);
-  if (only(given, ["exists", "op"], where) === "exists")
-    return create(FieldTestSchema, { pointer, test: { case: "exists", value: given.exists === !0 } });
-  let op = given.op;
-  if (!Object.hasOwn(TESTS, op))
-    throw invalid("INVALID_REQUEST", `${where}: op is "${op}"; allowed values are ${Object.keys(TESTS).join(", ")}`);
-  let value = operand === "text" ? valueText(given.text) : jsonText(given.value);
-  return create(FieldTestSchema, { pointer, test: { case: TESTS[op], value } });
-}
-function queryOf({ filter, fields }) {
-  return {
-    filter: Array.from(filter ?? [], (test, index) => fieldTestMessage(test, `filter[${index}]`)),
-    fields: Array.from(fields ?? [], pointerText)
-  };
-}
-function queryNeedsV3({ filter, fields }) {
-  return filter.length > 0 || fields.length > 0;
-}
-function folderItems({ items, prefixes }, reverse) {
-  let keyOf = (item) => typeof item == "string" ? item : item.key;
-  return [...items.map((item) => new Entry(item)), ...prefixes].sort((a4, b) => (reverse ? -1 : 1) * compareKeys(keyOf(a4), keyOf(b)));
-}
-function compareKeys(a4, b) {
-  let index = 0;
-  for (; index < a4.length && a4[index] === b[index]; )
-    index++;
-  return (a4.codePointAt(index) ?? -1) - (b.codePointAt(index) ?? -1);
-}
-
-// ../clients/typescript/src/lease.ts
-var RETRY_MS = 50, RENEWAL_TIMEOUT_MAX_MS = 5e3, TIMER_MAX_MS = 2147483647, Lease = class {
-  /** @internal */
-  constructor(client, calls, id, ttl, sent, headers) {
-    this.id = id;
-    this.ttl = ttl;
-    this.#client = client, this.#calls = calls, this.#sent = sent, this.#headers = headers, this.#keepAlive(), this.#watchDeadline();
-  }
-  id;
-  ttl;
-  #client;
-  #calls;
-  /** The grant's headers. Later calls repeat them, because they may identify the lease's owner. */
-  #headers;
-  #loss = new AbortController();
-  /** When the grant or the last successful renewal was sent. */
-  #sent;
-  #lastError;
-  #closed = !1;
-  /** Aborts when the lease is lost. Its reason is a `lease-not-found` error. */
-  get signal() {
-    return this.#updateLoss(), this.#loss.signal;
-  }
-  /** True if the lease has ended, was not renewed in time or was closed. Loss is final. */
-  get lost() {
-    return this.signal.aborted;
-  }
-  /** Milliseconds until the lease is lost unless it is renewed, or 0 if it is lost. */
-  get timeLeftMs() {
-    let leftMs = this.#updateLoss();
-    return this.#loss.signal.aborted ? 0 : leftMs;
-  }
-  /** Stops the renewals and revokes the lease, which deletes its keys. After an error, the lease expires. */
-  async close(options = {}) {
-    checkOptions("Lease.close", options, SCHEMAS.call);
-    let open = this.open;
-    this.#closed = !0, this.stop("was closed"), open && await this.#client.revokeLease(this.id, { headers: this.#headers, ...options });
-  }
-  /** For `await using`. It ignores errors, because the lease expires anyway. */
-  async [Symbol.asyncDispose]() {
-    await this.close().catch(() => {
+  /** Cancels the stream, in any state. */
+  async close() {
+    this.#signal?.removeEventListener("abort", this.#abort), this.#stop.abort(), await this.#items.next().catch(() => {
     });
   }
-  /** @internal False once the handle or its client is closed. */
-  get open() {
-    return !this.#closed && !this.#calls.closed;
+  #abort = () => this.#stop.abort(this.#signal?.reason);
+};
+
+// ../clients/typescript/src/watch.ts
+var SILENCE_MS = 1e4, SILENCE_MAX_MS = 9e4, BEGIN_MS = 1e6;
+function applyChange(mirror, change) {
+  switch (change.kind) {
+    case "put":
+      mirror.set(change.key, change.entry);
+      break;
+    case "deleted":
+    case "expired":
+    case "unmatched":
+      mirror.delete(change.key);
+      break;
+    case "reset":
+      mirror.clear();
   }
-  /** @internal Stops the renewals and signals the loss. */
-  stop(why) {
-    if (!this.#loss.signal.aborted) {
-      let message = `lease ${this.id} ${why}`;
-      this.#loss.abort(new KvError("lease-not-found", "NOT_FOUND", "LEASE_NOT_FOUND", message, {}, { cause: this.#lastError }));
-    }
+}
+var Watch = class {
+  #calls;
+  #signal;
+  #progress;
+  /** Holds the last token, and requests the state until the state is complete. */
+  #request;
+  /** True if part of the state has been delivered. */
+  #partial = !1;
+  /** The newest change of each key since the last token. */
+  #told = /* @__PURE__ */ new Map();
+  /** The initial attempts. `undefined` once the watch is established. */
+  #begin;
+  #retries = 0;
+  #stream;
+  /** True until the stream has sent something. */
+  #fresh = !0;
+  /** True if the stream has sent a heartbeat. */
+  #heartbeats = !1;
+  /**
+   * The current silence limit. It doubles after each timeout until a token arrives, so that a large message can still
+   * pass a slow link.
+   */
+  #silenceMs = SILENCE_MS;
+  /** The source of the stream. */
+  #endpoint = 0;
+  /** Unregisters the callback that ends the stream when the client is closed. */
+  #forget = () => {
+  };
+  constructor(calls, options) {
+    let { keys = [], prefix, prefixes = [], start = "", end = "", token = "", state, keysOnly, progress, signal } = options, key = (value) => text(value, "a watched key", "INVALID_KEY");
+    this.#calls = calls, this.#signal = signal, this.#progress = progress === !0, this.#request = create(WatchRequestSchema, {
+      keys: Array.from(keys, key),
+      prefixes: [...prefix === void 0 ? [] : [prefix], ...prefixes].map(key),
+      startKey: key(start),
+      endKey: key(end),
+      token: text(token, "the token", "INVALID_TOKEN"),
+      state: state === !0,
+      keysOnly: keysOnly === !0,
+      heartbeats: !0,
+      ...queryOf(options)
+    }), this.#begin = new Attempts(calls, !1, signal, calls.clock.now() + BEGIN_MS);
   }
-  /** Checks the clock, because timers fire late in a paused or busy process. Returns the time until the deadline. */
-  #updateLoss() {
-    let leftMs = this.#sent + 1e3 * this.ttl - this.#calls.clock.now();
-    return this.#calls.closed ? this.stop("is no longer renewed, because the client is closed") : leftMs <= 0 && this.stop(`was not renewed within its ttl of ${this.ttl} s`), leftMs;
+  /** True if the watch may start only after the cluster version check. */
+  get needsV3() {
+    return queryNeedsV3(this.#request);
   }
-  /** Signals the loss on time, even if a transport does not honor a renewal's timeout. */
-  async #watchDeadline() {
-    for (; !this.lost; )
-      await this.#sleep(1 / 0);
-  }
-  async #keepAlive() {
-    let { clock: clock2 } = this.#calls, ttlMs = 1e3 * this.ttl;
+  /** Waits for the next message and returns the changes that have not been delivered yet. */
+  async next() {
     for (; ; ) {
-      await this.#sleep(this.#lastError === void 0 ? this.#sent + ttlMs / 3 - clock2.now() : RETRY_MS);
-      let timeoutMs = Math.min(ttlMs / 6, RENEWAL_TIMEOUT_MAX_MS, this.timeLeftMs);
-      if (timeoutMs === 0)
-        return;
-      let sent = clock2.now();
+      this.check();
+      let stream = this.#stream ??= this.#open(this.#begin?.next() ?? this.#calls.current());
       try {
-        let ended = await this.#client.renewLeases([this.id], { timeoutMs, signal: this.signal, headers: this.#headers });
-        this.#lastError = void 0, ended.length > 0 ? this.stop("has expired or was revoked") : this.lost || (this.#sent = sent);
-      } catch (error) {
-        this.#lastError = error;
+        let { done, value } = await stream.next(this.#silenceMs, () => this.#timedOut());
+        if (!done)
+          return this.#received(value);
+        throw new ConnectError("the node has ended the watch", Code.Unavailable);
+      } catch (thrown) {
+        await this.close(), await this.#failed(thrown);
       }
     }
   }
-  /** Sleeps, but not beyond the deadline or the loss. */
-  #sleep(ms) {
-    return this.#calls.sleep(Math.max(Math.min(ms, this.timeLeftMs, TIMER_MAX_MS), 0), this.#loss.signal);
+  /** Throws when the caller has cancelled or the client is closed. */
+  check() {
+    this.#calls.check(this.#signal);
+  }
+  /** Records that the stream was silent for too long, and returns a retryable error. */
+  #timedOut() {
+    let error = new ConnectError(`the node has sent nothing for ${this.#silenceMs} ms`, Code.Unavailable);
+    return this.#silenceMs = Math.min(2 * this.#silenceMs, SILENCE_MAX_MS), error;
+  }
+  #open({ endpoint, stub }) {
+    this.#endpoint = endpoint, this.#fresh = !0, this.#heartbeats = !1;
+    let stream = new Stream(this.#signal, (signal) => stub.watch({ ...this.#request }, { signal }));
+    return this.#forget = this.#calls.onClose(() => {
+      stream.close();
+    }), stream;
+  }
+  #received({ reset, events, token }) {
+    if (token === "" && events.length === 0 && !reset)
+      return this.#heartbeats = !0, [];
+    this.#heartbeats ? token !== "" && (this.#silenceMs = SILENCE_MS) : this.#silenceMs = SILENCE_MAX_MS;
+    let request = this.#request, changes2 = [];
+    return this.#fresh || (this.#retries = 0), (reset || this.#fresh && this.#partial) && (request.token = "", request.state = !0, this.#told.clear(), changes2.push({ kind: "reset", token: "" })), this.#begin = void 0, this.#fresh = !1, this.#partial = request.state, events.forEach(({ kind, item }, index) => {
+      if (item === void 0 || !this.#isNew(item.key, item.version, kind === 3 /* EXPIRED */))
+        return;
+      let { key, version: version2 } = item, told = { key, version: version2, token: index === events.length - 1 && token || request.token };
+      kind === 1 /* PUT */ ? changes2.push({ kind: "put", ...told, entry: new Entry(item) }) : kind === 4 /* UNMATCHED */ ? changes2.push({ kind: "unmatched", ...told }) : changes2.push({ kind: kind === 3 /* EXPIRED */ ? "expired" : "deleted", ...told });
+    }), token !== "" && (request.token = token, request.state = this.#partial = !1, this.#told.clear(), this.#progress && changes2.push({ kind: "progress", token })), changes2;
+  }
+  /** Records a change. Returns false if it, or a later change to the key, was already delivered. */
+  #isNew(key, version2, expired) {
+    let last = this.#told.get(key);
+    return last !== void 0 && (version2 < last.version || version2 === last.version && (last.expired || !expired)) ? !1 : (this.#told.set(key, { version: version2, expired }), !0);
+  }
+  /**
+   * Handles a stream error: waits until the next attempt is due, or throws the final error.
+   *
+   * A watch starts with the limited retries of a normal call, so that a wrong endpoint is noticed. Once established, it
+   * retries indefinitely.
+   */
+  async #failed(thrown) {
+    let calls = this.#calls;
+    if (this.#begin !== void 0)
+      return this.#begin.failed(this.#endpoint, thrown);
+    if (this.#signal?.aborted)
+      throw cancelled(this.#signal, !1);
+    let { error, retryAfterMs } = failureOf(thrown, !1);
+    if (calls.failed(this.#endpoint, error), !retryable(error) && error.kind !== "deadline-exceeded")
+      throw error;
+    this.#retries++, await calls.sleep(Math.max(backoffMs(this.#retries, calls.clock.random()), retryAfterMs), this.#signal);
+  }
+  /** Cancels the stream, in any state. */
+  async close() {
+    this.#forget(), await this.#stream?.close(), this.#stream = void 0;
   }
 };
+
+// ../clients/typescript/src/cache.ts
+var UTF8 = new TextEncoder(), Cache = class _Cache {
+  #calls;
+  #prefix;
+  #bounds;
+  /** Ends the watch. Its reason is the error that reads throw. */
+  #end = new AbortController();
+  #visible = /* @__PURE__ */ new Map();
+  /** Receives the changes. It is the same map as `#visible`, except while a state is loading. */
+  #latest = /* @__PURE__ */ new Map();
+  #latestBytes = 0;
+  #progressTime = 0;
+  constructor(calls, prefix, { maxKeys = 1e5, maxBytes = 64 << 20 }) {
+    this.#calls = calls, this.#prefix = text(prefix, "the prefix", "INVALID_KEY"), this.#bounds = { maxKeys, maxBytes };
+    for (let [name, bound] of Object.entries(this.#bounds))
+      if (!Number.isInteger(bound) || bound < 1)
+        throw invalid("INVALID_OPTION", `cache: ${name} is ${bound}; it must be a whole number of at least 1`);
+  }
+  /** @internal Starts the watch, and resolves when the initial state is complete. */
+  static async load(client, calls, prefix, options) {
+    let { filter, signal } = options, cache = new _Cache(calls, prefix, options), timeoutMs = Math.round(calls.deadline(options) - calls.clock.now());
+    calls.check(signal);
+    let timeOut = () => {
+      let message = `the cache of ${JSON.stringify(prefix)} did not load within ${timeoutMs} ms; a large prefix needs a longer timeoutMs`;
+      cache.#fail(new KvError("deadline-exceeded", "DEADLINE_EXCEEDED", "", message));
+    }, cancel = () => signal && cache.#fail(cancelled(signal, !1));
+    signal?.addEventListener("abort", cancel);
+    let timer = setTimeout(timeOut, Math.min(timeoutMs, TIMER_MAX_MS)), changes2 = client.watch({ prefix: prefix || void 0, filter, state: !0, progress: !0, signal: cache.#end.signal });
+    return await new Promise((resolve) => {
+      cache.#end.signal.addEventListener("abort", () => resolve()), cache.#follow(changes2, resolve);
+    }), clearTimeout(timer), signal?.removeEventListener("abort", cancel), cache.#read(), cache;
+  }
+  /**
+   * Returns the entry, or `undefined` if the key is missing or fails the filter. `key` includes the prefix. Readers
+   * share entries, so do not modify `raw`.
+   */
+  get(key) {
+    if (!keyText(key).startsWith(this.#prefix))
+      throw invalid("INVALID_KEY", `key ${JSON.stringify(key)} is outside the cached prefix ${JSON.stringify(this.#prefix)}`);
+    return this.#read().get(key);
+  }
+  /** Returns a new array of all entries, in key order. */
+  entries() {
+    return [...this.#read().values()].sort((a4, b) => compareKeys(a4.key, b.key));
+  }
+  /** The number of entries. */
+  get size() {
+    return this.#read().size;
+  }
+  /** Milliseconds since the cache was last known to be current. It stays below about 30 s while the watch is healthy. */
+  get ageMs() {
+    return this.#calls.clock.now() - this.#progressTime;
+  }
+  /** Ends the watch and drops the entries. */
+  close() {
+    this.#fail(new KvError("other", "CANCELLED", "", "the cache is closed"));
+  }
+  /** For `using`. */
+  [Symbol.dispose]() {
+    this.close();
+  }
+  #read() {
+    return this.#calls.check(void 0), this.#end.signal.throwIfAborted(), this.#visible;
+  }
+  #fail(error) {
+    this.#end.abort(error), this.#visible.clear(), this.#latest.clear();
+  }
+  async #follow(changes2, ready) {
+    try {
+      for await (let change of changes2)
+        this.#apply(change), change.kind === "progress" && ready();
+    } catch (error) {
+      this.#fail(error);
+    }
+  }
+  #apply(change) {
+    if ("key" in change) {
+      let previous = this.#latest.get(change.key), entry = change.kind === "put" ? change.entry : void 0;
+      this.#latestBytes += sizeOf(entry) - sizeOf(previous), this.#checkBound("maxBytes", this.#latestBytes), previous === void 0 && entry !== void 0 && this.#checkBound("maxKeys", this.#latest.size + 1), applyChange(this.#latest, change);
+    } else change.kind === "reset" ? (this.#latest = /* @__PURE__ */ new Map(), this.#latestBytes = 0) : (this.#visible = this.#latest, this.#progressTime = this.#calls.clock.now());
+  }
+  #checkBound(name, size) {
+    if (size > this.#bounds[name]) {
+      let message = `the cache of ${JSON.stringify(this.#prefix)} needs a ${name} of at least ${size}, but it is ${this.#bounds[name]}; raise it, or use a longer prefix or a filter`;
+      throw new KvError("other", "OUT_OF_RANGE", "CACHE_TOO_LARGE", message);
+    }
+  }
+};
+function sizeOf(entry) {
+  return entry === void 0 ? 0 : UTF8.encode(entry.key).length + (entry.raw ?? UTF8.encode(entry.text)).length;
+}
 
 // ../clients/typescript/src/lock.ts
 var TTL_SECONDS = 10, CLEANUP_MS = 1e3, Lock = class {
@@ -5641,32 +5893,6 @@ function tokenOf(given) {
     return () => given;
   }
 }
-
-// ../clients/typescript/src/stream.ts
-var deadlineExceeded = () => new ConnectError("timed out waiting for the server", Code.DeadlineExceeded), Stream = class {
-  #stop = new AbortController();
-  #signal;
-  #items;
-  /** `open` receives the signal that cancels the stream. `signal` is the caller's own signal. */
-  constructor(signal, open) {
-    this.#signal = signal, this.#items = open(this.#stop.signal)[Symbol.asyncIterator](), signal?.addEventListener("abort", this.#abort), signal?.aborted && this.#abort();
-  }
-  /** Returns the next item, or throws the result of `timedOut` if none arrives within `waitMs`. */
-  async next(waitMs, timedOut = deadlineExceeded) {
-    let timer = setTimeout(() => this.#stop.abort(timedOut()), waitMs);
-    try {
-      return await this.#items.next();
-    } finally {
-      clearTimeout(timer);
-    }
-  }
-  /** Cancels the stream, in any state. */
-  async close() {
-    this.#signal?.removeEventListener("abort", this.#abort), this.#stop.abort(), await this.#items.next().catch(() => {
-    });
-  }
-  #abort = () => this.#stop.abort(this.#signal?.reason);
-};
 
 // ../clients/typescript/src/scan.ts
 var Scan = class {
@@ -5971,125 +6197,6 @@ var REQUIRED_VERSION = 3, STARTUP_MS = 3e3, RETRY_MS2 = 100, VersionCheck = clas
   }
 };
 
-// ../clients/typescript/src/watch.ts
-var SILENCE_MS = 1e4, SILENCE_MAX_MS = 9e4, BEGIN_MS = 1e6;
-var Watch = class {
-  #calls;
-  #signal;
-  #progress;
-  /** Holds the last token, and requests the state until the state is complete. */
-  #request;
-  /** True if part of the state has been delivered. */
-  #partial = !1;
-  /** The newest change of each key since the last token. */
-  #told = /* @__PURE__ */ new Map();
-  /** The initial attempts. `undefined` once the watch is established. */
-  #begin;
-  #retries = 0;
-  #stream;
-  /** True until the stream has sent something. */
-  #fresh = !0;
-  /** True if the stream has sent a heartbeat. */
-  #heartbeats = !1;
-  /**
-   * The current silence limit. It doubles after each timeout until a token arrives, so that a large message can still
-   * pass a slow link.
-   */
-  #silenceMs = SILENCE_MS;
-  /** The source of the stream. */
-  #endpoint = 0;
-  /** Unregisters the callback that ends the stream when the client is closed. */
-  #forget = () => {
-  };
-  constructor(calls, options) {
-    let { keys = [], prefix, prefixes = [], start = "", end = "", token = "", state, keysOnly, progress, signal } = options, key = (value) => text(value, "a watched key", "INVALID_KEY");
-    this.#calls = calls, this.#signal = signal, this.#progress = progress === !0, this.#request = create(WatchRequestSchema, {
-      keys: Array.from(keys, key),
-      prefixes: [...prefix === void 0 ? [] : [prefix], ...prefixes].map(key),
-      startKey: key(start),
-      endKey: key(end),
-      token: text(token, "the token", "INVALID_TOKEN"),
-      state: state === !0,
-      keysOnly: keysOnly === !0,
-      heartbeats: !0,
-      ...queryOf(options)
-    }), this.#begin = new Attempts(calls, !1, signal, calls.clock.now() + BEGIN_MS);
-  }
-  /** True if the watch may start only after the cluster version check. */
-  get needsV3() {
-    return queryNeedsV3(this.#request);
-  }
-  /** Waits for the next message and returns the changes that have not been delivered yet. */
-  async next() {
-    for (; ; ) {
-      this.check();
-      let stream = this.#stream ??= this.#open(this.#begin?.next() ?? this.#calls.current());
-      try {
-        let { done, value } = await stream.next(this.#silenceMs, () => this.#timedOut());
-        if (!done)
-          return this.#received(value);
-        throw new ConnectError("the node has ended the watch", Code.Unavailable);
-      } catch (thrown) {
-        await this.close(), await this.#failed(thrown);
-      }
-    }
-  }
-  /** Throws when the caller has cancelled or the client is closed. */
-  check() {
-    this.#calls.check(this.#signal);
-  }
-  /** Records that the stream was silent for too long, and returns a retryable error. */
-  #timedOut() {
-    let error = new ConnectError(`the node has sent nothing for ${this.#silenceMs} ms`, Code.Unavailable);
-    return this.#silenceMs = Math.min(2 * this.#silenceMs, SILENCE_MAX_MS), error;
-  }
-  #open({ endpoint, stub }) {
-    this.#endpoint = endpoint, this.#fresh = !0, this.#heartbeats = !1;
-    let stream = new Stream(this.#signal, (signal) => stub.watch({ ...this.#request }, { signal }));
-    return this.#forget = this.#calls.onClose(() => {
-      stream.close();
-    }), stream;
-  }
-  #received({ reset, events, token }) {
-    if (token === "" && events.length === 0 && !reset)
-      return this.#heartbeats = !0, [];
-    this.#heartbeats ? token !== "" && (this.#silenceMs = SILENCE_MS) : this.#silenceMs = SILENCE_MAX_MS;
-    let request = this.#request, changes2 = [];
-    return this.#fresh || (this.#retries = 0), (reset || this.#fresh && this.#partial) && (request.token = "", request.state = !0, this.#told.clear(), changes2.push({ kind: "reset", token: "" })), this.#begin = void 0, this.#fresh = !1, this.#partial = request.state, events.forEach(({ kind, item }, index) => {
-      if (item === void 0 || !this.#isNew(item.key, item.version, kind === 3 /* EXPIRED */))
-        return;
-      let { key, version: version2 } = item, told = { key, version: version2, token: index === events.length - 1 && token || request.token };
-      kind === 1 /* PUT */ ? changes2.push({ kind: "put", ...told, entry: new Entry(item) }) : kind === 4 /* UNMATCHED */ ? changes2.push({ kind: "unmatched", ...told }) : changes2.push({ kind: kind === 3 /* EXPIRED */ ? "expired" : "deleted", ...told });
-    }), token !== "" && (request.token = token, request.state = this.#partial = !1, this.#told.clear(), this.#progress && changes2.push({ kind: "progress", token })), changes2;
-  }
-  /** Records a change. Returns false if it, or a later change to the key, was already delivered. */
-  #isNew(key, version2, expired) {
-    let last = this.#told.get(key);
-    return last !== void 0 && (version2 < last.version || version2 === last.version && (last.expired || !expired)) ? !1 : (this.#told.set(key, { version: version2, expired }), !0);
-  }
-  /**
-   * Handles a stream error: waits until the next attempt is due, or throws the final error.
-   *
-   * A watch starts with the limited retries of a normal call, so that a wrong endpoint is noticed. Once established, it
-   * retries indefinitely.
-   */
-  async #failed(thrown) {
-    let calls = this.#calls;
-    if (this.#begin !== void 0)
-      return this.#begin.failed(this.#endpoint, thrown);
-    if (this.#signal?.aborted)
-      throw cancelled(this.#signal, !1);
-    let { error, retryAfterMs } = failureOf(thrown, !1);
-    if (calls.failed(this.#endpoint, error), !retryable(error) && error.kind !== "deadline-exceeded")
-      throw error;
-    this.#retries++, await calls.sleep(Math.max(backoffMs(this.#retries, calls.clock.random()), retryAfterMs), this.#signal);
-  }
-  /** Cancels the stream, in any state. */
-  async close() {
-    this.#forget(), await this.#stream?.close(), this.#stream = void 0;
-  }
-};
-
 // ../clients/typescript/src/client.ts
 var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
   linearizable: 1 /* LINEARIZABLE */,
@@ -6299,6 +6406,13 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
     } finally {
       await watch.close();
     }
+  }
+  /**
+   * Loads the keys under `prefix` into memory, and keeps them current with a watch until the cache is closed. A cache
+   * never evicts: if it would exceed `maxKeys` or `maxBytes`, it fails with the reason CACHE_TOO_LARGE.
+   */
+  async cache(prefix, options = {}) {
+    return checkOptions("cache", options, SCHEMAS.cache), Cache.load(this, this.#calls, prefix, options);
   }
   /** Creates a lease of `ttl` seconds that the caller must renew, and returns its id. See `lease` for automatic renewal. */
   async grantLease(ttl, options = {}) {
@@ -6947,7 +7061,7 @@ function common(left, right) {
 
 // src/value.tsx
 var COLOURED_MAX = 64 * 1024, INDENTED_MAX = 256 * 1024, HEX_BYTES_MAX = 4096, HEX_LINE_BYTES = 16;
-function sizeOf({ text: text2, raw }) {
+function sizeOf2({ text: text2, raw }) {
   return text2 === void 0 ? raw?.length ?? 0 : new TextEncoder().encode(text2).length;
 }
 function Content({ entry: { text: text2, raw } }) {
@@ -7325,7 +7439,7 @@ function Facts({ entry, cluster }) {
       "Version ",
       `${entry.version}`
     ] }),
-    /* @__PURE__ */ a3("li", { children: bytes(sizeOf(entry)) }),
+    /* @__PURE__ */ a3("li", { children: bytes(sizeOf2(entry)) }),
     /* @__PURE__ */ a3("li", { children: expiryOf(entry) })
   ] });
 }
