@@ -143,11 +143,13 @@ impl Lock {
     }
 }
 
-/// Renews `lease` until it has ended or only `grace` is left of it, and returns the cause.
-async fn keep_alive(lease: &Lease<'_>, grace: Duration) -> String {
+/// Renews `lease` until it has ended or nearly expired, and returns the cause.
+async fn keep_alive(lease: &Lease, grace: Duration) -> String {
+    // The command gets one `grace` to stop, and a second is held back for clock drift.
+    let margin = grace * 2;
     let nearly_expired = async {
-        while Instant::now() + grace < lease.valid_until() {
-            sleep_until(lease.valid_until() - grace).await;
+        while Instant::now() + margin < lease.valid_until() {
+            sleep_until(lease.valid_until() - margin).await;
         }
     };
     match lease.hold(nearly_expired).await {

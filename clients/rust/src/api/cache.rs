@@ -1,0 +1,307 @@
+//! An in-memory copy of the keys under a prefix, which a watch keeps current.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::RwLock;
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, timeout};
+use tokio_util::task::AbortOnDropHandle;
+use tonic::Code;
+
+use super::request::awaitable;
+use super::{Change, ChangeKind, Client, Entry, Error, FieldTest, Result, ResultStream};
+use crate::raw::Failure;
+
+impl Client {
+    /// Loads the keys under `prefix` into memory, and keeps them current in the background.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"))(async |client| {
+    /// client.put("flags/dark-mode", &true).await?;
+    /// let flags = client.cache("flags/").await?;
+    /// assert_eq!(flags.get_json("flags/dark-mode")?, Some(true));
+    /// # Ok(()) });
+    /// ```
+    pub fn cache(&self, prefix: impl Into<String>) -> OpenCache {
+        let limits = Limits { prefix: prefix.into(), max_keys: 100_000, max_bytes: 64 << 20 };
+        OpenCache { client: self.clone(), filter: Vec::new(), timeout: self.raw.timeout(), limits }
+    }
+}
+
+/// The builder of [`Client::cache`].
+#[derive(Debug, Clone)]
+#[must_use = "a request does nothing until it is awaited"]
+pub struct OpenCache {
+    client: Client,
+    filter: Vec<FieldTest>,
+    timeout: Duration,
+    limits: Limits,
+}
+
+awaitable!(OpenCache => Cache);
+
+impl OpenCache {
+    /// Holds only the documents that pass this test, and the tests of earlier calls.
+    pub fn filter(mut self, test: FieldTest) -> Self {
+        self.filter.push(test);
+        self
+    }
+
+    /// Limits the number of entries. The default is 100,000.
+    pub fn max_keys(mut self, keys: usize) -> Self {
+        self.limits.max_keys = keys;
+        self
+    }
+
+    /// Limits the total size of the keys and values. The default is 64 MiB.
+    pub fn max_bytes(mut self, bytes: usize) -> Self {
+        self.limits.max_bytes = bytes;
+        self
+    }
+
+    /// Limits the wait for the initial state. The default is the client's timeout.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+
+    async fn send(self) -> Result<Cache> {
+        let Self { client, filter, timeout: limit, limits } = self;
+        if limits.max_keys == 0 || limits.max_bytes == 0 {
+            return Err(Error::invalid("INVALID_LIMIT", "max_keys and max_bytes must be positive"));
+        }
+        let prefix = limits.prefix.clone();
+        let watch = client.watch().prefix(&prefix).state().progress();
+        let watch = filter.into_iter().fold(watch, super::watch::Watch::filter);
+        let load = async {
+            let mut changes = watch.await?;
+            Ok::<_, Error>((Contents::load(&mut changes, &limits).await?, changes))
+        };
+        let (contents, mut changes) = timeout(limit, load).await.map_err(|_| {
+            Error::timed_out(format!("the cache of {prefix:?} did not load within {limit:?}"))
+        })??;
+
+        let state = Arc::new(RwLock::new(Ok(contents)));
+        let updater = Updater { state: state.clone(), limits };
+        let task = AbortOnDropHandle::new(tokio::spawn(async move {
+            let Err(error) = updater.follow(&mut changes).await;
+            *updater.state.write() = Err(error);
+        }));
+        Ok(Cache(Arc::new(Shared { client, prefix, state, task })))
+    }
+}
+
+/// An in-memory copy of the keys under a prefix. Clones share the copy, and dropping the last clone
+/// closes its watch.
+///
+/// The cache is eventually consistent, even for the client's own writes, and a reader may see part of
+/// a transaction. During an outage, it serves its last state; see [`Self::age`].
+///
+/// The cache never evicts. After a final error, such as a revoked permission or an exceeded size limit
+/// (reason `CACHE_TOO_LARGE`), every read fails with that error.
+#[derive(Clone)]
+pub struct Cache(Arc<Shared>);
+
+struct Shared {
+    client: Client,
+    prefix: String,
+    state: Arc<RwLock<Result<Contents>>>,
+    task: AbortOnDropHandle<()>,
+}
+
+impl Cache {
+    /// Returns the entry of a key, which must start with the cache's prefix.
+    pub fn get(&self, key: &str) -> Result<Option<Arc<Entry>>> {
+        let prefix = &self.0.prefix;
+        if !key.starts_with(prefix) {
+            let message = format!("the key {key:?} is outside the cached prefix {prefix:?}");
+            return Err(Error::invalid("INVALID_KEY", message));
+        }
+        self.read(|contents| contents.entries.get(key).cloned())
+    }
+
+    /// Like [`Self::get`], but deserializes the document.
+    pub fn get_json<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>> {
+        self.get(key)?.map(|entry| entry.json()).transpose()
+    }
+
+    /// Returns all entries in key order.
+    pub fn entries(&self) -> Result<Vec<Arc<Entry>>> {
+        self.read(|contents| contents.entries.values().cloned().collect())
+    }
+
+    /// Returns the number of entries.
+    pub fn len(&self) -> Result<usize> {
+        self.read(|contents| contents.entries.len())
+    }
+
+    /// Returns true if there are no entries.
+    pub fn is_empty(&self) -> Result<bool> {
+        self.read(|contents| contents.entries.is_empty())
+    }
+
+    /// Returns the time since the watch last reported progress, which a healthy watch does about
+    /// every 30 s or sooner.
+    pub fn age(&self) -> Result<Duration> {
+        self.read(|contents| contents.progress.elapsed())
+    }
+
+    /// Closes the watch and drops the entries, for all clones.
+    pub fn close(&self) {
+        self.0.task.abort();
+        *self.0.state.write() = Err(closed());
+    }
+
+    fn read<T>(&self, read: impl FnOnce(&Contents) -> T) -> Result<T> {
+        if self.0.client.raw.is_closed() {
+            return Err(Failure::closed().into());
+        }
+        self.0.state.read().as_ref().map(read).map_err(Error::clone)
+    }
+}
+
+impl fmt::Debug for Cache {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Cache").field("prefix", &self.0.prefix).finish_non_exhaustive()
+    }
+}
+
+fn closed() -> Error {
+    Error::new(Code::Cancelled, "CLIENT_CLOSED", "the cache is closed")
+}
+
+/// What a cache may hold.
+#[derive(Debug, Clone)]
+struct Limits {
+    prefix: String,
+    max_keys: usize,
+    max_bytes: usize,
+}
+
+struct Contents {
+    entries: BTreeMap<String, Arc<Entry>>,
+    bytes: usize,
+    progress: Instant,
+}
+
+impl Contents {
+    /// Collects a complete state.
+    async fn load(changes: &mut ResultStream<Change>, limits: &Limits) -> Result<Self> {
+        let mut contents = Self { entries: BTreeMap::new(), bytes: 0, progress: Instant::now() };
+        loop {
+            let change = changes.try_next().await?.ok_or_else(closed)?.kind;
+            let is_complete = change == ChangeKind::Progress;
+            contents.apply(change, limits)?;
+            if is_complete {
+                return Ok(contents);
+            }
+        }
+    }
+
+    fn apply(&mut self, change: ChangeKind, limits: &Limits) -> Result<()> {
+        match change {
+            ChangeKind::Put(entry) => {
+                self.bytes += entry.size();
+                let old = self.entries.insert(entry.key().to_owned(), Arc::new(entry));
+                self.bytes -= old.map_or(0, |old| old.size());
+            }
+            ChangeKind::Deleted(entry)
+            | ChangeKind::Expired(entry)
+            | ChangeKind::Unmatched(entry) => {
+                self.bytes -= self.entries.remove(entry.key()).map_or(0, |old| old.size());
+            }
+            ChangeKind::Reset => (self.entries, self.bytes) = (BTreeMap::new(), 0),
+            ChangeKind::Progress => self.progress = Instant::now(),
+        }
+        for (unit, actual, allowed) in
+            [("keys", self.entries.len(), limits.max_keys), ("bytes", self.bytes, limits.max_bytes)]
+        {
+            if actual > allowed {
+                let message = format!(
+                    "the cache of {:?} has {actual} {unit}, but max_{unit} is {allowed}; raise the limit or narrow the prefix",
+                    limits.prefix
+                );
+                return Err(Error::new(Code::OutOfRange, "CACHE_TOO_LARGE", message));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The background task's side of a cache.
+struct Updater {
+    state: Arc<RwLock<Result<Contents>>>,
+    limits: Limits,
+}
+
+impl Updater {
+    async fn follow(&self, changes: &mut ResultStream<Change>) -> Result<std::convert::Infallible> {
+        loop {
+            match changes.try_next().await?.ok_or_else(closed)?.kind {
+                // Readers see the old state until the new state is complete.
+                ChangeKind::Reset => {
+                    let new = Contents::load(changes, &self.limits).await?;
+                    self.update(|contents| std::mem::replace(contents, new))?;
+                }
+                change => self.update(|contents| contents.apply(change, &self.limits))??,
+            }
+        }
+    }
+
+    fn update<T>(&self, update: impl FnOnce(&mut Contents) -> T) -> Result<T> {
+        self.state.write().as_mut().map(update).map_err(|error| error.clone())
+    }
+}
+
+impl Drop for Updater {
+    /// Closes the cache, which would otherwise serve stale entries after its runtime has shut down.
+    fn drop(&mut self) {
+        let mut state = self.state.write();
+        if state.is_ok() {
+            *state = Err(closed());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::poll;
+
+    use super::*;
+    use crate::api::change::ChangeQueue;
+    use crate::proto::v1::{Event, EventKind, Item, WatchResponse};
+
+    #[tokio::test]
+    async fn reset_replaces_the_state_only_when_the_new_state_is_complete() {
+        let (sender, receiver) = tokio::sync::mpsc::channel(8);
+        let mut changes = ResultStream::unfold(receiver, |mut receiver| async move {
+            Ok(receiver.recv().await.map(|change| (change, receiver)))
+        });
+        let mut queue = ChangeQueue::new("", true);
+        let mut send = |reset, key: &str, token: &str| {
+            let item = Some(Item { key: key.into(), ..Item::default() });
+            let events = vec![Event { kind: EventKind::Put.into(), item }];
+            queue.receive(WatchResponse { reset, events, token: token.into() }).expect("valid");
+            while let Some(change) = queue.pop() {
+                sender.try_send(change).expect("the channel has capacity");
+            }
+        };
+        let limits = Limits { prefix: String::new(), max_keys: 2, max_bytes: 2 };
+        send(false, "a", "1");
+        let state = Arc::new(RwLock::new(Contents::load(&mut changes, &limits).await));
+        let updater = Updater { state, limits };
+        let mut following = Box::pin(updater.follow(&mut changes));
+        for (reset, key, token, expected) in
+            [(true, "b", "", "a"), (true, "c", "", "a"), (false, "d", "2", "cd")]
+        {
+            send(reset, key, token);
+            assert!(poll!(&mut following).is_pending());
+            let keys =
+                updater.update(|contents| contents.entries.keys().cloned().collect::<String>());
+            assert_eq!(keys.expect("the cache is open"), expected);
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! The typed API. It converts between Rust types and protobuf messages, and leaves retries, routing,
+//! stream resumption and the lock protocol to [`crate::raw`].
+
+mod batch;
+mod cache;
+mod change;
+mod client;
+mod election;
+mod entry;
+mod error;
+mod field;
+mod keys;
+mod lease;
+mod lease_calls;
+mod lock;
+mod operation;
+mod patch;
+mod range;
+mod request;
+mod session;
+mod stream;
+mod transact;
+mod txn;
+mod watch;
+
+pub use self::cache::Cache;
+pub use self::change::{Change, ChangeKind};
+pub use self::client::{Client, ClientBuilder};
+pub use self::election::Election;
+pub use self::entry::Entry;
+pub use self::error::{Error, ErrorKind, Result};
+pub use self::field::{Field, FieldTest};
+pub use self::lease::Lease;
+pub use self::lease_calls::LeaseInfo;
+pub use self::lock::Lock;
+pub use self::operation::{Condition, Op};
+pub use self::range::FolderItem;
+pub use self::request::Consistency;
+pub use self::session::{Pending, Session, SessionRequest};
+pub use self::stream::ResultStream;
+pub use self::transact::Transaction;
+pub use self::txn::{OpResult, TxnResult};
+
+/// The builders that the methods of [`Client`] and [`Op`] return. Each has only the options that
+/// apply to its call.
+pub mod builders {
+    pub use super::batch::{BatchGet, BatchPut};
+    pub use super::cache::OpenCache;
+    pub use super::keys::{Delete, Get, Put, Touch};
+    pub use super::lease_calls::{GetLease, GrantLease, ListLeases};
+    pub use super::lock::{AcquireLock, TryLock};
+    pub use super::operation::{AddOp, PatchOp, PutOp};
+    pub use super::patch::Patch;
+    pub use super::range::{Count, DeleteRange, ListFolder, Range, Scan};
+    pub use super::session::OpenSession;
+    pub use super::txn::Txn;
+    pub use super::watch::Watch;
+}

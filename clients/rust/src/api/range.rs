@@ -1,0 +1,249 @@
+//! Calls on a key range: paged reads, scans, folder listings, counts and range deletes.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::request::{Call, awaitable, options};
+use super::{Client, Entry, Result, ResultStream};
+use crate::proto::v1 as pb;
+use crate::raw;
+
+/// The server's default page size. A larger limit is not sent as the page size, because it could
+/// exceed the server's maximum.
+const PAGE_SIZE_DEFAULT: u32 = 1000;
+
+impl Client {
+    /// Reads entries in key order, fetching pages on demand.
+    ///
+    /// ```
+    /// # use futures::TryStreamExt;
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"))(async |client| {
+    /// client.batch_put([("scores/a", 1), ("scores/b", 2), ("scores/c", 3)]).await?;
+    /// let last = client.range().prefix("scores/").reverse().limit(2).stream();
+    /// let last: Vec<(String, u32)> = last.json().try_collect().await?;
+    /// assert_eq!(last, [("scores/c".into(), 3), ("scores/b".into(), 2)]);
+    /// # Ok(()) });
+    /// ```
+    pub fn range(&self) -> Range {
+        Range { call: self.call(), message: pb::RangeRequest::default(), limit: None }
+    }
+
+    /// Reads the same entries as [`Self::range`] over one server stream, which resumes after a broken
+    /// connection. The client's timeout limits the wait for each entry.
+    pub fn scan(&self) -> Scan {
+        Scan { call: self.call(), message: pb::RangeRequest::default(), limit: None }
+    }
+
+    /// Lists one folder level. Keys that contain `delimiter` after `prefix` are reported as their
+    /// common prefix.
+    pub fn list_folder(
+        &self,
+        prefix: impl Into<String>,
+        delimiter: impl Into<String>,
+    ) -> ListFolder {
+        let (prefix, delimiter) = (Some(prefix.into()), delimiter.into());
+        let message = pb::RangeRequest { prefix, delimiter, ..Default::default() };
+        ListFolder { call: self.call(), message, limit: None }
+    }
+
+    /// Counts the keys in a range.
+    pub fn count(&self) -> Count {
+        Count { call: self.call(), message: pb::CountRequest::default() }
+    }
+
+    /// Deletes the keys in a range, and returns their number. The deletion is not atomic, and the
+    /// number may omit keys that a failed attempt deleted.
+    pub fn delete_range(&self) -> DeleteRange {
+        DeleteRange { call: self.call(), message: pb::DeleteRangeRequest::default() }
+    }
+}
+
+/// The builder of [`Client::range`].
+#[derive(Debug, Clone)]
+#[must_use = "call `stream` to read the results"]
+pub struct Range {
+    call: Call,
+    message: pb::RangeRequest,
+    limit: Option<u64>,
+}
+
+impl Range {
+    options!(prefix, bounds, filter, projection, reverse, limit, page_size, consistency, timeout);
+
+    /// Returns the entries.
+    pub fn stream(self) -> ResultStream<Entry> {
+        self.pages(|page, _| page.items.into_iter().map(Entry).collect())
+    }
+
+    /// Fetches the pages. `items` converts a page, given whether the order is descending.
+    fn pages<T: Send + 'static>(
+        self,
+        items: fn(pb::RangeResponse, bool) -> Vec<T>,
+    ) -> ResultStream<T> {
+        ResultStream::paged(self, move |mut range| async move {
+            let mut request = range.message.clone();
+            let left = range.limit.map(|left| u32::try_from(left).unwrap_or(u32::MAX));
+            let page_size = request.limit.unwrap_or(PAGE_SIZE_DEFAULT);
+            request.limit = left.filter(|left| *left < page_size).or(request.limit);
+
+            let mut page = range.call.clone().client()?.range(request).await?;
+            range.message.page_token = std::mem::take(&mut page.next_page_token);
+            let mut items = items(page, range.message.reverse);
+            if let Some(left) = &mut range.limit {
+                items.truncate(usize::try_from(*left).unwrap_or(usize::MAX));
+                *left -= items.len() as u64;
+            }
+            let has_more = !range.message.page_token.is_empty() && range.limit != Some(0);
+            Ok((items, has_more.then_some(range)))
+        })
+    }
+}
+
+/// The builder of [`Client::scan`].
+#[derive(Debug, Clone)]
+#[must_use = "call `stream` to read the results"]
+pub struct Scan {
+    call: Call,
+    message: pb::RangeRequest,
+    limit: Option<u64>,
+}
+
+impl Scan {
+    options!(prefix, bounds, filter, projection, reverse, limit, consistency);
+
+    /// Limits the duration of the whole scan.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.call.set_timeout(timeout);
+        self
+    }
+
+    /// Returns the entries.
+    pub fn stream(self) -> ResultStream<Entry> {
+        match self.call.timeout {
+            Some(timeout) => self.entries().within(timeout),
+            None => self.entries(),
+        }
+    }
+
+    fn entries(self) -> ResultStream<Entry> {
+        let Self { call, message, limit } = self;
+        // These scans use pages, because a broken stream would lose its snapshot, and a filtered
+        // stream can be silent for longer than any timeout.
+        if message.consistency() == pb::Consistency::Snapshot || !message.filter.is_empty() {
+            return Range { call, message, limit }.stream();
+        }
+        let request = pb::ScanRequest {
+            start_key: message.start_key,
+            end_key: message.end_key,
+            prefix: message.prefix,
+            limit,
+            reverse: message.reverse,
+            keys_only: message.keys_only,
+            consistency: message.consistency,
+            filter: message.filter,
+            fields: message.fields,
+        };
+        let scan = match call.client() {
+            Ok(client) => Box::new(raw::Scan::new(Cow::Owned(client), request)),
+            Err(error) => return ResultStream::failed(error),
+        };
+        ResultStream::unfold(scan, |mut scan| async move {
+            Ok(scan.next().await?.map(|item| (Entry::from_scan(item), scan)))
+        })
+    }
+}
+
+/// An item of [`Client::list_folder`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum FolderItem {
+    /// A key in the folder.
+    Entry(Entry),
+    /// A common prefix of further keys, including the delimiter.
+    Prefix(String),
+}
+
+impl FolderItem {
+    /// Returns the key or the prefix.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Entry(entry) => entry.key(),
+            Self::Prefix(prefix) => prefix,
+        }
+    }
+}
+
+/// The builder of [`Client::list_folder`].
+#[derive(Debug, Clone)]
+#[must_use = "call `stream` to read the results"]
+pub struct ListFolder {
+    call: Call,
+    message: pb::RangeRequest,
+    limit: Option<u64>,
+}
+
+impl ListFolder {
+    options!(bounds, filter, projection, reverse, limit, page_size, consistency, timeout);
+
+    /// Returns the entries and the common prefixes, merged in key order.
+    pub fn stream(self) -> ResultStream<FolderItem> {
+        let Self { call, message, limit } = self;
+        Range { call, message, limit }.pages(|page, reverse| {
+            let entries = page.items.into_iter().map(Entry).map(FolderItem::Entry);
+            let mut items: Vec<_> =
+                entries.chain(page.prefixes.into_iter().map(FolderItem::Prefix)).collect();
+            items.sort_by(|a, b| a.name().cmp(b.name()));
+            if reverse {
+                items.reverse();
+            }
+            items
+        })
+    }
+}
+
+/// The builder of [`Client::count`].
+#[derive(Debug, Clone)]
+#[must_use = "a request does nothing until it is awaited"]
+pub struct Count {
+    call: Call,
+    message: pb::CountRequest,
+}
+
+awaitable!(Count => u64);
+
+impl Count {
+    options!(prefix, bounds, filter, consistency, timeout);
+
+    async fn send(self) -> Result<u64> {
+        Ok(self.call.client()?.count(self.message).await?)
+    }
+}
+
+/// The builder of [`Client::delete_range`].
+#[derive(Debug, Clone)]
+#[must_use = "a request does nothing until it is awaited"]
+pub struct DeleteRange {
+    call: Call,
+    message: pb::DeleteRangeRequest,
+}
+
+awaitable!(DeleteRange => u64);
+
+impl DeleteRange {
+    options!(prefix, bounds, timeout);
+
+    /// Deletes all keys. Without this option, a request that has no prefix or bound is rejected.
+    pub fn all(mut self) -> Self {
+        self.message.all = true;
+        self
+    }
+
+    async fn send(self) -> Result<u64> {
+        let client = self.call.client()?;
+        Ok(client
+            .with_deadline(Instant::now() + client.timeout())
+            .delete_range(self.message)
+            .await?)
+    }
+}

@@ -1,0 +1,212 @@
+//! Locks and leader elections, compatible with those of the other clients (`clients/SPECIFICATION.md`).
+//!
+//! A lock is one key, which is put with a lease if it is absent. The key's version is the fencing
+//! token. Waiters watch the key, and are not served in order. An election is a lock whose value
+//! describes the leader.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tonic::Code;
+
+use super::lease::{LEASE_NOT_FOUND, RevokeOnDrop};
+use super::{Client, Failure, Lease, Watch};
+use crate::proto::v1::{
+    Condition, DeleteRequest, EventKind, Item, PutRequest, WatchRequest, condition, put_request,
+};
+
+/// Delay before an acquisition starts over after a transient failure.
+const RESTART_DELAY: Duration = Duration::from_millis(100);
+
+impl Client {
+    /// Acquires the lock `key` with a new lease of `ttl` seconds, and stores the JSON text `value`
+    /// in it. Do the guarded work in [`Lock::hold`], which renews the lease.
+    ///
+    /// Returns `None` if `give_up` completes while another client holds the lock. Pass `pending()`
+    /// to wait indefinitely, `sleep(time)` for a timeout, or `ready(())` to try once.
+    pub async fn lock(
+        &self,
+        key: &str,
+        value: &str,
+        ttl: u32,
+        give_up: impl Future<Output = ()>,
+    ) -> Result<Option<Lock>, Failure> {
+        let mut give_up = pin!(give_up);
+        let mut granted = Ok(self.lease(ttl).await?);
+        loop {
+            let failure = match granted {
+                Ok(lease) => {
+                    let cleanup = RevokeOnDrop::new(&lease);
+                    let acquire = Box::pin(self.acquire(key, value, &lease, give_up.as_mut()));
+                    let outcome = Box::pin(lease.hold(acquire)).await.flatten();
+                    if let Ok(Some(token)) = outcome {
+                        cleanup.disarm();
+                        return Ok(Some(Lock { lease, key: key.to_owned(), token }));
+                    }
+                    // This also undoes a put whose outcome is unknown.
+                    lease.abandon().await;
+                    cleanup.disarm();
+                    let Err(failure) = outcome else { return Ok(None) };
+                    failure
+                }
+                Err(failure) => failure,
+            };
+            // A waiter outlasts an outage by starting over with a new lease.
+            if !(failure.is_transient()
+                || failure.code == Code::DeadlineExceeded
+                || failure.reason == LEASE_NOT_FOUND)
+            {
+                return Err(failure);
+            }
+            let grant = async {
+                sleep(RESTART_DELAY).await;
+                self.lease(ttl).await
+            };
+            tokio::select! {
+                () = &mut give_up => return Err(failure),
+                next = grant => granted = next,
+            }
+        }
+    }
+
+    /// Follows the holder of the lock `key`, which in an election is the leader.
+    pub fn watch_lock(&self, key: &str) -> LockWatch<'_> {
+        let request =
+            WatchRequest { keys: vec![key.to_owned()], state: true, ..WatchRequest::default() };
+        LockWatch { watch: self.watch(request), holder: None, has_changed: true }
+    }
+
+    /// Returns the fencing token, or `None` after `give_up`.
+    async fn acquire(
+        &self,
+        key: &str,
+        value: &str,
+        lease: &Lease,
+        mut give_up: impl Future<Output = ()> + Unpin,
+    ) -> Result<Option<u64>, Failure> {
+        let mut holders = self.watch_lock(key);
+        let token = loop {
+            if let Some(token) = self.put_if_absent(key, value, lease.id()).await? {
+                break token;
+            }
+            tokio::select! {
+                biased;
+                () = &mut give_up => return Ok(None),
+                own = holders.until_available(lease.id()) => if let Some(token) = own? {
+                    break token;
+                },
+            }
+        };
+        // A new holder starts with most of its TTL.
+        if lease.renewal_due() <= Instant::now() {
+            lease.renew().await?;
+        }
+        Ok(Some(token))
+    }
+
+    /// Returns the key's new version, or `None` if the key exists.
+    async fn put_if_absent(
+        &self,
+        key: &str,
+        value: &str,
+        lease: u64,
+    ) -> Result<Option<u64>, Failure> {
+        let request = PutRequest {
+            key: key.to_owned(),
+            content: Some(put_request::Content::Value(value.to_owned())),
+            if_version: Some(0),
+            lease: Some(lease),
+            ..PutRequest::default()
+        };
+        match self.put(request).await {
+            Err(failure) if failure.reason == "VERSION_MISMATCH" => Ok(None),
+            response => Ok(Some(response?.version)),
+        }
+    }
+}
+
+/// An acquired lock. If it is dropped without [`Self::release`], it is freed when its lease expires.
+#[derive(Debug)]
+pub struct Lock {
+    lease: Lease,
+    key: String,
+    token: u64,
+}
+
+impl Lock {
+    /// Returns the fencing token, which is greater than that of every earlier holder.
+    pub fn token(&self) -> u64 {
+        self.token
+    }
+
+    /// Returns the lease to which the lock's key is attached.
+    pub fn lease(&self) -> &Lease {
+        &self.lease
+    }
+
+    /// Returns a transaction condition that fails once this holder has lost the lock.
+    pub fn guard(&self) -> Condition {
+        Condition { key: self.key.clone(), test: Some(condition::Test::Version(self.token)) }
+    }
+
+    /// Runs `work` while renewing the lock's lease; see [`Lease::hold`].
+    pub async fn hold<T>(&self, work: impl Future<Output = T>) -> Result<T, Failure> {
+        self.lease.hold(work).await
+    }
+
+    /// Deletes the lock's key and revokes its lease. Neither affects a later holder.
+    pub async fn release(mut self) -> Result<(), Failure> {
+        let client = &mut self.lease.client;
+        *client = client.with_deadline(Instant::now() + client.timeout);
+        // The delete only wakes the waiters sooner, because the revocation removes the key too.
+        let request =
+            DeleteRequest { key: self.key, if_version: Some(self.token), request_id: None };
+        let deleted = client.delete(request).await;
+        match (deleted, self.lease.revoke().await) {
+            (Err(failure), Err(_)) if failure.reason != "VERSION_MISMATCH" => Err(failure),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Follows the holder of a lock.
+pub struct LockWatch<'a> {
+    watch: Watch<'a>,
+    holder: Option<Item>,
+    /// True if `holder` has been updated since it was last returned.
+    has_changed: bool,
+}
+
+impl LockWatch<'_> {
+    /// Returns the lock's value and fencing token (`version`), or `None` if the lock is free. The
+    /// first call returns the current state, and later calls wait for a change. Brief holders may
+    /// be skipped, so the same state may be returned twice.
+    pub async fn next(&mut self) -> Result<Option<Item>, Failure> {
+        loop {
+            let mut message = self.watch.next().await?;
+            if message.reset {
+                (self.holder, self.has_changed) = (None, true);
+            }
+            if let Some(event) = message.events.pop() {
+                let is_put = event.kind() == EventKind::Put;
+                (self.holder, self.has_changed) = (event.item.filter(|_| is_put), true);
+            }
+            // The state is complete only at a token.
+            if !message.token.is_empty() && std::mem::take(&mut self.has_changed) {
+                return Ok(self.holder.clone());
+            }
+        }
+    }
+
+    /// Waits until the lock is free. Returns the fencing token instead if the key turns out to have
+    /// the waiter's own `lease`, because a delayed attempt was applied.
+    async fn until_available(&mut self, lease: u64) -> Result<Option<u64>, Failure> {
+        while let Some(holder) = self.next().await? {
+            if holder.lease == Some(lease) {
+                return Ok(Some(holder.version));
+            }
+        }
+        Ok(None)
+    }
+}

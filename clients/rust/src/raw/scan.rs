@@ -1,0 +1,112 @@
+//! Scans a range as a single stream, resuming on a new connection if needed.
+//!
+//! A stream ends early when its node stops or its connection reaches the maximum age. The client
+//! then reopens the stream at any endpoint, from the last key received. Keys are sorted, so none is
+//! skipped or repeated. A snapshot scan cannot be resumed, because the snapshot is released with
+//! its stream.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::call::{Backoff, CallPolicy};
+use super::{Client, Failure, Stream, kv};
+use crate::proto::v1::{Consistency, ScanRequest, ScanResponse};
+
+/// The longest wait for an item of a filtered scan, which is silent while no document matches.
+/// HTTP/2 pings detect a frozen node much earlier.
+const FILTERED_SILENCE_MAX: Duration = Duration::from_hours(24);
+
+/// An open scan.
+pub struct Scan<'a> {
+    client: Cow<'a, Client>,
+    request: ScanRequest,
+    stream: Option<Stream<ScanResponse>>,
+    /// The last key received.
+    last: Option<String>,
+    waits: Backoff,
+}
+
+impl<'a> Scan<'a> {
+    pub(crate) fn new(client: Cow<'a, Client>, request: ScanRequest) -> Self {
+        Self { client, request, stream: None, last: None, waits: Backoff::default() }
+    }
+
+    /// Returns the next item, and `None` at the end of the range. The client's timeout bounds the
+    /// wait, including retries, unless the scan has a filter.
+    pub async fn next(&mut self) -> Result<Option<ScanResponse>, Failure> {
+        let deadline = Instant::now() + self.silence_max();
+        loop {
+            if self.request.limit == Some(0) && self.last.is_some() {
+                return Ok(None);
+            }
+            if self.stream.is_none() {
+                self.stream = Some(self.open(deadline).await?);
+            }
+            match self.step(deadline).await {
+                Ok(Some(item)) if self.last.as_ref() == Some(&item.key) => {}
+                Ok(Some(item)) => {
+                    self.waits = Backoff::default();
+                    self.last = Some(item.key.clone());
+                    self.request.limit = self.request.limit.map(|limit| limit.saturating_sub(1));
+                    return Ok(Some(item));
+                }
+                Ok(None) => return Ok(None),
+                Err(failure) => {
+                    self.stream = None;
+                    let is_snapshot = self.request.consistency == i32::from(Consistency::Snapshot);
+                    let can_resume =
+                        failure.is_transient() && !(is_snapshot && self.last.is_some());
+                    let wait = self
+                        .waits
+                        .next(&failure)
+                        .filter(|&wait| can_resume && Instant::now() + wait < deadline);
+                    let Some(wait) = wait else { return Err(failure) };
+                    sleep(wait).await;
+                }
+            }
+        }
+    }
+
+    /// Opens a stream of the remaining items. This call has its own retries.
+    async fn open(&self, deadline: Instant) -> Result<Stream<ScanResponse>, Failure> {
+        let is_query = !(self.request.filter.is_empty() && self.request.fields.is_empty());
+        if is_query {
+            // Not part of the policy below, whose timeout is a day for a filtered scan.
+            self.client.require_version_3().await?;
+        }
+        let policy = CallPolicy::stream(self.silence_max());
+        let scan = |channel, request| async move { kv(channel).scan(request).await };
+        self.client.with_deadline(deadline).stream(policy, &self.rest(), scan).await
+    }
+
+    fn silence_max(&self) -> Duration {
+        if self.request.filter.is_empty() { self.client.timeout } else { FILTERED_SILENCE_MAX }
+    }
+
+    async fn step(&mut self, deadline: Instant) -> Result<Option<ScanResponse>, Failure> {
+        let silence_max = self.silence_max();
+        let stream = self.stream.as_mut().expect("the stream was opened above");
+        timeout_at(deadline, stream.message()).await.unwrap_or_else(|_| {
+            stream.fail_over();
+            Err(Failure::timed_out(stream.endpoint(), silence_max, false))
+        })
+    }
+
+    /// Returns the request for the remaining items.
+    fn rest(&self) -> ScanRequest {
+        let mut rest = self.request.clone();
+        let Some(last) = &self.last else { return rest };
+        if rest.reverse {
+            rest.end_key.clone_from(last);
+        } else {
+            // Resume at the last key received, and skip that key when the node returns it again.
+            // Resuming at the next possible key is not an option, because that key may exceed the
+            // length limit for range bounds.
+            rest.start_key.clone_from(last);
+            rest.limit = rest.limit.map(|limit| limit.saturating_add(1));
+        }
+        rest
+    }
+}
