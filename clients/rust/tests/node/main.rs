@@ -1,0 +1,42 @@
+//! Tests the typed API against the plaintext node in `KVSTORE_ENDPOINTS`.
+
+mod cache;
+mod calls;
+mod locks;
+#[path = "../support/node.rs"]
+mod node;
+mod proxy;
+mod streams;
+mod transact;
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use kvstore_client::{Client, ErrorKind, Result, ResultStream};
+
+/// Returns a client, and a key or prefix that no other test uses.
+fn setup() -> (Client, String) {
+    (node::client(), format!("{:016x}/", rand::random::<u64>()))
+}
+
+async fn in_time<T>(work: impl IntoFuture<Output = T>) -> T {
+    tokio::time::timeout(node::TIMEOUT, work).await.expect("timed out")
+}
+
+async fn eventually(mut condition: impl AsyncFnMut() -> Result<bool>) {
+    in_time(async {
+        while !condition().await.expect("no error") {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    })
+    .await;
+}
+
+async fn next<T: Send + 'static>(stream: &mut ResultStream<T>) -> T {
+    in_time(stream.try_next()).await.expect("no error").expect("another item")
+}
+
+#[track_caller]
+fn kind(result: Result<impl Debug>) -> ErrorKind {
+    result.expect_err("the call fails").kind()
+}

@@ -1,0 +1,78 @@
+//! A TCP proxy in front of the test node, which injects network faults.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use kvstore_client::Client;
+use tokio::io::{copy, copy_bidirectional, sink};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+
+use crate::node;
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Mode {
+    Forward,
+    /// Forwards requests, but discards responses.
+    DropResponses,
+    /// Closes every connection.
+    Reject,
+}
+
+pub(crate) struct Proxy {
+    /// A client that connects only through the proxy.
+    pub(crate) client: Client,
+    pub(crate) endpoint: String,
+    mode: watch::Sender<Mode>,
+    connections: Arc<AtomicUsize>,
+}
+
+impl Proxy {
+    pub(crate) async fn start() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let endpoint = listener.local_addr().expect("an address").to_string();
+        let (mode, modes) = watch::channel(Mode::Forward);
+        let connections = Arc::new(AtomicUsize::new(0));
+        let accepted = connections.clone();
+        tokio::spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                accepted.fetch_add(1, Ordering::Relaxed);
+                tokio::spawn(relay(client, modes.clone()));
+            }
+        });
+        let client = Client::builder().endpoints([&endpoint]).routing(false).timeout(node::TIMEOUT);
+        Self { client: client.build().expect("a client"), endpoint, mode, connections }
+    }
+
+    /// Sets the mode. Every mode except `DropResponses` closes the open connections.
+    pub(crate) fn set(&self, mode: Mode) {
+        self.mode.send_replace(mode);
+    }
+
+    pub(crate) fn connections(&self) -> usize {
+        self.connections.load(Ordering::Relaxed)
+    }
+}
+
+async fn relay(mut client: TcpStream, mut modes: watch::Receiver<Mode>) -> std::io::Result<()> {
+    let address = node::endpoints().remove(0);
+    let mut node = TcpStream::connect(address.strip_prefix("http://").expect("no TLS")).await?;
+    client.set_nodelay(true)?;
+    node.set_nodelay(true)?;
+    if *modes.borrow_and_update() == Mode::Forward {
+        tokio::select! {
+            biased;
+            _ = modes.changed() => {}
+            _ = copy_bidirectional(&mut client, &mut node) => {}
+        }
+    }
+    if *modes.borrow_and_update() == Mode::DropResponses {
+        let ((mut responses, mut requests), mut discard) = (node.split(), sink());
+        tokio::select! {
+            _ = modes.changed() => {}
+            _ = copy(&mut client, &mut requests) => {}
+            _ = copy(&mut responses, &mut discard) => {}
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,73 @@
+//! Optimistic transactions.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use kvstore_client::{Error, ErrorKind, Op, Result};
+
+use crate::{kind, setup};
+
+#[tokio::test]
+async fn conflict_on_a_missing_key_reruns_the_function() -> Result<()> {
+    let (client, key) = &setup();
+    client
+        .transact(|t| async move {
+            let found: Option<u32> = t.get_json(key).await?;
+            if found.is_none() {
+                client.put(key, &10).await?;
+                assert_eq!(t.get(key).await?, None);
+            }
+            t.put(key, &(found.unwrap_or(0) + 1))
+        })
+        .await?;
+    assert_eq!(client.get(key).json().await?, Some(11));
+    Ok(())
+}
+
+#[tokio::test]
+async fn application_error_is_returned_only_after_consistent_reads() -> Result<()> {
+    let ((client, a), runs) = (&setup(), &Cell::new(0));
+    let b = &format!("{a}b");
+    let outcome: Result<(), Box<dyn std::error::Error>> = client
+        .transact(|t| async move {
+            t.get(a).await?;
+            if runs.replace(runs.get() + 1) == 0 {
+                client.batch_put([(a, 1), (b, 1)]).await?;
+            }
+            t.get(b).await?;
+            t.delete(a)?;
+            Err(format!("run {}", runs.get()).into())
+        })
+        .await;
+    assert_eq!(outcome.expect_err("the function fails").to_string(), "run 2");
+    assert!(client.get(a).await?.is_some());
+    Ok(())
+}
+
+#[tokio::test]
+async fn ignored_read_error_prevents_the_commit() -> Result<()> {
+    let (client, key) = &setup();
+    let outcome = client.transact(|t| async move {
+        let _ = t.get("").await;
+        t.put(key, &1)
+    });
+    assert_eq!(kind(outcome.await), ErrorKind::InvalidArgument);
+    assert_eq!(client.get(key).await?, None);
+    Ok(())
+}
+
+#[tokio::test]
+async fn buffered_writes_are_visible_and_end_with_the_function() -> Result<()> {
+    let (client, key) = &setup();
+    let ended = client
+        .transact(|t| async move {
+            t.write(Op::put(key, &1).ttl(Duration::from_mins(10)))?;
+            t.write(Op::put(key, &2).keep_ttl())?;
+            assert_eq!(t.get_json(key).await?, Some(2));
+            Ok::<_, Error>(t)
+        })
+        .await?;
+    assert!(client.get(key).await?.expect("an entry").ttl().is_some());
+    assert_eq!(kind(ended.delete(key)), ErrorKind::InvalidArgument);
+    Ok(())
+}
