@@ -20,14 +20,15 @@ import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Consumer;
 import java.util.stream.Stream;
 import java.util.stream.StreamSupport;
 
 /** Reads a range over a server stream, and resumes after the last key if the stream breaks. */
 final class Scan implements AutoCloseable {
-  /** The maximum number of entries that are received ahead of the consumer. */
-  private static final int PREFETCH = 32;
+  /** The scan stops requesting entries while this much is waiting for the consumer. */
+  private static final int PREFETCH_BYTES = 256 << 10;
 
   private static final Cleaner CLEANER = Cleaner.create();
 
@@ -189,7 +190,7 @@ final class Scan implements AutoCloseable {
     attempt.call.start(attempt, new Metadata());
     attempt.call.sendMessage(remainder());
     attempt.call.halfClose();
-    attempt.call.request(PREFETCH);
+    attempt.call.request(1);
     return attempt;
   }
 
@@ -236,9 +237,8 @@ final class Scan implements AutoCloseable {
     final ClientCall<ScanRequest, ScanResponse> call =
         transport.newStream(node, KvServiceGrpc.getScanMethod());
     volatile KvException error;
-    private final BlockingQueue<Optional<ScanResponse>> received =
-        new LinkedBlockingQueue<>(PREFETCH + 1);
-    private int taken;
+    private final BlockingQueue<Optional<ScanResponse>> received = new LinkedBlockingQueue<>();
+    private final AtomicInteger bufferedBytes = new AtomicInteger();
 
     /** Returns an empty result at the end of the stream. */
     Optional<ScanResponse> take(Duration timeout) throws InterruptedException {
@@ -248,16 +248,21 @@ final class Scan implements AutoCloseable {
         transport.failedAt(node, timedOut);
         throw timedOut;
       }
-      if (++taken == PREFETCH / 2) {
-        call.request(taken);
-        taken = 0;
+      int size = message.map(ScanResponse::getSerializedSize).orElse(0);
+      int before = bufferedBytes.getAndAdd(-size);
+      if (before >= PREFETCH_BYTES && before - size < PREFETCH_BYTES) {
+        call.request(1);
       }
       return message;
     }
 
     @Override
     public void onMessage(ScanResponse message) {
+      int buffered = bufferedBytes.addAndGet(message.getSerializedSize());
       received.add(Optional.of(message));
+      if (buffered < PREFETCH_BYTES) {
+        call.request(1);
+      }
     }
 
     @Override
