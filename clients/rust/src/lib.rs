@@ -9,7 +9,7 @@
 //!     name: String,
 //! }
 //!
-//! # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"))(async |_| {
+//! # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |_| {
 //! let client = Client::from_env()?;
 //! let ada = User { name: "Ada".into() };
 //! client.put("users/1", &ada).await?;

@@ -19,7 +19,7 @@ impl Client {
     /// Loads the keys under `prefix` into memory, and keeps them current in the background.
     ///
     /// ```
-    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"))(async |client| {
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |client| {
     /// client.put("flags/dark-mode", &true).await?;
     /// let flags = client.cache("flags/").await?;
     /// assert_eq!(flags.get_json("flags/dark-mode")?, Some(true));

@@ -10,7 +10,7 @@ impl Client {
     /// Returns the election that uses the key `name`.
     ///
     /// ```
-    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"))(async |client| {
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |client| {
     /// let election = client.election("elections/scheduler");
     /// let leadership = election.campaign("host-1").await?;
     /// assert_eq!(election.leader().json().await?, Some("host-1".to_owned()));

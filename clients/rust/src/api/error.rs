@@ -55,7 +55,7 @@ pub enum ErrorKind {
 ///
 /// ```
 /// # use kvstore_client::ErrorKind;
-/// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"))(async |client| {
+/// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |client| {
 /// client.put("names/ada", "taken").await?;
 /// let error = client.put("names/ada", "mine").if_absent().await.unwrap_err();
 /// assert_eq!(error.kind(), ErrorKind::VersionMismatch);

@@ -12,7 +12,7 @@ use crate::proto::v1::field_test::Test;
 /// ```
 /// # use kvstore_client::Field;
 /// # use serde_json::json;
-/// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"))(async |client| {
+/// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |client| {
 /// client.batch_put([("people/1", json!({"age": 36})), ("people/2", json!({"age": 9}))]).await?;
 /// let adult = Field::at("/age").greater_or_equal(&18);
 /// assert_eq!(client.count().prefix("people/").filter(adult).await?, 1);

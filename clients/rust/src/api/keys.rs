@@ -21,7 +21,7 @@ impl Client {
     ///
     /// ```
     /// # use std::time::Duration;
-    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"))(async |client| {
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |client| {
     /// let version = client.put("greeting", "hello").ttl(Duration::from_secs(60)).await?;
     /// client.put("greeting", "hi").if_version(version).keep_ttl().await?;
     ///

@@ -13,7 +13,7 @@ impl Client {
     ///
     /// ```
     /// # use std::time::Duration;
-    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"))(async |client| {
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |client| {
     /// let lease = client.lease(Duration::from_secs(10)).await?;
     /// client.put("services/api/1", "api-1:8080").lease(lease.id()).await?;
     /// lease.revoke().await?;

@@ -18,7 +18,7 @@ impl Client {
     ///
     /// ```
     /// # use kvstore_client::Op;
-    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"))(async |client| {
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |client| {
     /// let lock = client.lock("locks/report").await?;
     /// assert!(client.try_lock("locks/report").await?.is_none());
     ///

@@ -12,7 +12,7 @@ impl Client {
     ///
     /// ```
     /// # use serde_json::json;
-    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"))(async |client| {
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |client| {
     /// client.put("orders/1", &json!({"state": "new", "total": 12})).await?;
     /// client.merge_patch("orders/1", &json!({"state": "paid"})).await?;
     /// assert_eq!(client.get("orders/1").json().await?, Some(json!({"state": "paid", "total": 12})));

@@ -19,7 +19,7 @@ impl Client {
     ///
     /// ```
     /// # use futures::TryStreamExt;
-    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"))(async |client| {
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |client| {
     /// client.batch_put([("scores/a", 1), ("scores/b", 2), ("scores/c", 3)]).await?;
     /// let last = client.range().prefix("scores/").reverse().limit(2).stream();
     /// let last: Vec<(String, u32)> = last.json().try_collect().await?;

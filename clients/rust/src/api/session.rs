@@ -18,7 +18,7 @@ impl Client {
     /// Opens a session, which costs much less per operation than separate calls.
     ///
     /// ```
-    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"))(async |client| {
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |client| {
     /// let session = client.session().await?;
     /// let put = session.send(client.put("pipelined", &1)).await?;
     /// let get = session.send(client.get("pipelined")).await?;

@@ -28,7 +28,7 @@ impl Client {
     /// the call fails with [`VersionMismatch`](crate::ErrorKind::VersionMismatch).
     ///
     /// ```
-    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"))(async |client| {
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |client| {
     /// client.batch_put([("accounts/a", 100), ("accounts/b", 0)]).await?;
     /// client
     ///     .transact(|t| async move {

@@ -10,7 +10,7 @@ impl Client {
     ///
     /// ```
     /// # use kvstore_client::{Condition, Op};
-    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"))(async |client| {
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |client| {
     /// # client.delete("seats/7").await?;
     /// let result = client
     ///     .txn()

@@ -16,7 +16,7 @@ impl Client {
     ///
     /// ```
     /// # use kvstore_client::ChangeKind;
-    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"))(async |client| {
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |client| {
     /// let mut changes = client.watch().prefix("jobs/").await?;
     /// client.put("jobs/1", "build").await?;
     /// while let Some(change) = changes.try_next().await? {
