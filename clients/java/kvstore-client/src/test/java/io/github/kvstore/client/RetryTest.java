@@ -92,7 +92,7 @@ class RetryTest extends FakeNodeFixture {
     KvClient client;
     int port;
     try (var reserved = new Socket()) {
-      reserved.bind(new InetSocketAddress("127.0.0.1", 0));
+      reserved.bind(new InetSocketAddress(InetAddress.getLoopbackAddress(), 0));
       port = reserved.getLocalPort();
       client = connect("127.0.0.1:" + port);
       assertThatThrownBy(() -> client.put("a", 1))
@@ -130,7 +130,7 @@ class RetryTest extends FakeNodeFixture {
 
   @Test
   void endpointThatNeverCompletesTheHandshakeIsSkipped() throws Exception {
-    var silent = own(new ServerSocket(0, 8, InetAddress.getByName("127.0.0.1")));
+    var silent = own(new ServerSocket(0, 8, InetAddress.getLoopbackAddress()));
     assertThat(connect("127.0.0.1:" + silent.getLocalPort(), serve(service)).put("a", 1))
         .isEqualTo(7);
   }

@@ -135,7 +135,7 @@ final class CaseRun {
   }
 
   private static boolean same(JsonNode a, JsonNode b) {
-    return a.isNumber() && b.isNumber() ? order(a, b) == 0 : a.equals(b);
+    return (a.isNumber() && b.isNumber()) ? order(a, b) == 0 : a.equals(b);
   }
 
   private static int order(JsonNode actual, JsonNode bound) {

@@ -13,6 +13,7 @@ import java.time.LocalDate;
 import java.time.ZoneId;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.BitSet;
 import java.util.Collections;
 import java.util.HashMap;
 import java.util.LinkedHashSet;
@@ -104,7 +105,7 @@ class CodecTest {
   void valuesThatCannotBeRestoredAreRejected() {
     assertThatThrownBy(() -> codec.encode(new Box<>(List.of(ADA, 1))))
         .hasMessageContaining("mixes");
-    assertThatThrownBy(() -> codec.encode(new StringBuilder()))
+    assertThatThrownBy(() -> codec.encode(new BitSet()))
         .hasMessageContaining("kvstore.trusted-packages");
     List<Object> cycle = new ArrayList<>();
     cycle.add(cycle);
