@@ -156,12 +156,19 @@ mod tests {
         for (code, reason, kind) in [
             (Code::Unavailable, "OUTCOME_UNKNOWN", ErrorKind::OutcomeUnknown),
             (Code::Aborted, "VERSION_MISMATCH", ErrorKind::VersionMismatch),
-            (Code::Aborted, "", ErrorKind::Unavailable),
             (Code::Internal, "INTERNAL", ErrorKind::Other),
             (Code::FailedPrecondition, "FAILED_PRECONDITION", ErrorKind::Other),
             (Code::Unauthenticated, "", ErrorKind::Unauthenticated),
         ] {
             assert_eq!(Error::new(code, reason, "").kind(), kind, "{code:?} {reason}");
         }
+    }
+
+    #[test]
+    fn transport_error_is_unavailable_unless_it_interrupts_a_write() {
+        let endpoint = "node.example:1".parse().expect("a valid endpoint");
+        let failure = Failure::of_status(&tonic::Status::aborted(""), &endpoint);
+        assert_eq!(Error::from(failure.clone()).kind(), ErrorKind::Unavailable);
+        assert_eq!(Error::from(failure.for_write(false)).kind(), ErrorKind::OutcomeUnknown);
     }
 }
