@@ -246,9 +246,10 @@ impl Client {
         Scan::new(Cow::Borrowed(self), request)
     }
 
-    /// Watches keys. Reopens a broken stream from the last resume token.
+    /// Watches keys. Reopens a broken stream from the last resume token, and fails after ten
+    /// unsuccessful reconnects in a row.
     pub fn watch(&self, request: WatchRequest) -> Watch<'_> {
-        Watch::new(Cow::Borrowed(self), request)
+        Watch::new(Cow::Borrowed(self), request).with_limited_retries()
     }
 
     /// Reads a backup file from a node. Resumes a broken stream.

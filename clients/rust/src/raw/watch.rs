@@ -34,8 +34,10 @@ pub struct Watch<'a> {
     has_heartbeats: bool,
     /// True if the current stream has sent a message other than a heartbeat.
     has_messages: bool,
-    /// True once any stream has sent such a message. The watch then reconnects indefinitely.
+    /// True once any stream has sent such a message.
     has_begun: bool,
+    /// Whether a watch that has begun reconnects indefinitely.
+    is_persistent: bool,
     /// True if part of the watch's initial snapshot has been received, but not yet the resume token
     /// that marks the snapshot's end.
     is_partial: bool,
@@ -55,11 +57,17 @@ impl<'a> Watch<'a> {
             stream: None,
             has_heartbeats: false,
             has_begun,
+            is_persistent: true,
             is_partial,
             waits,
             silence: SILENCE_MIN,
             has_messages: false,
         }
+    }
+
+    /// Makes the watch fail once its retries are exhausted, so that a command terminates.
+    pub(super) fn with_limited_retries(self) -> Self {
+        Self { is_persistent: false, ..self }
     }
 
     /// Returns the next message, waiting indefinitely for a change. Cancel safe.
@@ -86,6 +94,9 @@ impl<'a> Watch<'a> {
         if !self.has_begun {
             // Opening a stream has its own retries.
             return delay.filter(|_| was_open);
+        }
+        if !self.is_persistent {
+            return delay;
         }
         delay.or_else(|| {
             let random = RECONNECT_DELAY_MAX.mul_f64(rand::random_range(0.0..=1.0));
@@ -127,7 +138,8 @@ impl<'a> Watch<'a> {
             self.silence = SILENCE_MIN;
         }
         // Only a second message resets the backoff, because even a failing stream sends its first.
-        if self.has_messages {
+        // With limited retries any message does, so that a quiet watch survives many restarts.
+        if self.has_messages || !self.is_persistent {
             self.waits = Backoff::default();
         }
         (self.has_begun, self.has_messages) = (true, true);
