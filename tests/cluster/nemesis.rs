@@ -147,13 +147,15 @@ pub(crate) const SMALL_LOG: [(&str, &str); 2] =
 
 /// Keeps a node down until the entries that it missed are compacted, so that it needs a snapshot.
 /// Logs are compacted once a second and a fast machine may finish sooner, so the fault is repeated
-/// if necessary.
+/// with a longer outage if necessary.
 pub(crate) async fn miss_the_log(scene: &mut Scene<'_>) -> Result<(), Void> {
     let node = scene.random.random_range(0..scene.cluster.nodes.len());
     let deadline = Instant::now() + WAIT_TIMEOUT;
+    let mut missed = MISSED;
     while Instant::now() < deadline {
         scene.cluster.kill_node(node);
-        scene.load.wait_for_ops(MISSED).await?;
+        scene.load.wait_for_ops(missed).await?;
+        missed *= 2;
         scene.start_again(node).await;
         let arrives = Instant::now() + SNAPSHOT_ARRIVES;
         while Instant::now() < arrives {
