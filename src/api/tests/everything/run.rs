@@ -13,12 +13,12 @@ use futures::future::try_join;
 use futures::stream::{FuturesUnordered, TryStreamExt as _};
 use tokio::time::{Instant, sleep};
 
+use super::Check;
 use super::client::{Client, TIMEOUT};
 use super::deployment::Deployment;
 use super::lifecycle::{Extent, Operator};
 use super::workloads::{self, Workload};
 use super::world::World;
-use super::Check;
 use crate::cluster::{KeyGroups, ShardLayout};
 use crate::node::LogLimits;
 use crate::node::sim::{Invariants, Shape, panics, shape, simulate};
