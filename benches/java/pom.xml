@@ -3,10 +3,13 @@
      client runs with the gRPC and Netty versions that it declares. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
-  <groupId>io.github.kvstore</groupId>
+  <parent>
+    <groupId>io.github.kvstore</groupId>
+    <artifactId>kvstore-parent</artifactId>
+    <version>0.3.0</version>
+    <relativePath>../../clients/java</relativePath>
+  </parent>
   <artifactId>jetcd-baseline</artifactId>
-  <version>0</version>
-  <packaging>pom</packaging>
 
   <dependencies>
     <dependency>
@@ -20,4 +23,42 @@
       <version>2.0.17</version>
     </dependency>
   </dependencies>
+
+  <profiles>
+    <!-- Applies the client's formatter and static analysis: mvn -Plint compile spotless:check -->
+    <profile>
+      <id>lint</id>
+      <dependencies>
+        <dependency>
+          <groupId>io.github.kvstore</groupId>
+          <artifactId>kvstore-client</artifactId>
+          <version>${project.version}</version>
+        </dependency>
+      </dependencies>
+      <build>
+        <directory>target/lint</directory>
+        <plugins>
+          <plugin>
+            <artifactId>maven-compiler-plugin</artifactId>
+            <configuration>
+              <compileSourceRoots>
+                <root>${project.basedir}/src</root>
+              </compileSourceRoots>
+            </configuration>
+          </plugin>
+          <plugin>
+            <groupId>com.diffplug.spotless</groupId>
+            <artifactId>spotless-maven-plugin</artifactId>
+            <configuration>
+              <java>
+                <includes>
+                  <include>**/src/**/*.java</include>
+                </includes>
+              </java>
+            </configuration>
+          </plugin>
+        </plugins>
+      </build>
+    </profile>
+  </profiles>
 </project>

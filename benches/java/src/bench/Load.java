@@ -1,3 +1,5 @@
+package bench;
+
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.io.BufferedReader;
@@ -38,7 +40,7 @@ abstract class Load {
       fill();
       System.out.println("ready");
       for (String line = input.readLine(); line != null; line = input.readLine()) {
-        String[] words = line.split(" ");
+        String[] words = line.split(" ", 2);
         measure(words[0].equals("put"), Long.parseLong(words[1]) * 1_000_000);
       }
     } finally {

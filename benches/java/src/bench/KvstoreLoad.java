@@ -1,3 +1,5 @@
+package bench;
+
 import io.github.kvstore.client.KvClient;
 
 /** Drives kvstore through its client with the default settings. The arguments are the endpoints. */

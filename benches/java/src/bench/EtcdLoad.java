@@ -1,3 +1,5 @@
+package bench;
+
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import io.etcd.jetcd.ByteSequence;
