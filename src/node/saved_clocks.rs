@@ -24,7 +24,7 @@ use super::Node;
 use crate::cluster::Feature;
 use crate::raft::Settings;
 use crate::raft::blocking::blocking;
-use crate::raft::clock::ClockReading;
+use crate::raft::clock::{ClockReading, STANDALONE_TOLERANCE};
 use crate::raft::state::ReplicaState;
 use crate::util::fs::{read_sealed, write_sealed};
 use crate::util::time::Timestamp;
@@ -38,9 +38,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Delay after a failed write.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-
-/// How far a standalone node's offset may move before it is saved again.
-const STANDALONE_TOLERANCE: Duration = Duration::from_millis(50);
 
 /// Whether TTLs count down while no replica of a shard runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -45,6 +45,10 @@ const PERSIST_INTERVAL: Duration = Duration::from_mins(1);
 /// is enough to compensate for drift between monotonic clocks.
 const SLEW_DIVISOR: u32 = 1_000;
 
+/// How far a standalone node's offset from its wall clock may move before it is saved again, and
+/// therefore the possible error of that node's guess.
+pub(crate) const STANDALONE_TOLERANCE: Duration = Duration::from_millis(50);
+
 /// Returns true if the stored time that `engine` uses for TTL checks should be advanced to `now`.
 /// That is the case if a key may have expired, or if a key has a TTL and the stored time is at
 /// least `PERSIST_INTERVAL` old.
@@ -161,8 +165,12 @@ impl GroupClock {
     }
 
     /// Subtracts the possible error from a replica's `guess`, so that no key expires early.
-    pub(super) fn without_error(&self, guess: Timestamp) -> Timestamp {
-        let error = self.tolerance.get().copied().unwrap_or_default();
+    pub(super) fn without_error(&self, guess: Timestamp, is_standalone: bool) -> Timestamp {
+        let error = if is_standalone {
+            STANDALONE_TOLERANCE
+        } else {
+            self.tolerance.get().copied().unwrap_or_default()
+        };
         let since_beginning = guess.saturating_since(Timestamp::BEGINNING);
         Timestamp::BEGINNING.saturating_add(since_beginning.saturating_sub(error))
     }

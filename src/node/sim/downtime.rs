@@ -173,3 +173,18 @@ fn downtime_is_not_counted_if_disabled_or_below_cluster_version_3() {
         });
     }
 }
+
+#[test]
+fn outdated_saved_offset_does_not_shorten_ttls_on_a_sole_voter() {
+    for founders in [1, 3] {
+        on_each_seed(&Shape { founders, replication_factor: 1, ..shape() }, async |scenario| {
+            let node = scenario.cluster.holders(GROUP)[0];
+            // The node does not save a change of its offset that is this small.
+            scenario.cluster.clock(node).turn(45);
+            sleep(Duration::from_secs(1)).await;
+            scenario.restart(&[node], &[]).await;
+            let extension = scenario.extension(node).await;
+            assert!((-0.005..1.0).contains(&extension), "extended by {extension} s");
+        });
+    }
+}

@@ -198,12 +198,13 @@ impl Replica {
                 wait = STRAGGLER_WAIT;
             }
         }
-        Some(self.count_downtime(known, clock.without_error(reached_by_quorum(members, &guesses)?)))
+        Some(self.count_downtime(known, reached_by_quorum(members, &guesses)?))
     }
 
-    /// Returns the later of the time that is `known` to have passed and the `agreed` time, and logs
-    /// the difference.
-    fn count_downtime(&self, known: Timestamp, agreed: Timestamp) -> Timestamp {
+    /// Returns the later of the time that is `known` to have passed and the `guess` less its possible
+    /// error, and logs the difference.
+    fn count_downtime(&self, known: Timestamp, guess: Timestamp) -> Timestamp {
+        let agreed = self.state.clock().without_error(guess, self.is_alone());
         let downtime = agreed.saturating_since(known);
         if downtime >= LOGGED_MIN && self.next_expiry().is_some() {
             tracing::info!(group = %self.group, seconds = downtime.as_secs(), "counted downtime toward TTLs");
