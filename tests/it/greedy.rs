@@ -1,7 +1,7 @@
 //! A node with several users, and gRPC calls that no well-behaved client would make: they send part
 //! of a request, or never read the response.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -21,6 +21,13 @@ use tonic::{Request, Status};
 
 use crate::cli::{program, run};
 use crate::process::Program;
+
+/// Returns an HTTP client for health checks and metrics. It has its own address, because greedy
+/// clients may use up their address's share of the connections before they authenticate.
+pub(crate) fn probe() -> reqwest::Client {
+    let builder = reqwest::Client::builder().local_address(IpAddr::from([127, 0, 0, 2]));
+    builder.pool_max_idle_per_host(0).build().expect("a client")
+}
 
 /// A user of a [`SharedNode`].
 #[derive(Clone, Copy)]
@@ -110,7 +117,8 @@ impl SharedNode {
     /// Returns the value of `kvstore_inflight_bytes`.
     pub(crate) async fn charged_bytes(&self) -> f64 {
         let url = format!("{}/actuator/metrics/kvstore_inflight_bytes", self.program.http);
-        let body: Value = reqwest::get(url).await.expect("a response").json().await.expect("JSON");
+        let response = probe().get(url).send().await.expect("a response");
+        let body: Value = response.json().await.expect("JSON");
         body["measurements"][0]["value"].as_f64().expect("a number")
     }
 

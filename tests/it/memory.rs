@@ -4,7 +4,6 @@
 //! cgroup to move the node into.
 #![cfg(target_os = "linux")]
 
-use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::greedy::{DeafConnection, SharedNode, User, framed, gzip};
+use crate::greedy::{DeafConnection, SharedNode, User, framed, gzip, probe};
 use crate::node::{eventually, get, put};
 
 const MEMORY_MIB: u64 = 256;
@@ -152,10 +151,7 @@ async fn greedy_loads_together_leave_the_node_and_other_users_unharmed() {
         drop(open);
         is_over.store(true, Ordering::Relaxed);
     };
-    // The probe has its own address, because the greedy clients may use up their address's share of
-    // the connections before they authenticate.
-    let probe = reqwest::Client::builder().local_address(IpAddr::from([127, 0, 0, 2]));
-    let probe = probe.pool_max_idle_per_host(0).build().expect("a client");
+    let probe = probe();
     let well_behaved = async {
         let mut rounds = 0;
         while !is_over.load(Ordering::Relaxed) {
