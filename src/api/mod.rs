@@ -43,6 +43,7 @@ use futures::{Stream, StreamExt as _};
 use tokio_util::sync::CancellationToken;
 
 pub use self::admin::cluster::{ClusterAdmin, ClusterFuture, UserChangeResult, UserMutation};
+pub(crate) use self::admin::inspect::history::add_histogram;
 pub use self::admin::member::Member;
 pub(crate) use self::admin::member::SPLITTING;
 pub use self::admin::observe::{ObserveHandler, Observer, PeerNodes};

@@ -8,6 +8,7 @@ pub(crate) enum AskKind {
     Backup = 3,
     Observe = 4,
     ConsistencyCheck = 5,
+    Inspect = 6,
     Clock = 16,
     DiskFull = 17,
 }

@@ -1,8 +1,10 @@
 //! Samples this node every [`SAMPLE_INTERVAL`] to evaluate its alarms and measure its load. The
 //! observer (`api/admin/observe`), the health check and the metrics report the latest sample.
+//! Each sample is also appended to the metrics history (`api/admin/inspect`).
 //!
 //! Sampling runs on a blocking thread, because it queries the file system.
 
+mod recorder;
 mod shards;
 mod skew;
 
@@ -15,18 +17,22 @@ use prometheus::{IntGaugeVec, Opts};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
+use self::recorder::{Recorder, follower_lags};
 use self::skew::SkewDetector;
 use super::cluster::Cluster;
+use super::readiness::lag;
 use super::storage::Storage;
 use super::tls::Tls;
 use crate::api::Observer;
 use crate::cluster::NodeName;
 use crate::config::Config;
 use crate::net::tls::NodeSecurity;
+use crate::proto::raft::MetricsSample;
 use crate::storage::Environment;
 use crate::telemetry::alarms::{AlarmInputs, ScheduledBackups, Trend};
 use crate::telemetry::{
     Alarms, ComponentHealth, Counts, Handles, Health, Metrics, Observation, RecentRates, Status,
+    resident_memory_bytes,
 };
 use crate::util::fs::{FileSystem as _, RealFileSystem, Space};
 use crate::util::time::{Clock as _, SystemClock};
@@ -51,6 +57,7 @@ pub(super) struct Monitor {
     alarms: Alarms,
     trend: Trend,
     skew: SkewDetector,
+    recorder: Recorder,
     counts: VecDeque<(Instant, Counts)>,
 }
 
@@ -79,6 +86,7 @@ impl Monitor {
             alarms: Alarms::default(),
             trend: Trend::default(),
             skew: SkewDetector::new(storage.router.clone()),
+            recorder: Recorder::default(),
             counts: VecDeque::new(),
         }
     }
@@ -120,6 +128,24 @@ impl Monitor {
         let (figures, leads) = self.alarm_inputs(pace, disk, now);
         let alarms = self.alarms.look(&figures, now);
         self.observer.note(Observation { alarms, pace, disk, leads });
+        self.record_history(&syncs, disk);
+    }
+
+    fn record_history(&mut self, syncs: &[u64], disk: Option<Space>) {
+        let ended = SystemClock.steady();
+        let Some(load) = self.recorder.sample(&self.metrics, syncs, Instant::now()) else { return };
+        let replicas = self.cluster.node().map(|node| node.status()).unwrap_or_default();
+        let sample = MetricsSample {
+            apply_lag: replicas.iter().map(lag).max().unwrap_or(0),
+            followers: replicas.iter().flat_map(follower_lags).collect(),
+            disk_used_bytes: self.data.as_ref().map(|data| self.recorder.disk_used(data)),
+            disk_free_bytes: disk.map(|disk| disk.available),
+            memory_bytes: resident_memory_bytes(),
+            ..load
+        };
+        let history = self.observer.history();
+        history.set_operations(self.recorder.operations());
+        history.push(ended, sample);
     }
 
     /// Records `counts` and returns the rates over the recent samples.

@@ -29,6 +29,7 @@ mod drill;
 mod everything;
 mod failover;
 mod import;
+mod inspect;
 mod large_writes;
 mod lease_backups;
 mod lists;

@@ -11,6 +11,7 @@ use tonic::{Code, Status};
 
 use crate::WAIT_TIMEOUT;
 use crate::cluster::Cluster;
+use crate::inspect;
 
 const KEY: &str = "gated";
 
@@ -131,8 +132,10 @@ pub(crate) async fn assert_rejected(cluster: &Cluster) {
         })
     })
     .await;
+    inspect::assert_only_local(cluster).await;
 }
 
 pub(crate) async fn assert_accepted(cluster: &Cluster) {
     assert_all(cluster, Result::is_ok).await;
+    inspect::assert_all_nodes(cluster).await;
 }

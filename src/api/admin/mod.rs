@@ -9,6 +9,7 @@
 //! * `cluster`: the [`ClusterAdmin`] trait, through which all cluster operations go.
 //! * `member`: the implementation of that trait for a node.
 //! * `backups`: cluster-wide backup and restore.
+//! * `inspect`: the metrics history, and the details of other nodes.
 //! * `observe`: alarms and metrics collected from all nodes.
 //! * `slow`: the slow request log.
 //! * `split`: the split of the initial shard.
@@ -18,6 +19,7 @@ mod authorize;
 pub(super) mod backups;
 mod changes;
 pub(super) mod cluster;
+pub(super) mod inspect;
 pub(super) mod member;
 pub(super) mod observe;
 pub(super) mod slow;
@@ -53,16 +55,20 @@ use crate::proto::admin::{
     EndRestoreResponse, FinishUpgradeRequest, FinishUpgradeResponse, FlushRequest, FlushResponse,
     GetAccessRequest, GetAccessResponse, GetCheckRequest, GetCheckResponse,
     GetClusterSettingsRequest, GetClusterSettingsResponse, GetConfigRequest, GetConfigResponse,
-    ListNodesRequest, ListNodesResponse, ListShardsRequest, ListShardsResponse, ListSlowRequest,
-    ListSlowResponse, LoadRequestIdsRequest, LoadRequestIdsResponse, LoadRowsRequest,
-    LoadRowsResponse, MoveLeaderRequest, MoveLeaderResponse, ObserveRequest, ObserveResponse,
-    ReadBackupRequest, RemoveNodeRequest, RemoveNodeResponse, RenewNodeRequest, RenewNodeResponse,
-    ReplaceNodeRequest, ReplaceNodeResponse, RestoreMetadataRequest, RestoreMetadataResponse,
-    SetRoleRequest, SetRoleResponse, SetUserRequest, SetUserResponse, SplitClusterRequest,
-    SplitClusterResponse, StartCheckRequest, StartCheckResponse, StatusRequest, StatusResponse,
+    GetMetricsHistoryRequest, GetMetricsHistoryResponse, GetNodeConfigRequest,
+    GetNodeConfigResponse, InspectNodeRequest, InspectNodeResponse, ListClusterSlowRequest,
+    ListClusterSlowResponse, ListNodesRequest, ListNodesResponse, ListShardsRequest,
+    ListShardsResponse, ListSlowRequest, ListSlowResponse, LoadRequestIdsRequest,
+    LoadRequestIdsResponse, LoadRowsRequest, LoadRowsResponse, MoveLeaderRequest,
+    MoveLeaderResponse, ObserveRequest, ObserveResponse, ReadBackupRequest, RemoveNodeRequest,
+    RemoveNodeResponse, RenewNodeRequest, RenewNodeResponse, ReplaceNodeRequest,
+    ReplaceNodeResponse, RestoreMetadataRequest, RestoreMetadataResponse, SetRoleRequest,
+    SetRoleResponse, SetUserRequest, SetUserResponse, SplitClusterRequest, SplitClusterResponse,
+    StartCheckRequest, StartCheckResponse, StatusRequest, StatusResponse,
     UpdateClusterSettingsRequest, UpdateClusterSettingsResponse, VerifyBackupFileRequest,
     VerifyBackupFileResponse, WhoAmIRequest, WhoAmIResponse,
 };
+use crate::proto::raft::inspect_request::Query;
 use crate::telemetry::Health;
 use crate::telemetry::Status::Up;
 use crate::types::ShardId;
@@ -95,7 +101,9 @@ pub struct AdminApi {
 impl AdminApi {
     /// Creates the service for the node of `api`.
     pub fn new(api: Api, operations: Operations) -> Self {
-        Self { api, operations: Arc::new(operations) }
+        let admin = Self { api, operations: Arc::new(operations) };
+        admin.operations.observer.inspector().attach(&admin);
+        admin
     }
 
     /// Returns the health of the node.
@@ -241,6 +249,38 @@ impl AdminService for AdminApi {
     ) -> Result<Response<ObserveResponse>, Status> {
         self.check(&request, Observe)?;
         Ok(Response::new(self.operations.observer.observe().await))
+    }
+
+    async fn get_metrics_history(
+        &self,
+        request: Request<GetMetricsHistoryRequest>,
+    ) -> Result<Response<GetMetricsHistoryResponse>, Status> {
+        self.check(&request, Observe)?;
+        answer(self.metrics_history(request.into_inner()).await)
+    }
+
+    async fn inspect_node(
+        &self,
+        request: Request<InspectNodeRequest>,
+    ) -> Result<Response<InspectNodeResponse>, Status> {
+        self.check(&request, Observe)?;
+        answer(self.inspect(request.into_inner().id, Query::Status(true)).await)
+    }
+
+    async fn get_node_config(
+        &self,
+        request: Request<GetNodeConfigRequest>,
+    ) -> Result<Response<GetNodeConfigResponse>, Status> {
+        self.check(&request, Admin)?;
+        answer(self.inspect(request.into_inner().id, Query::Config(true)).await)
+    }
+
+    async fn list_cluster_slow(
+        &self,
+        request: Request<ListClusterSlowRequest>,
+    ) -> Result<Response<ListClusterSlowResponse>, Status> {
+        self.check(&request, Admin)?;
+        answer(self.cluster_slow_calls(&request.into_inner().node).await)
     }
 
     async fn list_nodes(

@@ -21,6 +21,8 @@ use prost::Message as _;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
+use super::inspect::history::MetricsHistory;
+use super::inspect::peer::{self, Inspector};
 use crate::cluster::NodeName;
 use crate::node::Node;
 use crate::peers::RequestHandler;
@@ -98,6 +100,7 @@ struct LocalObservation {
 pub struct Observer {
     here: LocalObservation,
     others: Arc<dyn PeerNodes>,
+    inspector: Arc<Inspector>,
     kept: Arc<Mutex<Option<(Instant, ObserveResponse)>>>,
 }
 
@@ -105,7 +108,7 @@ impl Observer {
     /// Creates the observer of `node`, with an empty observation.
     pub fn new(node: String, others: impl PeerNodes) -> Self {
         let here = LocalObservation { node, newest: Arc::default() };
-        Self { here, others: Arc::new(others), kept: Arc::default() }
+        Self { here, others: Arc::new(others), inspector: Arc::default(), kept: Arc::default() }
     }
 
     /// Replaces this node's latest observation.
@@ -118,10 +121,28 @@ impl Observer {
         self.here.newest.load_full()
     }
 
-    /// Returns a handler that serves observe requests from peers and delegates all other requests
-    /// to `others`.
+    /// Returns a handler that serves observe and inspect requests from peers, and delegates all
+    /// other requests to `others`.
     pub fn answering<R: RequestHandler>(&self, others: R) -> ObserveHandler<R> {
-        ObserveHandler { here: self.here.clone(), others }
+        ObserveHandler { here: self.here.clone(), inspector: Arc::clone(&self.inspector), others }
+    }
+
+    /// Returns this node's metrics history.
+    pub(crate) fn history(&self) -> &MetricsHistory {
+        &self.inspector.history
+    }
+
+    pub(super) fn inspector(&self) -> &Inspector {
+        &self.inspector
+    }
+
+    pub(super) fn peers(&self) -> &dyn PeerNodes {
+        &*self.others
+    }
+
+    /// Returns the current metrics of this node.
+    pub(super) fn node_metrics(&self) -> NodeFigures {
+        self.here.node_metrics(&self.newest())
     }
 
     /// Returns the alarms of this node.
@@ -254,14 +275,18 @@ fn shorten(mut answer: ObserveResponse) -> ObserveResponse {
     answer
 }
 
-/// Handles observe requests from peers, and delegates all other requests to `R`.
+/// Handles observe and inspect requests from peers, and delegates all other requests to `R`.
 pub struct ObserveHandler<R> {
     here: LocalObservation,
+    inspector: Arc<Inspector>,
     others: R,
 }
 
 impl<R: RequestHandler> RequestHandler for ObserveHandler<R> {
     fn answer(&self, from: &NodeName, question: Bytes) -> BoxFuture<'static, Bytes> {
+        if question.first() == Some(&peer::KIND) {
+            return Box::pin(Arc::clone(&self.inspector).respond(question.slice(1..)));
+        }
         if question.first() != Some(&KIND) {
             return self.others.answer(from, question);
         }

@@ -76,7 +76,7 @@ impl RequiredRole {
             return match method {
                 "Echo" | "EchoStream" | "WhoAmI" => Self::Known,
                 "Status" | "Observe" | "ListNodes" | "ListShards" | "GetClusterSettings"
-                | "GetCheck" => Self::Observe,
+                | "GetCheck" | "GetMetricsHistory" | "InspectNode" => Self::Observe,
                 _ => Self::Admin,
             };
         }

@@ -57,6 +57,8 @@ pub enum Feature {
     Documents,
     /// Leases, and keys that are attached to them.
     Leases,
+    /// Peer requests for a node's metrics history, status, settings and slow calls.
+    NodeInspection,
 }
 
 impl Feature {
@@ -78,6 +80,7 @@ impl Feature {
             | Self::ShardLayouts
             | Self::Documents
             | Self::Leases
+            | Self::NodeInspection
             | Self::BackupChecks
             | Self::SharedBarriers => 3,
         }
@@ -103,6 +106,7 @@ impl Feature {
             Self::ShardLayouts => "key groups and custom shard counts",
             Self::Documents => "patches, queries and TTL updates",
             Self::Leases => "leases",
+            Self::NodeInspection => "metrics and details of other nodes",
         }
     }
 }

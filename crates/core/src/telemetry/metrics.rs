@@ -136,7 +136,8 @@ impl Operation {
     }
 
     /// Returns the latency bucket counts over all outcomes, and the number of errors.
-    pub(super) fn times(&self) -> (Vec<u64>, u64) {
+    #[doc(hidden)]
+    pub fn times(&self) -> (Vec<u64>, u64) {
         let error = self.error.totals();
         let all = self.ok.totals().and(&self.invalid.totals()).and(&error);
         (all.buckets().to_vec(), error.count())

@@ -36,6 +36,12 @@ impl Handles {
     }
 }
 
+/// Returns the resident memory of this process, or `None` if it is unavailable.
+#[doc(hidden)]
+pub fn resident_memory_bytes() -> Option<f64> {
+    status_bytes("VmRSS:")
+}
+
 pub(super) struct ProcessCollector {
     descriptions: Vec<Desc>,
 }
@@ -59,7 +65,7 @@ impl Collector for ProcessCollector {
         let stat = Stat::read();
         let values = [
             stat.as_ref().and_then(|stat| Some(stat.ticks(11)? + stat.ticks(12)?)),
-            status_bytes("VmRSS:"),
+            resident_memory_bytes(),
             status_bytes("VmSize:"),
             open_files(),
             files_max(),

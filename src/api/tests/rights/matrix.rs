@@ -19,7 +19,7 @@ const KNOWN: &str = "PROWA";
 const WRITERS: &str = "PWA";
 
 /// The callers allowed to use each gRPC method. Key operations use a key in the prefix.
-pub(super) const METHODS: [(&str, &str); 70] = [
+pub(super) const METHODS: [(&str, &str); 74] = [
     ("/kvstore.v1.KvService/Get", "RA"),
     ("/kvstore.v1.KvService/BatchGet", "RA"),
     ("/kvstore.v1.KvService/Range", "RA"),
@@ -44,6 +44,10 @@ pub(super) const METHODS: [(&str, &str); 70] = [
     ("/kvstore.v1.KvService/Stats", "OA"),
     ("/kvstore.admin.v1.AdminService/Status", "OA"),
     ("/kvstore.admin.v1.AdminService/Observe", "OA"),
+    ("/kvstore.admin.v1.AdminService/GetMetricsHistory", "OA"),
+    ("/kvstore.admin.v1.AdminService/InspectNode", "OA"),
+    ("/kvstore.admin.v1.AdminService/GetNodeConfig", "A"),
+    ("/kvstore.admin.v1.AdminService/ListClusterSlow", "A"),
     ("/kvstore.admin.v1.AdminService/ListNodes", "OA"),
     ("/kvstore.admin.v1.AdminService/ListShards", "OA"),
     ("/kvstore.admin.v1.AdminService/GetClusterSettings", "OA"),

@@ -1,0 +1,136 @@
+//! Serves queries about this node, for the node itself and for its peers.
+//!
+//! A peer request is the byte [`KIND`] followed by an `InspectRequest`, and the response is the same
+//! byte followed by an `InspectResponse`. The sender has already authorized its client.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::Bytes;
+use prost::Message;
+use tokio::sync::Semaphore;
+
+use super::CALLS_MAX;
+use super::history::MetricsHistory;
+use crate::access::{Caller, Permission, allow};
+use crate::api::{AdminApi, Api, Inner, Operations};
+use crate::error::{Error, Reason, Result};
+use crate::proto::admin::{GetNodeConfigResponse, InspectNodeResponse};
+use crate::proto::raft::inspect_request::Query;
+use crate::proto::raft::inspect_response::Outcome;
+use crate::proto::raft::{InspectRequest, InspectResponse};
+use crate::raft::ask::AskKind;
+use crate::telemetry::resident_memory_bytes;
+use crate::util::time::{Clock as _, SystemClock};
+
+/// First byte of peer requests and responses.
+pub(in crate::api::admin) const KIND: u8 = AskKind::Inspect as u8;
+
+/// The state that a node's admin service shares with its peer handler and its monitor.
+pub(in crate::api::admin) struct Inspector {
+    pub(in crate::api::admin) history: MetricsHistory,
+    /// Limits concurrent client calls.
+    pub(super) calls: Semaphore,
+    /// Limits the threads that status queries occupy, because a stalled disk blocks those threads
+    /// long after the peer has timed out.
+    status_threads: Semaphore,
+    /// The admin service. Weak, to break the reference cycle Node -> handler -> service -> Node.
+    service: OnceLock<(Weak<Inner>, Weak<Operations>)>,
+}
+
+impl Default for Inspector {
+    fn default() -> Self {
+        Self {
+            history: MetricsHistory::default(),
+            calls: Semaphore::new(CALLS_MAX),
+            status_threads: Semaphore::new(CALLS_MAX),
+            service: OnceLock::new(),
+        }
+    }
+}
+
+impl Inspector {
+    /// Starts serving peer requests with `admin`.
+    pub(in crate::api::admin) fn attach(&self, admin: &AdminApi) {
+        self.service
+            .get_or_init(|| (Arc::downgrade(&admin.api.0), Arc::downgrade(&admin.operations)));
+    }
+
+    /// Handles a peer request, given without its first byte.
+    pub(in crate::api::admin) async fn respond(self: Arc<Self>, request: Bytes) -> Bytes {
+        let outcome = self.serve(request).await.map_or_else(Outcome::Error, Outcome::Body);
+        frame(&InspectResponse { outcome: Some(outcome) })
+    }
+
+    async fn serve(&self, request: Bytes) -> Result<Bytes, String> {
+        let request = InspectRequest::decode(request).map_err(|error| error.to_string())?;
+        let query = request.query.ok_or("the node does not support this query")?;
+        let admin = self.admin().ok_or("the node is starting or stopping")?;
+        admin.serve_query(query).await.map_err(|error| error.to_string())
+    }
+
+    fn admin(&self) -> Option<AdminApi> {
+        let (api, operations) = self.service.get()?;
+        Some(AdminApi { api: Api(api.upgrade()?), operations: operations.upgrade()? })
+    }
+}
+
+impl AdminApi {
+    /// Returns this node's encoded result of `query`.
+    pub(super) async fn serve_query(self, query: Query) -> Result<Bytes> {
+        let received = SystemClock.steady();
+        blocking(move || {
+            let Operations { observer, config, .. } = &*self.operations;
+            Ok(Bytes::from(match query {
+                Query::History(query) => observer.history().read(&query, received).encode_to_vec(),
+                Query::Status(_) => self.inspect_locally()?.encode_to_vec(),
+                Query::Config(_) => {
+                    GetNodeConfigResponse { values: config.clone() }.encode_to_vec()
+                }
+                Query::SlowCalls(_) => self.api.slow_calls().encode_to_vec(),
+            }))
+        })
+        .await
+    }
+
+    fn inspect_locally(&self) -> Result<InspectNodeResponse> {
+        self.api.check_serving()?;
+        let observer = &self.operations.observer;
+        let _permit = observer.inspector().status_threads.try_acquire().map_err(|_| {
+            Error::new(Reason::Overloaded, "too many status requests are waiting for the disk")
+        })?;
+        Ok(InspectNodeResponse {
+            status: Some(self.describe(allow(&Caller::OPEN, Permission::Observe)?)),
+            figures: Some(observer.node_metrics()),
+            operations: observer.history().operations(),
+            process_memory_bytes: resident_memory_bytes(),
+        })
+    }
+}
+
+/// Runs `work` on a blocking thread, where it delays neither requests nor Raft messages.
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let result = tokio::task::spawn_blocking(work).await;
+    result.map_err(|error| Error::new(Reason::Internal, error.to_string()))?
+}
+
+fn frame(message: &impl Message) -> Bytes {
+    let mut bytes = vec![KIND];
+    message.encode(&mut bytes).expect("encoding into a Vec cannot fail");
+    bytes.into()
+}
+
+pub(super) fn encode_request(query: Query) -> Bytes {
+    frame(&InspectRequest { query: Some(query) })
+}
+
+/// Returns the encoded result in a peer's response.
+pub(super) fn decode_response(response: &[u8]) -> Result<Bytes, String> {
+    let message = response.strip_prefix(&[KIND]).ok_or("the node runs an older release")?;
+    match InspectResponse::decode(message).ok().and_then(|response| response.outcome) {
+        Some(Outcome::Body(body)) => Ok(body),
+        Some(Outcome::Error(error)) => Err(error),
+        None => Err("the node's response is malformed".to_owned()),
+    }
+}
