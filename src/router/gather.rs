@@ -267,7 +267,11 @@ impl ScatterGather<'_> {
         let route = self.router.shard_of_id(shards[0])?.route();
         // The timeout grows with each round, in case the read is slow on every node.
         let left = self.deadline.saturating_duration_since(Instant::now());
-        let limit = left.min(route.ask_timeout()? * self.round);
+        let mut limit = left.min(route.ask_timeout()? * self.round);
+        if self.round == 1 && matches!(*self.request, ReadRequest::Figures | ReadRequest::Counts) {
+            // Statistics have a short deadline, so leave time for a second replica.
+            limit = limit.min(left / 2);
+        }
         let question = self.encode_request(shards, limit);
         let answer = match &*self.request {
             // A selection may examine many rows, which would delay the other reads of a batch.

@@ -428,6 +428,21 @@ fn forwarded_read_is_not_forwarded_again() {
 }
 
 #[test]
+fn statistics_come_from_another_replica_if_the_first_stalls() {
+    simulate(1, async || {
+        let (nodes, _, stranger) = begin(wide(), 1).await;
+        let router = nodes.router(stranger);
+        nodes.slow_down(Duration::from_secs(3));
+        let (figures, ()) = futures::join!(router.figures(), async {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            nodes.slow_down(Duration::ZERO);
+        });
+        assert_eq!(figures.expect("the node has joined").len(), nodes.shards().count());
+        nodes.end().await;
+    });
+}
+
+#[test]
 fn statistics_cover_all_shards_except_unserved_ones() {
     simulate(1, async || {
         let (nodes, _, stranger) = begin(wide(), 1).await;
