@@ -21,6 +21,8 @@ async fn console_is_served_with_all_that_it_loads() {
         loaded += 1;
     }
     assert!(loaded >= 2, "{page}");
+    let editor = reqwest::get(node.url("/editor.js")).await.expect("an answer");
+    assert_eq!(editor.headers()[header::CONTENT_TYPE], "text/javascript; charset=utf-8");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -32,7 +34,7 @@ async fn console_is_compressed_and_cacheable() {
         ask(header::ACCEPT_ENCODING, "br, gzip;q=0.9".to_owned()).await.expect("an answer");
     assert_eq!(packed.headers()[header::CONTENT_ENCODING], "gzip");
     let tag = packed.headers()[header::ETAG].to_str().expect("text").to_owned();
-    assert!(packed.bytes().await.expect("a body").len() < 150_000);
+    assert!(packed.bytes().await.expect("a body").len() < 200_000);
     let again = ask(header::IF_NONE_MATCH, tag).await.expect("an answer");
     assert_eq!(again.status(), StatusCode::NOT_MODIFIED);
     assert!(again.bytes().await.expect("no body").is_empty());

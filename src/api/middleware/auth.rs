@@ -3,7 +3,8 @@
 //! | path | requires |
 //! |---|---|
 //! | `grpc.health.v1`, `/actuator/health` and its liveness and readiness probes | nothing |
-//! | reflection, `/openapi.json`, the console, GetRing, Echo, WhoAmI | a known caller |
+//! | GET and HEAD of the console's static files | nothing; a credential is ignored |
+//! | reflection, `/openapi.json`, GetRing, Echo, WhoAmI | a known caller |
 //! | key operations, over gRPC and REST | a known caller; each operation authorizes its keys |
 //! | Stats, Status and cluster listings; the rest of `/actuator` | `observe` |
 //! | everything else, including paths added later | `admin` |
@@ -14,7 +15,7 @@
 //!
 //! This layer sees only the request headers, so handlers authenticate the caller again once the
 //! body has arrived. While this node's cached user list may be stale, the node serves only health
-//! checks, `observe` paths and requests from the operator.
+//! checks, console files, `observe` paths and requests from the operator.
 //!
 //! If authentication is disabled, requests carry no [`Connection`] and pass through. Admin changes
 //! are still audited.
@@ -29,7 +30,7 @@ use std::task::{Context, Poll, ready};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::Either;
-use http::{HeaderMap, HeaderValue, Request, Response, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use pin_project_lite::pin_project;
 use tonic::body::Body;
 use tower::{Layer, Service};
@@ -41,7 +42,7 @@ use crate::api::middleware::audit::{ADMIN_SERVICE, Audit, AuditedCall, denial_of
 use crate::api::middleware::client::ClientConnection;
 use crate::api::rest::console;
 use crate::api::rest::paths;
-use crate::error::{Error, Kind, Reason, Result};
+use crate::error::{Error, Reason, Result};
 use crate::util::time::{Clock as _, SystemClock};
 
 /// Makes browsers prompt for a user name and password. The password is the token.
@@ -218,6 +219,15 @@ where
             let inner = Some(self.inner.call(request));
             return Either::Left(Answer { inner, refused: None, watched: None });
         };
+        // The login page must load even if the browser still sends an expired or revoked credential.
+        if matches!(*request.method(), Method::GET | Method::HEAD)
+            && console::has(request.uri().path())
+        {
+            request.headers_mut().remove(header::AUTHORIZATION);
+            request.extensions_mut().insert(Caller::nobody());
+            let inner = Some(self.inner.call(request));
+            return Either::Left(Answer { inner, refused: None, watched: None });
+        }
         let required = RequiredRole::of(request.uri().path());
         let mut asked = AuditedCall::new(Some(connection.address.ip()), &request);
         if required == RequiredRole::Admin {
@@ -310,7 +320,8 @@ fn refuse(error: &Error, headers: &HeaderMap) -> Response<Body> {
         .get(header::ACCEPT)
         .and_then(|accept| accept.to_str().ok())
         .is_some_and(|accept| accept.contains("text/html"));
-    if error.kind() == Kind::Unauthenticated && is_browser {
+    // gRPC-Web errors have status 200 and get no challenge, because the console has a login page.
+    if response.status() == StatusCode::UNAUTHORIZED && is_browser {
         response.headers_mut().insert(header::WWW_AUTHENTICATE, BASIC_CHALLENGE);
     }
     response

@@ -19,7 +19,7 @@ const KNOWN: &str = "PROWA";
 const WRITERS: &str = "PWA";
 
 /// The callers allowed to use each gRPC method. Key operations use a key in the prefix.
-pub(super) const METHODS: [(&str, &str); 74] = [
+pub(super) const METHODS: [(&str, &str); 76] = [
     ("/kvstore.v1.KvService/Get", "RA"),
     ("/kvstore.v1.KvService/BatchGet", "RA"),
     ("/kvstore.v1.KvService/Range", "RA"),
@@ -66,6 +66,8 @@ pub(super) const METHODS: [(&str, &str); 74] = [
     ("/kvstore.admin.v1.AdminService/Flush", "A"),
     ("/kvstore.admin.v1.AdminService/GetConfig", "A"),
     ("/kvstore.admin.v1.AdminService/CreateBackup", "A"),
+    ("/kvstore.admin.v1.AdminService/ListBackups", "A"),
+    ("/kvstore.admin.v1.AdminService/StartBackup", "A"),
     ("/kvstore.admin.v1.AdminService/BeginBackup", "A"),
     ("/kvstore.admin.v1.AdminService/ReadBackup", "A"),
     ("/kvstore.admin.v1.AdminService/EndBackup", "A"),
@@ -100,7 +102,7 @@ pub(super) const METHODS: [(&str, &str); 74] = [
 const TXN: &str = r#"{"conditions": [{"key": "a/1", "version": "0"}], "operations": [{"delete": {"key": "a/1"}}]}"#;
 
 /// The callers allowed to use each HTTP path, with a sample request for a key in the prefix.
-pub(super) const PATHS: [(&str, &str, &str, &str, &str); 61] = [
+pub(super) const PATHS: [(&str, &str, &str, &str, &str); 65] = [
     ("GET", "/api/v1/kv/{key}", "/api/v1/kv/a/1", "", "RA"),
     ("PUT", "/api/v1/kv/{key}", "/api/v1/kv/a/1", r#"{"value": "1"}"#, "WA"),
     ("DELETE", "/api/v1/kv/{key}", "/api/v1/kv/a/2", "", "WA"),
@@ -154,11 +156,15 @@ pub(super) const PATHS: [(&str, &str, &str, &str, &str); 61] = [
     ("GET", "/actuator/metrics", "/actuator/metrics", "", "OA"),
     ("GET", "/actuator/metrics/{name}", "/actuator/metrics/x", "", "OA"),
     ("GET", "/actuator/prometheus", "/actuator/prometheus", "", "OA"),
-    ("GET", "/", "/", "", KNOWN),
-    ("GET", "/app.js", "/app.js", "", KNOWN),
-    ("GET", "/style.css", "/style.css", "", KNOWN),
-    ("GET", "/icon.svg", "/icon.svg", "", KNOWN),
-    ("GET", "/licences.txt", "/licences.txt", "", KNOWN),
+    ("GET", "/", "/", "", CALLERS),
+    ("GET", "/app.js", "/app.js", "", CALLERS),
+    ("HEAD", "/app.js", "/app.js", "", CALLERS),
+    ("POST", "/app.js", "/app.js", "", KNOWN),
+    ("GET", "/app.js/", "/app.js/", "", "A"),
+    ("GET", "/editor.js", "/editor.js", "", CALLERS),
+    ("GET", "/style.css", "/style.css", "", CALLERS),
+    ("GET", "/icon.svg", "/icon.svg", "", CALLERS),
+    ("GET", "/licences.txt", "/licences.txt", "", CALLERS),
     ("GET", "/tomorrow", "/tomorrow", "", "A"),
     ("POST", "/kvstore.v1.KvService/Tomorrow", "/kvstore.v1.KvService/Tomorrow", "", "A"),
     ("POST", "kvstore.v1.KvService/Get", "/kvstore.v1.KvService//Get", "", "A"),
