@@ -2,7 +2,7 @@
 
 use reqwest::{Client, StatusCode, header};
 
-use crate::node::TestNode;
+use crate::node::{TestNode, put, reason};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn console_is_served_with_all_that_it_loads() {
@@ -38,4 +38,15 @@ async fn console_is_compressed_and_cacheable() {
     let again = ask(header::IF_NONE_MATCH, tag).await.expect("an answer");
     assert_eq!(again.status(), StatusCode::NOT_MODIFIED);
     assert!(again.bytes().await.expect("no body").is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn invalid_json_error_recommends_a_rest_path_only_over_rest() {
+    let node = TestNode::start().await;
+    let status = node.client().await.put(put("a", "{")).await.expect_err("not JSON");
+    assert_eq!(reason(&status), "INVALID_JSON");
+    assert!(status.message().ends_with("line 1 column 1"), "{status}");
+    let request = Client::new().put(node.url("/api/v1/kv/a")).body(r#"{"value": "{"}"#);
+    let body = request.send().await.expect("an answer").text().await.expect("text");
+    assert!(body.contains("send plain documents to /api/v1/json/"), "{body}");
 }

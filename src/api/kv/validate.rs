@@ -86,14 +86,28 @@ fn value_size(bytes: usize, limits: &RequestLimits) -> Result<()> {
     Ok(())
 }
 
-/// A hint appended to invalid JSON errors, for clients that meant to send a plain document.
-const DOCUMENT_HINT: &str = "; a value must be JSON text in a string; send plain documents to ";
+/// Identifies the error of [`json_text`] for a syntax error.
+const NOT_JSON: &str = "the value is not JSON";
 
-/// Adapts an invalid JSON error for a request to `/api/v1/json/{key}`, by removing the hint that
-/// recommends that same endpoint.
+/// Adapts an invalid JSON error for a request to `/api/v1/json/{key}`, whose body is the value.
 pub(in crate::api) fn of_document(error: Error) -> Error {
-    let Some((message, _)) = error.message().split_once(DOCUMENT_HINT) else { return error };
-    let message = message.replacen("the value", "the document", 1);
+    reword_syntax_error(error, |message| message.replacen("the value", "the document", 1))
+}
+
+/// Adds a hint to an invalid JSON error, for REST clients that meant to send a plain document.
+pub(in crate::api) fn with_rest_hint(error: Error) -> Error {
+    reword_syntax_error(error, |message| {
+        format!(
+            "{message}; a value must be JSON text in a string; send plain documents to {DOCUMENT_PATH}"
+        )
+    })
+}
+
+fn reword_syntax_error(error: Error, reword: fn(&str) -> String) -> Error {
+    if error.reason() != Reason::InvalidJson || !error.message().contains(NOT_JSON) {
+        return error;
+    }
+    let message = reword(error.message());
     error
         .metadata()
         .iter()
@@ -106,7 +120,7 @@ pub(in crate::api) fn json_text(text: &str) -> Result<()> {
     // documents skip the depth check, because they have too few brackets to exceed the limit.
     serde_json::from_str::<IgnoredAny>(text).map_err(|error| {
         let (line, column) = (error.line(), error.column());
-        let message = format!("the value is not JSON: {error}{DOCUMENT_HINT}{DOCUMENT_PATH}");
+        let message = format!("{NOT_JSON}: {error}");
         Error::new(Reason::InvalidJson, message).with("line", line).with("column", column)
     })?;
     let brackets = text.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count();
@@ -395,7 +409,7 @@ mod tests {
         let error = json_text("{\"a\": 1,\n oops}").expect_err("not JSON");
         assert_eq!(error.reason(), Reason::InvalidJson);
         assert_eq!(error.metadata()[0], ("line", "2".to_owned()));
-        assert!(error.message().contains(DOCUMENT_PATH));
+        assert!(with_rest_hint(error.clone()).message().contains(DOCUMENT_PATH));
         let error = of_document(error);
         assert!(error.message().starts_with("the document is not JSON: key must be a string"));
         assert!(!error.message().contains(DOCUMENT_PATH));

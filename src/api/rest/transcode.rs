@@ -13,6 +13,7 @@ use rest_over_grpc::transcoding::{HttpResponse, Transcode as _, TranscodeRespons
 use crate::access::Caller;
 use crate::api::admin::users;
 use crate::api::call::Call;
+use crate::api::kv::validate;
 use crate::api::memory::CallMemory;
 use crate::api::rest::conditions::entity_tag;
 use crate::api::rest::diagnose;
@@ -151,7 +152,7 @@ impl Handlers {
 }
 
 fn refuse(error: Error) -> Status {
-    status::to_rest(&error)
+    status::to_rest(&validate::with_rest_hint(error))
 }
 
 impl KvService for Handlers {
