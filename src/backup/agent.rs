@@ -21,9 +21,12 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
+use super::catalog::SharedCatalog;
+use super::job::JobProgress;
+use super::node_target::TargetSettings;
 use super::rpc::{self, BackupRequest, decode_answer, encode_answer, from_json, to_json};
 use super::target::is_name;
-use super::target_check::{PROBE_TIMEOUT, TargetSettings};
+use super::target_check::PROBE_TIMEOUT;
 use super::throttle::Throttle;
 use crate::cluster::{Feature, NodeName};
 use crate::error::{Error, Reason, Result};
@@ -76,6 +79,8 @@ struct Inner {
     request_ids_run: AtomicU64,
     /// The target of scheduled backups, once the scheduler has started.
     target: OnceLock<TargetSettings>,
+    catalog: SharedCatalog,
+    progress: JobProgress,
 }
 
 struct Run {
@@ -156,11 +161,34 @@ impl Agent {
         let throttle = Throttle::new(rate);
         let (runs, request_ids_run) = (Mutex::default(), AtomicU64::new(0));
         let target = OnceLock::new();
-        Self(Arc::new(Inner { node, fs, directory, runs, throttle, request_ids_run, target }))
+        Self(Arc::new(Inner {
+            node,
+            fs,
+            directory,
+            runs,
+            throttle,
+            request_ids_run,
+            target,
+            catalog: Arc::default(),
+            progress: JobProgress::default(),
+        }))
     }
 
     pub(super) fn target(&self) -> &OnceLock<TargetSettings> {
         &self.0.target
+    }
+
+    pub(super) fn target_settings(&self) -> Result<TargetSettings> {
+        let settings = self.0.target.get().cloned();
+        settings.ok_or_else(|| Error::new(Reason::NotServing, "the node is starting"))
+    }
+
+    pub(super) fn catalog(&self) -> SharedCatalog {
+        Arc::clone(&self.0.catalog)
+    }
+
+    pub(super) fn progress(&self) -> &JobProgress {
+        &self.0.progress
     }
 
     pub(super) fn request_ids_run(&self) -> &AtomicU64 {
@@ -184,7 +212,9 @@ impl Agent {
         }
         let limit = match &question {
             BackupRequest::Hold { shards, .. } => admission(shards).1,
-            BackupRequest::Replicas | BackupRequest::End { .. } => BROADCAST_TIMEOUT,
+            BackupRequest::Replicas | BackupRequest::Progress | BackupRequest::End { .. } => {
+                BROADCAST_TIMEOUT
+            }
             BackupRequest::Probe { .. } => PROBE_TIMEOUT + BROADCAST_TIMEOUT,
             _ => TAKE_MAX,
         };
@@ -279,6 +309,7 @@ impl Agent {
                 self.verify_here(run, shard, &file).map(|verdict| to_json(&verdict))
             }
             BackupRequest::Probe { id, step } => self.probe(id, step).await.map(|()| Bytes::new()),
+            BackupRequest::Progress => Ok(to_json(&self.0.progress.get())),
             BackupRequest::Look { shard } => {
                 self.restore_state(shard).await.map(|looked| to_json(&looked))
             }

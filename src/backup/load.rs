@@ -46,8 +46,8 @@ const SPLIT_START_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a restore waits for a split to complete.
 const SPLIT_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// How long a backup waits to learn whether the cluster has leases.
-const LEASE_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a backup waits to learn whether the cluster has leases, or is being restored.
+const STATE_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Poll interval while waiting for a split.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -102,8 +102,15 @@ impl Agent {
             return false;
         }
         let Ok(shards) = self.serving() else { return true };
-        let states = timeout(LEASE_CHECK_TIMEOUT, self.restore_states(&shards)).await;
+        let states = timeout(STATE_CHECK_TIMEOUT, self.restore_states(&shards)).await;
         !matches!(states, Ok(Ok(states)) if states.iter().all(|state| !state.has_leases))
+    }
+
+    /// True if a shard is known to be waiting for the rows of a restore.
+    pub(super) async fn is_restoring(&self) -> bool {
+        let Ok(shards) = self.serving() else { return false };
+        let states = timeout(STATE_CHECK_TIMEOUT, self.restore_states(&shards)).await;
+        matches!(states, Ok(Ok(states)) if states.iter().any(|state| state.parts.is_some()))
     }
 
     /// Puts every shard into loading mode, or resumes an interrupted restore of the same backup.

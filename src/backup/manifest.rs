@@ -9,6 +9,7 @@
 //! | `cluster`, `engine` | the source; the backup can be restored into any cluster with any engine |
 //! | `madeMs` | start time, in milliseconds since the Unix epoch |
 //! | `consistent` | true if the backup is consistent across shards |
+//! | `scheduled` | true if the schedule started the backup; release 0.2.0 neither writes nor reads this field |
 //! | `users` | roles, users and tokens; omitted if they are the defaults |
 //! | `settings` | the cluster settings and the backup schedule; release 0.2.0 neither writes nor reads this field |
 //! | `keyGroups` | the key group rule of the shards; omitted if there is none |
@@ -49,6 +50,9 @@ pub struct BackupManifest {
     pub made_ms: u64,
     /// True if the backup is consistent across shards.
     pub consistent: bool,
+    /// True if the schedule started the backup, or `None` if release 0.2.0 created the backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) scheduled: Option<bool>,
     /// The cluster's roles, users and tokens, or `None` if they are the defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub users: Option<Document>,
@@ -125,6 +129,7 @@ impl BackupManifest {
             engine,
             made_ms,
             consistent,
+            scheduled: None,
             users,
             settings: None,
             key_groups: None,

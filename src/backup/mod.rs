@@ -7,7 +7,7 @@
 //! | the manifest, and file storage | `manifest`, `settings`, `target` |
 //! | encryption with a key file | `cipher` |
 //! | creating a backup, from any process that can access the target | `create`; `source` abstracts the cluster |
-//! | scheduled backups | `schedule`; `target_check` checks their target |
+//! | backups that the nodes run, on schedule or on request | `schedule`, `job`; `node_target` opens their target, `target_check` checks it, and `catalog` lists it |
 //! | deleting old backups, concurrently with new ones | `prune`, `claim`; `ownership` recognizes the files that kvstore wrote |
 //! | verification, and the client side of a restore | `prepared`, `restore`, `parts`, `leases` |
 //! | the node side of a restore | `load` |
@@ -29,6 +29,7 @@
 //! Used by `api/` and `server` for the node side, and by the command line for the rest.
 
 mod agent;
+mod catalog;
 mod cipher;
 mod claim;
 mod consistent_cut;
@@ -37,10 +38,12 @@ mod create;
 #[cfg(test)]
 mod fault_tests;
 mod in_doubt;
+mod job;
 pub(crate) mod key_group_rule;
 mod leases;
 mod load;
 mod manifest;
+mod node_target;
 mod ownership;
 mod parts;
 mod prepared;

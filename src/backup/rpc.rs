@@ -47,6 +47,8 @@ pub(super) enum BackupRequest {
     Verify { run: Uuid, shard: u32, file: String },
     /// Runs one step of a check of `kvstore.backup.url`. Needs `Feature::BackupChecks`.
     Probe { id: Uuid, step: ProbeStep },
+    /// Returns the progress of the node's backup job. Needs `Feature::BackupJobs`.
+    Progress,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -143,6 +145,7 @@ mod tests {
             BackupRequest::End { run },
             BackupRequest::Look { shard: 16 },
             BackupRequest::Replicas,
+            BackupRequest::Progress,
             BackupRequest::Verify { run, shard: 1, file: "000001.sst".to_owned() },
             BackupRequest::Probe { id: run, step: ProbeStep::Check },
         ] {

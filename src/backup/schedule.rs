@@ -1,9 +1,12 @@
-//! Runs scheduled backups and prunes old ones.
+//! Runs the backups to `kvstore.backup.url`, scheduled and manual, and prunes old ones.
 //!
-//! The meta group's leader runs the backups and writes them to its own `kvstore.backup.url`. The
-//! schedule, the time of the latest backup and the last failure are in the replicated cluster
-//! state, so every node can report them and a new leader continues the schedule. Two leaders may
-//! overlap briefly and create one extra backup.
+//! The schedule, the running job and the last failure are in the replicated cluster state. The meta
+//! group's leader starts a job when a backup is due, and `job` starts one on request. A job stays
+//! on its node during elections. The node runs the job again after a restart, and the leader takes
+//! the job over if the node is unreachable. Two attempts may then overlap briefly and create one
+//! extra backup, which is safe (`claim`).
+//!
+//! Below cluster version 3 there are no jobs, and the leader runs scheduled backups directly.
 //!
 //! If a backup runs past further scheduled times, the backups due at those times are skipped.
 
@@ -11,20 +14,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::agent::Agent;
-use super::cipher::Key;
 use super::create::{Consistency, create_from};
+use super::node_target::{TargetSettings, on_thread};
 use super::prune::prune;
 use super::source::Source;
-use super::target::BackupTarget;
-use super::target_check::TargetSettings;
-use super::{BackupError, BackupSummary};
-use crate::cluster::{BackupPlan, CompletedBackup, RetentionPolicy};
-use crate::error::{Error, Reason, Result};
+use super::{BackupError, Progress as _};
+use crate::cluster::{BackupJob, ClusterState, CompletedBackup, Feature, RetentionPolicy};
+use crate::error::Result;
+use crate::node::Node;
 use crate::util::time::{Clock as _, SystemClock};
 
 /// Interval between checks of the schedule.
@@ -33,7 +34,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before a failed scheduled backup is retried.
 const RETRY_AFTER: Duration = Duration::from_mins(5);
 
-/// The background task that runs scheduled backups while this node leads the meta group.
+/// How long the node of a job must be unreachable before the leader takes the job over.
+const TAKE_OVER_AFTER: Duration = Duration::from_secs(10);
+
+/// The background task that runs this node's backups.
 pub struct Scheduler {
     /// The node's backup agent.
     pub agent: Agent,
@@ -45,114 +49,194 @@ pub struct Scheduler {
     pub key_file: Option<PathBuf>,
 }
 
+/// The result of an attempt. Both fields are set if only the prune failed.
+struct AttemptOutcome {
+    made: Option<CompletedBackup>,
+    error: Option<String>,
+}
+
+impl AttemptOutcome {
+    const fn failed(error: String) -> Self {
+        Self { made: None, error: Some(error) }
+    }
+}
+
 impl Scheduler {
     /// Runs until `stopping` is cancelled.
     pub async fn run(self, stopping: CancellationToken) {
         let target = TargetSettings { url: self.place.clone(), key_file: self.key_file.clone() };
         self.agent.target().get_or_init(|| target);
         let scheduler = Arc::new(self);
-        let mut failed: Option<Instant> = None;
+        let (mut failed, mut unreachable) = (None::<Instant>, None);
         while stopping.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_some() {
-            let Some(due) = scheduler.due() else { continue };
-            if failed.is_some_and(|failed| failed.elapsed() < RETRY_AFTER) {
-                continue;
-            }
-            let begun = SystemClock.now();
-            let made = Arc::clone(&scheduler).run_on_thread(due.keep, stopping.clone()).await;
-            let Some((added_bytes, trouble)) = made else { return };
-            let took = SystemClock.now().saturating_since(begun);
-            let made = added_bytes.map(|added_bytes| CompletedBackup {
-                begun_ms: begun.as_millis(),
-                took_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
-                added_bytes,
-            });
-            failed = made.is_none().then(Instant::now);
-            if let Some(trouble) = &trouble {
-                tracing::error!("the scheduled backup failed: {trouble}");
-            }
-            let noted = scheduler.note(made, trouble);
-            if let Some(Err(error)) = stopping.run_until_cancelled(noted).await {
-                tracing::warn!(%error, "cannot record the backup result in the cluster state");
-            }
-        }
-    }
-
-    /// Returns the schedule if this node has to make a backup now.
-    fn due(&self) -> Option<BackupPlan> {
-        let meta = self.agent.node().ok()?.meta();
-        let backups = meta.state().filter(|_| meta.is_led_here())?.backups.clone()?;
-        backups.is_due(SystemClock.now().as_millis()).then_some(backups)
-    }
-
-    /// Runs a backup on a dedicated thread, because it blocks on disks and encryption. Returns the
-    /// bytes added, if a backup was created, and any error. Returns `None` if the node is stopping.
-    async fn run_on_thread(
-        self: Arc<Self>,
-        keep: RetentionPolicy,
-        stopping: CancellationToken,
-    ) -> Option<(Option<u64>, Option<String>)> {
-        let (done, made) = oneshot::channel();
-        let work = move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let made = match runtime {
-                Ok(runtime) => {
-                    runtime.block_on(stopping.run_until_cancelled(self.make_and_prune(keep)))
+            let Ok(node) = scheduler.agent.node() else { continue };
+            let Some(state) = node.meta().state() else { continue };
+            let is_due = node.meta().is_led_here()
+                && is_due(&state)
+                && failed.is_none_or(|failed| failed.elapsed() >= RETRY_AFTER);
+            let job = if state.allows(Feature::BackupJobs) {
+                let claim = scheduler.claim(&state, is_due, &mut unreachable);
+                match stopping.run_until_cancelled(claim).await {
+                    Some(Ok(Some(job))) => Some(job),
+                    Some(Err(error)) => {
+                        tracing::debug!(%error, "cannot claim the backup job");
+                        continue;
+                    }
+                    _ => continue,
                 }
-                Err(error) => Some((None, Some(error.to_string()))),
+            } else if is_due {
+                None
+            } else {
+                continue;
             };
-            // Release this thread's references to the node before signalling completion.
-            drop(self);
-            let _ = done.send(made);
-        };
-        match std::thread::Builder::new().name("backup".to_owned()).spawn(work) {
-            Ok(_) => made
-                .await
-                .unwrap_or_else(|_| Some((None, Some("the backup thread panicked".to_owned())))),
-            Err(error) => Some((None, Some(format!("cannot start the backup thread: {error}")))),
+            let job = job.as_ref();
+            if let Some(outcome) = scheduler.attempt(node, job, &stopping).await {
+                if is_scheduled(job) {
+                    failed = outcome.made.is_none().then(Instant::now);
+                }
+                stopping.run_until_cancelled(record(node, job, outcome)).await;
+            }
+            scheduler.agent.progress().begin(0);
         }
     }
 
-    /// Creates a backup, and then prunes old backups. A failed prune is reported, but the backup
-    /// still counts as successful and is not retried early.
-    async fn make_and_prune(&self, keep: RetentionPolicy) -> (Option<u64>, Option<String>) {
-        let (place, added) = match self.make().await {
-            Ok(made) => made,
-            Err(trouble) => return (None, Some(trouble.to_string())),
+    /// Claims the job that this node has to run now, if there is one. `unreachable` tracks since when
+    /// the node of a job has not responded.
+    async fn claim(
+        &self,
+        state: &ClusterState,
+        may_start: bool,
+        unreachable: &mut Option<(BackupJob, Instant)>,
+    ) -> Result<Option<BackupJob>> {
+        let node = self.agent.node()?;
+        let (meta, name, earlier) = (node.meta(), node.name(), unreachable.take());
+        let Some(job) = &state.backup_jobs().running else {
+            let start = |state: &mut ClusterState| {
+                if state.backup_jobs().running.is_some() || !is_due(state) {
+                    return Ok(None);
+                }
+                let job = state.start_backup(name, true, SystemClock.now().as_millis());
+                Ok(state.claim_backup(&job, name))
+            };
+            return if may_start { meta.change(start).await } else { Ok(None) };
         };
+        if job.node != *name {
+            if !meta.is_led_here() || self.agent.progress_of(job).await.is_ok() {
+                return Ok(None);
+            }
+            let since =
+                earlier.filter(|(other, _)| other == job).map_or_else(Instant::now, |it| it.1);
+            *unreachable = Some((job.clone(), since));
+            if since.elapsed() < TAKE_OVER_AFTER {
+                return Ok(None);
+            }
+            tracing::warn!(node = %job.node, "taking over the backup of an unreachable node");
+        }
+        meta.change(|state| Ok(state.claim_backup(job, name))).await
+    }
+
+    /// Runs one attempt. Returns `None` if the node is stopping or another node took the job over.
+    async fn attempt(
+        self: &Arc<Self>,
+        node: &Arc<Node>,
+        job: Option<&BackupJob>,
+        stopping: &CancellationToken,
+    ) -> Option<AttemptOutcome> {
+        if let Some(error) = job.and_then(BackupJob::exhausted) {
+            return Some(AttemptOutcome::failed(error));
+        }
+        let (scheduler, node) = (Arc::clone(self), Arc::clone(node));
+        let (job, stopping) = (job.cloned(), stopping.clone());
+        // Cancel within the thread, so that a shutdown waits until the thread has released the node.
+        let work = move || async move {
+            Ok(tokio::select! {
+                biased;
+                () = stopping.cancelled() => None,
+                () = superseded(&node, job.as_ref()) => None,
+                outcome = Box::pin(scheduler.create_and_prune(is_scheduled(job.as_ref()))) => {
+                    Some(outcome.unwrap_or_else(|error| AttemptOutcome::failed(error.to_string())))
+                }
+            })
+        };
+        let outcome = on_thread("backup", work).await;
+        outcome.unwrap_or_else(|error| Some(AttemptOutcome::failed(error.to_string())))
+    }
+
+    /// Creates a backup, and prunes old backups after a scheduled one. A failed prune is reported,
+    /// but the backup still counts as successful and is not retried early.
+    async fn create_and_prune(&self, scheduled: bool) -> Result<AttemptOutcome, BackupError> {
+        let (agent, begun) = (&self.agent, SystemClock.now());
+        let target = agent.target_settings()?.open().await?;
+        let source = Source::Node { agent, engine: &self.engine, scheduled };
+        let added =
+            create_from(&source, &target, None, Consistency::Required, agent.progress()).await?;
         tracing::info!(
             name = added.name,
             keys = added.contents.keys(),
             new_bytes = added.new_bytes,
-            "created a scheduled backup"
+            "created a {} backup",
+            kind(scheduled)
         );
-        let added_bytes = Some(added.new_bytes);
-        if keep == RetentionPolicy::default() {
-            return (added_bytes, None);
-        }
-        let pruned = prune(&place, keep, false).await;
-        let trouble = pruned.err().map(|error| format!("old backups were not removed: {error}"));
-        (added_bytes, trouble)
-    }
-
-    async fn make(&self) -> Result<(BackupTarget, BackupSummary), BackupError> {
-        let Some(place) = &self.place else {
-            let message = format!("kvstore.backup.url is not set on {}", self.agent.node()?.name());
-            return Err(Error::new(Reason::FailedPrecondition, message).into());
+        let keep =
+            agent.node()?.meta().state().and_then(|state| Some(state.backups.as_ref()?.keep));
+        let error = match keep.filter(|keep| scheduled && *keep != RetentionPolicy::default()) {
+            Some(keep) => prune(&target, keep, false).await.err(),
+            None => None,
         };
-        let key = self.key_file.as_deref().map(Key::read).transpose()?;
-        let place = BackupTarget::open(place, key).await?;
-        let source = Source::Node(&self.agent, &self.engine);
-        let added = create_from(&source, &place, None, Consistency::Required, &()).await?;
-        Ok((place, added))
+        let took = SystemClock.now().saturating_since(begun);
+        let made = CompletedBackup {
+            begun_ms: begun.as_millis(),
+            took_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
+            added_bytes: added.new_bytes,
+        };
+        let error = error.map(|error| format!("old backups were not removed: {error}"));
+        Ok(AttemptOutcome { made: Some(made), error })
     }
+}
 
-    /// Records the result of a scheduled backup in the cluster state.
-    async fn note(&self, made: Option<CompletedBackup>, trouble: Option<String>) -> Result<()> {
-        let meta = self.agent.node()?.meta();
-        meta.change(|state| {
-            state.note_backup(made, trouble.clone());
-            Ok(())
-        })
-        .await
+fn is_due(state: &ClusterState) -> bool {
+    state.backups.as_ref().is_some_and(|plan| plan.is_due(SystemClock.now().as_millis()))
+}
+
+/// A backup without a job is a scheduled backup below cluster version 3.
+fn is_scheduled(job: Option<&BackupJob>) -> bool {
+    job.is_none_or(|job| job.scheduled)
+}
+
+const fn kind(scheduled: bool) -> &'static str {
+    if scheduled { "scheduled" } else { "manual" }
+}
+
+/// Waits until another node has taken `job` over.
+async fn superseded(node: &Node, job: Option<&BackupJob>) {
+    while !node
+        .meta()
+        .state()
+        .zip(job)
+        .is_some_and(|(state, job)| state.backup_jobs().supersedes(job))
+    {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Records the result of a backup in the cluster state. Retries for a job until there is a quorum,
+/// because the job would otherwise run again.
+async fn record(node: &Node, job: Option<&BackupJob>, outcome: AttemptOutcome) {
+    let AttemptOutcome { made, error } = outcome;
+    if let Some(error) = &error {
+        tracing::error!("the {} backup failed: {error}", kind(is_scheduled(job)));
+    }
+    let now_ms = SystemClock.now().as_millis();
+    let end = |state: &mut ClusterState| {
+        match job {
+            Some(job) => state.end_backup(job, made, error.as_deref(), now_ms),
+            None => state.note_backup(made, error.clone()),
+        }
+        Ok(())
+    };
+    let Err(failure) = node.meta().change(end).await else { return };
+    tracing::warn!(error = %failure, "cannot record the backup result in the cluster state");
+    while job.is_some() && node.meta().change(end).await.is_err() {
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -21,8 +21,9 @@ use crate::proto::admin::{
 pub(super) enum Source<'a> {
     /// Through the client API of any node.
     Client(&'a Client),
-    /// Through a node's own agent. Also holds the name of the node's storage engine.
-    Node(&'a Agent, &'a str),
+    /// Through a node's own agent. `engine` names the node's storage engine, and `scheduled` is
+    /// true if the schedule started the backup.
+    Node { agent: &'a Agent, engine: &'a str, scheduled: bool },
 }
 
 /// A backup run whose checkpoints exist on the nodes.
@@ -45,10 +46,11 @@ impl<'a> Source<'a> {
                 let run = Uuid::try_parse(&begun.run)
                     .map_err(|_| invalid_response("without a valid run id"))?;
                 let mut contents = listed(&begun, made_ms)?;
+                contents.scheduled = Some(false);
                 contents.settings = settings.map(SavedSettings::from);
                 Ok(StartedBackup { run, contents })
             }
-            Self::Node(agent, engine) => {
+            Self::Node { agent, engine, scheduled } => {
                 let users = agent.node()?.meta().users();
                 let users = users.map(|users| Document::clone(&users));
                 let users = users.filter(|users| *users != Document::default());
@@ -61,6 +63,7 @@ impl<'a> Source<'a> {
                 let mut contents = BackupManifest::new(from, made_ms, consistent, users, shards)
                     .with_key_groups(agent.key_groups())
                     .with_leases(has_leases);
+                contents.scheduled = Some(*scheduled);
                 contents.settings =
                     agent.node()?.meta().state().as_deref().map(SavedSettings::from);
                 Ok(StartedBackup { run, contents })
@@ -74,7 +77,7 @@ impl<'a> Source<'a> {
             Self::Client(client) => {
                 let _ = client.end_backup(EndBackupRequest { run: run.to_string(), nodes }).await;
             }
-            Self::Node(agent, _) => {
+            Self::Node { agent, .. } => {
                 let nodes: Vec<_> = nodes.into_iter().map(NodeName).collect();
                 let end = |agent: Agent| async move {
                     agent.end(run, nodes).await;
@@ -99,7 +102,7 @@ impl<'a> Source<'a> {
                 let response = client.verify_backup_file(request).await?;
                 Ok(FileVerdict { corrupt: response.corrupt, replicated: response.replicated })
             }
-            Self::Node(agent, _) => {
+            Self::Node { agent, .. } => {
                 let verify = |agent: Agent| async move {
                     agent.verify_file(&NodeName(node), run, shard, file).await
                 };
@@ -116,7 +119,7 @@ impl<'a> Source<'a> {
                 let request = ReadBackupRequest { run, node, shard, file, offset: 0 };
                 Parts::Client(Box::new(client.read_backup(request)))
             }
-            Self::Node(agent, _) => {
+            Self::Node { agent, .. } => {
                 Parts::Node { agent, run, node: NodeName(node), shard, file, offset: Some(0) }
             }
         }

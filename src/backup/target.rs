@@ -31,6 +31,9 @@ use crate::util::time::Timestamp;
 /// Maximum manifest size. Larger manifests are corrupt.
 const LIST_BYTES_MAX: u64 = 256 << 20;
 
+/// The `strftime` format of generated backup names.
+pub(super) const NAME_FORMAT: &str = "%Y-%m-%dT%H-%M-%SZ";
+
 /// Name prefix of the folder with encrypted files.
 const ENCRYPTED: &str = "encrypted-";
 
@@ -47,6 +50,13 @@ pub struct BackupTarget {
 enum Kind {
     Directory(Directory),
     Bucket(Bucket),
+}
+
+/// Whether a listing includes the files of subdirectories.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Depth {
+    Shallow,
+    Recursive,
 }
 
 /// Metadata of a file in a target.
@@ -133,10 +143,19 @@ impl BackupTarget {
 
     /// Lists the files below `under`; none if there is no such directory.
     pub(super) async fn list(&self, under: &str) -> Result<BTreeMap<String, StoredFile>> {
+        self.list_to(under, Depth::Recursive).await
+    }
+
+    /// Like [`Self::list`], with a choice of `depth`.
+    pub(super) async fn list_to(
+        &self,
+        under: &str,
+        depth: Depth,
+    ) -> Result<BTreeMap<String, StoredFile>> {
         let path = self.path(under);
         let found = match &self.kind {
-            Kind::Directory(directory) => blocking(|| directory.list(&path))?,
-            Kind::Bucket(bucket) => bucket.list(&path).await?,
+            Kind::Directory(directory) => blocking(|| directory.list(&path, depth))?,
+            Kind::Bucket(bucket) => bucket.list(&path, depth).await?,
         };
         let own = |(path, mut stored): (String, StoredFile)| {
             if self.key.is_some() {
@@ -317,7 +336,7 @@ pub(super) fn check_name(name: &str) -> Result<()> {
 pub(super) fn free_name(now: Timestamp, is_taken: impl Fn(&str) -> bool) -> String {
     let millis = i64::try_from(now.as_millis()).unwrap_or(i64::MAX);
     let time = jiff::Timestamp::from_millisecond(millis).unwrap_or(jiff::Timestamp::MAX);
-    let time = time.strftime("%Y-%m-%dT%H-%M-%SZ").to_string();
+    let time = time.strftime(NAME_FORMAT).to_string();
     let numbered = (2_u32..).map(|number| format!("{time}-{number}"));
     let mut names = std::iter::once(time.clone()).chain(numbered);
     names.find(|name| !is_taken(name)).unwrap_or(time)

@@ -1,22 +1,21 @@
-//! Checks `kvstore.backup.url` before a backup schedule is accepted.
+//! Checks `kvstore.backup.url` before a backup schedule or a request for a backup is accepted.
 //!
 //! Any node may come to run the scheduled backups, so all must reach the same target with the same
 //! key. The node that receives the schedule writes a marker file that names its key. Every running
 //! node then reads the marker, and writes and deletes a file of its own.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::agent::Agent;
-use super::cipher::Key;
+use super::node_target::{TargetSettings, on_thread, unusable};
 use super::rpc::BackupRequest;
-use super::target::BackupTarget;
+use super::target::Depth;
 use crate::cluster::{ClusterState, Feature, NodeName, RetentionPolicy};
 use crate::error::{Error, Reason, Result};
 
@@ -38,21 +37,10 @@ pub(super) enum ProbeStep {
     Unmark,
 }
 
-/// A node's `kvstore.backup.url` and `kvstore.backup.key-file`.
-#[derive(Debug, Clone)]
-pub(super) struct TargetSettings {
-    pub(super) url: Option<String>,
-    pub(super) key_file: Option<PathBuf>,
-}
-
 impl TargetSettings {
     async fn probe(&self, id: Uuid, step: ProbeStep) -> Result<()> {
-        let url = self.url.as_deref();
-        let url =
-            url.ok_or_else(|| unusable("kvstore.backup.url is not set; set it on every node"))?;
-        let key = self.key_file.as_deref().map(Key::read).transpose()?;
-        let key_name = key.as_ref().map(|key| key.name().as_bytes().to_vec()).unwrap_or_default();
-        let target = BackupTarget::open(url, key).await?;
+        let target = self.open().await?;
+        let key_name = self.key()?.map(|key| key.name().as_bytes().to_vec()).unwrap_or_default();
         // Write outside the key's folder, because creating the folder binds the target to the key.
         let root = target.without_key();
         match step {
@@ -60,7 +48,7 @@ impl TargetSettings {
             ProbeStep::Unmark => root.remove([&marker(id)]).await,
             ProbeStep::Check => {
                 drop(target.staging_dir()?);
-                target.list("backups").await?;
+                target.list_to("backups", Depth::Shallow).await?;
                 let own = marker(Uuid::new_v4());
                 root.write(&own, b"").await?;
                 root.remove([&own]).await?;
@@ -115,35 +103,20 @@ impl Agent {
         let response = self.ask(node, BackupRequest::Probe { id, step }).await;
         response.map(drop).map_err(|error| match error.reason() {
             Reason::NoLeader | Reason::NotServing => error,
-            _ => unusable(format!("scheduled backups would fail on {node}: {}", error.message())),
+            _ => unusable(format!("backups would fail on {node}: {}", error.message())),
         })
     }
 
     /// Runs one step on a dedicated thread, because a directory target blocks on its file system.
     pub(super) async fn probe(&self, id: Uuid, step: ProbeStep) -> Result<()> {
-        let settings = self.target().get().cloned();
-        let settings =
-            settings.ok_or_else(|| Error::new(Reason::NotServing, "the node is starting"))?;
+        let settings = self.target_settings()?;
         let probe = async {
             let permit = PROBE_THREADS.acquire().await.expect("the semaphore is never closed");
-            let (mut sender, receiver) = oneshot::channel();
-            let work = move || {
+            let work = move || async move {
                 let _permit = permit;
-                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-                let result =
-                    runtime.map_err(|error| unusable(error.to_string())).and_then(|runtime| {
-                        runtime.block_on(async {
-                            tokio::select! {
-                                result = Box::pin(settings.probe(id, step)) => result,
-                                () = sender.closed() => Ok(()),
-                            }
-                        })
-                    });
-                let _ = sender.send(result);
+                settings.probe(id, step).await
             };
-            let thread = std::thread::Builder::new().name("backup-check".to_owned()).spawn(work);
-            thread.map_err(|error| unusable(format!("cannot start a thread: {error}")))?;
-            receiver.await.unwrap_or_else(|_| Err(unusable("the check panicked")))
+            on_thread("backup-check", work).await
         };
         timeout(PROBE_TIMEOUT, probe).await.unwrap_or_else(|_| {
             Err(unusable(format!("kvstore.backup.url did not respond within {PROBE_TIMEOUT:?}")))
@@ -153,8 +126,4 @@ impl Agent {
 
 fn marker(id: Uuid) -> String {
     format!(".kvstore-check-{id}")
-}
-
-fn unusable(message: impl Into<String>) -> Error {
-    Error::new(Reason::FailedPrecondition, message.into())
 }

@@ -19,15 +19,21 @@ use crate::proto::admin::loaded_row::Value as LoadedValue;
 use crate::proto::admin::{
     BackupFile, BackupSchedule, BackupShard, BeginBackupRequest, BeginBackupResponse,
     BeginRestoreRequest, BeginRestoreResponse, EndBackupRequest, EndRestoreRequest, KeyGroupRule,
-    LoadRequestIdsRequest, LoadRowsRequest, LoadedRow, ReadBackupRequest, ReadBackupResponse,
-    RestoreMetadataRequest, RestoreMetadataResponse, RestoredSlice, UpdateClusterSettingsRequest,
-    VerifyBackupFileRequest, VerifyBackupFileResponse,
+    ListBackupsRequest, ListBackupsResponse, LoadRequestIdsRequest, LoadRowsRequest, LoadedRow,
+    ReadBackupRequest, ReadBackupResponse, RestoreMetadataRequest, RestoreMetadataResponse,
+    RestoredSlice, UpdateClusterSettingsRequest, VerifyBackupFileRequest, VerifyBackupFileResponse,
 };
 use crate::types::{Key, LeaseId, Value, Version};
 use crate::util::time::Timestamp;
 
 /// Number of file chunks to read ahead of the client.
 const READ_AHEAD: usize = 2;
+
+/// The default number of backups in a page.
+const PAGE_DEFAULT: u32 = 50;
+
+/// The maximum number of backups in a page.
+const PAGE_MAX: u32 = 1_000;
 
 /// Largest version that a restore accepts. Above it, the version counter could overflow.
 const RESTORED_VERSION_MAX: u64 = 1 << 63;
@@ -213,6 +219,22 @@ fn check_last_version(last_version: u64) -> Result<()> {
 }
 
 impl AdminApi {
+    pub(super) async fn backup_page(
+        &self,
+        request: ListBackupsRequest,
+    ) -> Result<ListBackupsResponse> {
+        let limit = match request.limit {
+            0 => PAGE_DEFAULT,
+            limit @ 1..=PAGE_MAX => limit,
+            limit => {
+                let message = format!("limit is {limit}; it must be at most {PAGE_MAX}");
+                return Err(Error::new(Reason::InvalidRequest, message).with("field", "limit"));
+            }
+        };
+        let page = self.operations.agent.list_backups(limit as usize, request.page_token).await?;
+        Ok(ListBackupsResponse { schedule: self.cluster().settings()?.backups, ..page })
+    }
+
     /// Checks the nodes' backup target if `schedule` enables scheduled backups. Then authorizes the
     /// caller again, because the check can take seconds.
     pub(super) async fn check_schedule(

@@ -56,17 +56,17 @@ use crate::proto::admin::{
     GetAccessRequest, GetAccessResponse, GetCheckRequest, GetCheckResponse,
     GetClusterSettingsRequest, GetClusterSettingsResponse, GetConfigRequest, GetConfigResponse,
     GetMetricsHistoryRequest, GetMetricsHistoryResponse, GetNodeConfigRequest,
-    GetNodeConfigResponse, InspectNodeRequest, InspectNodeResponse, ListClusterSlowRequest,
-    ListClusterSlowResponse, ListNodesRequest, ListNodesResponse, ListShardsRequest,
-    ListShardsResponse, ListSlowRequest, ListSlowResponse, LoadRequestIdsRequest,
-    LoadRequestIdsResponse, LoadRowsRequest, LoadRowsResponse, MoveLeaderRequest,
-    MoveLeaderResponse, ObserveRequest, ObserveResponse, ReadBackupRequest, RemoveNodeRequest,
-    RemoveNodeResponse, RenewNodeRequest, RenewNodeResponse, ReplaceNodeRequest,
+    GetNodeConfigResponse, InspectNodeRequest, InspectNodeResponse, ListBackupsRequest,
+    ListBackupsResponse, ListClusterSlowRequest, ListClusterSlowResponse, ListNodesRequest,
+    ListNodesResponse, ListShardsRequest, ListShardsResponse, ListSlowRequest, ListSlowResponse,
+    LoadRequestIdsRequest, LoadRequestIdsResponse, LoadRowsRequest, LoadRowsResponse,
+    MoveLeaderRequest, MoveLeaderResponse, ObserveRequest, ObserveResponse, ReadBackupRequest,
+    RemoveNodeRequest, RemoveNodeResponse, RenewNodeRequest, RenewNodeResponse, ReplaceNodeRequest,
     ReplaceNodeResponse, RestoreMetadataRequest, RestoreMetadataResponse, SetRoleRequest,
     SetRoleResponse, SetUserRequest, SetUserResponse, SplitClusterRequest, SplitClusterResponse,
-    StartCheckRequest, StartCheckResponse, StatusRequest, StatusResponse,
-    UpdateClusterSettingsRequest, UpdateClusterSettingsResponse, VerifyBackupFileRequest,
-    VerifyBackupFileResponse, WhoAmIRequest, WhoAmIResponse,
+    StartBackupRequest, StartBackupResponse, StartCheckRequest, StartCheckResponse, StatusRequest,
+    StatusResponse, UpdateClusterSettingsRequest, UpdateClusterSettingsResponse,
+    VerifyBackupFileRequest, VerifyBackupFileResponse, WhoAmIRequest, WhoAmIResponse,
 };
 use crate::proto::raft::inspect_request::Query;
 use crate::telemetry::Health;
@@ -500,6 +500,31 @@ impl AdminService for AdminApi {
         let made = self.blocking(|admin| admin.create_backup_now(granted, name)).await?;
         describe_change(changes::of_field("path", &made.get_ref().path));
         Ok(made)
+    }
+
+    async fn list_backups(
+        &self,
+        request: Request<ListBackupsRequest>,
+    ) -> Result<Response<ListBackupsResponse>, Status> {
+        self.check(&request, Admin)?;
+        answer(self.backup_page(request.into_inner()).await)
+    }
+
+    async fn start_backup(
+        &self,
+        request: Request<StartBackupRequest>,
+    ) -> Result<Response<StartBackupResponse>, Status> {
+        let (StartBackupRequest {}, caller) = split_caller(request);
+        let done = async {
+            self.begin_cluster_change(&caller, CLUSTER, "").await?;
+            let authorize = || self.api.authorize(&caller, Admin).map(drop);
+            let response = self.operations.agent.start_job(authorize).await?;
+            if response.already_running {
+                describe_change("none; a backup is already running".to_owned());
+            }
+            Ok(response)
+        };
+        answer(done.await)
     }
 
     async fn begin_backup(

@@ -27,7 +27,7 @@ use object_store::{
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::{LIST_BYTES_MAX, StoredFile};
+use super::{Depth, LIST_BYTES_MAX, StoredFile};
 use crate::error::{Error, Reason, Result};
 use crate::util::fs::private;
 
@@ -166,14 +166,25 @@ impl Bucket {
         Ok(listed.common_prefixes.iter().filter_map(name).collect())
     }
 
-    pub(super) async fn list(&self, under: &str) -> Result<BTreeMap<String, StoredFile>> {
+    pub(super) async fn list(
+        &self,
+        under: &str,
+        depth: Depth,
+    ) -> Result<BTreeMap<String, StoredFile>> {
         let place = self.path("").as_ref().len();
         let stored = |found: ObjectMeta| {
             let path = found.location.as_ref().get(place..).unwrap_or_default();
             let stored = StoredFile { bytes: found.size, changed: found.last_modified.into() };
             (path.trim_start_matches('/').to_owned(), stored)
         };
-        let found = self.store.list(Some(&self.path(under))).map_ok(stored).try_collect().await;
+        let folder = self.path(under);
+        let found = match depth {
+            Depth::Recursive => self.store.list(Some(&folder)).map_ok(stored).try_collect().await,
+            Depth::Shallow => {
+                let listed = self.store.list_with_delimiter(Some(&folder)).await;
+                listed.map(|listed| listed.objects.into_iter().map(stored).collect())
+            }
+        };
         found.map_err(|error| self.failed("list", under, &error))
     }
 

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use tempfile::TempDir;
 
-use super::{LIST_BYTES_MAX, StoredFile};
+use super::{Depth, LIST_BYTES_MAX, StoredFile};
 use crate::error::{Error, Reason, Result};
 use crate::util::fs::{FileSystem as _, RealFileSystem, private};
 
@@ -47,7 +47,7 @@ impl Directory {
         Ok(entries.filter_map(name).collect())
     }
 
-    pub(super) fn list(&self, under: &str) -> Result<BTreeMap<String, StoredFile>> {
+    pub(super) fn list(&self, under: &str, depth: Depth) -> Result<BTreeMap<String, StoredFile>> {
         let mut found = BTreeMap::new();
         let mut open = vec![under.to_owned()];
         while let Some(path) = open.pop() {
@@ -65,7 +65,7 @@ impl Directory {
                 };
                 let Ok(name) = entry.file_name().into_string() else { continue };
                 let path = format!("{path}/{name}");
-                if facts.is_dir() {
+                if facts.is_dir() && depth == Depth::Recursive {
                     open.push(path);
                 } else if facts.is_file() {
                     let changed = facts.modified().unwrap_or(SystemTime::UNIX_EPOCH);

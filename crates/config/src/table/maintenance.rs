@@ -13,7 +13,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "kvstore.backup.url",
         "",
-        "target for scheduled backups (`kvstore backup schedule`): an s3://, gs:// or az:// URL, or a directory shared by all nodes",
+        "target for scheduled backups (`kvstore backup schedule`) and for backups started in the console: an s3://, gs:// or az:// URL, or a directory shared by all nodes",
         Kind::Text(
             "s3://BUCKET/PATH, gs://BUCKET/PATH, az://CONTAINER/PATH, a directory, or nothing",
             |v| v.split_once("://").is_none_or(|(kind, _)| ["s3", "gs", "az"].contains(&kind)),

@@ -59,6 +59,8 @@ pub enum Feature {
     Leases,
     /// Peer requests for a node's metrics history, status, settings and slow calls.
     NodeInspection,
+    /// The running backup in the cluster state, and peer requests for its progress.
+    BackupJobs,
 }
 
 impl Feature {
@@ -82,6 +84,7 @@ impl Feature {
             | Self::Leases
             | Self::NodeInspection
             | Self::BackupChecks
+            | Self::BackupJobs
             | Self::SharedBarriers => 3,
         }
     }
@@ -101,6 +104,7 @@ impl Feature {
             Self::DiskFullNotices => "full disk notices",
             Self::SharedBarriers => "shared write barriers",
             Self::BackupChecks => "backup checks",
+            Self::BackupJobs => "backups on request",
             Self::TokenChecksums => "watch tokens with checksums",
             Self::ExactCounts => "exact key counts",
             Self::ShardLayouts => "key groups and custom shard counts",

@@ -47,13 +47,15 @@ pub use self::layout::{ShardLayout, describe_key_groups};
 pub use self::members::{Member, Members, Weight, Zone};
 pub use self::placement::{Epoch, Placement, Topology};
 pub use self::ring::{key_hash, slice_of};
+#[doc(hidden)]
+pub use self::state::{
+    BackupJob, BackupJobs, CheckOutcome, FailedBackup, SplitPreference, SplitRequest,
+};
 pub use self::state::{
     BackupPlan, ClusterState, CompletedBackup, JoiningNode, NODES_MAX, NodeLifecycle, NodeRecord,
     ReplicaChange, ReplicaNumber, Replicas, RetentionPolicy, Settings, Shard, TransitionError,
     UnsplitShard,
 };
-#[doc(hidden)]
-pub use self::state::{CheckOutcome, SplitPreference, SplitRequest};
 pub use crate::compat::cluster::*;
 use crate::util::coding::put_slice;
 

@@ -48,6 +48,7 @@ use super::placement::{Epoch, Placement, Topology};
 use super::{Incarnation, KeyGroups, NodeName, Release};
 use crate::types::ShardId;
 
+mod backup_jobs;
 mod backups;
 mod checks;
 mod meta_voters;
@@ -58,6 +59,8 @@ mod unsplit;
 mod version;
 mod wiped;
 
+#[doc(hidden)]
+pub use self::backup_jobs::{BackupJob, BackupJobs, FailedBackup};
 pub use self::backups::{BackupPlan, CompletedBackup, RetentionPolicy};
 #[doc(hidden)]
 pub use self::checks::CheckOutcome;
@@ -119,6 +122,9 @@ pub struct ClusterState {
     /// The backup schedule and its status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backups: Option<BackupPlan>,
+    /// The backup that a node is running, and the last failure. Unused below cluster version 3.
+    #[serde(default, skip_serializing_if = "BackupJobs::is_unused")]
+    backup_jobs: BackupJobs,
     /// Pending replacements: maps a node that has yet to join to the node that it will replace.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub replacements: BTreeMap<NodeName, NodeName>,
@@ -315,6 +321,7 @@ impl ClusterState {
             whole: None,
             settings,
             backups: None,
+            backup_jobs: BackupJobs::default(),
             replacements: BTreeMap::new(),
             checks: BTreeMap::new(),
             key_groups: None,

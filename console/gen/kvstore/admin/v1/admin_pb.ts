@@ -2206,7 +2206,8 @@ export type ListBackupsResponse = Message<"kvstore.admin.v1.ListBackupsResponse"
   encrypted: boolean;
 
   /**
-   * The backups, most recently completed first.
+   * The backups, newest first. A backup with a custom name is ordered by the modification time of
+   * its manifest.
    *
    * @generated from field: repeated kvstore.admin.v1.StoredBackup backups = 3;
    */
@@ -4551,8 +4552,8 @@ export const AdminService: GenService<{
   },
   /**
    * Lists the backups in the responding node's `kvstore.backup.url`, with the cluster's running
-   * backup and last failure. Needs no quorum, and is cheap to poll. Changes that other programs make
-   * to the target appear within 10 seconds.
+   * backup and last failure. Cheap to poll: changes that other programs make to the target appear
+   * within 10 seconds. Without a quorum, the running backup and the failure may be stale.
    *
    * @generated from rpc kvstore.admin.v1.AdminService.ListBackups
    */

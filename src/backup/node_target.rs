@@ -1,0 +1,94 @@
+//! A node's access to its configured backup target.
+
+use std::path::PathBuf;
+
+use tokio::sync::oneshot;
+
+use super::cipher::Key;
+use super::target::BackupTarget;
+use crate::error::{Error, Reason, Result};
+
+/// A node's `kvstore.backup.url` and `kvstore.backup.key-file`.
+#[derive(Debug, Clone)]
+pub(super) struct TargetSettings {
+    pub(super) url: Option<String>,
+    pub(super) key_file: Option<PathBuf>,
+}
+
+impl TargetSettings {
+    pub(super) fn key(&self) -> Result<Option<Key>> {
+        self.key_file.as_deref().map(Key::read).transpose()
+    }
+
+    /// Opens the target. May block, so call it within [`on_thread`].
+    pub(super) async fn open(&self) -> Result<BackupTarget> {
+        let url = self.url.as_deref();
+        let url =
+            url.ok_or_else(|| unusable("kvstore.backup.url is not set; set it on every node"))?;
+        // Such credentials would not be used, and error messages would repeat them.
+        if without_credentials(url) != url {
+            return Err(unusable(
+                "kvstore.backup.url contains credentials or parameters; pass them in environment variables",
+            ));
+        }
+        BackupTarget::open(url, self.key()?).await
+    }
+}
+
+/// Removes the user, password and query parameters from a bucket URL.
+pub(super) fn without_credentials(url: &str) -> String {
+    let Some((scheme, mut rest)) = url.split_once("://") else { return url.to_owned() };
+    // A secret key may contain slashes, so the `@` need not be in the first segment.
+    if rest.split('/').next().is_some_and(|first| first.contains([':', '@'])) {
+        rest = rest.rsplit('@').next().unwrap_or_default();
+    }
+    let path = rest.split_once('?').filter(|(_, query)| query.contains('='));
+    format!("{scheme}://{}", path.map_or(rest, |(path, _)| path))
+}
+
+/// Runs `work` on a dedicated thread, because a target blocks on its file system and on encryption.
+/// Dropping the future cancels `work`. Everything that `work` owns is dropped before this returns.
+pub(super) async fn on_thread<T, F>(
+    name: &str,
+    work: impl FnOnce() -> F + Send + 'static,
+) -> Result<T>
+where
+    T: Send + 'static,
+    F: Future<Output = Result<T>>,
+{
+    let (mut sender, receiver) = oneshot::channel();
+    let run = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let result = runtime.map_err(|error| unusable(error.to_string())).and_then(|runtime| {
+            runtime.block_on(async {
+                tokio::select! {
+                    result = Box::pin(work()) => result,
+                    () = sender.closed() => Err(unusable("cancelled")),
+                }
+            })
+        });
+        let _ = sender.send(result);
+    };
+    let thread = std::thread::Builder::new().name(name.to_owned()).spawn(run);
+    thread.map_err(|error| unusable(format!("cannot start the {name} thread: {error}")))?;
+    receiver.await.unwrap_or_else(|_| Err(unusable(format!("the {name} thread panicked"))))
+}
+
+pub(super) fn unusable(message: impl Into<String>) -> Error {
+    Error::new(Reason::FailedPrecondition, message.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_credentials_are_removed_from_a_url() {
+        for url in ["s3://id:secret@b/p", "s3://id:se/cr@et@b/p", "s3://b/p?sig=secret"] {
+            assert_eq!(without_credentials(url), "s3://b/p");
+        }
+        for url in ["/mnt/a:b@c?d=e", "s3://b/ops@example", "s3://tenant:b/p", "gs://b/why?"] {
+            assert_eq!(without_credentials(url), url);
+        }
+    }
+}
