@@ -14,7 +14,7 @@ use super::agent::Agent;
 use super::catalog::{CatalogPage, PageQuery, read_page};
 use super::node_target::{unusable, without_credentials};
 use super::rpc::BackupRequest;
-use crate::cluster::{BackupJob, ClusterState, Feature, TransitionError};
+use crate::cluster::{BackupJob, ClusterState};
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::{BackupFailure, ListBackupsResponse, RunningBackup, StartBackupResponse};
 use crate::util::time::{Clock as _, SystemClock};
@@ -51,23 +51,13 @@ impl Progress for JobProgress {
 
 impl Agent {
     /// Starts a manual backup on this node, or returns the running backup. Calls `authorize` just
-    /// before the change, because the checks can take seconds.
+    /// before the change, because the checks can take seconds. Needs `Feature::BackupJobs`.
     pub(crate) async fn start_job(
         &self,
         authorize: impl FnOnce() -> Result<()>,
     ) -> Result<StartBackupResponse> {
         let node = self.node()?;
-        let running = |state: &mut ClusterState| {
-            let feature = Feature::BackupJobs;
-            if !state.allows(feature) {
-                return Err(TransitionError(format!(
-                    "{} need cluster version {}; run `kvstore cluster upgrade`, or use `kvstore backup create`",
-                    feature.name(),
-                    feature.since()
-                )));
-            }
-            Ok(state.backup_jobs().running.clone())
-        };
+        let running = |state: &mut ClusterState| Ok(state.backup_jobs().running.clone());
         let (already_running, job) = if let Some(job) = node.meta().change(running).await? {
             (true, job)
         } else {

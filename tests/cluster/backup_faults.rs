@@ -19,7 +19,7 @@ use crate::watch_mirror::read;
 const NO_HISTORY: [(&str, &str); 1] = [("KVSTORE_WATCH_HISTORYTIME", "0s")];
 
 /// Stores incompressible documents of about 4 KB.
-async fn fill(cluster: &Cluster) {
+pub(crate) async fn fill(cluster: &Cluster) {
     let client = cluster.client(0);
     let puts = (0..120).map(|number| {
         let value: Value = (0..400).map(|_| rand::random::<u32>()).collect();
@@ -113,6 +113,8 @@ async fn schedule_is_rejected_if_the_nodes_do_not_share_the_target() {
         cluster.kvstore(&["backup", "schedule", "--every", "1h"]).await.expect_err("unshared");
     assert!(error.contains("is not shared by all nodes"), "{error}");
     assert_eq!(cluster.done(&["backup", "schedule"]).await, "no backups are scheduled");
+    let status = crate::backup_jobs::start(&cluster.nodes[1]).await.expect_err("unshared");
+    assert!(status.message().contains("is not shared by all nodes"), "{status}");
     assert_eq!(cluster.nodes.iter().flat_map(|node| entries(&node.path("target"))).count(), 0);
 }
 

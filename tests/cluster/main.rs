@@ -17,6 +17,7 @@
 //! collects statistics, and `scenario` drives a run. The `linz` crate checks linearizability.
 
 mod backup_faults;
+mod backup_jobs;
 mod backups;
 mod check;
 mod client;

@@ -133,6 +133,7 @@ pub(crate) async fn assert_rejected(cluster: &Cluster) {
     })
     .await;
     inspect::assert_only_local(cluster).await;
+    crate::backup_jobs::assert_only_listing(cluster).await;
 }
 
 pub(crate) async fn assert_accepted(cluster: &Cluster) {

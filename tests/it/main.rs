@@ -6,6 +6,7 @@
 mod access;
 mod alarms;
 mod backup;
+mod backup_jobs;
 mod bad_input;
 mod batch;
 mod bench;

@@ -517,6 +517,7 @@ impl AdminService for AdminApi {
         let (StartBackupRequest {}, caller) = split_caller(request);
         let done = async {
             self.begin_cluster_change(&caller, CLUSTER, "").await?;
+            self.cluster().check_feature(Feature::BackupJobs)?;
             let authorize = || self.api.authorize(&caller, Admin).map(drop);
             let response = self.operations.agent.start_job(authorize).await?;
             if response.already_running {
