@@ -70,3 +70,22 @@ async fn refusals_are_audited_with_id_and_hash_of_the_key() {
         assert!(log.contains(&format!("x_request_id=\"id-of-{letter}\"")), "{log}");
     }
 }
+
+#[tokio::test]
+async fn backup_calls_are_audited() {
+    let node = Guarded::new();
+    let log = Log::default();
+    let lines = log.clone();
+    let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(move || lines.clone());
+    let _guard = capture_with(subscriber.finish());
+    for letter in "AO".chars() {
+        let mut client = AdminServiceClient::new(node.channel_for(letter));
+        client.start_backup(admin::StartBackupRequest {}).await.expect_err("no target");
+        client.list_backups(admin::ListBackupsRequest::default()).await.expect_err("no node");
+    }
+    let log = String::from_utf8_lossy(&log.0.lock()).into_owned();
+    for action in ["StartBackup", "ListBackups"] {
+        assert_eq!(log.matches(&format!("action=\"{action}\"")).count(), 2, "{log}");
+    }
+    assert!(log.contains("resource=\"cluster\""), "{log}");
+}
