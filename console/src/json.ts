@@ -1,6 +1,10 @@
 // Handles JSON as text. Values are never parsed, because that would round large numbers. The stored
 // text is shown and saved character for character.
 
+import { isSpace } from "./json-syntax.js";
+
+export { DEPTH_MAX, type JsonError, syntaxError } from "./json-syntax.js";
+
 export type Kind = "name" | "string" | "number" | "word" | "mark" | "space";
 
 export interface Token {
@@ -34,34 +38,110 @@ export function* tokens(text: string): Generator<Token, void, undefined> {
   }
 }
 
-/** Pretty-prints the text. Changes only white space. */
+/** Returns the offset after the string, literal or single character at `start`. */
+function tokenEnd(text: string, start: number): number {
+  let at = start;
+  if (text[at] === '"') {
+    at++;
+    while (at < text.length && text[at] !== '"') {
+      at += text[at] === "\\" ? 2 : 1;
+    }
+    return at + 1;
+  }
+  while (at < text.length && !'{}[],:" \n\r\t'.includes(text.charAt(at))) {
+    at++;
+  }
+  return Math.max(at, start + 1);
+}
+
+/** Replaces the white space before each token. `gap` receives the tokens' first characters. */
+function respaced(text: string, gap: (previous: string, next: string) => string): string {
+  let [result, previous, copied, at] = ["", "", 0, 0];
+  while (at < text.length) {
+    const end = at;
+    while (isSpace(text[at])) {
+      at++;
+    }
+    const next = text.charAt(at);
+    const space = next && gap(previous, next);
+    if (space || at > end) {
+      result += text.slice(copied, end) + space;
+      copied = at;
+    }
+    previous = next;
+    at = tokenEnd(text, at);
+  }
+  return result + text.slice(copied);
+}
+
+const opens = (char: string): boolean => char === "{" || char === "[";
+const closes = (char: string): boolean => char === "}" || char === "]";
+const LINE_BREAKS = Array.from({ length: INDENTED_MAX + 1 }, (_, n) => `\n${"  ".repeat(n)}`);
+
+/** Pretty-prints valid JSON. Changes only white space. */
 export function indented(text: string): string {
-  const parts: string[] = [];
   let depth = 0;
-  let opened = false;
-  const newLine = (): void => void parts.push("\n", "  ".repeat(Math.min(depth, INDENTED_MAX)));
-  for (const { kind, text: token } of tokens(text)) {
-    const mark = kind === "mark" ? token.trim() : "";
-    if (kind === "space") {
-      continue;
+  return respaced(text, (previous, next) => {
+    const step = Number(opens(previous)) - Number(closes(next));
+    depth += step;
+    if (step !== 0 || previous === ",") {
+      return LINE_BREAKS[Math.min(depth, INDENTED_MAX)] ?? "\n";
     }
-    if (mark === "}" || mark === "]") {
-      depth--;
-      if (!opened) {
-        newLine();
+    return previous === ":" ? " " : "";
+  });
+}
+
+/** Removes the white space from valid JSON, and puts `space` after each comma and colon. */
+export function compacted(text: string, space = ""): string {
+  return respaced(text, (previous) => (previous === "," || previous === ":" ? space : ""));
+}
+
+/** Yields the comma-separated parts of valid JSON, if it starts with the bracket `open`. */
+function* children(text: string, open: string): Generator<string, void, undefined> {
+  if (!text.trimStart().startsWith(open)) {
+    return;
+  }
+  let start = text.indexOf(open) + 1;
+  for (let at = start, depth = 1; depth > 0 && at < text.length; at = tokenEnd(text, at)) {
+    const char = text.charAt(at);
+    depth += Number(opens(char)) - Number(closes(char));
+    if (depth === 0 || (depth === 1 && char === ",")) {
+      const child = text.slice(start, at).trim();
+      if (child !== "") {
+        yield child;
       }
-    } else if (opened) {
-      newLine();
-    }
-    parts.push(mark === ":" ? ": " : mark || token);
-    opened = mark === "{" || mark === "[";
-    if (opened) {
-      depth++;
-    } else if (mark === ",") {
-      newLine();
+      start = at + 1;
     }
   }
-  return parts.join("");
+}
+
+/** Yields the text of each element of a valid array. Other values have no elements. */
+export function elements(text: string): Generator<string, void, undefined> {
+  return children(text, "[");
+}
+
+/** Yields the decoded name and the value's text of each member, including duplicates. */
+export function* members(text: string): Generator<[string, string], void, undefined> {
+  for (const member of children(text, "{")) {
+    const end = tokenEnd(member, 0);
+    yield [JSON.parse(member.slice(0, end)), member.slice(member.indexOf(":", end) + 1).trim()];
+  }
+}
+
+/** Returns the text at a JSON Pointer (RFC 6901). The last duplicate counts, as on the server. */
+export function extract(text: string, pointer: string): string | undefined {
+  if (/^[^/]|~(?![01])/.test(pointer)) {
+    return undefined;
+  }
+  let part: string | undefined = text.trim();
+  for (const step of pointer.split("/").slice(1)) {
+    if (part?.startsWith("[")) {
+      part = /^(0|[1-9]\d*)$/.test(step) ? [...elements(part)][Number(step)] : undefined;
+    } else {
+      part = new Map(members(part ?? "")).get(step.replaceAll("~1", "/").replaceAll("~0", "~"));
+    }
+  }
+  return part;
 }
 
 /**
