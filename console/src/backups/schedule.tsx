@@ -1,0 +1,123 @@
+// Describes and edits the backup schedule and its retention rules.
+
+import { useState } from "preact/hooks";
+
+import type { BackupSchedule } from "../../gen/kvstore/admin/v1/admin_pb.js";
+import { admin } from "../api.js";
+import { count, listed, seconds, shortSpan } from "../text.js";
+import { CliHint, ConfirmDialog, Field, Notice, toast } from "../ui/index.js";
+
+const INTERVAL_MIN = 60;
+const INTERVAL_MAX = 31 * 86_400;
+const TIMEOUT_MS = 60_000;
+
+const RULES = [
+  { field: "keepLast", label: "Latest", option: "--keep-last" },
+  { field: "keepHourly", label: "Hourly", option: "--keep-hourly" },
+  { field: "keepDaily", label: "Daily", option: "--keep-daily" },
+  { field: "keepWeekly", label: "Weekly", option: "--keep-weekly" },
+] as const;
+
+type Retention = Partial<Pick<BackupSchedule, (typeof RULES)[number]["field"]>>;
+
+/** Returns "7 daily and 4 weekly", or an empty string if all backups are kept. */
+export function retention(rules: Retention): string {
+  const active = RULES.filter(({ field }) => rules[field]);
+  return listed(
+    active.map(({ field, label }) => `${count(rules[field] ?? 0)} ${label.toLowerCase()}`),
+  );
+}
+
+const isCount = (text = ""): boolean => /^\d*$/.test(text.trim()) && Number(text) < 2 ** 32;
+
+export function ScheduleDialog({
+  schedule,
+  onClose,
+}: {
+  schedule: BackupSchedule | undefined;
+  onClose: () => void;
+}) {
+  const [enabled, setEnabled] = useState(true);
+  const [every, setEvery] = useState(schedule ? shortSpan(schedule.everySeconds) : "1d");
+  const [texts, setTexts] = useState(
+    Object.fromEntries(RULES.map(({ field }) => [field, String(schedule?.[field] || "")])),
+  );
+  const everySeconds = seconds(every) ?? 0;
+  const validInterval = everySeconds >= INTERVAL_MIN && everySeconds <= INTERVAL_MAX;
+  const valid = !enabled || (validInterval && Object.values(texts).every(isCount));
+  const rules: Retention = Object.fromEntries(
+    RULES.map(({ field }) => [field, Number(texts[field])]),
+  );
+  // The CLI leaves unnamed rules as they are, so a removed rule needs an explicit 0.
+  const options = RULES.filter(({ field }) => rules[field] || schedule?.[field]).map(
+    ({ field, option }) => ` ${option} ${rules[field]}`,
+  );
+  const interval = shortSpan(everySeconds).includes(" ")
+    ? `${everySeconds}s`
+    : shortSpan(everySeconds);
+
+  const save = async (): Promise<void> => {
+    const backups = enabled ? { everySeconds, ...rules } : { everySeconds: 0 };
+    await admin.updateClusterSettings({ backups }, { timeoutMs: TIMEOUT_MS });
+    toast(enabled ? "Schedule saved" : "Schedule removed");
+  };
+
+  return (
+    <ConfirmDialog
+      title="Backup schedule"
+      confirm={enabled ? "Save schedule" : "Remove schedule"}
+      danger={!enabled}
+      disabled={!valid}
+      action={save}
+      onClose={onClose}
+    >
+      {schedule && (
+        <label class="check">
+          <input type="checkbox" checked={enabled} onChange={() => setEnabled(!enabled)} />
+          Back up on a schedule
+        </label>
+      )}
+      {enabled ? (
+        <>
+          <Field
+            label="Interval"
+            hint={`For example 30m, 6h or 1d.${schedule ? "" : " The first backup starts immediately."}`}
+            error={!validInterval && "Enter an interval from 1m to 31d, such as 6h."}
+          >
+            <input value={every} onInput={(event) => setEvery(event.currentTarget.value)} />
+          </Field>
+          <fieldset class="backup-rules">
+            <legend>Backups to keep</legend>
+            {RULES.map(({ field, label }) => (
+              <Field
+                key={field}
+                label={label}
+                error={!isCount(texts[field]) && "Enter a whole number."}
+              >
+                <input
+                  inputMode="numeric"
+                  value={texts[field]}
+                  onInput={(event) => setTexts({ ...texts, [field]: event.currentTarget.value })}
+                />
+              </Field>
+            ))}
+            <small>Daily 7 keeps the newest backup of each of the last 7 days that have one.</small>
+          </fieldset>
+          {retention(rules) ? (
+            <Notice tone="warn">
+              Keeps {retention(rules)}. Each scheduled backup <strong>deletes the others</strong>,
+              including manual backups.
+            </Notice>
+          ) : (
+            <Notice>Without a rule, all backups are kept.</Notice>
+          )}
+        </>
+      ) : (
+        <Notice tone="warn">Automatic backups stop. Existing backups are kept.</Notice>
+      )}
+      {valid && (
+        <CliHint command={`backup schedule --every ${enabled ? interval + options.join("") : 0}`} />
+      )}
+    </ConfirmDialog>
+  );
+}

@@ -1,0 +1,11 @@
+import { CopyButton } from "../ui/index.js";
+
+/** A command or a setting to copy. */
+export function Snippet({ text, label }: { text: string; label: string }) {
+  return (
+    <div class="backup-snippet">
+      <code>{text}</code>
+      <CopyButton text={text} label={label} />
+    </div>
+  );
+}

@@ -1,0 +1,120 @@
+// Exports keys to a file. The download starts only after the last key has been read.
+
+import { useState } from "preact/hooks";
+
+import { errorOf, kv } from "../api.js";
+import { useLoaded } from "../load.js";
+import { bytes, count, several } from "../text.js";
+import { CliHint, Failure, Loading, Notice } from "../ui/index.js";
+import { BYTES_MAX, KEYS_MAX } from "./limits.js";
+import { cliOptions, countKeys, exportKeys, type Selection } from "./selection.js";
+import { ErrorText, Scope } from "./summary.js";
+import { type Task, TaskDialog } from "./task.js";
+
+/** How long the browser has to start reading a download. */
+const DOWNLOAD_MS = 60_000;
+const TOO_LARGE = `The console exports at most ${count(KEYS_MAX)} keys and ${bytes(BYTES_MAX)}. Use the command below.`;
+
+function fileName({ prefix, filter }: Selection): string {
+  const words = prefix.slice(0, 60).match(/[\p{L}\p{N}]+/gu) ?? ["kvstore"];
+  return `${words.join("-")}${filter.length > 0 ? "-filtered" : ""}.ndjson`;
+}
+
+function download(file: Blob, name: string): void {
+  const href = URL.createObjectURL(file);
+  Object.assign(document.createElement("a"), { href, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(href), DOWNLOAD_MS);
+}
+
+export function ExportDialog({
+  selection,
+  onClose,
+}: {
+  selection: Selection;
+  onClose: () => void;
+}) {
+  const [snapshot, setSnapshot] = useState(true);
+  const {
+    value: counted,
+    failure,
+    again,
+  } = useLoaded((signal) => countKeys(kv, selection, signal));
+  const total = counted?.total ?? 0;
+  const tooMany = counted?.complete === false || total > KEYS_MAX;
+  const name = fileName(selection);
+  const words = [
+    "scan",
+    ...cliOptions(selection),
+    snapshot && "--consistency=snapshot",
+    `>${name}`,
+  ];
+  const hint = <CliHint command={words.filter(Boolean).join(" ")} />;
+
+  const task: Task = async (signal, progress) => {
+    const consistency = snapshot ? "snapshot" : "linearizable";
+    const result = await exportKeys(kv, selection, consistency, signal, progress).catch(errorOf);
+    if (signal.aborted) {
+      return (
+        <Notice tone="warn">
+          <strong>Stopped. No file was saved.</strong>
+        </Notice>
+      );
+    }
+    if (result === "too large" || result instanceof Error) {
+      return (
+        <>
+          <Notice tone="bad">
+            <p>
+              <strong>Failed. No file was saved.</strong>
+            </p>
+            {result === "too large" ? <p>{TOO_LARGE}</p> : <ErrorText error={result} />}
+          </Notice>
+          {hint}
+        </>
+      );
+    }
+    download(result.file, name);
+    return (
+      <Notice tone="good">
+        <p>
+          <strong>Exported {several(result.keys, "key")}</strong> to <code>{name}</code> (
+          {bytes(result.file.size)}).
+        </p>
+        <p>The file is {snapshot ? "a" : "not a"} point-in-time snapshot.</p>
+        {result.leased > 0 && (
+          <p>It includes {several(result.leased, "leased key")}, but no leases.</p>
+        )}
+      </Notice>
+    );
+  };
+
+  return (
+    <TaskDialog
+      title={selection.filter.length > 0 ? "Export matching keys" : "Export keys"}
+      confirm={total > 0 && !tooMany ? `Export ${several(total, "key")}` : "Export"}
+      ready={total > 0 && !tooMany}
+      total={total}
+      task={task}
+      onClose={onClose}
+    >
+      <Failure error={failure} retry={again} />
+      {!counted && !failure && <Loading label="Counting keys" />}
+      {counted && (
+        <Scope {...selection} keys={`${counted.complete ? "" : "More than "}${count(total)}`} />
+      )}
+      <div class="field">
+        <label class="check">
+          <input type="checkbox" checked={snapshot} onChange={() => setSnapshot(!snapshot)} />
+          Point-in-time snapshot
+        </label>
+        <small>
+          {snapshot
+            ? "May pause writes for a few milliseconds."
+            : "Writes during the export may or may not be included."}
+        </small>
+      </div>
+      {tooMany && <Notice tone="warn">{TOO_LARGE}</Notice>}
+      {hint}
+    </TaskDialog>
+  );
+}
