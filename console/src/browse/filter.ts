@@ -1,0 +1,93 @@
+// Field tests, written as in the CLI's `--where`. Operands stay JSON text, so digits never change.
+
+import { create } from "@bufbuild/protobuf";
+
+import {
+  type FieldTest,
+  FieldTestSchema,
+} from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
+import { DOTTED, formatPath, isJson, type Path, parsePath, pointerOf, unquoted } from "./fields.js";
+
+const COMPARISONS = {
+  "=": "equal",
+  "!=": "notEqual",
+  "<": "less",
+  "<=": "lessOrEqual",
+  ">": "greater",
+  ">=": "greaterOrEqual",
+} as const;
+
+export type Operator = keyof typeof COMPARISONS | "exists" | "!exists";
+
+export interface Test {
+  readonly path: Path;
+  readonly operator: Operator;
+  /** JSON text. Empty if the operator is unary. */
+  readonly operand: string;
+}
+
+export function isUnary(operator: Operator): operator is "exists" | "!exists" {
+  return operator.endsWith("exists");
+}
+
+const COMPARISON = new RegExp(String.raw`^(${DOTTED}|/[^=!<>]*)\s*([=!<>]=|[=<>])\s*(.+)$`, "su");
+
+/** Parses a test such as `age>=18` or `!exists(email)`. */
+export function parseTest(text: string): Test | undefined {
+  const [, unary, inner] = /^(!?exists)\((.+)\)$/s.exec(text) ?? [];
+  const [, field, binary, value = ""] = COMPARISON.exec(text) ?? [];
+  const path = parsePath((inner ?? field ?? "").trim());
+  const operator = (unary ?? (binary === "==" ? "=" : binary)) as Operator;
+  if (unary || isJson(value)) {
+    return path && { path, operator, operand: value };
+  }
+  const isWord = /^[^\s"'=!<>[\]{}]+$/.test(value);
+  return path && isWord ? { path, operator, operand: JSON.stringify(value) } : undefined;
+}
+
+export function formatTest({ path, operator, operand }: Test): string {
+  const field = formatPath(path);
+  return isUnary(operator) ? `${operator}(${field})` : field + operator + operand;
+}
+
+export function fieldTest({ path, operator, operand }: Test): FieldTest {
+  return create(FieldTestSchema, {
+    pointer: pointerOf(path),
+    test: isUnary(operator)
+      ? { case: "exists", value: operator === "exists" }
+      : { case: COMPARISONS[operator], value: operand },
+  });
+}
+
+export type ValueType = "string" | "number" | "json";
+
+/** Returns the type of valid JSON text. */
+export function typeOf(json: string): ValueType {
+  return json.startsWith('"') ? "string" : /^[-\d]/.test(json) ? "number" : "json";
+}
+
+/** Infers the type of typed input. `10115` is a string if the field's samples are all strings. */
+export function inferType(input: string, samples: Iterable<string> = []): ValueType {
+  const types = new Set(Array.from(samples, typeOf));
+  const onlyStrings = types.size === 1 && types.has("string") && input !== "null";
+  return onlyStrings || !isJson(input) ? "string" : typeOf(input.trim());
+}
+
+/** Converts typed input to JSON text, unless it is not of that type. Strings need no quotes. */
+export function operandOf(input: string, type: ValueType): string | undefined {
+  const text = input.trim();
+  if (isJson(text) && (type === "json" || typeOf(text) === type)) {
+    return text;
+  }
+  return type === "string" ? JSON.stringify(text) : undefined;
+}
+
+/** Returns the same test with `"42"` for `42`, or the reverse, if there is such a test. */
+export function withOtherType(test: Test): Test | undefined {
+  const type = typeOf(test.operand);
+  const operand =
+    type === "json"
+      ? undefined
+      : operandOf(unquoted(test.operand), type === "number" ? "string" : "number");
+  return operand === undefined ? undefined : { ...test, operand };
+}

@@ -1,0 +1,165 @@
+// One page of documents with its progress, its pagination and its empty states.
+
+import { ChevronLeft, ChevronRight, ChevronsLeft, Folder, SearchX } from "lucide";
+
+import { count, several } from "../text.js";
+import { Button, Empty, Loading } from "../ui/index.js";
+import { formatTest, parseTest, withOtherType } from "./filter.js";
+import { TestText } from "./filter-form.js";
+import { type ControlProps, FIRST_PAGE, isSearch, type Params } from "./params.js";
+import { DocumentTable } from "./table.js";
+import type { ReaderView } from "./use-reader.js";
+
+type ResultsProps = ControlProps & { reader: ReaderView; alwaysFlat: boolean };
+
+export function Results(props: ResultsProps) {
+  const { params, change, reader } = props;
+  const { listing, reading, failure } = reader;
+  const items = params.before ? [...listing.items].reverse() : listing.items;
+  const hasPrevious = params.before ? listing.more : params.after !== "";
+  const hasNext = params.before !== "" || listing.more;
+  const turn = (to: Partial<Params> | false) => ({
+    small: true,
+    // Unlike `disabled`, this keeps the focus on the button while the next page loads.
+    "aria-disabled": !to,
+    onClick(): void {
+      if (to) {
+        change({ ...FIRST_PAGE, ...to });
+      }
+    },
+  });
+  const [first, last] = [items[0], items.at(-1)];
+  return (
+    <div class="card">
+      <div class="browse-bar row">
+        <span role="status">{summary(props)}</span>
+        {listing.resume && listing.requests > 0 && !failure && (
+          <Button small onClick={() => reader.act(reading ? "pause" : "extend")}>
+            {reading ? "Stop" : "Keep searching"}
+          </Button>
+        )}
+        <span class="grow" />
+        {params.delimiter && (
+          <label class="check">
+            <input
+              type="checkbox"
+              checked={params.flat || props.alwaysFlat}
+              disabled={props.alwaysFlat}
+              onChange={() => change({ ...FIRST_PAGE, flat: !params.flat })}
+            />
+            Include subfolders
+          </label>
+        )}
+        <div class="row">
+          <Button
+            icon={ChevronsLeft}
+            label="First page"
+            {...turn((hasPrevious || (params.before !== "" && !first)) && {})}
+          />
+          <Button
+            icon={ChevronLeft}
+            label="Previous page"
+            {...turn(hasPrevious && !!first && { before: first.key })}
+          />
+          <Button
+            icon={ChevronRight}
+            label="Next page"
+            {...turn(hasNext && !!last && { after: last.key })}
+          />
+        </div>
+      </div>
+      {items.length > 0 ? (
+        <DocumentTable params={params} items={items} changed={reader.changed} />
+      ) : listing.resume ? (
+        reading && <Loading />
+      ) : (
+        <NoDocuments {...props} />
+      )}
+    </div>
+  );
+}
+
+function summary({ params, reader: { listing, reading } }: ResultsProps): string {
+  const { items, more, resume, requests, received } = listing;
+  const found = several(items.length, isSearch(params) ? "matching document" : "document");
+  if (!resume) {
+    return more || params.after || params.before ? `${found} on this page` : found;
+  }
+  // The server does not report how many documents a filter has examined.
+  const progress =
+    params.where.length > 0
+      ? `${count(requests)} ${requests === 1 ? "batch" : "batches"} of keys`
+      : several(received, "key");
+  return requests === 0
+    ? ""
+    : `${reading ? "Searching" : "Incomplete"}: ${items.length} found in ${progress}`;
+}
+
+function NoDocuments({ params, change, reader }: ResultsProps) {
+  const { prefix, search, where, contains } = params;
+  if (params.after || params.before) {
+    return (
+      <Empty
+        title="No more documents"
+        actions={<Button onClick={() => change(FIRST_PAGE)}>Go to the start</Button>}
+      />
+    );
+  }
+  if (isSearch(params)) {
+    const retyped = where.map((text) => {
+      const test = parseTest(text);
+      const other = test && withOtherType(test);
+      return (
+        other && (
+          <Button
+            key={text}
+            onClick={() =>
+              change({ where: where.map((old) => (old === text ? formatTest(other) : old)) })
+            }
+          >
+            Try <TestText test={other} />
+          </Button>
+        )
+      );
+    });
+    return (
+      <Empty
+        icon={SearchX}
+        title="No documents match"
+        actions={
+          <>
+            {search && !contains && (
+              <Button onClick={() => change({ contains: true })}>Try “contains”</Button>
+            )}
+            {prefix && <Button onClick={() => change({ prefix: "" })}>Search all keys</Button>}
+            {retyped}
+            <Button onClick={() => change({ search: "", where: [] })}>Clear</Button>
+          </>
+        }
+      >
+        Matching is case-sensitive.
+      </Empty>
+    );
+  }
+  if (reader.listing.hasFolders) {
+    return (
+      <Empty
+        icon={Folder}
+        title="All documents here are in subfolders"
+        actions={<Button onClick={() => change({ flat: true })}>List them all</Button>}
+      />
+    );
+  }
+  return prefix ? (
+    <Empty
+      title="No keys start with this prefix"
+      actions={
+        <Button onClick={() => change({ prefix: "", search: prefix, contains: true })}>
+          Find keys that contain it
+        </Button>
+      }
+    />
+  ) : (
+    <Empty title="Nothing is stored yet" />
+  );
+}

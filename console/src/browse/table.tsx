@@ -1,0 +1,169 @@
+// The table of documents.
+
+import { useEffect, useMemo, useRef, useState } from "preact/hooks";
+
+import type { Item } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
+import { address } from "../route.js";
+import { bytes, shortSpan, visible } from "../text.js";
+import { Badge, Table } from "../ui/index.js";
+import { extract, parsePath } from "./fields.js";
+import { JsonText } from "./json-text.js";
+import { ancestors } from "./keys.js";
+import { memory } from "./memory.js";
+import { addressOf, type Params } from "./params.js";
+
+const RAW_PREVIEW_BYTES = 24;
+/** Longer keys are shortened in the middle, because keys often differ only at the end. */
+const KEY = { whole: 20, tail: 8 };
+
+interface TableProps {
+  readonly params: Params;
+  readonly items: readonly Item[];
+  readonly changed: ReadonlySet<string>;
+}
+
+export function DocumentTable({ params, items, changed }: TableProps) {
+  const folder = ancestors(params.prefix, params.delimiter).at(-1) ?? "";
+  const fields = params.columns.map((name) => ({ label: visible(name), class: "truncate" }));
+  return (
+    <Table
+      label="Documents"
+      class="browse-table"
+      heads={[
+        "Key",
+        ...fields,
+        fields.length === 0 && "Preview",
+        { label: "Size", numeric: true },
+        { label: "Version", numeric: true },
+        { label: "TTL", numeric: true },
+      ]}
+    >
+      {items.map((item) => (
+        <Row
+          key={item.key}
+          item={item}
+          params={params}
+          name={item.key.slice(folder.length) || item.key}
+          changed={changed.has(item.key)}
+        />
+      ))}
+    </Table>
+  );
+}
+
+function Row({
+  item,
+  params,
+  name,
+  changed,
+}: {
+  item: Item;
+  params: Params;
+  name: string;
+  changed: boolean;
+}) {
+  const { key, version } = item;
+  const row = useRef<HTMLTableRowElement>(null);
+  useEffect(() => {
+    const { opened } = memory;
+    if (opened?.key === key && addressOf(opened.params) === addressOf(params)) {
+      memory.opened = undefined;
+      // Wait until the layout has scrolled the new page to its top.
+      requestAnimationFrame(() => {
+        scrollTo(0, opened.scroll);
+        row.current?.querySelector("a")?.focus();
+      });
+    }
+  }, []);
+  useEffect(() => {
+    for (const highlight of (changed && row.current?.getAnimations()) || []) {
+      highlight.currentTime = 0;
+    }
+  }, [version]);
+  const cells = useMemo(
+    () => <Cells item={item} columns={params.columns} />,
+    [item, params.columns.join("\n")],
+  );
+  const characters = Array.from(name);
+  const tail = characters.length > KEY.whole ? characters.splice(-KEY.tail).join("") : "";
+  return (
+    <tr ref={row} class={changed ? "browse-changed" : undefined}>
+      <th scope="row">
+        <a
+          href={address("document", { key })}
+          title={visible(key)}
+          aria-label={visible(name)}
+          onClick={() => {
+            memory.opened = { key, params, scroll: scrollY };
+          }}
+        >
+          <span>{visible(characters.join(""))}</span>
+          {visible(tail)}
+        </a>
+      </th>
+      {cells}
+    </tr>
+  );
+}
+
+function Cells({ item, columns }: { item: Item; columns: readonly string[] }) {
+  const { content, version, ttl, lease } = item;
+  const text = content.case === "value" ? content.value : "";
+  const raw = content.case === "raw" ? content.value : undefined;
+  const hex = Array.from(raw?.subarray(0, RAW_PREVIEW_BYTES) ?? [], (byte) =>
+    byte.toString(16).padStart(2, "0"),
+  );
+  return (
+    <>
+      {columns.map((name) => {
+        const path = parsePath(name);
+        const part = path && extract(text, path);
+        return (
+          <td key={name} class="browse-value truncate">
+            {part ? <JsonText text={part} /> : "–"}
+          </td>
+        );
+      })}
+      {columns.length === 0 && (
+        <td class="browse-value browse-preview truncate">
+          {raw ? (
+            <>
+              <Badge>raw</Badge> {hex.join(" ")}
+              {raw.length > hex.length && " …"}
+            </>
+          ) : (
+            <JsonText text={text} />
+          )}
+        </td>
+      )}
+      <td class="num">{bytes((raw ?? new TextEncoder().encode(text)).length)}</td>
+      <td class="num">{String(version)}</td>
+      <td class="num">
+        {lease !== undefined ? (
+          <Badge tone="info" title={`Expires with lease ${lease}`}>
+            lease
+          </Badge>
+        ) : ttl !== undefined ? (
+          <Countdown key={`${version} ${ttl}`} ttl={ttl} />
+        ) : (
+          "–"
+        )}
+      </td>
+    </>
+  );
+}
+
+function Countdown({ ttl }: { ttl: number }) {
+  const format = (left: number): string =>
+    left > 0 ? shortSpan(left).split(" ", 2).join(" ") : "elapsed";
+  const [text, setText] = useState(format(ttl));
+  useEffect(() => {
+    const start = Date.now();
+    const timer = setInterval(
+      () => setText(format(ttl - Math.round((Date.now() - start) / 1000))),
+      1000,
+    );
+    return () => clearInterval(timer);
+  }, []);
+  return <>{text}</>;
+}
