@@ -1,67 +1,30 @@
-// Polls alarms, current metrics, key counts and the shard layout while the page is visible.
-
-import { useEffect, useState } from "preact/hooks";
+// Polls alarms, current metrics and key counts. All of them need the `observe` permission.
 
 import type { ObserveResponse } from "../gen/kvstore/admin/v1/admin_pb.js";
-import { admin, read } from "./api.js";
+import { admin, kvService } from "./api.js";
 import { type Count, countsOf } from "./counts.js";
-import { shardOf } from "./shard.js";
+import { usePolled } from "./load.js";
 
-const PAUSE_MS = 2_000;
+const OBSERVE_INTERVAL_MS = 4_000;
+/** Stats makes the nodes recount the shards that have changed, so it is polled less often. */
+const STATS_INTERVAL_MS = 10_000;
 /** The node waits up to two seconds for its peers. */
-const TIMEOUT_MS = 3_000;
+export const FAN_OUT_TIMEOUT_MS = 6_000;
 
-/** Returns the last response, or `undefined` if there is none, as with an older release. */
+/** Returns the current alarms and metrics, or `undefined` if the last poll failed. */
 export function useObserved(): ObserveResponse | undefined {
-  return usePolled((signal) => admin.observe({}, { signal, timeoutMs: TIMEOUT_MS }));
+  const { value, failure } = usePolled(
+    (signal) => admin.observe({}, { signal, timeoutMs: FAN_OUT_TIMEOUT_MS }),
+    OBSERVE_INTERVAL_MS,
+  );
+  return failure ? undefined : value;
 }
 
 /** Returns the count of each of the `listed` shards. */
 export function useCounts(listed: readonly Count[]): readonly Count[] {
-  const stats = usePolled<{ shards?: Count[] }>(async () =>
-    JSON.parse(await read("api/v1/kv/stats", AbortSignal.timeout(TIMEOUT_MS))),
+  const { value, failure } = usePolled(
+    (signal) => kvService.stats({}, { signal, timeoutMs: FAN_OUT_TIMEOUT_MS }),
+    STATS_INTERVAL_MS,
   );
-  return countsOf(listed, stats?.shards);
-}
-
-/** The part of the ring that maps keys to shards. An error response has neither field. */
-interface Layout {
-  shards?: number;
-  keyGroups?: { delimiter: string; segments: number };
-}
-
-/** Returns the number of the shard that holds `key`, once the cluster's layout is known. */
-export function useShardOf(key: string): number | undefined {
-  const layout = usePolled<Layout>(async () =>
-    JSON.parse(await read("api/v1/ring", AbortSignal.timeout(TIMEOUT_MS))),
-  );
-  const rule = layout?.keyGroups;
-  const group = rule ? key.split(rule.delimiter, rule.segments).join(rule.delimiter) : key;
-  return layout?.shards ? shardOf(group, layout.shards) : undefined;
-}
-
-/** Calls `load` periodically. Returns its last result, or `undefined` if that call failed. */
-function usePolled<T>(load: (signal: AbortSignal) => Promise<T>): T | undefined {
-  const [observed, setObserved] = useState<T>();
-  useEffect(() => {
-    const stop = new AbortController();
-    let timer: ReturnType<typeof setTimeout>;
-    const look = async (): Promise<void> => {
-      if (!document.hidden) {
-        const answer = await load(stop.signal).catch(() => undefined);
-        if (!stop.signal.aborted) {
-          setObserved(answer);
-        }
-      }
-      if (!stop.signal.aborted) {
-        timer = setTimeout(look, PAUSE_MS);
-      }
-    };
-    void look();
-    return () => {
-      stop.abort();
-      clearTimeout(timer);
-    };
-  }, []);
-  return observed;
+  return countsOf(listed, failure ? undefined : value?.shards);
 }

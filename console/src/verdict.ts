@@ -23,6 +23,8 @@ export interface Problem {
   readonly id: string;
   readonly what: string;
   readonly todo: string;
+  /** The node whose metrics show the problem. */
+  readonly node?: string;
 }
 
 export interface Verdict {
@@ -144,7 +146,7 @@ export function judge(cluster: Cluster): Verdict {
 }
 
 /** Alarms that the verdict already covers, and detects sooner. */
-const TOLD = new Set(["no_leader", "at_risk"]);
+const COVERED_ALARMS = new Set(["no_leader", "at_risk"]);
 
 /** Formats an alarm as a problem with its remedy. */
 export function alarmProblem({ name, text, remedy, nodes }: Alarm): Problem {
@@ -156,7 +158,9 @@ export function alarmProblem({ name, text, remedy, nodes }: Alarm): Problem {
 
 /** Adds the alarms that need immediate action. */
 export function withAlarms(verdict: Verdict, alarms: readonly Alarm[]): Verdict {
-  const urgent = alarms.filter(({ name, severity }) => severity === "page" && !TOLD.has(name));
+  const urgent = alarms.filter(
+    ({ name, severity }) => severity === "page" && !COVERED_ALARMS.has(name),
+  );
   const problems = urgent.map(alarmProblem);
   if (problems[0] === undefined) {
     return verdict;
@@ -166,6 +170,27 @@ export function withAlarms(verdict: Verdict, alarms: readonly Alarm[]): Verdict 
     ...verdict,
     state: isWell ? "weak" : verdict.state,
     sentence: isWell ? problems[0].what : verdict.sentence,
+    problems: [...verdict.problems, ...problems],
+  };
+}
+
+/** Adds the nodes that are slower than their peers, each with a description of the evidence. */
+export function withSlowNodes(verdict: Verdict, slow: ReadonlyMap<string, string>): Verdict {
+  if (slow.size === 0) {
+    return verdict;
+  }
+  const problems = [...slow].map(([node, todo]) => ({
+    id: `slow ${node}`,
+    what: `${node} is slow.`,
+    todo,
+    node,
+  }));
+  const which = `${listed([...slow.keys()])} ${slow.size === 1 ? "is" : "are"}`;
+  const isWell = verdict.state === "well";
+  return {
+    ...verdict,
+    state: isWell ? "weak" : verdict.state,
+    sentence: isWell ? `All nodes are up, but ${which} slow.` : verdict.sentence,
     problems: [...verdict.problems, ...problems],
   };
 }

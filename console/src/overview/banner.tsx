@@ -1,0 +1,64 @@
+// The health banner, and the alarms that need no immediate action.
+
+import { CircleCheck, CircleX, TriangleAlert } from "lucide";
+
+import type { Alarm } from "../../gen/kvstore/admin/v1/admin_pb.js";
+import type { Since, View } from "../cluster.js";
+import { address } from "../route.js";
+import { clock } from "../text.js";
+import { Icon, Notice, useTitle } from "../ui/index.js";
+import { alarmProblem, type Verdict } from "../verdict.js";
+
+const LOOKS = {
+  well: { tone: "good", icon: CircleCheck },
+  weak: { tone: "warn", icon: TriangleAlert },
+  broken: { tone: "bad", icon: CircleX },
+};
+
+export function Banner({ verdict, since }: { verdict: Verdict; since: View["since"] }) {
+  const { state, sentence, outlook, problems } = verdict;
+  const { tone, icon } = LOOKS[state];
+  useTitle(sentence);
+  return (
+    <section class={`verdict tone-${tone}`}>
+      <Icon icon={icon} size={26} />
+      <div class="grow">
+        <h1 tabIndex={-1} aria-live="polite">
+          {sentence}
+        </h1>
+        <p class="muted">{outlook}</p>
+        {problems.length > 0 && (
+          <ul>
+            {problems.map(({ id, what, todo, node }) => (
+              <li key={id}>
+                <strong>{what}</strong> {sinceText(since.get(id))} {todo}{" "}
+                {node && <a href={address("node", { id: node })}>Inspect {node}</a>}
+              </li>
+            ))}
+          </ul>
+        )}
+      </div>
+    </section>
+  );
+}
+
+function sinceText(since: Since | undefined): string {
+  return since ? `Since ${since.before ? "before " : ""}${clock(since.at)}.` : "";
+}
+
+export function Warnings({ alarms }: { alarms: readonly Alarm[] }) {
+  const warnings = alarms.filter(({ severity }) => severity !== "page").map(alarmProblem);
+  if (warnings.length === 0) {
+    return null;
+  }
+  return (
+    <Notice tone="warn">
+      <h2 class="sr-only">Warnings</h2>
+      {warnings.map(({ id, what, todo }) => (
+        <p key={id}>
+          <strong>{what}</strong> {todo}
+        </p>
+      ))}
+    </Notice>
+  );
+}
