@@ -1,6 +1,6 @@
 // Builds dist/ from src/: node build.mjs [FOLDER]. The same sources always give the same bytes.
 
-import { copyFile, mkdir, readFile, writeFile } from "node:fs/promises";
+import { copyFile, mkdir, readdir, readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 
@@ -21,46 +21,67 @@ const oneOfEach = {
   },
 };
 
-/** The libraries whose licences `licences` gives. */
-const LIBRARIES = [
-  "@bufbuild/protobuf",
-  "@connectrpc/connect",
-  "@connectrpc/connect-web",
-  "preact",
-];
+/** Leaves the editor out of app.js, which loads it on demand. */
+const lazyEditor = {
+  name: "lazy-editor",
+  setup({ onResolve }) {
+    onResolve({ filter: /\/codemirror\/index\.js$/ }, ({ kind }) =>
+      kind === "dynamic-import"
+        ? { path: "./editor.js", external: true }
+        : { errors: [{ text: "load the editor with import(), or import only its types" }] },
+    );
+  },
+};
 
-/** Returns the licences of the libraries that are in the bundle. */
+/** Returns the licences of the packages that the bundled files belong to. */
 async function licences(files) {
-  const inPackage = /^node_modules\/((?:@[^/]+\/)?[^/]+)\//;
-  const used = new Set(files.map((file) => inPackage.exec(file)?.[1]).filter(Boolean));
-  if (String([...used].sort()) !== String(LIBRARIES)) {
-    throw new Error(`the bundle has ${[...used]}: add the licence of each to licences()`);
-  }
-  const preact = await readFile(join(ROOT, "node_modules/preact/LICENSE"), "utf8");
-  const others = await readFile(
+  const inPackage = /node_modules\/((?:@[^/]+\/)?[^/]+)\//;
+  const names = [...new Set(files.map((file) => inPackage.exec(file)?.[1]).filter(Boolean))].sort();
+  // The client's dependencies ship no licence files, so the client keeps their texts.
+  const ofClient = await readFile(
     join(ROOT, "../clients/typescript/THIRD-PARTY-LICENSES.txt"),
     "utf8",
   );
-  const [, ...rest] = others.split("\n"); // The first line names the client's own bundle.
-  const head = `The console contains code of ${LIBRARIES.join(", ")}.`;
-  return [head, ...rest, "--- preact ---", "", preact].join("\n");
+  const sections = [
+    `The console contains code of ${names.join(", ")}.`,
+    ofClient.slice(ofClient.indexOf("\n")), // The first line names the client's own bundle.
+  ];
+  for (const name of names) {
+    const folder = join(ROOT, "node_modules", name);
+    const texts = (await readdir(folder))
+      .filter((file) => /^(licen[cs]e|notice)/i.test(file))
+      .sort();
+    if (texts.length === 0 && !ofClient.includes(name)) {
+      throw new Error(`${name} is bundled, but has no licence file`);
+    }
+    for (const file of texts) {
+      sections.push(`--- ${name} ---`, await readFile(join(folder, file), "utf8"));
+    }
+  }
+  return `${sections.map((section) => section.trim()).join("\n\n")}\n`;
 }
 
-await mkdir(OUT, { recursive: true });
-const { metafile } = await build({
+const { metafile, outputFiles } = await build({
   absWorkingDir: ROOT,
-  entryPoints: { app: "src/main.tsx", style: "src/style.css" },
+  entryPoints: { app: "./src/main.tsx", editor: "./src/document/codemirror/index.ts" },
   outdir: OUT,
+  write: false,
   bundle: true,
   format: "esm",
   target: "es2022",
-  minifySyntax: true,
+  minify: true,
+  lineLimit: 500,
   legalComments: "none",
   charset: "utf8",
   metafile: true,
   logLevel: "warning",
-  plugins: [oneOfEach],
+  external: ["icon.svg"],
+  plugins: [lazyEditor, oneOfEach],
 });
+await mkdir(OUT, { recursive: true });
+for (const { path, contents } of outputFiles) {
+  await writeFile(path.replace(/app\.css$/, "style.css"), contents);
+}
 await writeFile(join(OUT, "licences.txt"), await licences(Object.keys(metafile.inputs)));
 for (const file of ["index.html", "icon.svg"]) {
   await copyFile(join(ROOT, "src", file), join(OUT, file));

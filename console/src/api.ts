@@ -3,14 +3,19 @@
 import { createClient } from "@connectrpc/connect";
 import { createGrpcWebTransport } from "@connectrpc/connect-web";
 
+import { KvService } from "../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { Client, KvError } from "../../clients/typescript/src/browser.js";
 import { failureOf } from "../../clients/typescript/src/errors.js";
 import { AdminService } from "../gen/kvstore/admin/v1/admin_pb.js";
+import { sendToken } from "./credential.js";
 
 export type { Entry, Stats } from "../../clients/typescript/src/browser.js";
 export { KvError };
 
-const transport = createGrpcWebTransport({ baseUrl: new URL(".", document.baseURI).href });
+const transport = createGrpcWebTransport({
+  baseUrl: new URL(".", document.baseURI).href,
+  interceptors: [sendToken],
+});
 
 /** The client for documents. It retries for a few seconds while a node is down. */
 export const kv = new Client({ connect: () => ({ transport }) });
@@ -18,11 +23,8 @@ export const kv = new Client({ connect: () => ({ transport }) });
 /** The client for admin calls. It does not retry. */
 export const admin = createClient(AdminService, transport);
 
-/** Reads a path of the node that has no gRPC call, such as `actuator/health`. */
-export async function read(path: string, signal: AbortSignal): Promise<string> {
-  const answer = await fetch(new URL(path, document.baseURI), { signal });
-  return answer.text();
-}
+/** The generated stubs behind `kv`, for single pages and streams. They do not retry. */
+export const kvService = createClient(KvService, transport);
 
 /** Converts anything that a call throws to a KvError. */
 export function errorOf(thrown: unknown): KvError {
@@ -48,6 +50,9 @@ const ADVICE: Record<string, string> = {
   OVERLOADED: "The node is overloaded. Wait a moment.",
   CROSS_ORIGIN:
     "Open this page at the node's own host name, or allow this name in the node's settings.",
+  NOT_ALLOWED: "Ask an administrator for a role that allows this.",
+  BAD_CREDENTIAL: "Log in, then try again.",
+  LOGIN_REQUIRED: "Log in, then try again.",
   CORRUPTION: "Stored data is corrupt. Check the node's disk.",
 };
 

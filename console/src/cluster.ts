@@ -1,13 +1,14 @@
 // Polls the node for the cluster's state while the page is visible.
 
-import { useEffect, useState } from "preact/hooks";
+import { useRef } from "preact/hooks";
 
-import { admin, errorOf, type KvError } from "./api.js";
+import { admin, type KvError } from "./api.js";
+import { usePolled } from "./load.js";
 import { type Cluster, judge, type Verdict } from "./verdict.js";
 
 const PAUSE_MS = 1_500;
 /** Together with the poll interval, this reports an unresponsive node within five seconds. */
-const TIMEOUT_MS = 2_000;
+const TIMEOUT_MS = 3_000;
 /** After a longer gap between responses, the start time of a problem is unknown. */
 const GAP_MAX_MS = 10_000;
 
@@ -26,10 +27,14 @@ export interface View {
   readonly failure: KvError | undefined;
   /** The time of the last response, or else of the first request. */
   readonly heard: number;
+  /** Polls now, for example after an action that changes the cluster. */
+  again(): void;
 }
 
-async function ask(): Promise<Cluster> {
-  const limit = { timeoutMs: TIMEOUT_MS };
+type Snapshot = Omit<View, "failure" | "again">;
+
+async function fetchCluster(signal: AbortSignal): Promise<Cluster> {
+  const limit = { timeoutMs: TIMEOUT_MS, signal };
   const [status, { nodes }, { shards }, settings] = await Promise.all([
     admin.status({}, limit),
     admin.listNodes({}, limit),
@@ -43,50 +48,30 @@ async function ask(): Promise<Cluster> {
   return { status, nodes, shards, settings };
 }
 
-function answered(last: View, cluster: Cluster): View {
+function updated(last: Snapshot, cluster: Cluster): Snapshot {
   const now = Date.now();
   const verdict = judge(cluster);
   const before = last.cluster === undefined || now - last.heard > GAP_MAX_MS;
   const since = new Map(
     verdict.problems.map(({ id }) => [id, last.since.get(id) ?? { at: now, before }]),
   );
-  return { cluster, verdict, since, failure: undefined, heard: now };
+  return { cluster, verdict, since, heard: now };
 }
 
-/** Returns the latest known cluster state, and keeps polling it. */
-export function useCluster(): View {
-  const [view, setView] = useState<View>({
-    cluster: undefined,
-    verdict: undefined,
-    since: new Map(),
-    failure: undefined,
-    heard: Date.now(),
-  });
-  useEffect(() => {
-    let timer: ReturnType<typeof setTimeout> | undefined;
-    let asking = false;
-    const look = async (): Promise<void> => {
-      clearTimeout(timer);
-      if (asking || document.hidden) {
-        return;
-      }
-      asking = true;
-      try {
-        const cluster = await ask();
-        setView((last) => answered(last, cluster));
-      } catch (thrown) {
-        const failure = errorOf(thrown);
-        setView((last) => ({ ...last, failure }));
-      }
-      asking = false;
-      timer = setTimeout(look, PAUSE_MS);
-    };
-    void look();
-    document.addEventListener("visibilitychange", look);
-    return () => {
-      clearTimeout(timer);
-      document.removeEventListener("visibilitychange", look);
-    };
-  }, []);
-  return view;
+function unknown(): Snapshot {
+  return { cluster: undefined, verdict: undefined, since: new Map(), heard: Date.now() };
+}
+
+/** Returns the latest known cluster state. Sends no requests without the `observe` permission. */
+export function useCluster(observe: boolean): View {
+  const last = useRef(unknown());
+  const { value, failure, again } = usePolled(
+    async (signal) => {
+      last.current = observe ? updated(last.current, await fetchCluster(signal)) : unknown();
+      return last.current;
+    },
+    observe ? PAUSE_MS : undefined,
+    [observe],
+  );
+  return { ...(value ?? unknown()), failure, again };
 }

@@ -1,49 +1,119 @@
-// Loads a page's data, and retries automatically while a node is down.
+// Hooks that load a page's data and run its actions.
 
-import { useEffect, useState } from "preact/hooks";
+import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 
 import { errorOf, type KvError, passes } from "./api.js";
+import { loginRequired } from "./credential.js";
 
-const PAUSE_MS = 2_000;
+const RETRY_MS = 2_000;
+
+/** Loads a value. It can call `show` to display partial results. */
+type Loader<T> = (signal: AbortSignal, show: (part: T) => void) => Promise<T>;
 
 export interface Loaded<T> {
+  /** The last value. It survives failures and `again`, but not a change of the dependencies. */
   readonly value: T | undefined;
   readonly failure: KvError | undefined;
-  /** Reloads. The old value stays visible until the new one arrives. */
+  /** True until the first load, or the one that `again` started, has ended. */
+  readonly loading: boolean;
   again(): void;
 }
 
+/** Runs `load` whenever `deps` change. Retries after transient errors and after a new login. */
+export function useLoaded<T>(load: Loader<T>, deps: readonly unknown[] = []): Loaded<T> {
+  return usePolled(load, undefined, deps);
+}
+
 /**
- * Runs `load` once, retrying after transient errors. `load` can call `show` to display partial
- * results.
+ * Like `useLoaded`, but loads again `intervalMs` after each load ends. Pauses while the tab is
+ * hidden or the user has to log in again.
  */
-export function useLoaded<T>(
-  load: (signal: AbortSignal, show: (part: T) => void) => Promise<T>,
+export function usePolled<T>(
+  load: Loader<T>,
+  intervalMs: number | undefined,
+  deps: readonly unknown[] = [],
 ): Loaded<T> {
-  const [state, setState] = useState<{ value?: T; failure?: KvError }>({});
+  // Each set of dependencies has its own state, so that no render sees the result for another.
+  const state = useMemo<{ value?: T; failure?: KvError | undefined; round?: number }>(
+    () => ({}),
+    deps,
+  );
+  const [, render] = useState({});
   const [round, setRound] = useState(0);
+  const latest = useRef(load);
+  latest.current = load;
   useEffect(() => {
     const stop = new AbortController();
+    const { signal } = stop;
     let timer: ReturnType<typeof setTimeout> | undefined;
-    const show = (value: T): void => {
-      if (!stop.signal.aborted) {
-        setState({ value });
+    let due = false;
+    const update = (change: typeof state): void => {
+      if (!signal.aborted) {
+        Object.assign(state, change);
+        render({});
       }
     };
-    load(stop.signal, show).then(show, (thrown) => {
-      if (stop.signal.aborted) {
-        return;
+    const run = async (): Promise<void> => {
+      due = false;
+      let pause = intervalMs;
+      try {
+        const value = await latest.current(signal, (value) =>
+          update({ value, failure: undefined }),
+        );
+        update({ value, failure: undefined, round });
+      } catch (thrown) {
+        const failure = errorOf(thrown);
+        update({ failure, round });
+        if (passes(failure) || failure.kind === "unauthenticated") {
+          pause = Math.min(pause ?? RETRY_MS, RETRY_MS);
+        }
       }
-      const failure = errorOf(thrown);
-      setState((last) => ({ ...last, failure }));
-      if (passes(failure)) {
-        timer = setTimeout(() => setRound((last) => last + 1), PAUSE_MS);
+      if (pause !== undefined && !signal.aborted) {
+        timer = setTimeout(() => {
+          due = true;
+          resume();
+        }, pause);
       }
-    });
+    };
+    const resume = (): void => {
+      if (due && !document.hidden && !loginRequired.value) {
+        void run();
+      }
+    };
+    document.addEventListener("visibilitychange", resume, { signal });
+    const unsubscribe = loginRequired.subscribe(resume);
+    void run();
     return () => {
       stop.abort();
+      unsubscribe();
       clearTimeout(timer);
     };
-  }, [round]);
-  return { value: state.value, failure: state.failure, again: () => setRound((last) => last + 1) };
+  }, [state, round, intervalMs]);
+  return {
+    value: state.value,
+    failure: state.failure,
+    loading: state.round !== round,
+    again: () => setRound((last) => last + 1),
+  };
+}
+
+/** Tracks the progress and the error of an action. `run` does nothing while the action is running. */
+export function useAction(action: () => Promise<unknown>) {
+  const [state, setState] = useState<{ busy: boolean; failure?: KvError }>({ busy: false });
+  const running = useRef(false);
+  const run = async (): Promise<void> => {
+    if (running.current) {
+      return;
+    }
+    running.current = true;
+    setState({ busy: true });
+    try {
+      await action();
+      setState({ busy: false });
+    } catch (thrown) {
+      setState({ busy: false, failure: errorOf(thrown) });
+    }
+    running.current = false;
+  };
+  return { run, busy: state.busy, failure: state.failure };
 }

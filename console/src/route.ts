@@ -1,22 +1,41 @@
 // Console URLs, such as `#/keys?prefix=user/`. They hold all the state needed to share a view.
 
-import { useEffect, useState } from "preact/hooks";
+import { useLayoutEffect, useRef } from "preact/hooks";
 
-export type Page = "" | "keys" | "document" | "new" | "shards" | "node" | "slow" | "backups";
+import { Store, useStore } from "./store.js";
+
+export type Page =
+  | ""
+  | "keys"
+  | "document"
+  | "new"
+  | "shards"
+  | "node"
+  | "slow"
+  | "backups"
+  | "leases"
+  | "metrics"
+  | "cluster"
+  | "access";
 
 /** A parsed console URL. */
 export interface Route {
-  /** An unknown page is shown as the overview. */
   readonly page: string;
   /** Returns a query field, or an empty string if the URL does not have it. */
   field(name: string): string;
+  /** Returns this URL with some fields changed. An empty value removes the field. */
+  with(changes: Record<string, string>): string;
 }
 
 /** Parses a URL fragment, including its `#`. */
 export function parse(hash: string): Route {
   const [path = "", query = ""] = hash.replace(/^#\/?/, "").split(/\?(.*)/s);
   const fields = new URLSearchParams(query);
-  return { page: path, field: (name) => fields.get(name) ?? "" };
+  return {
+    page: path,
+    field: (name) => fields.get(name) ?? "",
+    with: (changes) => address(path as Page, { ...Object.fromEntries(fields), ...changes }),
+  };
 }
 
 /** Returns the address of a page. Empty fields are left out. */
@@ -27,22 +46,71 @@ export function address(page: Page, fields: Record<string, string> = {}): string
   return `#/${page}${query && `?${query}`}`;
 }
 
+const hash = new Store("");
+/** The index of the current history entry. Each entry stores its own index as its state. */
+let position = 0;
+/** The warnings of the components that have unsaved work. */
+const guards = new Set<{ current: string }>();
+
+/** True if there is no unsaved work, or the user agrees to discard it. */
+export function mayLeave(): boolean {
+  const [guard] = guards;
+  return guard === undefined || confirm(guard.current);
+}
+
+/**
+ * While `unsaved` is true, asks for confirmation before the URL changes, the tab closes or the user
+ * logs out. Returns a function that lifts the guard at once, for navigating right after a save.
+ */
+export function useNavigationGuard(
+  unsaved: boolean,
+  warning = "Discard your unsaved changes?",
+): () => void {
+  const guard = useRef(warning);
+  guard.current = warning;
+  const lift = (): void => void guards.delete(guard);
+  useLayoutEffect(() => {
+    if (unsaved) {
+      guards.add(guard);
+    }
+    return lift;
+  }, [unsaved]);
+  return lift;
+}
+
 /** Navigates to a URL. With `replace`, the current page is dropped from the history. */
 export function go(to: string, replace = false): void {
-  if (replace) {
-    location.replace(to);
-  } else {
-    location.assign(to);
+  if (to === hash.value || !mayLeave()) {
+    return;
   }
+  if (replace) {
+    history.replaceState(position, "", to);
+  } else {
+    history.pushState(++position, "", to);
+  }
+  hash.set(location.hash);
+}
+
+/** Starts to follow links and the browser's Back and Forward buttons. */
+export function followHistory(): void {
+  position = history.state ?? 0;
+  history.replaceState(position, "");
+  hash.set(location.hash);
+  addEventListener("hashchange", () => {
+    const target: number = history.state ?? position + 1;
+    history.replaceState(target, "");
+    if (location.hash === hash.value || mayLeave()) {
+      position = target;
+      hash.set(location.hash);
+    } else {
+      // `hashchange` cannot be cancelled, so undo the navigation. A distance of 0 would reload.
+      history.go(position - target || -1);
+    }
+  });
+  addEventListener("beforeunload", (event) => guards.size > 0 && event.preventDefault());
 }
 
 /** Returns the URL fragment, and re-renders when it changes. */
 export function useHash(): string {
-  const [hash, setHash] = useState(location.hash);
-  useEffect(() => {
-    const follow = (): void => setHash(location.hash);
-    addEventListener("hashchange", follow);
-    return () => removeEventListener("hashchange", follow);
-  }, []);
-  return hash;
+  return useStore(hash);
 }

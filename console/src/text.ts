@@ -20,14 +20,15 @@ export function listed(names: readonly string[], max = 5): string {
   return shown.length < 2 ? shown.join("") : `${shown.slice(0, -1).join(", ")} and ${shown.at(-1)}`;
 }
 
-export function bytes(value: number): string {
-  const units = ["bytes", "KB", "MB", "GB", "TB"];
-  let [amount, unit] = [value, 0];
-  while (amount >= 1000 && unit < units.length - 1) {
-    amount /= 1000;
+/** Formats a size as the CLI does: "512 B", "1.5 MiB". */
+export function bytes(value: number | bigint): string {
+  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
+  let [amount, unit] = [Number(value), 0];
+  while (amount >= 1024 && unit < units.length - 1) {
+    amount /= 1024;
     unit++;
   }
-  return unit === 0 ? several(value, "byte") : `${amount.toPrecision(3)} ${units[unit]}`;
+  return `${amount.toFixed(unit === 0 ? 0 : 1)} ${units[unit]}`;
 }
 
 const UNITS = { d: 86_400, h: 3_600, m: 60, s: 1 } as const;
@@ -65,7 +66,7 @@ export function seconds(text: string): number | undefined {
     text
       .trim()
       .toLowerCase()
-      .match(/^(?:\d+\s*[dhms]?\s*)+$/) && text.toLowerCase().match(/\d+\s*[dhms]?/g);
+      .match(/^(?:\d+(?!\d)(?:\s*[dhms])?\s*)+$/) && text.toLowerCase().match(/\d+\s*[dhms]?/g);
   return parts?.reduce((sum, part) => {
     const unit = /[dhms]/.exec(part)?.[0] as keyof typeof UNITS | undefined;
     return sum + Number.parseInt(part, 10) * UNITS[unit ?? "s"];

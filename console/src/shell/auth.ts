@@ -1,0 +1,112 @@
+// Identifies the current user, and logs in and out.
+
+import { render } from "preact";
+import { useRef } from "preact/hooks";
+
+import { admin, errorOf, type KvError } from "../api.js";
+import { loginRequired, token } from "../credential.js";
+import { usePolled } from "../load.js";
+import { mayLeave } from "../route.js";
+import { type Session, sessionOf } from "../session.js";
+
+/** The poll picks up role changes, and is the only health check for users without `observe`. */
+const POLL_MS = 2_000;
+const TIMEOUT_MS = 5_000;
+
+export interface Auth {
+  /** The last known session. It outlives its credential, so that the page keeps unsaved edits. */
+  readonly session: Session | undefined;
+  readonly failure: KvError | undefined;
+  /** The time of the node's last response. */
+  readonly heard: number;
+  /** Throws if the node rejects the token. */
+  logIn(candidate: string): Promise<void>;
+}
+
+/** The session that is assumed while a node without a quorum cannot identify users. */
+export const UNCONFIRMED = sessionOf({
+  user: "unconfirmed",
+  credential: "",
+  read: [],
+  write: [],
+  observe: true,
+  admin: false,
+  endsMs: 0n,
+});
+
+/** Returns the session for a token. With `fallBack`, the result may be `UNCONFIRMED`. */
+async function identify(secret: string, fallBack: boolean): Promise<Session> {
+  const options = {
+    timeoutMs: TIMEOUT_MS,
+    headers: secret ? { authorization: `Bearer ${secret}` } : {},
+  };
+  try {
+    return sessionOf(await admin.whoAmI({}, options));
+  } catch (thrown) {
+    if (!fallBack || errorOf(thrown).reason !== "NOT_SERVING") {
+      throw thrown;
+    }
+    // Such a node still reports its status to observers, who need it to diagnose the outage.
+    await admin.status({}, options).catch((second) => {
+      throw errorOf(second).kind === "unauthenticated" ? second : thrown;
+    });
+    return UNCONFIRMED;
+  }
+}
+
+/** Reloads the console, which drops everything that it holds in memory. */
+function restart(): void {
+  render(null, document.body);
+  location.reload();
+}
+
+export function logOut(): void {
+  if (mayLeave()) {
+    token.set("");
+    history.replaceState(history.state, "", "#/");
+    restart();
+  }
+}
+
+export function useAuth(): Auth {
+  const known = useRef<Session | undefined>(undefined);
+  const fallBack = useRef(true);
+  const adopt = (session: Session): void => {
+    if (JSON.stringify(session) !== JSON.stringify(known.current)) {
+      known.current = session;
+    }
+    loginRequired.set(false);
+  };
+  const { value, failure, again } = usePolled(async () => {
+    const secret = token.value;
+    try {
+      const session = await identify(secret, fallBack.current && !known.current);
+      // A login may have replaced the token while the call was in flight.
+      if (secret === token.value) {
+        adopt(session);
+      }
+      return Date.now();
+    } catch (thrown) {
+      const { kind, reason } = errorOf(thrown);
+      // The fallback is tried only once, because each denial is audited.
+      fallBack.current &&= reason !== "NOT_SERVING";
+      if (kind === "unauthenticated" && secret === token.value) {
+        loginRequired.set(true);
+      }
+      throw thrown;
+    }
+  }, POLL_MS);
+  const logIn = async (candidate: string): Promise<void> => {
+    const session = await identify(candidate, !known.current || known.current === UNCONFIRMED);
+    const switched = token.value !== "" && known.current && known.current.user !== session.user;
+    if (!switched) {
+      token.set(candidate);
+      adopt(session);
+      again();
+    } else if (mayLeave()) {
+      token.set(candidate);
+      restart();
+    }
+  };
+  return { session: known.current, failure, heard: value ?? Date.now(), logIn };
+}

@@ -1,0 +1,72 @@
+// The health indicator, and the banner for a node that does not serve the console's calls.
+
+import { advice, type KvError } from "../api.js";
+import { address } from "../route.js";
+import { clock } from "../text.js";
+import { Notice } from "../ui/index.js";
+import type { Verdict } from "../verdict.js";
+
+const STATES = {
+  well: ["good", "Operational"],
+  weak: ["warn", "Degraded"],
+  broken: ["bad", "Unavailable"],
+} as const;
+
+/** False for errors about the user's credential or role, which say nothing about the node. */
+export function isOutage(failure: KvError | undefined): boolean {
+  return (
+    failure !== undefined && failure.kind !== "unauthenticated" && failure.reason !== "NOT_ALLOWED"
+  );
+}
+
+export function Health({
+  verdict,
+  failure,
+}: {
+  verdict: Verdict | undefined;
+  failure: KvError | undefined;
+}) {
+  if (!verdict) {
+    return null;
+  }
+  const offline = failure?.reason === "";
+  const [tone, text] = offline ? ["bad", "Offline"] : STATES[verdict.state];
+  return (
+    <a
+      class={`button ghost topbar-health tone-${tone}`}
+      href={address("")}
+      aria-label={`Status: ${text}`}
+      title={offline ? undefined : verdict.sentence}
+    >
+      <span class="dot" />
+      <span class="topbar-text">{text}</span>
+    </a>
+  );
+}
+
+/** Warns that the page's data may be stale. */
+export function Outage({
+  failure,
+  node = "The node",
+  since,
+}: {
+  failure: KvError;
+  node?: string | undefined;
+  since?: number;
+}) {
+  if (failure.reason !== "") {
+    return (
+      <Notice tone="bad">
+        <strong>{node} is rejecting requests:</strong> {failure.message}. {advice(failure)}
+      </Notice>
+    );
+  }
+  return (
+    <Notice tone="bad">
+      <strong>
+        {node} {since ? `has not responded since ${clock(since)}` : "is not responding"}.
+      </strong>{" "}
+      Start it, or open the console of another node. This page reconnects automatically.
+    </Notice>
+  );
+}

@@ -1,0 +1,99 @@
+// The console's pages, the permissions that they need, and their place in the navigation.
+
+import {
+  Archive,
+  ChartLine,
+  FolderTree,
+  Grid2x2,
+  LayoutDashboard,
+  LockKeyhole,
+  Network,
+  Server,
+  Timer,
+  Users,
+} from "lucide";
+import type { ComponentType } from "preact";
+
+import { AccessPage } from "../access/page.js";
+import { BackupsPage } from "../backups/page.js";
+import { BrowsePage } from "../browse/page.js";
+import { NewDocumentPage } from "../document/new.js";
+import { DocumentPage } from "../document/page.js";
+import { LeasesPage } from "../leases/page.js";
+import { MetricsPage } from "../metrics/page.js";
+import { SlowCallsPage } from "../metrics/slow.js";
+import { OverviewPage } from "../overview/page.js";
+import { address, type Page } from "../route.js";
+import type { Session } from "../session.js";
+import { ClusterPage } from "../topology/map.js";
+import { NodePage } from "../topology/node.js";
+import { ShardsPage } from "../topology/shards.js";
+import type { IconNode, PageProps } from "../ui/index.js";
+
+type Permission = "read" | "write" | "observe" | "admin";
+
+interface PageEntry {
+  readonly component: ComponentType<PageProps>;
+  readonly needs: Permission;
+  /** The navigation link to highlight, if the page has none of its own. */
+  readonly parent?: Page;
+}
+
+export const PAGES: Record<Page, PageEntry> = {
+  "": { component: OverviewPage, needs: "observe" },
+  metrics: { component: MetricsPage, needs: "observe" },
+  slow: { component: SlowCallsPage, needs: "admin" },
+  keys: { component: BrowsePage, needs: "read" },
+  document: { component: DocumentPage, needs: "read", parent: "keys" },
+  new: { component: NewDocumentPage, needs: "write", parent: "keys" },
+  leases: { component: LeasesPage, needs: "write" },
+  cluster: { component: ClusterPage, needs: "observe" },
+  node: { component: NodePage, needs: "observe" },
+  shards: { component: ShardsPage, needs: "observe" },
+  access: { component: AccessPage, needs: "admin" },
+  backups: { component: BackupsPage, needs: "observe" },
+};
+
+export const NAVIGATION: Record<string, readonly (readonly [Page, string, IconNode])[]> = {
+  Overview: [
+    ["", "Overview", LayoutDashboard],
+    ["metrics", "Metrics", ChartLine],
+    ["slow", "Slow calls", Timer],
+  ],
+  Data: [
+    ["keys", "Documents", FolderTree],
+    ["leases", "Leases and locks", LockKeyhole],
+  ],
+  Cluster: [
+    ["cluster", "Cluster map", Network],
+    ["node", "Nodes", Server],
+    ["shards", "Shards", Grid2x2],
+  ],
+  Administration: [
+    ["access", "Access", Users],
+    ["backups", "Backups", Archive],
+  ],
+};
+
+export function isPage(name: string): name is Page {
+  return Object.hasOwn(PAGES, name);
+}
+
+export function mayOpen(page: Page, session: Session): boolean {
+  const granted = session[PAGES[page].needs];
+  return typeof granted === "boolean" ? granted : granted.length > 0;
+}
+
+/** Returns a page's URL. For a user with a single prefix, the data pages open at that prefix. */
+export function linkTo(page: Page, { read, write }: Session): string {
+  if (page === "keys" && read.length === 1) {
+    return address(page, { prefix: read[0] ?? "" });
+  }
+  return address(page, page === "new" ? { key: write[0] ?? "" } : {});
+}
+
+/** Returns the URL where the user starts, or `undefined` for a user without permissions. */
+export function startOf(session: Session): string | undefined {
+  const page = (["", "keys", "new"] as const).find((page) => mayOpen(page, session));
+  return page === undefined ? undefined : linkTo(page, session);
+}

@@ -1,6 +1,0 @@
-// Serves the console in front of a node, for trying things out: node build/serve.js NODE [PORT]
-
-import { serve } from "./site.js";
-
-const [node = "http://127.0.0.1:8080", port = "8090"] = process.argv.slice(2);
-console.log((await serve(node, Number(port))).url);
