@@ -14,7 +14,7 @@ const cluster = await startCluster({ auth: true, backups: true });
 after(() => cluster.stop());
 
 const button = (page: Page, name: string) => page.getByRole("button", { name });
-const run = (command: string) => cluster.cli(...command.split(" ").slice(1));
+const run = (command: string) => cluster.cli(...command.split(/[\s\\]+/).slice(1));
 const schedule = async () => (await cluster.admin.listBackups({})).schedule;
 
 test("an administrator backs up, and the restore command works", () =>

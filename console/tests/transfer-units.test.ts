@@ -141,7 +141,7 @@ test("problems name their line and cause", () => {
     ["id;name\n1;Ada", /CSV.*kvstore batch/],
     [Buffer.from([0x1f, 0x8b, 8, 0]), /compressed/],
     [Buffer.from(`${LINE}\n{"key":"é","value":1}`, "latin1"), /^2: .*not valid UTF-8/],
-    [`${LINE}\r\n\r\n{"key":"b",\r\n"value":1,}`, /^4: /],
+    [`${LINE}\r\n\r\n{"key":"b",\r\n"value":1,}`, /^4: .*comma/],
     [`${LINE}\n{"key":"b","value":1\n${LINE}`, /starts in line 2/],
     [`[${LINE},\n]`, /^2: .*comma/],
     [`[${LINE}`, /truncated/],

@@ -171,6 +171,12 @@ test("failed and stopped transfers report exactly what was done", () =>
     await failAfter(page, "Range", 1);
     await button(page, "Export 300 keys").click();
     await shows(page, "Failed. No file was saved.");
+    await button(page, "Close").click();
+    await page.route("**/Range", () => {});
+    await button(page, "Export").click();
+    await button(page, "Export 300 keys").click();
+    await button(page, "Stop").click();
+    await shows(page, "Stopped. No file was saved.");
     await page.unrouteAll();
     await button(page, "Close").click();
 

@@ -22,11 +22,11 @@ export function RestoreDialog({ name, target, encrypted, onClose }: RestoreProps
   const [scope, setScope] = useState("cluster");
   const [prefix, setPrefix] = useState("");
   const words = [
-    `kvstore backup restore ${quoted(target)} --name=${quoted(name)}`,
+    `kvstore backup restore ${quoted(target)}`,
+    `--name=${quoted(name)}`,
     encrypted && "--key-file=KEY_FILE",
-    scope === "cluster"
-      ? "--with=users,schedule --endpoint=NEW_NODE:9090"
-      : `--prefix=${quoted(prefix || "PREFIX")}`,
+    scope === "cluster" && "--with=users,schedule",
+    scope === "cluster" ? "--endpoint=NEW_NODE:9090" : `--prefix=${quoted(prefix || "PREFIX")}`,
   ];
   return (
     <Dialog
@@ -55,7 +55,7 @@ export function RestoreDialog({ name, target, encrypted, onClose }: RestoreProps
           />
         </Field>
       )}
-      <Snippet text={words.filter(Boolean).join(" ")} label="Copy the restore command" />
+      <Snippet text={words.filter(Boolean).join(" \\\n  ")} label="Copy the restore command" />
       <small>Run it on a machine that can read the target{encrypted && " and the key file"}.</small>
     </Dialog>
   );

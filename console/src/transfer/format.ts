@@ -5,12 +5,10 @@ import { base64Decode, base64Encode } from "@bufbuild/protobuf/wire";
 
 import type { Entry } from "../api.js";
 import { isJson } from "../browse/fields.js";
-import { tokens } from "../json.js";
-import { members } from "./object.js";
+import { compacted, members, syntaxError, tokens } from "../json.js";
 
 const FIELDS = ["key", "value", "text", "raw", "ttl", "version", "lease"];
 const TTL_MAX = 2 ** 32 - 1;
-const DEPTH_MAX = 128;
 const EXCERPT_CHARACTERS = 80;
 const LONE_SURROGATE = /\p{Surrogate}/u;
 const RECORDS_HINT = "To import plain records, use kvstore batch --key FIELD.";
@@ -35,10 +33,6 @@ export function excerpt(text: string): string {
   return `"${text.slice(0, EXCERPT_CHARACTERS)}${text.length > EXCERPT_CHARACTERS ? "…" : ""}"`;
 }
 
-function compact(json: string): string {
-  return Array.from(tokens(json), ({ text }) => text.trim()).join("");
-}
-
 /** False if common JSON parsers reject the document: for a lone surrogate or a huge number. */
 function isWidelyReadable(json: string): boolean {
   for (const { kind, text } of tokens(json)) {
@@ -59,7 +53,7 @@ export function formatEntry({ key, text, raw, version, ttl, lease }: StoredEntry
   const verbatim = readable && !/^\s|\s$|[\n\r]/.test(text);
   const fields = [
     `"key":${JSON.stringify(key)}`,
-    readable && `"value":${verbatim ? text : compact(text)}`,
+    readable && `"value":${verbatim ? text : compacted(text)}`,
     text !== undefined && !verbatim && `"text":${JSON.stringify(text)}`,
     raw && `"raw":"${base64Encode(raw)}"`,
     `"version":${version}`,
@@ -91,22 +85,12 @@ function ttlOf(fields: Fields): number | undefined {
   return ttl;
 }
 
-function checkDepth(json: string): void {
-  let depth = 0;
-  for (const { text } of json.length > 2 * DEPTH_MAX ? tokens(json) : []) {
-    depth += Number("[{".includes(text)) - Number("]}".includes(text));
-    if (depth > DEPTH_MAX) {
-      throw new InvalidEntry(`The value nests deeper than ${DEPTH_MAX} arrays and objects.`);
-    }
-  }
-}
-
 /** Chooses between `value` and `text`. If they differ, the user has edited `value`. */
 function reconcile(value: string | undefined, text: string): string {
   if (!isJson(text)) {
     throw new InvalidEntry('"text" is not JSON.');
   }
-  if (value === undefined || compact(value) === compact(text)) {
+  if (value === undefined || compacted(value) === compacted(text)) {
     return text;
   }
   if (value === "null") {
@@ -169,8 +153,9 @@ export function parseEntry(object: string): ParsedEntry {
     throw new InvalidEntry('"key" must be a non-empty string.');
   }
   const [content, ttl] = [contentOf(fields), ttlOf(fields)];
-  if ("text" in content) {
-    checkDepth(content.text);
+  const error = "text" in content && syntaxError(content.text);
+  if (error) {
+    throw new InvalidEntry(error.message);
   }
   return {
     key,

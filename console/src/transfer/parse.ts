@@ -1,8 +1,9 @@
 // Decodes an import file and splits it into entries. As in `kvstore batch`, the objects may follow
 // one another or be in arrays, with any white space.
 
+import { isJson } from "../browse/fields.js";
+import { syntaxError } from "../json.js";
 import { excerpt, InvalidEntry, type ParsedEntry, parseEntry } from "./format.js";
-import { syntaxError } from "./object.js";
 
 export interface FileEntry extends ParsedEntry {
   readonly line: number;
@@ -90,7 +91,9 @@ function unexpected(rest: string, state: State, isFirst: boolean): string {
   if (/^(\/[/*]|#)/.test(rest)) {
     return `${found} JSON has no comments.`;
   }
-  return isFirst ? `${found} To import CSV, use kvstore batch --key COLUMN.` : found;
+  return isFirst && state === "top" && /^.*[,;\t|]/.test(rest)
+    ? `${found} To import CSV, use kvstore batch --key COLUMN.`
+    : found;
 }
 
 function entryAt(object: string, line: number): FileEntry | Problem {
@@ -126,7 +129,8 @@ export function* parseFile(bytes: Uint8Array): Generator<FileEntry | Problem, vo
     if (match[0] === "{") {
       nonSpace.lastIndex = objectEnd(text, start);
       const object = text.slice(start, nonSpace.lastIndex);
-      const error = syntaxError(object);
+      // `syntaxError` alone would count the entry's own braces towards the value's nesting limit.
+      const error = !isJson(object) && syntaxError(object);
       if (error) {
         const errorLine = lineAt(start + error.from);
         const origin = errorLine === line ? "" : ` The entry starts in line ${line}.`;
