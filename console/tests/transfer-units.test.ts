@@ -145,6 +145,7 @@ test("problems name their line and cause", () => {
     [`${LINE}\n{"key":"b","value":1\n${LINE}`, /starts in line 2/],
     [`[${LINE},\n]`, /^2: .*comma/],
     [`[${LINE}`, /truncated/],
+    ['{"key":"a","value":NaN}', /Found "NaN"/],
     ['{"id":1}', /no "key".*--key/],
     ['{"key":"","value":1}', /non-empty string/],
     ['{"key":"\\ud800","value":1}', /surrogate/],

@@ -133,8 +133,10 @@ export function* parseFile(bytes: Uint8Array): Generator<FileEntry | Problem, vo
       const error = !isJson(object) && syntaxError(object);
       if (error) {
         const errorLine = lineAt(start + error.from);
+        const found =
+          error.to > error.from + 1 ? ` Found ${excerpt(object.slice(error.from, error.to))}.` : "";
         const origin = errorLine === line ? "" : ` The entry starts in line ${line}.`;
-        return yield { line: errorLine, message: `${error.message}${origin}` };
+        return yield { line: errorLine, message: `${error.message}${found}${origin}` };
       }
       empty = false;
       yield entryAt(object, line);
