@@ -1,0 +1,115 @@
+// The actions on a stored document.
+
+import { Copy, CopyPlus, Download, Pencil, Trash2 } from "lucide";
+import { useEffect, useRef, useState } from "preact/hooks";
+
+import { type Entry, errorOf, KvError, kv } from "../api.js";
+import { listAddress } from "../browse/breadcrumbs.js";
+import { download } from "../download.js";
+import { address, go } from "../route.js";
+import type { Session } from "../session.js";
+import { visible } from "../text.js";
+import { Button, ConfirmDialog, copyText, toast } from "../ui/index.js";
+import { LeaseWarning } from "./expiry.js";
+import { hex } from "./hex.js";
+import { newRequestId } from "./write.js";
+
+function saveAsFile({ key, text, raw }: Entry): void {
+  const name =
+    key
+      .slice(-60)
+      .match(/[\p{L}\p{N}]+/gu)
+      ?.join("-") ?? "document";
+  download(new Blob([raw?.slice() ?? text ?? ""]), `${name}.${raw ? "bin" : "json"}`);
+}
+
+interface ActionsProps {
+  readonly entry: Entry;
+  readonly session: Session;
+  onEdit(): void;
+  onDelete(): void;
+}
+
+export function Actions({ entry, session, onEdit, onDelete }: ActionsProps) {
+  const { key, text = "", raw } = entry;
+  const writable = session.canWrite(key);
+  const copyKey = writable ? `${key}-copy` : session.write[0];
+  return (
+    <>
+      {writable && (
+        <Button variant="primary" icon={Pencil} onClick={onEdit}>
+          {raw ? "Change expiry" : "Edit"}
+        </Button>
+      )}
+      <Button icon={Copy} onClick={() => copyText(raw ? hex(raw) : text)}>
+        {raw ? "Copy as hex" : "Copy"}
+      </Button>
+      <Button icon={Download} onClick={() => saveAsFile(entry)}>
+        Download
+      </Button>
+      {copyKey !== undefined && (
+        <Button icon={CopyPlus} href={address("new", { key: copyKey, from: key })}>
+          Duplicate
+        </Button>
+      )}
+      {writable && (
+        <Button variant="danger" icon={Trash2} onClick={onDelete}>
+          Delete…
+        </Button>
+      )}
+    </>
+  );
+}
+
+/** Deletes only the version that was shown when the dialog opened. */
+export function DeleteDialog({ entry, onClose }: { entry: Entry; onClose: () => void }) {
+  const [requestId] = useState(newRequestId);
+  const [outdated, setOutdated] = useState(false);
+  const open = useRef(true);
+  useEffect(
+    () => () => {
+      open.current = false;
+    },
+    [],
+  );
+  const remove = async (): Promise<void> => {
+    try {
+      await kv.delete(entry.key, { ifVersion: entry.version, requestId });
+    } catch (thrown) {
+      const { kind, code, reason, metadata } = errorOf(thrown);
+      if (kind !== "version-mismatch") {
+        throw thrown;
+      }
+      if (metadata.actual !== "0") {
+        setOutdated(true);
+        throw new KvError(
+          kind,
+          code,
+          reason,
+          "The document has changed, so it was not deleted. Cancel to see the new version.",
+        );
+      }
+    }
+    toast("Document deleted");
+    if (open.current) {
+      go(listAddress(entry.key), true);
+    }
+  };
+  return (
+    <ConfirmDialog
+      danger
+      title="Delete this document?"
+      confirm="Delete"
+      action={remove}
+      disabled={outdated}
+      onClose={onClose}
+    >
+      <p class="wrap">
+        <code>{visible(entry.key)}</code> will be deleted. This cannot be undone.
+      </p>
+      <LeaseWarning entry={entry}>
+        Deleting it lets another client acquire the lock while the holder is still working.
+      </LeaseWarning>
+    </ConfirmDialog>
+  );
+}

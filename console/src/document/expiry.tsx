@@ -1,0 +1,105 @@
+// Shows and edits a key's TTL or lease.
+
+import type { Entry } from "../api.js";
+import { seconds, shortSpan, span } from "../text.js";
+import { Field, Notice } from "../ui/index.js";
+import type { Base, Write } from "./write.js";
+
+const TTL_MAX = 2 ** 32 - 1;
+
+export interface ExpiryInput {
+  readonly mode: "keep" | "never" | "after";
+  readonly duration: string;
+}
+
+const KEEP: ExpiryInput = { mode: "keep", duration: "" };
+
+function expires(entry: Entry | undefined): boolean {
+  return entry?.ttl !== undefined || entry?.lease !== undefined;
+}
+
+/** Returns the input for a copy of `entry`. A lease is not copied, so the user has to choose. */
+export function inheritedExpiry(entry: Entry | undefined): ExpiryInput {
+  return expires(entry) ? { mode: "after", duration: shortSpan(entry?.ttl ?? 0) } : KEEP;
+}
+
+/** Returns `undefined` if the duration is invalid. */
+export function parseExpiry({ mode, duration }: ExpiryInput): Write["expiry"] | undefined {
+  if (mode !== "after") {
+    return mode;
+  }
+  const ttl = seconds(duration);
+  return ttl && ttl <= TTL_MAX ? ttl : undefined;
+}
+
+export function describeExpiry({
+  ttl,
+  lease,
+}: {
+  ttl?: number | undefined;
+  lease?: bigint | undefined;
+}): string {
+  if (lease !== undefined) {
+    return `Expires with lease ${lease}`;
+  }
+  return ttl === undefined ? "Does not expire" : `Expires in ${span(ttl)}`;
+}
+
+interface FieldsProps {
+  readonly base: Base;
+  readonly value: ExpiryInput;
+  readonly showError: boolean;
+  onChange(value: ExpiryInput): void;
+}
+
+export function ExpiryFields({
+  base: { entry, version },
+  value,
+  showError,
+  onChange,
+}: FieldsProps) {
+  const keepable = entry ? expires(entry) : version > 0n;
+  const invalid = showError && parseExpiry(value) === undefined;
+  return (
+    <div class="row document-expiry">
+      <Field label="Expiry">
+        <select
+          value={value.mode === "keep" && !keepable ? "never" : value.mode}
+          onChange={({ currentTarget }) =>
+            onChange({ ...value, mode: currentTarget.value as ExpiryInput["mode"] })
+          }
+        >
+          {keepable && (
+            <option value="keep">
+              {entry?.lease === undefined ? "Keep the current expiry" : "Keep the lease"}
+            </option>
+          )}
+          <option value="never">Never</option>
+          <option value="after">Set a TTL</option>
+        </select>
+      </Field>
+      {value.mode === "after" && (
+        <Field label="Expires in" error={invalid && "Enter 1s to 49710d, such as 10m or 1h 30m."}>
+          <input
+            name="duration"
+            autocomplete="off"
+            placeholder="90s, 10m, 2h or 7d"
+            value={value.duration}
+            onInput={({ currentTarget }) => onChange({ ...value, duration: currentTarget.value })}
+          />
+        </Field>
+      )}
+    </div>
+  );
+}
+
+/** Renders nothing unless the key has a lease. The children state the consequence. */
+export function LeaseWarning({ entry, children }: { entry: Entry | undefined; children: string }) {
+  return entry?.lease === undefined ? null : (
+    <Notice tone="warn">
+      <p>
+        <strong>This key has a lease, so it may be a lock.</strong> {children}
+      </p>
+    </Notice>
+  );
+}

@@ -1,0 +1,182 @@
+// Shows one document and follows its changes. Editing starts on request.
+
+import { Eye, FileX, Plus, ShieldOff } from "lucide";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
+
+import { type Entry, kv } from "../api.js";
+import { Breadcrumbs } from "../browse/breadcrumbs.js";
+import { usePolled } from "../load.js";
+import { address } from "../route.js";
+import type { Session } from "../session.js";
+import { visible } from "../text.js";
+import {
+  Badge,
+  Button,
+  Card,
+  CliHint,
+  CopyButton,
+  Empty,
+  Failure,
+  Loading,
+  PageHeader,
+  type PageProps,
+} from "../ui/index.js";
+import { Actions, DeleteDialog } from "./actions.js";
+import { JsonView } from "./code.js";
+import { Facts } from "./facts.js";
+import { DocumentForm } from "./form.js";
+import { HexView } from "./hex.js";
+import { WithLibrary } from "./library.js";
+import "./document.css";
+
+const POLL_INTERVAL_MS = 3_000;
+const TITLE_CHARS_MAX = 120;
+
+function titleOf(key: string): string {
+  const chars = [...key];
+  if (chars.length > TITLE_CHARS_MAX) {
+    chars.splice(TITLE_CHARS_MAX / 2, chars.length - TITLE_CHARS_MAX, "…");
+  }
+  return visible(chars.join(""));
+}
+
+export function DocumentPage({ route, session }: PageProps) {
+  const key = route.field("key");
+  if (key !== "" && session.canRead(key)) {
+    return <StoredDocument key={key} name={key} session={session} />;
+  }
+  const actions = (
+    <>
+      {session.read.length > 0 && <Button href={address("keys")}>Browse documents</Button>}
+      {session.canWrite(key) && <Button href={address("new", { key })}>Write a value</Button>}
+    </>
+  );
+  return (
+    <>
+      <PageHeader title={titleOf(key) || "Document"} />
+      <Card>
+        <Empty
+          icon={key ? ShieldOff : FileX}
+          title={key ? "Your role may not read this key" : "This address has no key"}
+          actions={actions}
+        />
+      </Card>
+    </>
+  );
+}
+
+/** Reads a key. The value is downloaded again only if its version differs from `last`. */
+async function refresh(
+  key: string,
+  last: Entry | undefined,
+  signal: AbortSignal,
+): Promise<Entry | undefined> {
+  if (last) {
+    const { value: head } = await kv
+      .range({ prefix: key, limit: 1, pageSize: 1, keysOnly: true, signal })
+      .next();
+    if (head?.key === key && head.version === last.version) {
+      return Object.assign(head, { text: last.text, raw: last.raw });
+    }
+  }
+  return kv.get(key, { signal });
+}
+
+function StoredDocument({ name, session }: { name: string; session: Session }) {
+  // An edit or a delete holds the entry that the user saw, while polling continues.
+  const [editing, setEditing] = useState<Entry>();
+  const [deleting, setDeleting] = useState<Entry>();
+  const [edits, setEdits] = useState(0);
+  const last = useRef<Entry | undefined>(undefined);
+  const { value, failure, again } = usePolled(
+    async (signal) => ({ entry: await refresh(name, last.current, signal) }),
+    POLL_INTERVAL_MS,
+    [edits],
+  );
+  const entry = value?.entry;
+  last.current = entry;
+  const writable = session.canWrite(name);
+  const stopEditing = (): void => {
+    setEditing(undefined);
+    setEdits(edits + 1);
+  };
+  useLayoutEffect(() => {
+    // The control that had the focus is gone.
+    if (edits > 0) {
+      document.querySelector("h1")?.focus();
+    }
+  }, [edits]);
+  return (
+    <>
+      <Breadcrumbs path={name} />
+      <PageHeader
+        title={titleOf(name)}
+        actions={
+          entry &&
+          !editing && (
+            <Actions
+              entry={entry}
+              session={session}
+              onEdit={() => setEditing(entry)}
+              onDelete={() => setDeleting(entry)}
+            />
+          )
+        }
+      >
+        <CopyButton text={name} label="Copy the key" />
+        {!writable && <Badge icon={Eye}>Read-only</Badge>}
+        {editing && <Badge tone="info">Editing</Badge>}
+      </PageHeader>
+      {entry && <Facts entry={entry} session={session} />}
+      {!editing && <Failure error={failure} retry={again} />}
+      {editing ? (
+        <WithLibrary>
+          {(library) => (
+            <DocumentForm
+              library={library}
+              session={session}
+              initialKey={name}
+              entry={editing}
+              onSaved={stopEditing}
+              onCancel={stopEditing}
+            />
+          )}
+        </WithLibrary>
+      ) : entry?.raw ? (
+        <HexView data={entry.raw} />
+      ) : entry ? (
+        <WithLibrary>
+          {(library) => <JsonView library={library} text={entry.text ?? ""} />}
+        </WithLibrary>
+      ) : value ? (
+        <Card>
+          <Empty
+            icon={FileX}
+            title="There is no document with this key"
+            actions={
+              writable && (
+                <Button variant="primary" icon={Plus} href={address("new", { key: name })}>
+                  Create it
+                </Button>
+              )
+            }
+          >
+            It may have been deleted or have expired.
+          </Empty>
+        </Card>
+      ) : (
+        !failure && <Loading />
+      )}
+      {deleting && (
+        <DeleteDialog
+          entry={deleting}
+          onClose={() => {
+            setDeleting(undefined);
+            again();
+          }}
+        />
+      )}
+      {!editing && <CliHint command="get" argument={name} />}
+    </>
+  );
+}
