@@ -397,3 +397,14 @@ for (const transport of ["grpc", "grpc-web"] as const) {
     });
   });
 }
+
+test("keys that start with a byte order mark are returned unchanged", async () => {
+  const keys = ["a", "\ufeffa", "\ufeff\ufeffa"];
+  await using server = await fake({ range: () => ({ items: keys.map((key) => item(key)) }) });
+  using client = new Client({ endpoints: server.url });
+  const seen: string[] = [];
+  for await (const { key } of client.range()) {
+    seen.push(key);
+  }
+  assert.deepEqual(seen, keys);
+});

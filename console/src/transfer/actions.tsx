@@ -9,7 +9,6 @@ import { DeleteDialog } from "./delete.js";
 import { ExportDialog } from "./export.js";
 import { ImportDialog } from "./import.js";
 import type { Selection } from "./selection.js";
-import "../utf8.js";
 import "./transfer.css";
 
 type Action = "import" | "export" | "delete";
