@@ -38,9 +38,21 @@ export function useStore<T>(store: Store<T>): T {
   return store.value;
 }
 
+const sessionStores: Store<string>[] = [];
+
+/** Empties every store that is saved in session storage, including the token. */
+export function clearSession(): void {
+  for (const store of sessionStores) {
+    store.set("");
+  }
+}
+
 /** Returns a store that is saved in Web Storage, or only in memory if the browser blocks storage. */
 export function persisted(area: "localStorage" | "sessionStorage", name: string): Store<string> {
   const store = new Store("");
+  if (area === "sessionStorage") {
+    sessionStores.push(store);
+  }
   try {
     // One proxy may serve several clusters below different paths.
     const key = `kvstore.${name}:${location.pathname}`;

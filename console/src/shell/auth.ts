@@ -8,6 +8,7 @@ import { loginRequired, token } from "../credential.js";
 import { usePolled } from "../load.js";
 import { mayLeave } from "../route.js";
 import { type Session, sessionOf } from "../session.js";
+import { clearSession } from "../store.js";
 
 /** The poll picks up role changes, and is the only health check for users without `observe`. */
 const POLL_MS = 2_000;
@@ -62,7 +63,7 @@ function restart(): void {
 
 export function logOut(): void {
   if (mayLeave()) {
-    token.set("");
+    clearSession();
     history.replaceState(history.state, "", "#/");
     restart();
   }
@@ -104,6 +105,7 @@ export function useAuth(): Auth {
       adopt(session);
       again();
     } else if (mayLeave()) {
+      clearSession();
       token.set(candidate);
       restart();
     }

@@ -55,7 +55,7 @@ export function Frame({ auth, session }: { auth: Auth; session: Session }) {
           onClose={() => setMenuOpen(false)}
         />
         <div class="grow">{session.read.length > 0 && <Find session={session} />}</div>
-        <Health verdict={view.verdict} failure={failure} />
+        {view.verdict && <Health polled={view.verdict} failure={failure} />}
         <ThemeSwitch />
         <Account auth={auth} session={session} />
       </header>

@@ -1,10 +1,13 @@
 // The health indicator, and the banner for a node that does not serve the console's calls.
 
-import { advice, type KvError } from "../api.js";
+import { admin, advice, type KvError } from "../api.js";
+import { usePolled } from "../load.js";
 import { address } from "../route.js";
 import { clock } from "../text.js";
 import { Notice } from "../ui/index.js";
-import type { Verdict } from "../verdict.js";
+import { type Verdict, withAlarms } from "../verdict.js";
+
+const ALARMS_INTERVAL_MS = 10_000;
 
 const STATES = {
   well: ["good", "Operational"],
@@ -19,16 +22,12 @@ export function isOutage(failure: KvError | undefined): boolean {
   );
 }
 
-export function Health({
-  verdict,
-  failure,
-}: {
-  verdict: Verdict | undefined;
-  failure: KvError | undefined;
-}) {
-  if (!verdict) {
-    return null;
-  }
+export function Health({ polled, failure }: { polled: Verdict; failure: KvError | undefined }) {
+  const { value } = usePolled(
+    (signal) => admin.observe({}, { signal, timeoutMs: ALARMS_INTERVAL_MS }),
+    ALARMS_INTERVAL_MS,
+  );
+  const verdict = withAlarms(polled, value?.alarms ?? []);
   const offline = failure?.reason === "";
   const [tone, text] = offline ? ["bad", "Offline"] : STATES[verdict.state];
   return (

@@ -68,8 +68,8 @@ export class TestNode {
     };
   }
 
-  /** Starts or restarts the node, ignoring settings from the environment, and waits until it is ready. */
-  async start(): Promise<void> {
+  /** Starts or restarts the node, ignoring settings from the environment, and waits for a health probe. */
+  async start(health: "readiness" | "liveness" = "readiness"): Promise<void> {
     const flags = Object.entries(this.settings).flatMap(([key, value]) => [
       "--set",
       `${key}=${value}`,
@@ -88,7 +88,7 @@ export class TestNode {
       });
     }
     const probe = () =>
-      fetch(`${this.http}/actuator/health/readiness`, { signal: AbortSignal.timeout(5_000) });
+      fetch(`${this.http}/actuator/health/${health}`, { signal: AbortSignal.timeout(5_000) });
     const settled = await eventually(async () => !running.has(child) || (await probe()).ok).catch(
       () => false,
     );
