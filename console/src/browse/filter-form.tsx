@@ -36,7 +36,7 @@ const TYPES = [
   { id: "json", label: "JSON" },
 ] as const;
 
-const OFFERED_MAX = 14;
+const OFFERED_MAX = 24;
 
 export function TestText({ test }: { test: Test }) {
   return (

@@ -66,6 +66,15 @@ export class Folders {
     }
   }
 
+  /** Reads a folder again if that takes one request, so that the cache agrees with the table. */
+  reopen(prefix: string): void {
+    for (const read of [this.#levels.get(prefix), this.#counts.get(prefix)]) {
+      if (read?.requests === 1 && read.shown?.token === "") {
+        read.refresh();
+      }
+    }
+  }
+
   /** Schedules a refresh of the reads that a change to this key may have outdated. */
   invalidate(key: string, removed: boolean): void {
     for (const [prefix, count] of this.#counts) {

@@ -86,6 +86,7 @@ function Browser({ route, session, queries }: PageProps & { queries: boolean }) 
   };
   const reader = useReader(query, folders, params.live);
   useLayoutEffect(() => void scrollTo(0, 0), [prefix, query.cursor]);
+  useLayoutEffect(() => folders.reopen(prefix), [prefix]);
   const { items } = reader.listing;
   const refresh = (): void => {
     folders.refresh();
@@ -195,7 +196,7 @@ function commandOf({ prefix, delimiter }: Query, { where }: Params): string {
   const option = (name: string, value: string): string =>
     value && ` --${name}${value.startsWith("-") ? "=" : " "}${quoted(value)}`;
   return [
-    delimiter ? "ls" : `scan --limit ${PAGE_ROWS}`,
+    `${delimiter ? "range" : "scan"} --limit ${PAGE_ROWS}`,
     option("prefix", prefix),
     option("delimiter", delimiter),
     ...where.map((test) => option("where", test)),

@@ -6,7 +6,8 @@ import type { Item } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { address } from "../route.js";
 import { bytes, shortSpan, visible } from "../text.js";
 import { Badge, Table } from "../ui/index.js";
-import { extract, parsePath } from "./fields.js";
+import { extract, formatPath, parsePath } from "./fields.js";
+import { parseTest } from "./filter.js";
 import { JsonText } from "./json-text.js";
 import { ancestors } from "./keys.js";
 import { memory } from "./memory.js";
@@ -22,9 +23,16 @@ interface TableProps {
   readonly changed: ReadonlySet<string>;
 }
 
+/** By default, shows the field of the latest inequality, because the preview may end before it. */
+function columnsOf({ columns, where }: Params): readonly string[] {
+  const tests = where.flatMap((text) => parseTest(text) ?? []);
+  const varying = tests.filter(({ operator }) => operator !== "=" && operator !== "!exists");
+  return columns.length > 0 ? columns : varying.slice(-1).map(({ path }) => formatPath(path));
+}
+
 export function DocumentTable({ params, items, changed }: TableProps) {
   const folder = ancestors(params.prefix, params.delimiter).at(-1) ?? "";
-  const fields = params.columns.map((name) => ({ label: visible(name), class: "truncate" }));
+  const fields = columnsOf(params).map((name) => ({ label: visible(name), class: "truncate" }));
   return (
     <Table
       label="Documents"
@@ -32,7 +40,7 @@ export function DocumentTable({ params, items, changed }: TableProps) {
       heads={[
         "Key",
         ...fields,
-        fields.length === 0 && "Preview",
+        params.columns.length === 0 && "Preview",
         { label: "Size", numeric: true },
         { label: "Version", numeric: true },
         { label: "TTL", numeric: true },
@@ -68,11 +76,13 @@ function Row({
     const { opened } = memory;
     if (opened?.key === key && addressOf(opened.params) === addressOf(params)) {
       memory.opened = undefined;
-      // Wait until the layout has scrolled the new page to its top.
-      requestAnimationFrame(() => {
-        scrollTo(0, opened.scroll);
-        row.current?.querySelector("a")?.focus();
-      });
+      // Run after the layout's effects, which scroll a new page to its top after the next frame.
+      requestAnimationFrame(() =>
+        setTimeout(() => {
+          scrollTo(0, opened.scroll);
+          row.current?.querySelector("a")?.focus();
+        }),
+      );
     }
   }, []);
   useEffect(() => {
@@ -81,8 +91,8 @@ function Row({
     }
   }, [version]);
   const cells = useMemo(
-    () => <Cells item={item} columns={params.columns} />,
-    [item, params.columns.join("\n")],
+    () => <Cells item={item} params={params} />,
+    [item, params.columns.join("\n"), params.where.join("\n")],
   );
   const characters = Array.from(name);
   const tail = characters.length > KEY.whole ? characters.splice(-KEY.tail).join("") : "";
@@ -106,7 +116,7 @@ function Row({
   );
 }
 
-function Cells({ item, columns }: { item: Item; columns: readonly string[] }) {
+function Cells({ item, params }: { item: Item; params: Params }) {
   const { content, version, ttl, lease } = item;
   const text = content.case === "value" ? content.value : "";
   const raw = content.case === "raw" ? content.value : undefined;
@@ -115,7 +125,7 @@ function Cells({ item, columns }: { item: Item; columns: readonly string[] }) {
   );
   return (
     <>
-      {columns.map((name) => {
+      {columnsOf(params).map((name) => {
         const path = parsePath(name);
         const part = path && extract(text, path);
         return (
@@ -124,7 +134,7 @@ function Cells({ item, columns }: { item: Item; columns: readonly string[] }) {
           </td>
         );
       })}
-      {columns.length === 0 && (
+      {params.columns.length === 0 && (
         <td class="browse-value browse-preview truncate">
           {raw ? (
             <>
