@@ -82,7 +82,7 @@ impl Catalog {
         let target = || opened.get_or_try_init(|| query.settings.open());
         match &self.listed {
             Some((at, jobs, result)) if at.elapsed() < MAX_AGE && *jobs >= query.jobs_ended => {
-                result.clone()?
+                result.clone()?;
             }
             _ => {
                 let result = async { self.refresh(target().await?).await }.await;
