@@ -15,7 +15,7 @@ import { about, countsOf, totalOf } from "../src/counts.js";
 import { COMPARED_PANELS, linesOf } from "../src/metrics/panels.js";
 import { firstShown, isolated, lateStarters, latest } from "../src/metrics/series.js";
 import { tickLabels, ticks, type Unit } from "../src/metrics/units.js";
-import { evidenceOf, outliersOf } from "../src/overview/outliers.js";
+import { evidenceOf, outliersOf, slowResponders } from "../src/overview/outliers.js";
 import { type Cluster, judge, withAlarms, withSlowNodes } from "../src/verdict.js";
 import { historyOf, POINTS, type Profile } from "./support/history.js";
 
@@ -137,6 +137,18 @@ test("ordinary differences mark no node as slow", () => {
   for (const [name, profiles] of Object.entries(cases)) {
     assert.deepEqual(slow(...profiles), [], name);
   }
+});
+
+test("repeated slow round trips mark a node, unless its peers have them too", () => {
+  const [fast, spiky, stalling] = [
+    [0, 0.01, 0, 0],
+    [0, 2, 1, 0],
+    [0.2, 0, 0.3, 0.15],
+  ];
+  const marked = (samples: Record<string, number[]>) =>
+    slowResponders(new Map(Object.entries(samples))).map(({ node }) => node);
+  assert.deepEqual(marked({ fast, spiky, stalling }), ["stalling"]);
+  assert.deepEqual(marked({ stalling, other: stalling }), []);
 });
 
 test("the verdict names a slow node with its values, but an outage comes first", () => {

@@ -4,6 +4,8 @@ import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
+import { GetMetricsHistoryResponseSchema } from "../gen/kvstore/admin/v1/admin_pb.js";
+import { historyOf, stub } from "./support/history.js";
 import { assertAccessible, eventually, startCluster, type TestNode } from "./support/index.js";
 
 const cluster = await startCluster({ nodes: 3 });
@@ -65,6 +67,18 @@ test("a slowed node is named with its values", async (context) => {
       .filter({ hasText: new RegExp(`${slowed.id}.*slow`), has: page.locator("mark") })
       .waitFor();
     await assertAccessible(page);
+  });
+});
+
+test("a stalling node is found even if all nodes have the same high latency", (context) => {
+  context.after(repeat(() => stall(cluster.node("n3"))));
+  return cluster.visit("", async (page) => {
+    await stub(
+      page,
+      GetMetricsHistoryResponseSchema,
+      historyOf(Array(3).fill({ p99Seconds: 0.6 })),
+    );
+    await page.getByText(/n3 is slow.\s+Response time is \d/).waitFor({ timeout: 90_000 });
   });
 });
 

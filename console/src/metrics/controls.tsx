@@ -51,11 +51,17 @@ export function SilentNotice({ silent, what }: { silent: readonly SilentNode[]; 
   const reasons = [...new Set(silent.map(({ reason }) => reason))];
   return (
     <Notice tone="warn">
-      <strong>
-        {listed(silent.map(({ id }) => id).sort(byName))} {silent.length === 1 ? "is" : "are"}{" "}
-        missing from {what}
-      </strong>
-      : {listed(reasons, 3)}.
+      <details>
+        <summary>
+          {listed(silent.map(({ id }) => id).sort(byName))} {silent.length === 1 ? "is" : "are"}{" "}
+          missing from {what}.
+        </summary>
+        {reasons.map((reason) => (
+          <p key={reason} class="muted">
+            {reason}
+          </p>
+        ))}
+      </details>
     </Notice>
   );
 }

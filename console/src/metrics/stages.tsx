@@ -20,7 +20,7 @@ const STAGES = [
     name: "Apply",
     text: "Until the write is visible to reads. High if the storage engine is falling behind.",
   },
-  { name: "Other", text: "The rest of the call, such as forwarding to the leader and retries." },
+  { name: "Other", text: "The rest of the call, such as returning the result from the leader." },
 ].map((stage, index) => ({ ...stage, stroke: strokeAt(stage.name === "Other" ? 7 : index) }));
 
 /** A bar that names the longest stage, and expands to the times of all stages. */

@@ -101,7 +101,7 @@ function Row({ node, index, history, figures, outliers }: RowProps) {
         <NodeState node={node} /> {outliers.length > 0 && <Badge tone="warn">slow</Badge>}
         {node.detail && <p class="muted small wrap">{node.detail}</p>}
       </td>
-      <td class="num">{several(node.leaders, "shard")}</td>
+      <td class="num">{isAway(node) ? "–" : several(node.leaders, "shard")}</td>
       {COLUMNS.map((column) => {
         const outlier = outliers.find(({ metric }) => metric === column.metric);
         const text = formatted(outlier?.value ?? current(column), column.unit);

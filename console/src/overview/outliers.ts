@@ -18,13 +18,14 @@ const REQUESTS_MIN = 20;
 const SIMILAR_SHARE = 0.9;
 /** The least difference from the peers that matters. */
 const MARGINS = { p99Seconds: 0.05, p50Seconds: 0.01, syncP99Seconds: 0.025, lagEntries: 20 };
+const ROUND_TRIP_MARGIN_SECONDS = 0.1;
 /** A healthy follower trails its leader by the writes in flight, so the lag margin grows with load. */
 const IN_FLIGHT_SECONDS = 0.05;
 const IN_FLIGHT_ENTRIES_MAX = 1000;
 
 export interface Outlier {
   readonly node: string;
-  readonly metric: Compared;
+  readonly metric: Compared | "roundTrip";
   readonly value: number;
   /** The median value of the node's peers. */
   readonly peers: number;
@@ -64,6 +65,10 @@ function marginOf(history: History, metric: Compared): number {
   return Math.max(MARGINS.lagEntries, Math.min(inFlight, IN_FLIGHT_ENTRIES_MAX));
 }
 
+function standsOut(value: number, peers: number, margin: number): boolean {
+  return value >= RATIO_MIN * peers && value - peers >= margin;
+}
+
 function compare(history: History, node: NodeHistory, metric: Compared): Outlier[] {
   const others = peersOf(history, node, metric).map(({ series }) =>
     recent(history, series, metric),
@@ -74,9 +79,7 @@ function compare(history: History, node: NodeHistory, metric: Compared): Outlier
     .map((value, index) => ({ value, peers: median(others.map((other) => other[index] ?? NaN)) }))
     .filter(({ value, peers }, index) => index >= started && Number.isFinite(value + peers));
   const margin = marginOf(history, metric);
-  const worse = points.filter(
-    ({ value, peers }) => value >= RATIO_MIN * peers && value - peers >= margin,
-  );
+  const worse = points.filter(({ value, peers }) => standsOut(value, peers, margin));
   if (worse.length < POINTS_MIN || 2 * worse.length <= points.length) {
     return [];
   }
@@ -90,7 +93,22 @@ export function outliersOf(history: History): Outlier[] {
   );
 }
 
+/** Compares each node's third-longest round trip, because a stalling node delays only some probes. */
+export function slowResponders(samples: ReadonlyMap<string, readonly number[]>): Outlier[] {
+  const nodes = [...samples].map(([node, times]) => ({
+    node,
+    value: [...times].sort((left, right) => right - left)[POINTS_MIN - 1] ?? NaN,
+  }));
+  return nodes.flatMap(({ node, value }): Outlier[] => {
+    const peers = median(nodes.filter((other) => other.node !== node).map((other) => other.value));
+    return standsOut(value, peers, ROUND_TRIP_MARGIN_SECONDS)
+      ? [{ node, metric: "roundTrip", value, peers }]
+      : [];
+  });
+}
+
 const NAMES = {
+  roundTrip: "Response time",
   p99Seconds: "p99 latency",
   p50Seconds: "p50 latency",
   syncP99Seconds: "Disk sync latency",

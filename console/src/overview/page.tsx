@@ -14,6 +14,7 @@ import { isAway, withAlarms, withSlowNodes } from "../verdict.js";
 import { Banner, Warnings } from "./banner.js";
 import { NodeTable } from "./nodes.js";
 import { evidenceOf, outliersOf } from "./outliers.js";
+import { useSlowResponders } from "./probes.js";
 import { Tiles } from "./tiles.js";
 import "./overview.css";
 
@@ -23,6 +24,7 @@ export function OverviewPage({ view: { cluster, verdict, since, failure, heard }
   // The charts keep a stale history, because their axes show its age. Current values do not.
   const history = polled.failure ? undefined : polled.value;
   const candidates = useMemo(() => (history ? outliersOf(history) : []), [history]);
+  const responders = useSlowResponders(history, cluster?.status.node);
   if (cluster === undefined || verdict === undefined) {
     return (
       <>
@@ -33,7 +35,7 @@ export function OverviewPage({ view: { cluster, verdict, since, failure, heard }
   }
   const alarms = observed?.alarms ?? [];
   // A node that is down lags too, but is already reported as down.
-  const outliers = candidates.filter((outlier) =>
+  const outliers = [...candidates, ...responders].filter((outlier) =>
     cluster.nodes.some((node) => node.id === outlier.node && !isAway(node)),
   );
   return (
