@@ -34,7 +34,6 @@ import type { Router } from "./routing.js";
 import { Scan } from "./scan.js";
 import { Runs, Transaction, type ExpiryOptions } from "./transact.js";
 import { putNeedsV3, someKey, txnNeedsV3, txnRequest, txnResult, type TxnOptions, type TxnResult } from "./txn.js";
-import { keepByteOrderMarks } from "./utf8.js";
 import { VersionCheck } from "./version.js";
 import { Watch, type Change, type FilteredChange, type FilteredWatchOptions, type WatchOptions } from "./watch.js";
 
@@ -186,7 +185,6 @@ export abstract class BaseClient {
     clock: Clock = SYSTEM_CLOCK,
     token?: Token,
   ) {
-    keepByteOrderMarks();
     const given = options.endpoints ?? endpoints;
     const list = (typeof given === "string" ? given.split(",") : given).map(endpointUrl);
     if (list.length === 0) {
