@@ -197,6 +197,17 @@ test("markup, long keys, raw values and leases are displayed as text", async () 
   });
 });
 
+test("the tree reveals the current folder, and loads more folders on request", async () => {
+  await kv.batchPut(new Map(numbered(0, 150).map((name) => [`wide/${name}/a`, 1])));
+  await cluster.visit("#/keys?prefix=wide/0000140/", async (page) => {
+    // A folder is counted only while it is on the screen.
+    await folder(page, "wide/0000099/").getByText("1", { exact: true }).waitFor();
+    assert.equal(await folder(page, "wide/0000050/").locator("small").textContent(), "");
+    await page.getByText("Find more folders").click();
+    await folder(page, "wide/0000149/").waitFor();
+  });
+});
+
 test("large documents are spread over pages", async () => {
   for (const name of "123456") {
     await kv.put(`large/x${name}`, "v".repeat(1_000_000));

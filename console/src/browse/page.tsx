@@ -174,7 +174,7 @@ function Browser({ route, session, queries }: PageProps & { queries: boolean }) 
 
 /** Keeps the end of a long prefix. */
 function abbreviated(prefix: string): string {
-  return visible(prefix.replace(/^.+(.{48})$/su, "…$1"));
+  return visible(prefix.replace(/^.+(.{32})$/su, "…$1"));
 }
 
 function titleOf({ prefix, delimiter }: Params): string {

@@ -1,7 +1,7 @@
 // The folder tree. It follows the WAI-ARIA tree view pattern, with one tab stop.
 
 import { ChevronDown, ChevronRight, Database, Folder, FolderOpen } from "lucide";
-import { useLayoutEffect, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useState } from "preact/hooks";
 
 import { visible } from "../text.js";
 import { Icon } from "../ui/index.js";
@@ -60,6 +60,16 @@ function moveFocus(event: KeyboardEvent): void {
   }
 }
 
+/** Scrolls the tree to the current folder. `scrollIntoView` would also scroll the page. */
+function revealCurrent(): void {
+  const item = document.querySelector<HTMLElement>(".browse-tree > [tabindex='0']");
+  const tree = item?.parentElement;
+  if (item && tree && !tree.matches(":focus-within")) {
+    const least = item.offsetTop + item.offsetHeight - tree.clientHeight;
+    tree.scrollTop = Math.min(Math.max(tree.scrollTop, least), item.offsetTop);
+  }
+}
+
 function Branch(props: TreeProps & { name: string; level: number }) {
   const { session, params, prefix, name, level } = props;
   const onPath = params.prefix.startsWith(prefix);
@@ -77,6 +87,7 @@ function Branch(props: TreeProps & { name: string; level: number }) {
   const children = listed
     ? [...new Set([...names, current])].filter(Boolean).sort(compareKeys)
     : [];
+  useEffect(() => (onPath ? revealCurrent() : undefined), [params.prefix, names.length > 0]);
   const incomplete = read !== undefined && read.shown?.token !== "";
   const leaf = open && children.length === 0 && !incomplete;
   const innermost = onPath && !children.some((child) => params.prefix.startsWith(child));
