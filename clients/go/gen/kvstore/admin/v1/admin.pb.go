@@ -614,6 +614,753 @@ func (x *SilentNode) GetReason() string {
 	return ""
 }
 
+// Selects the nodes, the time window and the resolution of a metrics history.
+type GetMetricsHistoryRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The id of the only node to include. Empty for all nodes.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// The length of the window, which ends now: at most 3600 seconds. 0 means 3600.
+	WindowSeconds uint32 `protobuf:"varint,2,opt,name=window_seconds,json=windowSeconds,proto3" json:"window_seconds,omitempty"`
+	// The maximum number of points in a series: at most 360. 0 means 120. A response has fewer points
+	// if they would be less than 4 seconds apart, or if all nodes together would exceed 6,000 points.
+	MaxPoints     uint32 `protobuf:"varint,3,opt,name=max_points,json=maxPoints,proto3" json:"max_points,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetMetricsHistoryRequest) Reset() {
+	*x = GetMetricsHistoryRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetMetricsHistoryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetMetricsHistoryRequest) ProtoMessage() {}
+
+func (x *GetMetricsHistoryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetMetricsHistoryRequest.ProtoReflect.Descriptor instead.
+func (*GetMetricsHistoryRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *GetMetricsHistoryRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *GetMetricsHistoryRequest) GetWindowSeconds() uint32 {
+	if x != nil {
+		return x.WindowSeconds
+	}
+	return 0
+}
+
+func (x *GetMetricsHistoryRequest) GetMaxPoints() uint32 {
+	if x != nil {
+		return x.MaxPoints
+	}
+	return 0
+}
+
+// Aligned time series. All series have the same number of points, oldest first.
+type GetMetricsHistoryResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The start of the first point, in milliseconds since the Unix epoch on the responding node's
+	// clock. Point i covers `step_ms` from `start_ms + i * step_ms`. The last point may be incomplete.
+	StartMs uint64 `protobuf:"varint,1,opt,name=start_ms,json=startMs,proto3" json:"start_ms,omitempty"`
+	// The length of each point's interval, in milliseconds.
+	StepMs uint32 `protobuf:"varint,2,opt,name=step_ms,json=stepMs,proto3" json:"step_ms,omitempty"`
+	// The number of points in each series.
+	Points uint32 `protobuf:"varint,3,opt,name=points,proto3" json:"points,omitempty"`
+	// All of `nodes` together. Rates and sizes are sums, percentiles come from the merged histograms,
+	// and the replication lag is the maximum.
+	Cluster *MetricSeries `protobuf:"bytes,4,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	// The nodes, ordered by id. A silent node is included only if other nodes reported its
+	// replication lag.
+	Nodes []*NodeHistory `protobuf:"bytes,5,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// The nodes whose history is missing, ordered by id.
+	Silent        []*SilentNode `protobuf:"bytes,6,rep,name=silent,proto3" json:"silent,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetMetricsHistoryResponse) Reset() {
+	*x = GetMetricsHistoryResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetMetricsHistoryResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetMetricsHistoryResponse) ProtoMessage() {}
+
+func (x *GetMetricsHistoryResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetMetricsHistoryResponse.ProtoReflect.Descriptor instead.
+func (*GetMetricsHistoryResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *GetMetricsHistoryResponse) GetStartMs() uint64 {
+	if x != nil {
+		return x.StartMs
+	}
+	return 0
+}
+
+func (x *GetMetricsHistoryResponse) GetStepMs() uint32 {
+	if x != nil {
+		return x.StepMs
+	}
+	return 0
+}
+
+func (x *GetMetricsHistoryResponse) GetPoints() uint32 {
+	if x != nil {
+		return x.Points
+	}
+	return 0
+}
+
+func (x *GetMetricsHistoryResponse) GetCluster() *MetricSeries {
+	if x != nil {
+		return x.Cluster
+	}
+	return nil
+}
+
+func (x *GetMetricsHistoryResponse) GetNodes() []*NodeHistory {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *GetMetricsHistoryResponse) GetSilent() []*SilentNode {
+	if x != nil {
+		return x.Silent
+	}
+	return nil
+}
+
+// The metrics history of one node.
+type NodeHistory struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node's id.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The node's metrics.
+	Series        *MetricSeries `protobuf:"bytes,2,opt,name=series,proto3" json:"series,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeHistory) Reset() {
+	*x = NodeHistory{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeHistory) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeHistory) ProtoMessage() {}
+
+func (x *NodeHistory) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeHistory.ProtoReflect.Descriptor instead.
+func (*NodeHistory) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *NodeHistory) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *NodeHistory) GetSeries() *MetricSeries {
+	if x != nil {
+		return x.Series
+	}
+	return nil
+}
+
+// One value per point for each metric. NaN is a gap: the node was not running, or there was nothing
+// to measure, such as a latency without requests. A request counts on the node that received it.
+// Watch, Poll, Stats, GetRing and admin calls are not counted.
+type MetricSeries struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Read requests per second, including failed requests.
+	Reads []float64 `protobuf:"fixed64,1,rep,packed,name=reads,proto3" json:"reads,omitempty"`
+	// Write requests per second, including failed requests.
+	Writes []float64 `protobuf:"fixed64,2,rep,packed,name=writes,proto3" json:"writes,omitempty"`
+	// Requests per second that the node failed to serve.
+	Errors []float64 `protobuf:"fixed64,3,rep,packed,name=errors,proto3" json:"errors,omitempty"`
+	// The estimated median request latency, in seconds.
+	P50Seconds []float64 `protobuf:"fixed64,4,rep,packed,name=p50_seconds,json=p50Seconds,proto3" json:"p50_seconds,omitempty"`
+	// The estimated p99 request latency, in seconds.
+	P99Seconds []float64 `protobuf:"fixed64,5,rep,packed,name=p99_seconds,json=p99Seconds,proto3" json:"p99_seconds,omitempty"`
+	// The estimated p99 latency of write-ahead log syncs, in seconds.
+	SyncP99Seconds []float64 `protobuf:"fixed64,6,rep,packed,name=sync_p99_seconds,json=syncP99Seconds,proto3" json:"sync_p99_seconds,omitempty"`
+	// The largest number of log entries that a replica on the node had yet to receive or to apply.
+	LagEntries []float64 `protobuf:"fixed64,7,rep,packed,name=lag_entries,json=lagEntries,proto3" json:"lag_entries,omitempty"`
+	// The size of the node's data on disk, in bytes.
+	DiskUsedBytes []float64 `protobuf:"fixed64,8,rep,packed,name=disk_used_bytes,json=diskUsedBytes,proto3" json:"disk_used_bytes,omitempty"`
+	// The free space on the data disk, in bytes.
+	DiskFreeBytes []float64 `protobuf:"fixed64,9,rep,packed,name=disk_free_bytes,json=diskFreeBytes,proto3" json:"disk_free_bytes,omitempty"`
+	// The resident memory of the process, in bytes.
+	MemoryBytes   []float64 `protobuf:"fixed64,10,rep,packed,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetricSeries) Reset() {
+	*x = MetricSeries{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetricSeries) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetricSeries) ProtoMessage() {}
+
+func (x *MetricSeries) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetricSeries.ProtoReflect.Descriptor instead.
+func (*MetricSeries) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *MetricSeries) GetReads() []float64 {
+	if x != nil {
+		return x.Reads
+	}
+	return nil
+}
+
+func (x *MetricSeries) GetWrites() []float64 {
+	if x != nil {
+		return x.Writes
+	}
+	return nil
+}
+
+func (x *MetricSeries) GetErrors() []float64 {
+	if x != nil {
+		return x.Errors
+	}
+	return nil
+}
+
+func (x *MetricSeries) GetP50Seconds() []float64 {
+	if x != nil {
+		return x.P50Seconds
+	}
+	return nil
+}
+
+func (x *MetricSeries) GetP99Seconds() []float64 {
+	if x != nil {
+		return x.P99Seconds
+	}
+	return nil
+}
+
+func (x *MetricSeries) GetSyncP99Seconds() []float64 {
+	if x != nil {
+		return x.SyncP99Seconds
+	}
+	return nil
+}
+
+func (x *MetricSeries) GetLagEntries() []float64 {
+	if x != nil {
+		return x.LagEntries
+	}
+	return nil
+}
+
+func (x *MetricSeries) GetDiskUsedBytes() []float64 {
+	if x != nil {
+		return x.DiskUsedBytes
+	}
+	return nil
+}
+
+func (x *MetricSeries) GetDiskFreeBytes() []float64 {
+	if x != nil {
+		return x.DiskFreeBytes
+	}
+	return nil
+}
+
+func (x *MetricSeries) GetMemoryBytes() []float64 {
+	if x != nil {
+		return x.MemoryBytes
+	}
+	return nil
+}
+
+// Identifies a node to inspect.
+type InspectNodeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node's id. Empty for the responding node.
+	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InspectNodeRequest) Reset() {
+	*x = InspectNodeRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InspectNodeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InspectNodeRequest) ProtoMessage() {}
+
+func (x *InspectNodeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InspectNodeRequest.ProtoReflect.Descriptor instead.
+func (*InspectNodeRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *InspectNodeRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+// The status and current metrics of a node.
+type InspectNodeResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// What Status returns on that node.
+	Status *StatusResponse `protobuf:"bytes,1,opt,name=status,proto3" json:"status,omitempty"`
+	// What Observe returns for that node, including its disk size and free space.
+	Figures *NodeFigures `protobuf:"bytes,2,opt,name=figures,proto3" json:"figures,omitempty"`
+	// The operations that the node has served since it started, ordered by name. Watch, Poll, Stats
+	// and GetRing are omitted.
+	Operations []*OperationMetrics `protobuf:"bytes,3,rep,name=operations,proto3" json:"operations,omitempty"`
+	// The resident memory of the process, in bytes. Absent if the platform does not report it.
+	ProcessMemoryBytes *float64 `protobuf:"fixed64,4,opt,name=process_memory_bytes,json=processMemoryBytes,proto3,oneof" json:"process_memory_bytes,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
+}
+
+func (x *InspectNodeResponse) Reset() {
+	*x = InspectNodeResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InspectNodeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InspectNodeResponse) ProtoMessage() {}
+
+func (x *InspectNodeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InspectNodeResponse.ProtoReflect.Descriptor instead.
+func (*InspectNodeResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *InspectNodeResponse) GetStatus() *StatusResponse {
+	if x != nil {
+		return x.Status
+	}
+	return nil
+}
+
+func (x *InspectNodeResponse) GetFigures() *NodeFigures {
+	if x != nil {
+		return x.Figures
+	}
+	return nil
+}
+
+func (x *InspectNodeResponse) GetOperations() []*OperationMetrics {
+	if x != nil {
+		return x.Operations
+	}
+	return nil
+}
+
+func (x *InspectNodeResponse) GetProcessMemoryBytes() float64 {
+	if x != nil && x.ProcessMemoryBytes != nil {
+		return *x.ProcessMemoryBytes
+	}
+	return 0
+}
+
+// The metrics of one operation on one node. Rates and latencies cover the last 10 seconds.
+type OperationMetrics struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The operation's name as used in metrics, such as put, get or batch_put.
+	Op string `protobuf:"bytes,1,opt,name=op,proto3" json:"op,omitempty"`
+	// Calls per second, including failed calls.
+	Calls float64 `protobuf:"fixed64,2,opt,name=calls,proto3" json:"calls,omitempty"`
+	// Calls per second that the node failed to serve.
+	Errors float64 `protobuf:"fixed64,3,opt,name=errors,proto3" json:"errors,omitempty"`
+	// The estimated median latency, in seconds. Absent if there were no calls.
+	P50Seconds *float64 `protobuf:"fixed64,4,opt,name=p50_seconds,json=p50Seconds,proto3,oneof" json:"p50_seconds,omitempty"`
+	// The estimated p99 latency, in seconds. Absent if there were no calls.
+	P99Seconds *float64 `protobuf:"fixed64,5,opt,name=p99_seconds,json=p99Seconds,proto3,oneof" json:"p99_seconds,omitempty"`
+	// The number of calls since the node started.
+	Total         float64 `protobuf:"fixed64,6,opt,name=total,proto3" json:"total,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OperationMetrics) Reset() {
+	*x = OperationMetrics{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OperationMetrics) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OperationMetrics) ProtoMessage() {}
+
+func (x *OperationMetrics) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OperationMetrics.ProtoReflect.Descriptor instead.
+func (*OperationMetrics) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *OperationMetrics) GetOp() string {
+	if x != nil {
+		return x.Op
+	}
+	return ""
+}
+
+func (x *OperationMetrics) GetCalls() float64 {
+	if x != nil {
+		return x.Calls
+	}
+	return 0
+}
+
+func (x *OperationMetrics) GetErrors() float64 {
+	if x != nil {
+		return x.Errors
+	}
+	return 0
+}
+
+func (x *OperationMetrics) GetP50Seconds() float64 {
+	if x != nil && x.P50Seconds != nil {
+		return *x.P50Seconds
+	}
+	return 0
+}
+
+func (x *OperationMetrics) GetP99Seconds() float64 {
+	if x != nil && x.P99Seconds != nil {
+		return *x.P99Seconds
+	}
+	return 0
+}
+
+func (x *OperationMetrics) GetTotal() float64 {
+	if x != nil {
+		return x.Total
+	}
+	return 0
+}
+
+// Identifies the node whose configuration to return.
+type GetNodeConfigRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node's id. Empty for the responding node.
+	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetNodeConfigRequest) Reset() {
+	*x = GetNodeConfigRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetNodeConfigRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetNodeConfigRequest) ProtoMessage() {}
+
+func (x *GetNodeConfigRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetNodeConfigRequest.ProtoReflect.Descriptor instead.
+func (*GetNodeConfigRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *GetNodeConfigRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+// The effective configuration of a node. Secrets are masked.
+type GetNodeConfigResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The values, ordered by key.
+	Values        []*ConfigValue `protobuf:"bytes,1,rep,name=values,proto3" json:"values,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetNodeConfigResponse) Reset() {
+	*x = GetNodeConfigResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetNodeConfigResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetNodeConfigResponse) ProtoMessage() {}
+
+func (x *GetNodeConfigResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetNodeConfigResponse.ProtoReflect.Descriptor instead.
+func (*GetNodeConfigResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *GetNodeConfigResponse) GetValues() []*ConfigValue {
+	if x != nil {
+		return x.Values
+	}
+	return nil
+}
+
+// Selects the nodes whose slow calls to list.
+type ListClusterSlowRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The id of the only node to include. Empty for all nodes.
+	Node          string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListClusterSlowRequest) Reset() {
+	*x = ListClusterSlowRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListClusterSlowRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListClusterSlowRequest) ProtoMessage() {}
+
+func (x *ListClusterSlowRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListClusterSlowRequest.ProtoReflect.Descriptor instead.
+func (*ListClusterSlowRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *ListClusterSlowRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+// The slowest calls of the last hour, by node.
+type ListClusterSlowResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The nodes that responded, ordered by id. Together they list at most the 1,024 slowest calls.
+	Nodes []*ListSlowResponse `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// The nodes whose calls are missing, ordered by id.
+	Silent        []*SilentNode `protobuf:"bytes,2,rep,name=silent,proto3" json:"silent,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListClusterSlowResponse) Reset() {
+	*x = ListClusterSlowResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListClusterSlowResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListClusterSlowResponse) ProtoMessage() {}
+
+func (x *ListClusterSlowResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListClusterSlowResponse.ProtoReflect.Descriptor instead.
+func (*ListClusterSlowResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *ListClusterSlowResponse) GetNodes() []*ListSlowResponse {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *ListClusterSlowResponse) GetSilent() []*SilentNode {
+	if x != nil {
+		return x.Silent
+	}
+	return nil
+}
+
 // Requests the list of nodes.
 type ListNodesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -623,7 +1370,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[7]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -635,7 +1382,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[7]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -648,7 +1395,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{7}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{18}
 }
 
 // The nodes of the cluster.
@@ -667,7 +1414,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[8]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -679,7 +1426,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[8]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -692,7 +1439,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{8}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -753,7 +1500,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[9]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -765,7 +1512,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[9]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -778,7 +1525,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{9}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Node) GetId() string {
@@ -878,7 +1625,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[10]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -890,7 +1637,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[10]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -903,7 +1650,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{10}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AddNodeRequest) GetId() string {
@@ -931,7 +1678,7 @@ type AddNodeResponse struct {
 
 func (x *AddNodeResponse) Reset() {
 	*x = AddNodeResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[11]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -943,7 +1690,7 @@ func (x *AddNodeResponse) String() string {
 func (*AddNodeResponse) ProtoMessage() {}
 
 func (x *AddNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[11]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -956,7 +1703,7 @@ func (x *AddNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeResponse.ProtoReflect.Descriptor instead.
 func (*AddNodeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{11}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AddNodeResponse) GetStartCommand() string {
@@ -980,7 +1727,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[12]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -992,7 +1739,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[12]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1005,7 +1752,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{12}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RemoveNodeRequest) GetId() string {
@@ -1031,7 +1778,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[13]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1043,7 +1790,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[13]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1056,7 +1803,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{13}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{24}
 }
 
 // Identifies a node to drain.
@@ -1070,7 +1817,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[14]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1082,7 +1829,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[14]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1095,7 +1842,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{14}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DrainNodeRequest) GetId() string {
@@ -1114,7 +1861,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[15]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1126,7 +1873,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[15]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1139,7 +1886,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{15}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{26}
 }
 
 // Identifies a node and its replacement.
@@ -1155,7 +1902,7 @@ type ReplaceNodeRequest struct {
 
 func (x *ReplaceNodeRequest) Reset() {
 	*x = ReplaceNodeRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[16]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1167,7 +1914,7 @@ func (x *ReplaceNodeRequest) String() string {
 func (*ReplaceNodeRequest) ProtoMessage() {}
 
 func (x *ReplaceNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[16]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1180,7 +1927,7 @@ func (x *ReplaceNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceNodeRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceNodeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{16}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ReplaceNodeRequest) GetId() string {
@@ -1206,7 +1953,7 @@ type ReplaceNodeResponse struct {
 
 func (x *ReplaceNodeResponse) Reset() {
 	*x = ReplaceNodeResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[17]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1218,7 +1965,7 @@ func (x *ReplaceNodeResponse) String() string {
 func (*ReplaceNodeResponse) ProtoMessage() {}
 
 func (x *ReplaceNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[17]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1231,7 +1978,7 @@ func (x *ReplaceNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceNodeResponse.ProtoReflect.Descriptor instead.
 func (*ReplaceNodeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{17}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{28}
 }
 
 // Identifies a node that lost its data directory.
@@ -1245,7 +1992,7 @@ type RenewNodeRequest struct {
 
 func (x *RenewNodeRequest) Reset() {
 	*x = RenewNodeRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[18]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1257,7 +2004,7 @@ func (x *RenewNodeRequest) String() string {
 func (*RenewNodeRequest) ProtoMessage() {}
 
 func (x *RenewNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[18]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1270,7 +2017,7 @@ func (x *RenewNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewNodeRequest.ProtoReflect.Descriptor instead.
 func (*RenewNodeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{18}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RenewNodeRequest) GetId() string {
@@ -1289,7 +2036,7 @@ type RenewNodeResponse struct {
 
 func (x *RenewNodeResponse) Reset() {
 	*x = RenewNodeResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[19]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1301,7 +2048,7 @@ func (x *RenewNodeResponse) String() string {
 func (*RenewNodeResponse) ProtoMessage() {}
 
 func (x *RenewNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[19]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1314,7 +2061,7 @@ func (x *RenewNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewNodeResponse.ProtoReflect.Descriptor instead.
 func (*RenewNodeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{19}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{30}
 }
 
 // Requests the cluster-wide settings.
@@ -1326,7 +2073,7 @@ type GetClusterSettingsRequest struct {
 
 func (x *GetClusterSettingsRequest) Reset() {
 	*x = GetClusterSettingsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[20]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1338,7 +2085,7 @@ func (x *GetClusterSettingsRequest) String() string {
 func (*GetClusterSettingsRequest) ProtoMessage() {}
 
 func (x *GetClusterSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[20]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1351,7 +2098,7 @@ func (x *GetClusterSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterSettingsRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{20}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{31}
 }
 
 // The cluster's settings.
@@ -1365,7 +2112,7 @@ type GetClusterSettingsResponse struct {
 
 func (x *GetClusterSettingsResponse) Reset() {
 	*x = GetClusterSettingsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[21]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1377,7 +2124,7 @@ func (x *GetClusterSettingsResponse) String() string {
 func (*GetClusterSettingsResponse) ProtoMessage() {}
 
 func (x *GetClusterSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[21]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1390,7 +2137,7 @@ func (x *GetClusterSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterSettingsResponse.ProtoReflect.Descriptor instead.
 func (*GetClusterSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{21}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GetClusterSettingsResponse) GetSettings() *ClusterSettings {
@@ -1421,7 +2168,7 @@ type ClusterSettings struct {
 
 func (x *ClusterSettings) Reset() {
 	*x = ClusterSettings{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[22]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1433,7 +2180,7 @@ func (x *ClusterSettings) String() string {
 func (*ClusterSettings) ProtoMessage() {}
 
 func (x *ClusterSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[22]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1446,7 +2193,7 @@ func (x *ClusterSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterSettings.ProtoReflect.Descriptor instead.
 func (*ClusterSettings) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{22}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ClusterSettings) GetReplicationFactor() uint32 {
@@ -1506,7 +2253,7 @@ type BackupSchedule struct {
 
 func (x *BackupSchedule) Reset() {
 	*x = BackupSchedule{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[23]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1518,7 +2265,7 @@ func (x *BackupSchedule) String() string {
 func (*BackupSchedule) ProtoMessage() {}
 
 func (x *BackupSchedule) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[23]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1531,7 +2278,7 @@ func (x *BackupSchedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupSchedule.ProtoReflect.Descriptor instead.
 func (*BackupSchedule) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{23}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *BackupSchedule) GetEverySeconds() uint32 {
@@ -1589,7 +2336,7 @@ type UpdateClusterSettingsRequest struct {
 
 func (x *UpdateClusterSettingsRequest) Reset() {
 	*x = UpdateClusterSettingsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[24]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1601,7 +2348,7 @@ func (x *UpdateClusterSettingsRequest) String() string {
 func (*UpdateClusterSettingsRequest) ProtoMessage() {}
 
 func (x *UpdateClusterSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[24]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1614,7 +2361,7 @@ func (x *UpdateClusterSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateClusterSettingsRequest.ProtoReflect.Descriptor instead.
 func (*UpdateClusterSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{24}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *UpdateClusterSettingsRequest) GetReplicationFactor() uint32 {
@@ -1661,7 +2408,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[25]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1673,7 +2420,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[25]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1686,7 +2433,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{25}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{36}
 }
 
 // The upgrade has been finalized.
@@ -1700,7 +2447,7 @@ type FinishUpgradeResponse struct {
 
 func (x *FinishUpgradeResponse) Reset() {
 	*x = FinishUpgradeResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[26]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1712,7 +2459,7 @@ func (x *FinishUpgradeResponse) String() string {
 func (*FinishUpgradeResponse) ProtoMessage() {}
 
 func (x *FinishUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[26]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1725,7 +2472,7 @@ func (x *FinishUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{26}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *FinishUpgradeResponse) GetVersion() uint32 {
@@ -1748,7 +2495,7 @@ type KeyGroupRule struct {
 
 func (x *KeyGroupRule) Reset() {
 	*x = KeyGroupRule{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[27]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1760,7 +2507,7 @@ func (x *KeyGroupRule) String() string {
 func (*KeyGroupRule) ProtoMessage() {}
 
 func (x *KeyGroupRule) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[27]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1773,7 +2520,7 @@ func (x *KeyGroupRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyGroupRule.ProtoReflect.Descriptor instead.
 func (*KeyGroupRule) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{27}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *KeyGroupRule) GetDelimiter() string {
@@ -1805,7 +2552,7 @@ type SplitClusterRequest struct {
 
 func (x *SplitClusterRequest) Reset() {
 	*x = SplitClusterRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[28]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1817,7 +2564,7 @@ func (x *SplitClusterRequest) String() string {
 func (*SplitClusterRequest) ProtoMessage() {}
 
 func (x *SplitClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[28]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1830,7 +2577,7 @@ func (x *SplitClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitClusterRequest.ProtoReflect.Descriptor instead.
 func (*SplitClusterRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{28}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SplitClusterRequest) GetShards() uint32 {
@@ -1871,7 +2618,7 @@ type SplitClusterResponse struct {
 
 func (x *SplitClusterResponse) Reset() {
 	*x = SplitClusterResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[29]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1883,7 +2630,7 @@ func (x *SplitClusterResponse) String() string {
 func (*SplitClusterResponse) ProtoMessage() {}
 
 func (x *SplitClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[29]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1896,7 +2643,7 @@ func (x *SplitClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitClusterResponse.ProtoReflect.Descriptor instead.
 func (*SplitClusterResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{29}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SplitClusterResponse) GetShards() uint32 {
@@ -1938,7 +2685,7 @@ type StartCheckRequest struct {
 
 func (x *StartCheckRequest) Reset() {
 	*x = StartCheckRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[30]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1950,7 +2697,7 @@ func (x *StartCheckRequest) String() string {
 func (*StartCheckRequest) ProtoMessage() {}
 
 func (x *StartCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[30]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1963,7 +2710,7 @@ func (x *StartCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartCheckRequest.ProtoReflect.Descriptor instead.
 func (*StartCheckRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{30}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *StartCheckRequest) GetShard() uint32 {
@@ -1986,7 +2733,7 @@ type StartCheckResponse struct {
 
 func (x *StartCheckResponse) Reset() {
 	*x = StartCheckResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[31]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1998,7 +2745,7 @@ func (x *StartCheckResponse) String() string {
 func (*StartCheckResponse) ProtoMessage() {}
 
 func (x *StartCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[31]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2011,7 +2758,7 @@ func (x *StartCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartCheckResponse.ProtoReflect.Descriptor instead.
 func (*StartCheckResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{31}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *StartCheckResponse) GetNode() string {
@@ -2043,7 +2790,7 @@ type GetCheckRequest struct {
 
 func (x *GetCheckRequest) Reset() {
 	*x = GetCheckRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[32]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2055,7 +2802,7 @@ func (x *GetCheckRequest) String() string {
 func (*GetCheckRequest) ProtoMessage() {}
 
 func (x *GetCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[32]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2068,7 +2815,7 @@ func (x *GetCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{32}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *GetCheckRequest) GetNode() string {
@@ -2105,7 +2852,7 @@ type GetCheckResponse struct {
 
 func (x *GetCheckResponse) Reset() {
 	*x = GetCheckResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[33]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2117,7 +2864,7 @@ func (x *GetCheckResponse) String() string {
 func (*GetCheckResponse) ProtoMessage() {}
 
 func (x *GetCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[33]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2130,7 +2877,7 @@ func (x *GetCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{33}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *GetCheckResponse) GetGroups() []*GroupCheck {
@@ -2169,7 +2916,7 @@ type GroupCheck struct {
 
 func (x *GroupCheck) Reset() {
 	*x = GroupCheck{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[34]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2181,7 +2928,7 @@ func (x *GroupCheck) String() string {
 func (*GroupCheck) ProtoMessage() {}
 
 func (x *GroupCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[34]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2194,7 +2941,7 @@ func (x *GroupCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupCheck.ProtoReflect.Descriptor instead.
 func (*GroupCheck) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{34}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *GroupCheck) GetShard() uint32 {
@@ -2257,7 +3004,7 @@ type ReplicaCheck struct {
 
 func (x *ReplicaCheck) Reset() {
 	*x = ReplicaCheck{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[35]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2269,7 +3016,7 @@ func (x *ReplicaCheck) String() string {
 func (*ReplicaCheck) ProtoMessage() {}
 
 func (x *ReplicaCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[35]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2282,7 +3029,7 @@ func (x *ReplicaCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaCheck.ProtoReflect.Descriptor instead.
 func (*ReplicaCheck) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ReplicaCheck) GetNode() string {
@@ -2345,7 +3092,7 @@ type UpdateClusterSettingsResponse struct {
 
 func (x *UpdateClusterSettingsResponse) Reset() {
 	*x = UpdateClusterSettingsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[36]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2357,7 +3104,7 @@ func (x *UpdateClusterSettingsResponse) String() string {
 func (*UpdateClusterSettingsResponse) ProtoMessage() {}
 
 func (x *UpdateClusterSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[36]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2370,7 +3117,7 @@ func (x *UpdateClusterSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateClusterSettingsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateClusterSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *UpdateClusterSettingsResponse) GetSettings() *ClusterSettings {
@@ -2389,7 +3136,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[37]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2401,7 +3148,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[37]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2414,7 +3161,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 // The shards.
@@ -2428,7 +3175,7 @@ type ListShardsResponse struct {
 
 func (x *ListShardsResponse) Reset() {
 	*x = ListShardsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[38]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2440,7 +3187,7 @@ func (x *ListShardsResponse) String() string {
 func (*ListShardsResponse) ProtoMessage() {}
 
 func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[38]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2453,7 +3200,7 @@ func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsResponse.ProtoReflect.Descriptor instead.
 func (*ListShardsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ListShardsResponse) GetShards() []*Shard {
@@ -2490,7 +3237,7 @@ type Shard struct {
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[39]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2502,7 +3249,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[39]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2515,7 +3262,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Shard) GetId() uint32 {
@@ -2605,7 +3352,7 @@ type ShardChange struct {
 
 func (x *ShardChange) Reset() {
 	*x = ShardChange{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[40]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2617,7 +3364,7 @@ func (x *ShardChange) String() string {
 func (*ShardChange) ProtoMessage() {}
 
 func (x *ShardChange) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[40]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2630,7 +3377,7 @@ func (x *ShardChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardChange.ProtoReflect.Descriptor instead.
 func (*ShardChange) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ShardChange) GetFrom() string {
@@ -2688,7 +3435,7 @@ type MoveLeaderRequest struct {
 
 func (x *MoveLeaderRequest) Reset() {
 	*x = MoveLeaderRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[41]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2700,7 +3447,7 @@ func (x *MoveLeaderRequest) String() string {
 func (*MoveLeaderRequest) ProtoMessage() {}
 
 func (x *MoveLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[41]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2713,7 +3460,7 @@ func (x *MoveLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveLeaderRequest.ProtoReflect.Descriptor instead.
 func (*MoveLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{41}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *MoveLeaderRequest) GetShard() uint32 {
@@ -2739,7 +3486,7 @@ type MoveLeaderResponse struct {
 
 func (x *MoveLeaderResponse) Reset() {
 	*x = MoveLeaderResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[42]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2751,7 +3498,7 @@ func (x *MoveLeaderResponse) String() string {
 func (*MoveLeaderResponse) ProtoMessage() {}
 
 func (x *MoveLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[42]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2764,7 +3511,7 @@ func (x *MoveLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveLeaderResponse.ProtoReflect.Descriptor instead.
 func (*MoveLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{42}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 // Requests a compaction.
@@ -2778,7 +3525,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[43]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2790,7 +3537,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[43]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2803,7 +3550,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{43}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CompactRequest) GetShard() uint32 {
@@ -2824,7 +3571,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[44]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2836,7 +3583,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[44]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2849,7 +3596,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{44}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CompactResponse) GetShards() uint32 {
@@ -2868,7 +3615,7 @@ type FlushRequest struct {
 
 func (x *FlushRequest) Reset() {
 	*x = FlushRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[45]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2880,7 +3627,7 @@ func (x *FlushRequest) String() string {
 func (*FlushRequest) ProtoMessage() {}
 
 func (x *FlushRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[45]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2893,7 +3640,7 @@ func (x *FlushRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlushRequest.ProtoReflect.Descriptor instead.
 func (*FlushRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{45}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 // All earlier writes have been flushed to SSTables.
@@ -2905,7 +3652,7 @@ type FlushResponse struct {
 
 func (x *FlushResponse) Reset() {
 	*x = FlushResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[46]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2917,7 +3664,7 @@ func (x *FlushResponse) String() string {
 func (*FlushResponse) ProtoMessage() {}
 
 func (x *FlushResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[46]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2930,7 +3677,7 @@ func (x *FlushResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlushResponse.ProtoReflect.Descriptor instead.
 func (*FlushResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{46}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 // Requests the effective configuration.
@@ -2942,7 +3689,7 @@ type GetConfigRequest struct {
 
 func (x *GetConfigRequest) Reset() {
 	*x = GetConfigRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[47]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2954,7 +3701,7 @@ func (x *GetConfigRequest) String() string {
 func (*GetConfigRequest) ProtoMessage() {}
 
 func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[47]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2967,7 +3714,7 @@ func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetConfigRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{47}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 // The configuration.
@@ -2981,7 +3728,7 @@ type GetConfigResponse struct {
 
 func (x *GetConfigResponse) Reset() {
 	*x = GetConfigResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[48]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2993,7 +3740,7 @@ func (x *GetConfigResponse) String() string {
 func (*GetConfigResponse) ProtoMessage() {}
 
 func (x *GetConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[48]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3006,7 +3753,7 @@ func (x *GetConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetConfigResponse.ProtoReflect.Descriptor instead.
 func (*GetConfigResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{48}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *GetConfigResponse) GetValues() []*ConfigValue {
@@ -3031,7 +3778,7 @@ type ConfigValue struct {
 
 func (x *ConfigValue) Reset() {
 	*x = ConfigValue{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[49]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3043,7 +3790,7 @@ func (x *ConfigValue) String() string {
 func (*ConfigValue) ProtoMessage() {}
 
 func (x *ConfigValue) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[49]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3056,7 +3803,7 @@ func (x *ConfigValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigValue.ProtoReflect.Descriptor instead.
 func (*ConfigValue) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ConfigValue) GetKey() string {
@@ -3092,7 +3839,7 @@ type CreateBackupRequest struct {
 
 func (x *CreateBackupRequest) Reset() {
 	*x = CreateBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[50]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3104,7 +3851,7 @@ func (x *CreateBackupRequest) String() string {
 func (*CreateBackupRequest) ProtoMessage() {}
 
 func (x *CreateBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[50]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3117,7 +3864,7 @@ func (x *CreateBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateBackupRequest.ProtoReflect.Descriptor instead.
 func (*CreateBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{50}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *CreateBackupRequest) GetName() string {
@@ -3144,7 +3891,7 @@ type CreateBackupResponse struct {
 
 func (x *CreateBackupResponse) Reset() {
 	*x = CreateBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[51]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3156,7 +3903,7 @@ func (x *CreateBackupResponse) String() string {
 func (*CreateBackupResponse) ProtoMessage() {}
 
 func (x *CreateBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[51]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3169,7 +3916,7 @@ func (x *CreateBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateBackupResponse.ProtoReflect.Descriptor instead.
 func (*CreateBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{51}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *CreateBackupResponse) GetPath() string {
@@ -3200,6 +3947,547 @@ func (x *CreateBackupResponse) GetKeys() float64 {
 	return 0
 }
 
+// Requests a page of the backups in `kvstore.backup.url`.
+type ListBackupsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The maximum number of backups: 1 to 1,000. 0 means 50.
+	Limit uint32 `protobuf:"varint,1,opt,name=limit,proto3" json:"limit,omitempty"`
+	// The `next_page_token` of the previous page. Empty for the first page.
+	PageToken     string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListBackupsRequest) Reset() {
+	*x = ListBackupsRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[63]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListBackupsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListBackupsRequest) ProtoMessage() {}
+
+func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[63]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListBackupsRequest.ProtoReflect.Descriptor instead.
+func (*ListBackupsRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{63}
+}
+
+func (x *ListBackupsRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *ListBackupsRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+// A page of backups, and the status of the backups that the nodes run.
+type ListBackupsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node's `kvstore.backup.url`, without credentials. Empty if no target is configured.
+	Target string `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
+	// True if the node has a `kvstore.backup.key-file`. All backups in a target use the same key.
+	Encrypted bool `protobuf:"varint,2,opt,name=encrypted,proto3" json:"encrypted,omitempty"`
+	// The backups, newest first. A backup with a custom name is ordered by the modification time of
+	// its manifest.
+	Backups []*StoredBackup `protobuf:"bytes,3,rep,name=backups,proto3" json:"backups,omitempty"`
+	// The token for the next page. Empty on the last page.
+	NextPageToken string `protobuf:"bytes,4,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	// The number of backups on all pages.
+	Total uint64 `protobuf:"varint,5,opt,name=total,proto3" json:"total,omitempty"`
+	// The reason why the target cannot be listed, in which case `backups` is empty. Empty otherwise.
+	TargetError string `protobuf:"bytes,6,opt,name=target_error,json=targetError,proto3" json:"target_error,omitempty"`
+	// The backup that a node is running. Absent if there is none, and below cluster version 3.
+	Running *RunningBackup `protobuf:"bytes,7,opt,name=running,proto3" json:"running,omitempty"`
+	// The failure of the last backup that a node ran. Absent if that backup succeeded.
+	LastFailure *BackupFailure `protobuf:"bytes,8,opt,name=last_failure,json=lastFailure,proto3" json:"last_failure,omitempty"`
+	// The backup schedule. Absent if scheduled backups are disabled.
+	Schedule *BackupSchedule `protobuf:"bytes,9,opt,name=schedule,proto3" json:"schedule,omitempty"`
+	// The responding node.
+	Node          string `protobuf:"bytes,10,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListBackupsResponse) Reset() {
+	*x = ListBackupsResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[64]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListBackupsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListBackupsResponse) ProtoMessage() {}
+
+func (x *ListBackupsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[64]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListBackupsResponse.ProtoReflect.Descriptor instead.
+func (*ListBackupsResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{64}
+}
+
+func (x *ListBackupsResponse) GetTarget() string {
+	if x != nil {
+		return x.Target
+	}
+	return ""
+}
+
+func (x *ListBackupsResponse) GetEncrypted() bool {
+	if x != nil {
+		return x.Encrypted
+	}
+	return false
+}
+
+func (x *ListBackupsResponse) GetBackups() []*StoredBackup {
+	if x != nil {
+		return x.Backups
+	}
+	return nil
+}
+
+func (x *ListBackupsResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+func (x *ListBackupsResponse) GetTotal() uint64 {
+	if x != nil {
+		return x.Total
+	}
+	return 0
+}
+
+func (x *ListBackupsResponse) GetTargetError() string {
+	if x != nil {
+		return x.TargetError
+	}
+	return ""
+}
+
+func (x *ListBackupsResponse) GetRunning() *RunningBackup {
+	if x != nil {
+		return x.Running
+	}
+	return nil
+}
+
+func (x *ListBackupsResponse) GetLastFailure() *BackupFailure {
+	if x != nil {
+		return x.LastFailure
+	}
+	return nil
+}
+
+func (x *ListBackupsResponse) GetSchedule() *BackupSchedule {
+	if x != nil {
+		return x.Schedule
+	}
+	return nil
+}
+
+func (x *ListBackupsResponse) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+// A backup in the target.
+type StoredBackup struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The backup's name, for `kvstore backup restore --name`.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The start time in seconds since the Unix epoch, or the manifest's modification time if `error`
+	// is set.
+	StartedSeconds float64 `protobuf:"fixed64,2,opt,name=started_seconds,json=startedSeconds,proto3" json:"started_seconds,omitempty"`
+	// The estimated number of keys.
+	Keys uint64 `protobuf:"varint,3,opt,name=keys,proto3" json:"keys,omitempty"`
+	// The size in bytes, including files that other backups share.
+	Bytes uint64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// True if the schedule started the backup, and false if a user did. Absent for backups of release
+	// 0.2.0.
+	Scheduled *bool `protobuf:"varint,5,opt,name=scheduled,proto3,oneof" json:"scheduled,omitempty"`
+	// True if the backup is consistent across shards.
+	Consistent bool `protobuf:"varint,6,opt,name=consistent,proto3" json:"consistent,omitempty"`
+	// True if the backup is of another cluster that uses, or used, the same target.
+	OtherCluster bool `protobuf:"varint,7,opt,name=other_cluster,json=otherCluster,proto3" json:"other_cluster,omitempty"`
+	// The reason why the manifest cannot be read, in which case only the name and time are set.
+	Error         string `protobuf:"bytes,8,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoredBackup) Reset() {
+	*x = StoredBackup{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[65]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoredBackup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoredBackup) ProtoMessage() {}
+
+func (x *StoredBackup) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[65]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoredBackup.ProtoReflect.Descriptor instead.
+func (*StoredBackup) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{65}
+}
+
+func (x *StoredBackup) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *StoredBackup) GetStartedSeconds() float64 {
+	if x != nil {
+		return x.StartedSeconds
+	}
+	return 0
+}
+
+func (x *StoredBackup) GetKeys() uint64 {
+	if x != nil {
+		return x.Keys
+	}
+	return 0
+}
+
+func (x *StoredBackup) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *StoredBackup) GetScheduled() bool {
+	if x != nil && x.Scheduled != nil {
+		return *x.Scheduled
+	}
+	return false
+}
+
+func (x *StoredBackup) GetConsistent() bool {
+	if x != nil {
+		return x.Consistent
+	}
+	return false
+}
+
+func (x *StoredBackup) GetOtherCluster() bool {
+	if x != nil {
+		return x.OtherCluster
+	}
+	return false
+}
+
+func (x *StoredBackup) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+// A backup that a node is running.
+type RunningBackup struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node that writes the backup to the target.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// The time of the request, in seconds since the Unix epoch.
+	StartedSeconds float64 `protobuf:"fixed64,2,opt,name=started_seconds,json=startedSeconds,proto3" json:"started_seconds,omitempty"`
+	// True if the schedule started the backup.
+	Scheduled bool `protobuf:"varint,3,opt,name=scheduled,proto3" json:"scheduled,omitempty"`
+	// The bytes copied so far.
+	DoneBytes uint64 `protobuf:"varint,4,opt,name=done_bytes,json=doneBytes,proto3" json:"done_bytes,omitempty"`
+	// The bytes to copy. 0 if they are not known yet, or if the node does not respond.
+	TotalBytes    uint64 `protobuf:"varint,5,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RunningBackup) Reset() {
+	*x = RunningBackup{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RunningBackup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RunningBackup) ProtoMessage() {}
+
+func (x *RunningBackup) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RunningBackup.ProtoReflect.Descriptor instead.
+func (*RunningBackup) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *RunningBackup) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *RunningBackup) GetStartedSeconds() float64 {
+	if x != nil {
+		return x.StartedSeconds
+	}
+	return 0
+}
+
+func (x *RunningBackup) GetScheduled() bool {
+	if x != nil {
+		return x.Scheduled
+	}
+	return false
+}
+
+func (x *RunningBackup) GetDoneBytes() uint64 {
+	if x != nil {
+		return x.DoneBytes
+	}
+	return 0
+}
+
+func (x *RunningBackup) GetTotalBytes() uint64 {
+	if x != nil {
+		return x.TotalBytes
+	}
+	return 0
+}
+
+// A backup that failed, or a scheduled backup after which old backups could not be deleted.
+type BackupFailure struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A human-readable reason.
+	Message string `protobuf:"bytes,1,opt,name=message,proto3" json:"message,omitempty"`
+	// The time of the failure in seconds since the Unix epoch. 0 below cluster version 3.
+	FailedSeconds float64 `protobuf:"fixed64,2,opt,name=failed_seconds,json=failedSeconds,proto3" json:"failed_seconds,omitempty"`
+	// True if the schedule started the backup.
+	Scheduled bool `protobuf:"varint,3,opt,name=scheduled,proto3" json:"scheduled,omitempty"`
+	// The node that ran the backup. Empty below cluster version 3.
+	Node          string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupFailure) Reset() {
+	*x = BackupFailure{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[67]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupFailure) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupFailure) ProtoMessage() {}
+
+func (x *BackupFailure) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[67]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupFailure.ProtoReflect.Descriptor instead.
+func (*BackupFailure) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{67}
+}
+
+func (x *BackupFailure) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *BackupFailure) GetFailedSeconds() float64 {
+	if x != nil {
+		return x.FailedSeconds
+	}
+	return 0
+}
+
+func (x *BackupFailure) GetScheduled() bool {
+	if x != nil {
+		return x.Scheduled
+	}
+	return false
+}
+
+func (x *BackupFailure) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+// Requests a cluster backup to `kvstore.backup.url`.
+type StartBackupRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StartBackupRequest) Reset() {
+	*x = StartBackupRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[68]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StartBackupRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StartBackupRequest) ProtoMessage() {}
+
+func (x *StartBackupRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[68]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StartBackupRequest.ProtoReflect.Descriptor instead.
+func (*StartBackupRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{68}
+}
+
+// A backup is running, and continues if the client disconnects.
+type StartBackupResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The backup.
+	Running *RunningBackup `protobuf:"bytes,1,opt,name=running,proto3" json:"running,omitempty"`
+	// True if the backup was running before this call, and so may lack the latest writes.
+	AlreadyRunning bool `protobuf:"varint,2,opt,name=already_running,json=alreadyRunning,proto3" json:"already_running,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *StartBackupResponse) Reset() {
+	*x = StartBackupResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[69]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StartBackupResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StartBackupResponse) ProtoMessage() {}
+
+func (x *StartBackupResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[69]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StartBackupResponse.ProtoReflect.Descriptor instead.
+func (*StartBackupResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{69}
+}
+
+func (x *StartBackupResponse) GetRunning() *RunningBackup {
+	if x != nil {
+		return x.Running
+	}
+	return nil
+}
+
+func (x *StartBackupResponse) GetAlreadyRunning() bool {
+	if x != nil {
+		return x.AlreadyRunning
+	}
+	return false
+}
+
 // Requests a backup snapshot of the cluster.
 type BeginBackupRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3211,7 +4499,7 @@ type BeginBackupRequest struct {
 
 func (x *BeginBackupRequest) Reset() {
 	*x = BeginBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[52]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3223,7 +4511,7 @@ func (x *BeginBackupRequest) String() string {
 func (*BeginBackupRequest) ProtoMessage() {}
 
 func (x *BeginBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[52]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3236,7 +4524,7 @@ func (x *BeginBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginBackupRequest.ProtoReflect.Descriptor instead.
 func (*BeginBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{52}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *BeginBackupRequest) GetSupportsKeyGroups() bool {
@@ -3273,7 +4561,7 @@ type BeginBackupResponse struct {
 
 func (x *BeginBackupResponse) Reset() {
 	*x = BeginBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[53]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3285,7 +4573,7 @@ func (x *BeginBackupResponse) String() string {
 func (*BeginBackupResponse) ProtoMessage() {}
 
 func (x *BeginBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[53]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3298,7 +4586,7 @@ func (x *BeginBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginBackupResponse.ProtoReflect.Descriptor instead.
 func (*BeginBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *BeginBackupResponse) GetRun() string {
@@ -3379,7 +4667,7 @@ type BackupShard struct {
 
 func (x *BackupShard) Reset() {
 	*x = BackupShard{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[54]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3391,7 +4679,7 @@ func (x *BackupShard) String() string {
 func (*BackupShard) ProtoMessage() {}
 
 func (x *BackupShard) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[54]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3404,7 +4692,7 @@ func (x *BackupShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupShard.ProtoReflect.Descriptor instead.
 func (*BackupShard) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *BackupShard) GetShard() uint32 {
@@ -3465,7 +4753,7 @@ type BackupFile struct {
 
 func (x *BackupFile) Reset() {
 	*x = BackupFile{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[55]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3477,7 +4765,7 @@ func (x *BackupFile) String() string {
 func (*BackupFile) ProtoMessage() {}
 
 func (x *BackupFile) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[55]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3490,7 +4778,7 @@ func (x *BackupFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupFile.ProtoReflect.Descriptor instead.
 func (*BackupFile) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *BackupFile) GetName() string {
@@ -3533,7 +4821,7 @@ type ReadBackupRequest struct {
 
 func (x *ReadBackupRequest) Reset() {
 	*x = ReadBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[56]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3545,7 +4833,7 @@ func (x *ReadBackupRequest) String() string {
 func (*ReadBackupRequest) ProtoMessage() {}
 
 func (x *ReadBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[56]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3558,7 +4846,7 @@ func (x *ReadBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadBackupRequest.ProtoReflect.Descriptor instead.
 func (*ReadBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ReadBackupRequest) GetRun() string {
@@ -3609,7 +4897,7 @@ type ReadBackupResponse struct {
 
 func (x *ReadBackupResponse) Reset() {
 	*x = ReadBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[57]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3621,7 +4909,7 @@ func (x *ReadBackupResponse) String() string {
 func (*ReadBackupResponse) ProtoMessage() {}
 
 func (x *ReadBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[57]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3634,7 +4922,7 @@ func (x *ReadBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadBackupResponse.ProtoReflect.Descriptor instead.
 func (*ReadBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ReadBackupResponse) GetData() []byte {
@@ -3668,7 +4956,7 @@ type VerifyBackupFileRequest struct {
 
 func (x *VerifyBackupFileRequest) Reset() {
 	*x = VerifyBackupFileRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[58]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3680,7 +4968,7 @@ func (x *VerifyBackupFileRequest) String() string {
 func (*VerifyBackupFileRequest) ProtoMessage() {}
 
 func (x *VerifyBackupFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[58]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3693,7 +4981,7 @@ func (x *VerifyBackupFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyBackupFileRequest.ProtoReflect.Descriptor instead.
 func (*VerifyBackupFileRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *VerifyBackupFileRequest) GetRun() string {
@@ -3737,7 +5025,7 @@ type VerifyBackupFileResponse struct {
 
 func (x *VerifyBackupFileResponse) Reset() {
 	*x = VerifyBackupFileResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[59]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3749,7 +5037,7 @@ func (x *VerifyBackupFileResponse) String() string {
 func (*VerifyBackupFileResponse) ProtoMessage() {}
 
 func (x *VerifyBackupFileResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[59]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3762,7 +5050,7 @@ func (x *VerifyBackupFileResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyBackupFileResponse.ProtoReflect.Descriptor instead.
 func (*VerifyBackupFileResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *VerifyBackupFileResponse) GetCorrupt() bool {
@@ -3792,7 +5080,7 @@ type EndBackupRequest struct {
 
 func (x *EndBackupRequest) Reset() {
 	*x = EndBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[60]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3804,7 +5092,7 @@ func (x *EndBackupRequest) String() string {
 func (*EndBackupRequest) ProtoMessage() {}
 
 func (x *EndBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[60]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3817,7 +5105,7 @@ func (x *EndBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndBackupRequest.ProtoReflect.Descriptor instead.
 func (*EndBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *EndBackupRequest) GetRun() string {
@@ -3843,7 +5131,7 @@ type EndBackupResponse struct {
 
 func (x *EndBackupResponse) Reset() {
 	*x = EndBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[61]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3855,7 +5143,7 @@ func (x *EndBackupResponse) String() string {
 func (*EndBackupResponse) ProtoMessage() {}
 
 func (x *EndBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[61]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3868,7 +5156,7 @@ func (x *EndBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndBackupResponse.ProtoReflect.Descriptor instead.
 func (*EndBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 // Identifies the backup to restore.
@@ -3884,7 +5172,7 @@ type BeginRestoreRequest struct {
 
 func (x *BeginRestoreRequest) Reset() {
 	*x = BeginRestoreRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[62]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3896,7 +5184,7 @@ func (x *BeginRestoreRequest) String() string {
 func (*BeginRestoreRequest) ProtoMessage() {}
 
 func (x *BeginRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[62]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3909,7 +5197,7 @@ func (x *BeginRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRestoreRequest.ProtoReflect.Descriptor instead.
 func (*BeginRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *BeginRestoreRequest) GetFingerprint() uint32 {
@@ -3942,7 +5230,7 @@ type BeginRestoreResponse struct {
 
 func (x *BeginRestoreResponse) Reset() {
 	*x = BeginRestoreResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[63]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3954,7 +5242,7 @@ func (x *BeginRestoreResponse) String() string {
 func (*BeginRestoreResponse) ProtoMessage() {}
 
 func (x *BeginRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[63]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3967,7 +5255,7 @@ func (x *BeginRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRestoreResponse.ProtoReflect.Descriptor instead.
 func (*BeginRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *BeginRestoreResponse) GetRun() uint64 {
@@ -4004,7 +5292,7 @@ type RestoredSlice struct {
 
 func (x *RestoredSlice) Reset() {
 	*x = RestoredSlice{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[64]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4016,7 +5304,7 @@ func (x *RestoredSlice) String() string {
 func (*RestoredSlice) ProtoMessage() {}
 
 func (x *RestoredSlice) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[64]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4029,7 +5317,7 @@ func (x *RestoredSlice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoredSlice.ProtoReflect.Descriptor instead.
 func (*RestoredSlice) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *RestoredSlice) GetNext() uint64 {
@@ -4066,7 +5354,7 @@ type LoadRowsRequest struct {
 
 func (x *LoadRowsRequest) Reset() {
 	*x = LoadRowsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[65]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4078,7 +5366,7 @@ func (x *LoadRowsRequest) String() string {
 func (*LoadRowsRequest) ProtoMessage() {}
 
 func (x *LoadRowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[65]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4091,7 +5379,7 @@ func (x *LoadRowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRowsRequest.ProtoReflect.Descriptor instead.
 func (*LoadRowsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *LoadRowsRequest) GetRun() uint64 {
@@ -4146,7 +5434,7 @@ type LoadedLease struct {
 
 func (x *LoadedLease) Reset() {
 	*x = LoadedLease{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4158,7 +5446,7 @@ func (x *LoadedLease) String() string {
 func (*LoadedLease) ProtoMessage() {}
 
 func (x *LoadedLease) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4171,7 +5459,7 @@ func (x *LoadedLease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedLease.ProtoReflect.Descriptor instead.
 func (*LoadedLease) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *LoadedLease) GetId() uint64 {
@@ -4227,7 +5515,7 @@ type LoadedRow struct {
 
 func (x *LoadedRow) Reset() {
 	*x = LoadedRow{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4239,7 +5527,7 @@ func (x *LoadedRow) String() string {
 func (*LoadedRow) ProtoMessage() {}
 
 func (x *LoadedRow) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4252,7 +5540,7 @@ func (x *LoadedRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedRow.ProtoReflect.Descriptor instead.
 func (*LoadedRow) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *LoadedRow) GetKey() string {
@@ -4335,7 +5623,7 @@ type LoadRowsResponse struct {
 
 func (x *LoadRowsResponse) Reset() {
 	*x = LoadRowsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4347,7 +5635,7 @@ func (x *LoadRowsResponse) String() string {
 func (*LoadRowsResponse) ProtoMessage() {}
 
 func (x *LoadRowsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4360,7 +5648,7 @@ func (x *LoadRowsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRowsResponse.ProtoReflect.Descriptor instead.
 func (*LoadRowsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 // A batch of request ids for one slice.
@@ -4381,7 +5669,7 @@ type LoadRequestIdsRequest struct {
 
 func (x *LoadRequestIdsRequest) Reset() {
 	*x = LoadRequestIdsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4393,7 +5681,7 @@ func (x *LoadRequestIdsRequest) String() string {
 func (*LoadRequestIdsRequest) ProtoMessage() {}
 
 func (x *LoadRequestIdsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4406,7 +5694,7 @@ func (x *LoadRequestIdsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequestIdsRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequestIdsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *LoadRequestIdsRequest) GetRun() uint64 {
@@ -4452,7 +5740,7 @@ type LoadedRequestId struct {
 
 func (x *LoadedRequestId) Reset() {
 	*x = LoadedRequestId{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4464,7 +5752,7 @@ func (x *LoadedRequestId) String() string {
 func (*LoadedRequestId) ProtoMessage() {}
 
 func (x *LoadedRequestId) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4477,7 +5765,7 @@ func (x *LoadedRequestId) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedRequestId.ProtoReflect.Descriptor instead.
 func (*LoadedRequestId) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *LoadedRequestId) GetId() string {
@@ -4510,7 +5798,7 @@ type LoadRequestIdsResponse struct {
 
 func (x *LoadRequestIdsResponse) Reset() {
 	*x = LoadRequestIdsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4522,7 +5810,7 @@ func (x *LoadRequestIdsResponse) String() string {
 func (*LoadRequestIdsResponse) ProtoMessage() {}
 
 func (x *LoadRequestIdsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4535,7 +5823,7 @@ func (x *LoadRequestIdsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequestIdsResponse.ProtoReflect.Descriptor instead.
 func (*LoadRequestIdsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 // Finishes or aborts a restore.
@@ -4554,7 +5842,7 @@ type EndRestoreRequest struct {
 
 func (x *EndRestoreRequest) Reset() {
 	*x = EndRestoreRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4566,7 +5854,7 @@ func (x *EndRestoreRequest) String() string {
 func (*EndRestoreRequest) ProtoMessage() {}
 
 func (x *EndRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4579,7 +5867,7 @@ func (x *EndRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndRestoreRequest.ProtoReflect.Descriptor instead.
 func (*EndRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *EndRestoreRequest) GetRun() uint64 {
@@ -4612,7 +5900,7 @@ type EndRestoreResponse struct {
 
 func (x *EndRestoreResponse) Reset() {
 	*x = EndRestoreResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4624,7 +5912,7 @@ func (x *EndRestoreResponse) String() string {
 func (*EndRestoreResponse) ProtoMessage() {}
 
 func (x *EndRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4637,7 +5925,7 @@ func (x *EndRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndRestoreResponse.ProtoReflect.Descriptor instead.
 func (*EndRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 // The parts of a backup to restore other than keys. Absent parts are left unchanged.
@@ -4658,7 +5946,7 @@ type RestoreMetadataRequest struct {
 
 func (x *RestoreMetadataRequest) Reset() {
 	*x = RestoreMetadataRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4670,7 +5958,7 @@ func (x *RestoreMetadataRequest) String() string {
 func (*RestoreMetadataRequest) ProtoMessage() {}
 
 func (x *RestoreMetadataRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4683,7 +5971,7 @@ func (x *RestoreMetadataRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreMetadataRequest.ProtoReflect.Descriptor instead.
 func (*RestoreMetadataRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *RestoreMetadataRequest) GetAccess() string {
@@ -4725,7 +6013,7 @@ type RestoreMetadataResponse struct {
 
 func (x *RestoreMetadataResponse) Reset() {
 	*x = RestoreMetadataResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4737,7 +6025,7 @@ func (x *RestoreMetadataResponse) String() string {
 func (*RestoreMetadataResponse) ProtoMessage() {}
 
 func (x *RestoreMetadataResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4750,7 +6038,7 @@ func (x *RestoreMetadataResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreMetadataResponse.ProtoReflect.Descriptor instead.
 func (*RestoreMetadataResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *RestoreMetadataResponse) GetPending() []string {
@@ -4769,7 +6057,7 @@ type ListSlowRequest struct {
 
 func (x *ListSlowRequest) Reset() {
 	*x = ListSlowRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4781,7 +6069,7 @@ func (x *ListSlowRequest) String() string {
 func (*ListSlowRequest) ProtoMessage() {}
 
 func (x *ListSlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4794,7 +6082,7 @@ func (x *ListSlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSlowRequest.ProtoReflect.Descriptor instead.
 func (*ListSlowRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 // The slowest calls.
@@ -4810,7 +6098,7 @@ type ListSlowResponse struct {
 
 func (x *ListSlowResponse) Reset() {
 	*x = ListSlowResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4822,7 +6110,7 @@ func (x *ListSlowResponse) String() string {
 func (*ListSlowResponse) ProtoMessage() {}
 
 func (x *ListSlowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4835,7 +6123,7 @@ func (x *ListSlowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSlowResponse.ProtoReflect.Descriptor instead.
 func (*ListSlowResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ListSlowResponse) GetNode() string {
@@ -4876,7 +6164,7 @@ type SlowCall struct {
 
 func (x *SlowCall) Reset() {
 	*x = SlowCall{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4888,7 +6176,7 @@ func (x *SlowCall) String() string {
 func (*SlowCall) ProtoMessage() {}
 
 func (x *SlowCall) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4901,7 +6189,7 @@ func (x *SlowCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowCall.ProtoReflect.Descriptor instead.
 func (*SlowCall) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *SlowCall) GetOp() string {
@@ -4970,7 +6258,7 @@ type WriteStages struct {
 
 func (x *WriteStages) Reset() {
 	*x = WriteStages{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4982,7 +6270,7 @@ func (x *WriteStages) String() string {
 func (*WriteStages) ProtoMessage() {}
 
 func (x *WriteStages) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4995,7 +6283,7 @@ func (x *WriteStages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteStages.ProtoReflect.Descriptor instead.
 func (*WriteStages) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *WriteStages) GetQueueSeconds() float64 {
@@ -5037,7 +6325,7 @@ type EchoRequest struct {
 
 func (x *EchoRequest) Reset() {
 	*x = EchoRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5049,7 +6337,7 @@ func (x *EchoRequest) String() string {
 func (*EchoRequest) ProtoMessage() {}
 
 func (x *EchoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5062,7 +6350,7 @@ func (x *EchoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoRequest.ProtoReflect.Descriptor instead.
 func (*EchoRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *EchoRequest) GetPayload() []byte {
@@ -5083,7 +6371,7 @@ type EchoResponse struct {
 
 func (x *EchoResponse) Reset() {
 	*x = EchoResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5095,7 +6383,7 @@ func (x *EchoResponse) String() string {
 func (*EchoResponse) ProtoMessage() {}
 
 func (x *EchoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5108,7 +6396,7 @@ func (x *EchoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoResponse.ProtoReflect.Descriptor instead.
 func (*EchoResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *EchoResponse) GetPayload() []byte {
@@ -5131,7 +6419,7 @@ type EchoStreamRequest struct {
 
 func (x *EchoStreamRequest) Reset() {
 	*x = EchoStreamRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5143,7 +6431,7 @@ func (x *EchoStreamRequest) String() string {
 func (*EchoStreamRequest) ProtoMessage() {}
 
 func (x *EchoStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5156,7 +6444,7 @@ func (x *EchoStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoStreamRequest.ProtoReflect.Descriptor instead.
 func (*EchoStreamRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *EchoStreamRequest) GetId() uint64 {
@@ -5186,7 +6474,7 @@ type EchoStreamResponse struct {
 
 func (x *EchoStreamResponse) Reset() {
 	*x = EchoStreamResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5198,7 +6486,7 @@ func (x *EchoStreamResponse) String() string {
 func (*EchoStreamResponse) ProtoMessage() {}
 
 func (x *EchoStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5211,7 +6499,7 @@ func (x *EchoStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoStreamResponse.ProtoReflect.Descriptor instead.
 func (*EchoStreamResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *EchoStreamResponse) GetId() uint64 {
@@ -5237,7 +6525,7 @@ type WhoAmIRequest struct {
 
 func (x *WhoAmIRequest) Reset() {
 	*x = WhoAmIRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5249,7 +6537,7 @@ func (x *WhoAmIRequest) String() string {
 func (*WhoAmIRequest) ProtoMessage() {}
 
 func (x *WhoAmIRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5262,7 +6550,7 @@ func (x *WhoAmIRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoAmIRequest.ProtoReflect.Descriptor instead.
 func (*WhoAmIRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 // The client's identity and permissions.
@@ -5289,7 +6577,7 @@ type WhoAmIResponse struct {
 
 func (x *WhoAmIResponse) Reset() {
 	*x = WhoAmIResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5301,7 +6589,7 @@ func (x *WhoAmIResponse) String() string {
 func (*WhoAmIResponse) ProtoMessage() {}
 
 func (x *WhoAmIResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5314,7 +6602,7 @@ func (x *WhoAmIResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoAmIResponse.ProtoReflect.Descriptor instead.
 func (*WhoAmIResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *WhoAmIResponse) GetUser() string {
@@ -5375,7 +6663,7 @@ type GetAccessRequest struct {
 
 func (x *GetAccessRequest) Reset() {
 	*x = GetAccessRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5387,7 +6675,7 @@ func (x *GetAccessRequest) String() string {
 func (*GetAccessRequest) ProtoMessage() {}
 
 func (x *GetAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5400,7 +6688,7 @@ func (x *GetAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAccessRequest.ProtoReflect.Descriptor instead.
 func (*GetAccessRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 // Roles, users and tokens.
@@ -5418,7 +6706,7 @@ type GetAccessResponse struct {
 
 func (x *GetAccessResponse) Reset() {
 	*x = GetAccessResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5430,7 +6718,7 @@ func (x *GetAccessResponse) String() string {
 func (*GetAccessResponse) ProtoMessage() {}
 
 func (x *GetAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5443,7 +6731,7 @@ func (x *GetAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAccessResponse.ProtoReflect.Descriptor instead.
 func (*GetAccessResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *GetAccessResponse) GetRoles() []*Role {
@@ -5480,7 +6768,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5492,7 +6780,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5505,7 +6793,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *Change) GetBy() string {
@@ -5541,7 +6829,7 @@ type Role struct {
 
 func (x *Role) Reset() {
 	*x = Role{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5553,7 +6841,7 @@ func (x *Role) String() string {
 func (*Role) ProtoMessage() {}
 
 func (x *Role) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5566,7 +6854,7 @@ func (x *Role) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Role.ProtoReflect.Descriptor instead.
 func (*Role) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *Role) GetName() string {
@@ -5628,7 +6916,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5640,7 +6928,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5653,7 +6941,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *User) GetName() string {
@@ -5722,7 +7010,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5734,7 +7022,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5747,7 +7035,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *Token) GetId() string {
@@ -5795,7 +7083,7 @@ type SetRoleRequest struct {
 
 func (x *SetRoleRequest) Reset() {
 	*x = SetRoleRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5807,7 +7095,7 @@ func (x *SetRoleRequest) String() string {
 func (*SetRoleRequest) ProtoMessage() {}
 
 func (x *SetRoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5820,7 +7108,7 @@ func (x *SetRoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRoleRequest.ProtoReflect.Descriptor instead.
 func (*SetRoleRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *SetRoleRequest) GetName() string {
@@ -5862,7 +7150,7 @@ type SetRoleResponse struct {
 
 func (x *SetRoleResponse) Reset() {
 	*x = SetRoleResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5874,7 +7162,7 @@ func (x *SetRoleResponse) String() string {
 func (*SetRoleResponse) ProtoMessage() {}
 
 func (x *SetRoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5887,7 +7175,7 @@ func (x *SetRoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRoleResponse.ProtoReflect.Descriptor instead.
 func (*SetRoleResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *SetRoleResponse) GetPending() []string {
@@ -5908,7 +7196,7 @@ type DeleteRoleRequest struct {
 
 func (x *DeleteRoleRequest) Reset() {
 	*x = DeleteRoleRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5920,7 +7208,7 @@ func (x *DeleteRoleRequest) String() string {
 func (*DeleteRoleRequest) ProtoMessage() {}
 
 func (x *DeleteRoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5933,7 +7221,7 @@ func (x *DeleteRoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRoleRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRoleRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *DeleteRoleRequest) GetName() string {
@@ -5956,7 +7244,7 @@ type DeleteRoleResponse struct {
 
 func (x *DeleteRoleResponse) Reset() {
 	*x = DeleteRoleResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5968,7 +7256,7 @@ func (x *DeleteRoleResponse) String() string {
 func (*DeleteRoleResponse) ProtoMessage() {}
 
 func (x *DeleteRoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5981,7 +7269,7 @@ func (x *DeleteRoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRoleResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRoleResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *DeleteRoleResponse) GetDeleted() bool {
@@ -6009,7 +7297,7 @@ type Names struct {
 
 func (x *Names) Reset() {
 	*x = Names{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6021,7 +7309,7 @@ func (x *Names) String() string {
 func (*Names) ProtoMessage() {}
 
 func (x *Names) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6034,7 +7322,7 @@ func (x *Names) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Names.ProtoReflect.Descriptor instead.
 func (*Names) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *Names) GetNames() []string {
@@ -6070,7 +7358,7 @@ type SetUserRequest struct {
 
 func (x *SetUserRequest) Reset() {
 	*x = SetUserRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6082,7 +7370,7 @@ func (x *SetUserRequest) String() string {
 func (*SetUserRequest) ProtoMessage() {}
 
 func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6095,7 +7383,7 @@ func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserRequest.ProtoReflect.Descriptor instead.
 func (*SetUserRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *SetUserRequest) GetName() string {
@@ -6165,7 +7453,7 @@ type SetUserResponse struct {
 
 func (x *SetUserResponse) Reset() {
 	*x = SetUserResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6177,7 +7465,7 @@ func (x *SetUserResponse) String() string {
 func (*SetUserResponse) ProtoMessage() {}
 
 func (x *SetUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6190,7 +7478,7 @@ func (x *SetUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserResponse.ProtoReflect.Descriptor instead.
 func (*SetUserResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *SetUserResponse) GetPending() []string {
@@ -6213,7 +7501,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6225,7 +7513,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6238,7 +7526,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *DeleteUserRequest) GetName() string {
@@ -6268,7 +7556,7 @@ type DeleteUserResponse struct {
 
 func (x *DeleteUserResponse) Reset() {
 	*x = DeleteUserResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6280,7 +7568,7 @@ func (x *DeleteUserResponse) String() string {
 func (*DeleteUserResponse) ProtoMessage() {}
 
 func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6293,7 +7581,7 @@ func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserResponse.ProtoReflect.Descriptor instead.
 func (*DeleteUserResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *DeleteUserResponse) GetDeleted() bool {
@@ -6326,7 +7614,7 @@ type AddTokenRequest struct {
 
 func (x *AddTokenRequest) Reset() {
 	*x = AddTokenRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6338,7 +7626,7 @@ func (x *AddTokenRequest) String() string {
 func (*AddTokenRequest) ProtoMessage() {}
 
 func (x *AddTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6351,7 +7639,7 @@ func (x *AddTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddTokenRequest.ProtoReflect.Descriptor instead.
 func (*AddTokenRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *AddTokenRequest) GetUser() string {
@@ -6388,7 +7676,7 @@ type AddTokenResponse struct {
 
 func (x *AddTokenResponse) Reset() {
 	*x = AddTokenResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6400,7 +7688,7 @@ func (x *AddTokenResponse) String() string {
 func (*AddTokenResponse) ProtoMessage() {}
 
 func (x *AddTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6413,7 +7701,7 @@ func (x *AddTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddTokenResponse.ProtoReflect.Descriptor instead.
 func (*AddTokenResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *AddTokenResponse) GetId() string {
@@ -6441,7 +7729,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6453,7 +7741,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6466,7 +7754,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *DeleteTokenRequest) GetId() string {
@@ -6489,7 +7777,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[104]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6501,7 +7789,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[104]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6514,7 +7802,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *DeleteTokenResponse) GetDeleted() bool {
@@ -6587,7 +7875,67 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"SilentNode\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x12\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"t\n" +
+	"\x18GetMetricsHistoryRequest\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12%\n" +
+	"\x0ewindow_seconds\x18\x02 \x01(\rR\rwindowSeconds\x12\x1d\n" +
+	"\n" +
+	"max_points\x18\x03 \x01(\rR\tmaxPoints\"\x8c\x02\n" +
+	"\x19GetMetricsHistoryResponse\x12\x19\n" +
+	"\bstart_ms\x18\x01 \x01(\x04R\astartMs\x12\x17\n" +
+	"\astep_ms\x18\x02 \x01(\rR\x06stepMs\x12\x16\n" +
+	"\x06points\x18\x03 \x01(\rR\x06points\x128\n" +
+	"\acluster\x18\x04 \x01(\v2\x1e.kvstore.admin.v1.MetricSeriesR\acluster\x123\n" +
+	"\x05nodes\x18\x05 \x03(\v2\x1d.kvstore.admin.v1.NodeHistoryR\x05nodes\x124\n" +
+	"\x06silent\x18\x06 \x03(\v2\x1c.kvstore.admin.v1.SilentNodeR\x06silent\"U\n" +
+	"\vNodeHistory\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x126\n" +
+	"\x06series\x18\x02 \x01(\v2\x1e.kvstore.admin.v1.MetricSeriesR\x06series\"\xd4\x02\n" +
+	"\fMetricSeries\x12\x14\n" +
+	"\x05reads\x18\x01 \x03(\x01R\x05reads\x12\x16\n" +
+	"\x06writes\x18\x02 \x03(\x01R\x06writes\x12\x16\n" +
+	"\x06errors\x18\x03 \x03(\x01R\x06errors\x12\x1f\n" +
+	"\vp50_seconds\x18\x04 \x03(\x01R\n" +
+	"p50Seconds\x12\x1f\n" +
+	"\vp99_seconds\x18\x05 \x03(\x01R\n" +
+	"p99Seconds\x12(\n" +
+	"\x10sync_p99_seconds\x18\x06 \x03(\x01R\x0esyncP99Seconds\x12\x1f\n" +
+	"\vlag_entries\x18\a \x03(\x01R\n" +
+	"lagEntries\x12&\n" +
+	"\x0fdisk_used_bytes\x18\b \x03(\x01R\rdiskUsedBytes\x12&\n" +
+	"\x0fdisk_free_bytes\x18\t \x03(\x01R\rdiskFreeBytes\x12!\n" +
+	"\fmemory_bytes\x18\n" +
+	" \x03(\x01R\vmemoryBytes\"$\n" +
+	"\x12InspectNodeRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\x9c\x02\n" +
+	"\x13InspectNodeResponse\x128\n" +
+	"\x06status\x18\x01 \x01(\v2 .kvstore.admin.v1.StatusResponseR\x06status\x127\n" +
+	"\afigures\x18\x02 \x01(\v2\x1d.kvstore.admin.v1.NodeFiguresR\afigures\x12B\n" +
+	"\n" +
+	"operations\x18\x03 \x03(\v2\".kvstore.admin.v1.OperationMetricsR\n" +
+	"operations\x125\n" +
+	"\x14process_memory_bytes\x18\x04 \x01(\x01H\x00R\x12processMemoryBytes\x88\x01\x01B\x17\n" +
+	"\x15_process_memory_bytes\"\xd2\x01\n" +
+	"\x10OperationMetrics\x12\x0e\n" +
+	"\x02op\x18\x01 \x01(\tR\x02op\x12\x14\n" +
+	"\x05calls\x18\x02 \x01(\x01R\x05calls\x12\x16\n" +
+	"\x06errors\x18\x03 \x01(\x01R\x06errors\x12$\n" +
+	"\vp50_seconds\x18\x04 \x01(\x01H\x00R\n" +
+	"p50Seconds\x88\x01\x01\x12$\n" +
+	"\vp99_seconds\x18\x05 \x01(\x01H\x01R\n" +
+	"p99Seconds\x88\x01\x01\x12\x14\n" +
+	"\x05total\x18\x06 \x01(\x01R\x05totalB\x0e\n" +
+	"\f_p50_secondsB\x0e\n" +
+	"\f_p99_seconds\"&\n" +
+	"\x14GetNodeConfigRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"N\n" +
+	"\x15GetNodeConfigResponse\x125\n" +
+	"\x06values\x18\x01 \x03(\v2\x1d.kvstore.admin.v1.ConfigValueR\x06values\",\n" +
+	"\x16ListClusterSlowRequest\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\"\x89\x01\n" +
+	"\x17ListClusterSlowResponse\x128\n" +
+	"\x05nodes\x18\x01 \x03(\v2\".kvstore.admin.v1.ListSlowResponseR\x05nodes\x124\n" +
+	"\x06silent\x18\x02 \x03(\v2\x1c.kvstore.admin.v1.SilentNodeR\x06silent\"\x12\n" +
 	"\x10ListNodesRequest\"q\n" +
 	"\x11ListNodesResponse\x12,\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x16.kvstore.admin.v1.NodeR\x05nodes\x12\x14\n" +
@@ -6754,7 +8102,53 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x01R\x05bytes\x12\x14\n" +
 	"\x05files\x18\x03 \x01(\rR\x05files\x12\x12\n" +
-	"\x04keys\x18\x04 \x01(\x01R\x04keys\"D\n" +
+	"\x04keys\x18\x04 \x01(\x01R\x04keys\"I\n" +
+	"\x12ListBackupsRequest\x12\x14\n" +
+	"\x05limit\x18\x01 \x01(\rR\x05limit\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x02 \x01(\tR\tpageToken\"\xb7\x03\n" +
+	"\x13ListBackupsResponse\x12\x16\n" +
+	"\x06target\x18\x01 \x01(\tR\x06target\x12\x1c\n" +
+	"\tencrypted\x18\x02 \x01(\bR\tencrypted\x128\n" +
+	"\abackups\x18\x03 \x03(\v2\x1e.kvstore.admin.v1.StoredBackupR\abackups\x12&\n" +
+	"\x0fnext_page_token\x18\x04 \x01(\tR\rnextPageToken\x12\x14\n" +
+	"\x05total\x18\x05 \x01(\x04R\x05total\x12!\n" +
+	"\ftarget_error\x18\x06 \x01(\tR\vtargetError\x129\n" +
+	"\arunning\x18\a \x01(\v2\x1f.kvstore.admin.v1.RunningBackupR\arunning\x12B\n" +
+	"\flast_failure\x18\b \x01(\v2\x1f.kvstore.admin.v1.BackupFailureR\vlastFailure\x12<\n" +
+	"\bschedule\x18\t \x01(\v2 .kvstore.admin.v1.BackupScheduleR\bschedule\x12\x12\n" +
+	"\x04node\x18\n" +
+	" \x01(\tR\x04node\"\x81\x02\n" +
+	"\fStoredBackup\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12'\n" +
+	"\x0fstarted_seconds\x18\x02 \x01(\x01R\x0estartedSeconds\x12\x12\n" +
+	"\x04keys\x18\x03 \x01(\x04R\x04keys\x12\x14\n" +
+	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12!\n" +
+	"\tscheduled\x18\x05 \x01(\bH\x00R\tscheduled\x88\x01\x01\x12\x1e\n" +
+	"\n" +
+	"consistent\x18\x06 \x01(\bR\n" +
+	"consistent\x12#\n" +
+	"\rother_cluster\x18\a \x01(\bR\fotherCluster\x12\x14\n" +
+	"\x05error\x18\b \x01(\tR\x05errorB\f\n" +
+	"\n" +
+	"_scheduled\"\xaa\x01\n" +
+	"\rRunningBackup\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12'\n" +
+	"\x0fstarted_seconds\x18\x02 \x01(\x01R\x0estartedSeconds\x12\x1c\n" +
+	"\tscheduled\x18\x03 \x01(\bR\tscheduled\x12\x1d\n" +
+	"\n" +
+	"done_bytes\x18\x04 \x01(\x04R\tdoneBytes\x12\x1f\n" +
+	"\vtotal_bytes\x18\x05 \x01(\x04R\n" +
+	"totalBytes\"\x82\x01\n" +
+	"\rBackupFailure\x12\x18\n" +
+	"\amessage\x18\x01 \x01(\tR\amessage\x12%\n" +
+	"\x0efailed_seconds\x18\x02 \x01(\x01R\rfailedSeconds\x12\x1c\n" +
+	"\tscheduled\x18\x03 \x01(\bR\tscheduled\x12\x12\n" +
+	"\x04node\x18\x04 \x01(\tR\x04node\"\x14\n" +
+	"\x12StartBackupRequest\"y\n" +
+	"\x13StartBackupResponse\x129\n" +
+	"\arunning\x18\x01 \x01(\v2\x1f.kvstore.admin.v1.RunningBackupR\arunning\x12'\n" +
+	"\x0falready_running\x18\x02 \x01(\bR\x0ealreadyRunning\"D\n" +
 	"\x12BeginBackupRequest\x12.\n" +
 	"\x13supports_key_groups\x18\x01 \x01(\bR\x11supportsKeyGroups\"\xa6\x02\n" +
 	"\x13BeginBackupResponse\x12\x10\n" +
@@ -6976,10 +8370,14 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"I\n" +
 	"\x13DeleteTokenResponse\x12\x18\n" +
 	"\adeleted\x18\x01 \x01(\bR\adeleted\x12\x18\n" +
-	"\apending\x18\x02 \x03(\tR\apending2\x94\x1e\n" +
+	"\apending\x18\x02 \x03(\tR\apending2\xe0\"\n" +
 	"\fAdminService\x12K\n" +
 	"\x06Status\x12\x1f.kvstore.admin.v1.StatusRequest\x1a .kvstore.admin.v1.StatusResponse\x12N\n" +
-	"\aObserve\x12 .kvstore.admin.v1.ObserveRequest\x1a!.kvstore.admin.v1.ObserveResponse\x12T\n" +
+	"\aObserve\x12 .kvstore.admin.v1.ObserveRequest\x1a!.kvstore.admin.v1.ObserveResponse\x12l\n" +
+	"\x11GetMetricsHistory\x12*.kvstore.admin.v1.GetMetricsHistoryRequest\x1a+.kvstore.admin.v1.GetMetricsHistoryResponse\x12Z\n" +
+	"\vInspectNode\x12$.kvstore.admin.v1.InspectNodeRequest\x1a%.kvstore.admin.v1.InspectNodeResponse\x12`\n" +
+	"\rGetNodeConfig\x12&.kvstore.admin.v1.GetNodeConfigRequest\x1a'.kvstore.admin.v1.GetNodeConfigResponse\x12f\n" +
+	"\x0fListClusterSlow\x12(.kvstore.admin.v1.ListClusterSlowRequest\x1a).kvstore.admin.v1.ListClusterSlowResponse\x12T\n" +
 	"\tListNodes\x12\".kvstore.admin.v1.ListNodesRequest\x1a#.kvstore.admin.v1.ListNodesResponse\x12N\n" +
 	"\aAddNode\x12 .kvstore.admin.v1.AddNodeRequest\x1a!.kvstore.admin.v1.AddNodeResponse\x12W\n" +
 	"\n" +
@@ -7002,6 +8400,8 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x05Flush\x12\x1e.kvstore.admin.v1.FlushRequest\x1a\x1f.kvstore.admin.v1.FlushResponse\x12T\n" +
 	"\tGetConfig\x12\".kvstore.admin.v1.GetConfigRequest\x1a#.kvstore.admin.v1.GetConfigResponse\x12]\n" +
 	"\fCreateBackup\x12%.kvstore.admin.v1.CreateBackupRequest\x1a&.kvstore.admin.v1.CreateBackupResponse\x12Z\n" +
+	"\vListBackups\x12$.kvstore.admin.v1.ListBackupsRequest\x1a%.kvstore.admin.v1.ListBackupsResponse\x12Z\n" +
+	"\vStartBackup\x12$.kvstore.admin.v1.StartBackupRequest\x1a%.kvstore.admin.v1.StartBackupResponse\x12Z\n" +
 	"\vBeginBackup\x12$.kvstore.admin.v1.BeginBackupRequest\x1a%.kvstore.admin.v1.BeginBackupResponse\x12Y\n" +
 	"\n" +
 	"ReadBackup\x12#.kvstore.admin.v1.ReadBackupRequest\x1a$.kvstore.admin.v1.ReadBackupResponse0\x01\x12i\n" +
@@ -7042,7 +8442,7 @@ func file_kvstore_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_kvstore_admin_v1_admin_proto_rawDescData
 }
 
-var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 106)
+var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 124)
 var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*StatusRequest)(nil),                 // 0: kvstore.admin.v1.StatusRequest
 	(*StatusResponse)(nil),                // 1: kvstore.admin.v1.StatusResponse
@@ -7051,229 +8451,274 @@ var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*ObserveResponse)(nil),               // 4: kvstore.admin.v1.ObserveResponse
 	(*NodeFigures)(nil),                   // 5: kvstore.admin.v1.NodeFigures
 	(*SilentNode)(nil),                    // 6: kvstore.admin.v1.SilentNode
-	(*ListNodesRequest)(nil),              // 7: kvstore.admin.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),             // 8: kvstore.admin.v1.ListNodesResponse
-	(*Node)(nil),                          // 9: kvstore.admin.v1.Node
-	(*AddNodeRequest)(nil),                // 10: kvstore.admin.v1.AddNodeRequest
-	(*AddNodeResponse)(nil),               // 11: kvstore.admin.v1.AddNodeResponse
-	(*RemoveNodeRequest)(nil),             // 12: kvstore.admin.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),            // 13: kvstore.admin.v1.RemoveNodeResponse
-	(*DrainNodeRequest)(nil),              // 14: kvstore.admin.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),             // 15: kvstore.admin.v1.DrainNodeResponse
-	(*ReplaceNodeRequest)(nil),            // 16: kvstore.admin.v1.ReplaceNodeRequest
-	(*ReplaceNodeResponse)(nil),           // 17: kvstore.admin.v1.ReplaceNodeResponse
-	(*RenewNodeRequest)(nil),              // 18: kvstore.admin.v1.RenewNodeRequest
-	(*RenewNodeResponse)(nil),             // 19: kvstore.admin.v1.RenewNodeResponse
-	(*GetClusterSettingsRequest)(nil),     // 20: kvstore.admin.v1.GetClusterSettingsRequest
-	(*GetClusterSettingsResponse)(nil),    // 21: kvstore.admin.v1.GetClusterSettingsResponse
-	(*ClusterSettings)(nil),               // 22: kvstore.admin.v1.ClusterSettings
-	(*BackupSchedule)(nil),                // 23: kvstore.admin.v1.BackupSchedule
-	(*UpdateClusterSettingsRequest)(nil),  // 24: kvstore.admin.v1.UpdateClusterSettingsRequest
-	(*FinishUpgradeRequest)(nil),          // 25: kvstore.admin.v1.FinishUpgradeRequest
-	(*FinishUpgradeResponse)(nil),         // 26: kvstore.admin.v1.FinishUpgradeResponse
-	(*KeyGroupRule)(nil),                  // 27: kvstore.admin.v1.KeyGroupRule
-	(*SplitClusterRequest)(nil),           // 28: kvstore.admin.v1.SplitClusterRequest
-	(*SplitClusterResponse)(nil),          // 29: kvstore.admin.v1.SplitClusterResponse
-	(*StartCheckRequest)(nil),             // 30: kvstore.admin.v1.StartCheckRequest
-	(*StartCheckResponse)(nil),            // 31: kvstore.admin.v1.StartCheckResponse
-	(*GetCheckRequest)(nil),               // 32: kvstore.admin.v1.GetCheckRequest
-	(*GetCheckResponse)(nil),              // 33: kvstore.admin.v1.GetCheckResponse
-	(*GroupCheck)(nil),                    // 34: kvstore.admin.v1.GroupCheck
-	(*ReplicaCheck)(nil),                  // 35: kvstore.admin.v1.ReplicaCheck
-	(*UpdateClusterSettingsResponse)(nil), // 36: kvstore.admin.v1.UpdateClusterSettingsResponse
-	(*ListShardsRequest)(nil),             // 37: kvstore.admin.v1.ListShardsRequest
-	(*ListShardsResponse)(nil),            // 38: kvstore.admin.v1.ListShardsResponse
-	(*Shard)(nil),                         // 39: kvstore.admin.v1.Shard
-	(*ShardChange)(nil),                   // 40: kvstore.admin.v1.ShardChange
-	(*MoveLeaderRequest)(nil),             // 41: kvstore.admin.v1.MoveLeaderRequest
-	(*MoveLeaderResponse)(nil),            // 42: kvstore.admin.v1.MoveLeaderResponse
-	(*CompactRequest)(nil),                // 43: kvstore.admin.v1.CompactRequest
-	(*CompactResponse)(nil),               // 44: kvstore.admin.v1.CompactResponse
-	(*FlushRequest)(nil),                  // 45: kvstore.admin.v1.FlushRequest
-	(*FlushResponse)(nil),                 // 46: kvstore.admin.v1.FlushResponse
-	(*GetConfigRequest)(nil),              // 47: kvstore.admin.v1.GetConfigRequest
-	(*GetConfigResponse)(nil),             // 48: kvstore.admin.v1.GetConfigResponse
-	(*ConfigValue)(nil),                   // 49: kvstore.admin.v1.ConfigValue
-	(*CreateBackupRequest)(nil),           // 50: kvstore.admin.v1.CreateBackupRequest
-	(*CreateBackupResponse)(nil),          // 51: kvstore.admin.v1.CreateBackupResponse
-	(*BeginBackupRequest)(nil),            // 52: kvstore.admin.v1.BeginBackupRequest
-	(*BeginBackupResponse)(nil),           // 53: kvstore.admin.v1.BeginBackupResponse
-	(*BackupShard)(nil),                   // 54: kvstore.admin.v1.BackupShard
-	(*BackupFile)(nil),                    // 55: kvstore.admin.v1.BackupFile
-	(*ReadBackupRequest)(nil),             // 56: kvstore.admin.v1.ReadBackupRequest
-	(*ReadBackupResponse)(nil),            // 57: kvstore.admin.v1.ReadBackupResponse
-	(*VerifyBackupFileRequest)(nil),       // 58: kvstore.admin.v1.VerifyBackupFileRequest
-	(*VerifyBackupFileResponse)(nil),      // 59: kvstore.admin.v1.VerifyBackupFileResponse
-	(*EndBackupRequest)(nil),              // 60: kvstore.admin.v1.EndBackupRequest
-	(*EndBackupResponse)(nil),             // 61: kvstore.admin.v1.EndBackupResponse
-	(*BeginRestoreRequest)(nil),           // 62: kvstore.admin.v1.BeginRestoreRequest
-	(*BeginRestoreResponse)(nil),          // 63: kvstore.admin.v1.BeginRestoreResponse
-	(*RestoredSlice)(nil),                 // 64: kvstore.admin.v1.RestoredSlice
-	(*LoadRowsRequest)(nil),               // 65: kvstore.admin.v1.LoadRowsRequest
-	(*LoadedLease)(nil),                   // 66: kvstore.admin.v1.LoadedLease
-	(*LoadedRow)(nil),                     // 67: kvstore.admin.v1.LoadedRow
-	(*LoadRowsResponse)(nil),              // 68: kvstore.admin.v1.LoadRowsResponse
-	(*LoadRequestIdsRequest)(nil),         // 69: kvstore.admin.v1.LoadRequestIdsRequest
-	(*LoadedRequestId)(nil),               // 70: kvstore.admin.v1.LoadedRequestId
-	(*LoadRequestIdsResponse)(nil),        // 71: kvstore.admin.v1.LoadRequestIdsResponse
-	(*EndRestoreRequest)(nil),             // 72: kvstore.admin.v1.EndRestoreRequest
-	(*EndRestoreResponse)(nil),            // 73: kvstore.admin.v1.EndRestoreResponse
-	(*RestoreMetadataRequest)(nil),        // 74: kvstore.admin.v1.RestoreMetadataRequest
-	(*RestoreMetadataResponse)(nil),       // 75: kvstore.admin.v1.RestoreMetadataResponse
-	(*ListSlowRequest)(nil),               // 76: kvstore.admin.v1.ListSlowRequest
-	(*ListSlowResponse)(nil),              // 77: kvstore.admin.v1.ListSlowResponse
-	(*SlowCall)(nil),                      // 78: kvstore.admin.v1.SlowCall
-	(*WriteStages)(nil),                   // 79: kvstore.admin.v1.WriteStages
-	(*EchoRequest)(nil),                   // 80: kvstore.admin.v1.EchoRequest
-	(*EchoResponse)(nil),                  // 81: kvstore.admin.v1.EchoResponse
-	(*EchoStreamRequest)(nil),             // 82: kvstore.admin.v1.EchoStreamRequest
-	(*EchoStreamResponse)(nil),            // 83: kvstore.admin.v1.EchoStreamResponse
-	(*WhoAmIRequest)(nil),                 // 84: kvstore.admin.v1.WhoAmIRequest
-	(*WhoAmIResponse)(nil),                // 85: kvstore.admin.v1.WhoAmIResponse
-	(*GetAccessRequest)(nil),              // 86: kvstore.admin.v1.GetAccessRequest
-	(*GetAccessResponse)(nil),             // 87: kvstore.admin.v1.GetAccessResponse
-	(*Change)(nil),                        // 88: kvstore.admin.v1.Change
-	(*Role)(nil),                          // 89: kvstore.admin.v1.Role
-	(*User)(nil),                          // 90: kvstore.admin.v1.User
-	(*Token)(nil),                         // 91: kvstore.admin.v1.Token
-	(*SetRoleRequest)(nil),                // 92: kvstore.admin.v1.SetRoleRequest
-	(*SetRoleResponse)(nil),               // 93: kvstore.admin.v1.SetRoleResponse
-	(*DeleteRoleRequest)(nil),             // 94: kvstore.admin.v1.DeleteRoleRequest
-	(*DeleteRoleResponse)(nil),            // 95: kvstore.admin.v1.DeleteRoleResponse
-	(*Names)(nil),                         // 96: kvstore.admin.v1.Names
-	(*SetUserRequest)(nil),                // 97: kvstore.admin.v1.SetUserRequest
-	(*SetUserResponse)(nil),               // 98: kvstore.admin.v1.SetUserResponse
-	(*DeleteUserRequest)(nil),             // 99: kvstore.admin.v1.DeleteUserRequest
-	(*DeleteUserResponse)(nil),            // 100: kvstore.admin.v1.DeleteUserResponse
-	(*AddTokenRequest)(nil),               // 101: kvstore.admin.v1.AddTokenRequest
-	(*AddTokenResponse)(nil),              // 102: kvstore.admin.v1.AddTokenResponse
-	(*DeleteTokenRequest)(nil),            // 103: kvstore.admin.v1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),           // 104: kvstore.admin.v1.DeleteTokenResponse
-	nil,                                   // 105: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	(*GetMetricsHistoryRequest)(nil),      // 7: kvstore.admin.v1.GetMetricsHistoryRequest
+	(*GetMetricsHistoryResponse)(nil),     // 8: kvstore.admin.v1.GetMetricsHistoryResponse
+	(*NodeHistory)(nil),                   // 9: kvstore.admin.v1.NodeHistory
+	(*MetricSeries)(nil),                  // 10: kvstore.admin.v1.MetricSeries
+	(*InspectNodeRequest)(nil),            // 11: kvstore.admin.v1.InspectNodeRequest
+	(*InspectNodeResponse)(nil),           // 12: kvstore.admin.v1.InspectNodeResponse
+	(*OperationMetrics)(nil),              // 13: kvstore.admin.v1.OperationMetrics
+	(*GetNodeConfigRequest)(nil),          // 14: kvstore.admin.v1.GetNodeConfigRequest
+	(*GetNodeConfigResponse)(nil),         // 15: kvstore.admin.v1.GetNodeConfigResponse
+	(*ListClusterSlowRequest)(nil),        // 16: kvstore.admin.v1.ListClusterSlowRequest
+	(*ListClusterSlowResponse)(nil),       // 17: kvstore.admin.v1.ListClusterSlowResponse
+	(*ListNodesRequest)(nil),              // 18: kvstore.admin.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),             // 19: kvstore.admin.v1.ListNodesResponse
+	(*Node)(nil),                          // 20: kvstore.admin.v1.Node
+	(*AddNodeRequest)(nil),                // 21: kvstore.admin.v1.AddNodeRequest
+	(*AddNodeResponse)(nil),               // 22: kvstore.admin.v1.AddNodeResponse
+	(*RemoveNodeRequest)(nil),             // 23: kvstore.admin.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),            // 24: kvstore.admin.v1.RemoveNodeResponse
+	(*DrainNodeRequest)(nil),              // 25: kvstore.admin.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),             // 26: kvstore.admin.v1.DrainNodeResponse
+	(*ReplaceNodeRequest)(nil),            // 27: kvstore.admin.v1.ReplaceNodeRequest
+	(*ReplaceNodeResponse)(nil),           // 28: kvstore.admin.v1.ReplaceNodeResponse
+	(*RenewNodeRequest)(nil),              // 29: kvstore.admin.v1.RenewNodeRequest
+	(*RenewNodeResponse)(nil),             // 30: kvstore.admin.v1.RenewNodeResponse
+	(*GetClusterSettingsRequest)(nil),     // 31: kvstore.admin.v1.GetClusterSettingsRequest
+	(*GetClusterSettingsResponse)(nil),    // 32: kvstore.admin.v1.GetClusterSettingsResponse
+	(*ClusterSettings)(nil),               // 33: kvstore.admin.v1.ClusterSettings
+	(*BackupSchedule)(nil),                // 34: kvstore.admin.v1.BackupSchedule
+	(*UpdateClusterSettingsRequest)(nil),  // 35: kvstore.admin.v1.UpdateClusterSettingsRequest
+	(*FinishUpgradeRequest)(nil),          // 36: kvstore.admin.v1.FinishUpgradeRequest
+	(*FinishUpgradeResponse)(nil),         // 37: kvstore.admin.v1.FinishUpgradeResponse
+	(*KeyGroupRule)(nil),                  // 38: kvstore.admin.v1.KeyGroupRule
+	(*SplitClusterRequest)(nil),           // 39: kvstore.admin.v1.SplitClusterRequest
+	(*SplitClusterResponse)(nil),          // 40: kvstore.admin.v1.SplitClusterResponse
+	(*StartCheckRequest)(nil),             // 41: kvstore.admin.v1.StartCheckRequest
+	(*StartCheckResponse)(nil),            // 42: kvstore.admin.v1.StartCheckResponse
+	(*GetCheckRequest)(nil),               // 43: kvstore.admin.v1.GetCheckRequest
+	(*GetCheckResponse)(nil),              // 44: kvstore.admin.v1.GetCheckResponse
+	(*GroupCheck)(nil),                    // 45: kvstore.admin.v1.GroupCheck
+	(*ReplicaCheck)(nil),                  // 46: kvstore.admin.v1.ReplicaCheck
+	(*UpdateClusterSettingsResponse)(nil), // 47: kvstore.admin.v1.UpdateClusterSettingsResponse
+	(*ListShardsRequest)(nil),             // 48: kvstore.admin.v1.ListShardsRequest
+	(*ListShardsResponse)(nil),            // 49: kvstore.admin.v1.ListShardsResponse
+	(*Shard)(nil),                         // 50: kvstore.admin.v1.Shard
+	(*ShardChange)(nil),                   // 51: kvstore.admin.v1.ShardChange
+	(*MoveLeaderRequest)(nil),             // 52: kvstore.admin.v1.MoveLeaderRequest
+	(*MoveLeaderResponse)(nil),            // 53: kvstore.admin.v1.MoveLeaderResponse
+	(*CompactRequest)(nil),                // 54: kvstore.admin.v1.CompactRequest
+	(*CompactResponse)(nil),               // 55: kvstore.admin.v1.CompactResponse
+	(*FlushRequest)(nil),                  // 56: kvstore.admin.v1.FlushRequest
+	(*FlushResponse)(nil),                 // 57: kvstore.admin.v1.FlushResponse
+	(*GetConfigRequest)(nil),              // 58: kvstore.admin.v1.GetConfigRequest
+	(*GetConfigResponse)(nil),             // 59: kvstore.admin.v1.GetConfigResponse
+	(*ConfigValue)(nil),                   // 60: kvstore.admin.v1.ConfigValue
+	(*CreateBackupRequest)(nil),           // 61: kvstore.admin.v1.CreateBackupRequest
+	(*CreateBackupResponse)(nil),          // 62: kvstore.admin.v1.CreateBackupResponse
+	(*ListBackupsRequest)(nil),            // 63: kvstore.admin.v1.ListBackupsRequest
+	(*ListBackupsResponse)(nil),           // 64: kvstore.admin.v1.ListBackupsResponse
+	(*StoredBackup)(nil),                  // 65: kvstore.admin.v1.StoredBackup
+	(*RunningBackup)(nil),                 // 66: kvstore.admin.v1.RunningBackup
+	(*BackupFailure)(nil),                 // 67: kvstore.admin.v1.BackupFailure
+	(*StartBackupRequest)(nil),            // 68: kvstore.admin.v1.StartBackupRequest
+	(*StartBackupResponse)(nil),           // 69: kvstore.admin.v1.StartBackupResponse
+	(*BeginBackupRequest)(nil),            // 70: kvstore.admin.v1.BeginBackupRequest
+	(*BeginBackupResponse)(nil),           // 71: kvstore.admin.v1.BeginBackupResponse
+	(*BackupShard)(nil),                   // 72: kvstore.admin.v1.BackupShard
+	(*BackupFile)(nil),                    // 73: kvstore.admin.v1.BackupFile
+	(*ReadBackupRequest)(nil),             // 74: kvstore.admin.v1.ReadBackupRequest
+	(*ReadBackupResponse)(nil),            // 75: kvstore.admin.v1.ReadBackupResponse
+	(*VerifyBackupFileRequest)(nil),       // 76: kvstore.admin.v1.VerifyBackupFileRequest
+	(*VerifyBackupFileResponse)(nil),      // 77: kvstore.admin.v1.VerifyBackupFileResponse
+	(*EndBackupRequest)(nil),              // 78: kvstore.admin.v1.EndBackupRequest
+	(*EndBackupResponse)(nil),             // 79: kvstore.admin.v1.EndBackupResponse
+	(*BeginRestoreRequest)(nil),           // 80: kvstore.admin.v1.BeginRestoreRequest
+	(*BeginRestoreResponse)(nil),          // 81: kvstore.admin.v1.BeginRestoreResponse
+	(*RestoredSlice)(nil),                 // 82: kvstore.admin.v1.RestoredSlice
+	(*LoadRowsRequest)(nil),               // 83: kvstore.admin.v1.LoadRowsRequest
+	(*LoadedLease)(nil),                   // 84: kvstore.admin.v1.LoadedLease
+	(*LoadedRow)(nil),                     // 85: kvstore.admin.v1.LoadedRow
+	(*LoadRowsResponse)(nil),              // 86: kvstore.admin.v1.LoadRowsResponse
+	(*LoadRequestIdsRequest)(nil),         // 87: kvstore.admin.v1.LoadRequestIdsRequest
+	(*LoadedRequestId)(nil),               // 88: kvstore.admin.v1.LoadedRequestId
+	(*LoadRequestIdsResponse)(nil),        // 89: kvstore.admin.v1.LoadRequestIdsResponse
+	(*EndRestoreRequest)(nil),             // 90: kvstore.admin.v1.EndRestoreRequest
+	(*EndRestoreResponse)(nil),            // 91: kvstore.admin.v1.EndRestoreResponse
+	(*RestoreMetadataRequest)(nil),        // 92: kvstore.admin.v1.RestoreMetadataRequest
+	(*RestoreMetadataResponse)(nil),       // 93: kvstore.admin.v1.RestoreMetadataResponse
+	(*ListSlowRequest)(nil),               // 94: kvstore.admin.v1.ListSlowRequest
+	(*ListSlowResponse)(nil),              // 95: kvstore.admin.v1.ListSlowResponse
+	(*SlowCall)(nil),                      // 96: kvstore.admin.v1.SlowCall
+	(*WriteStages)(nil),                   // 97: kvstore.admin.v1.WriteStages
+	(*EchoRequest)(nil),                   // 98: kvstore.admin.v1.EchoRequest
+	(*EchoResponse)(nil),                  // 99: kvstore.admin.v1.EchoResponse
+	(*EchoStreamRequest)(nil),             // 100: kvstore.admin.v1.EchoStreamRequest
+	(*EchoStreamResponse)(nil),            // 101: kvstore.admin.v1.EchoStreamResponse
+	(*WhoAmIRequest)(nil),                 // 102: kvstore.admin.v1.WhoAmIRequest
+	(*WhoAmIResponse)(nil),                // 103: kvstore.admin.v1.WhoAmIResponse
+	(*GetAccessRequest)(nil),              // 104: kvstore.admin.v1.GetAccessRequest
+	(*GetAccessResponse)(nil),             // 105: kvstore.admin.v1.GetAccessResponse
+	(*Change)(nil),                        // 106: kvstore.admin.v1.Change
+	(*Role)(nil),                          // 107: kvstore.admin.v1.Role
+	(*User)(nil),                          // 108: kvstore.admin.v1.User
+	(*Token)(nil),                         // 109: kvstore.admin.v1.Token
+	(*SetRoleRequest)(nil),                // 110: kvstore.admin.v1.SetRoleRequest
+	(*SetRoleResponse)(nil),               // 111: kvstore.admin.v1.SetRoleResponse
+	(*DeleteRoleRequest)(nil),             // 112: kvstore.admin.v1.DeleteRoleRequest
+	(*DeleteRoleResponse)(nil),            // 113: kvstore.admin.v1.DeleteRoleResponse
+	(*Names)(nil),                         // 114: kvstore.admin.v1.Names
+	(*SetUserRequest)(nil),                // 115: kvstore.admin.v1.SetUserRequest
+	(*SetUserResponse)(nil),               // 116: kvstore.admin.v1.SetUserResponse
+	(*DeleteUserRequest)(nil),             // 117: kvstore.admin.v1.DeleteUserRequest
+	(*DeleteUserResponse)(nil),            // 118: kvstore.admin.v1.DeleteUserResponse
+	(*AddTokenRequest)(nil),               // 119: kvstore.admin.v1.AddTokenRequest
+	(*AddTokenResponse)(nil),              // 120: kvstore.admin.v1.AddTokenResponse
+	(*DeleteTokenRequest)(nil),            // 121: kvstore.admin.v1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),           // 122: kvstore.admin.v1.DeleteTokenResponse
+	nil,                                   // 123: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
 }
 var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
-	105, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	123, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
 	2,   // 1: kvstore.admin.v1.StatusResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	2,   // 2: kvstore.admin.v1.ObserveResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	5,   // 3: kvstore.admin.v1.ObserveResponse.nodes:type_name -> kvstore.admin.v1.NodeFigures
 	6,   // 4: kvstore.admin.v1.ObserveResponse.silent:type_name -> kvstore.admin.v1.SilentNode
-	9,   // 5: kvstore.admin.v1.ListNodesResponse.nodes:type_name -> kvstore.admin.v1.Node
-	22,  // 6: kvstore.admin.v1.GetClusterSettingsResponse.settings:type_name -> kvstore.admin.v1.ClusterSettings
-	23,  // 7: kvstore.admin.v1.ClusterSettings.backups:type_name -> kvstore.admin.v1.BackupSchedule
-	23,  // 8: kvstore.admin.v1.UpdateClusterSettingsRequest.backups:type_name -> kvstore.admin.v1.BackupSchedule
-	27,  // 9: kvstore.admin.v1.SplitClusterRequest.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	27,  // 10: kvstore.admin.v1.SplitClusterResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	34,  // 11: kvstore.admin.v1.GetCheckResponse.groups:type_name -> kvstore.admin.v1.GroupCheck
-	35,  // 12: kvstore.admin.v1.GroupCheck.replicas:type_name -> kvstore.admin.v1.ReplicaCheck
-	22,  // 13: kvstore.admin.v1.UpdateClusterSettingsResponse.settings:type_name -> kvstore.admin.v1.ClusterSettings
-	39,  // 14: kvstore.admin.v1.ListShardsResponse.shards:type_name -> kvstore.admin.v1.Shard
-	40,  // 15: kvstore.admin.v1.Shard.change:type_name -> kvstore.admin.v1.ShardChange
-	49,  // 16: kvstore.admin.v1.GetConfigResponse.values:type_name -> kvstore.admin.v1.ConfigValue
-	54,  // 17: kvstore.admin.v1.BeginBackupResponse.shards:type_name -> kvstore.admin.v1.BackupShard
-	27,  // 18: kvstore.admin.v1.BeginBackupResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	55,  // 19: kvstore.admin.v1.BackupShard.files:type_name -> kvstore.admin.v1.BackupFile
-	64,  // 20: kvstore.admin.v1.BeginRestoreResponse.slices:type_name -> kvstore.admin.v1.RestoredSlice
-	27,  // 21: kvstore.admin.v1.BeginRestoreResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	67,  // 22: kvstore.admin.v1.LoadRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedRow
-	66,  // 23: kvstore.admin.v1.LoadRowsRequest.leases:type_name -> kvstore.admin.v1.LoadedLease
-	70,  // 24: kvstore.admin.v1.LoadRequestIdsRequest.ids:type_name -> kvstore.admin.v1.LoadedRequestId
-	23,  // 25: kvstore.admin.v1.RestoreMetadataRequest.schedule:type_name -> kvstore.admin.v1.BackupSchedule
-	72,  // 26: kvstore.admin.v1.RestoreMetadataRequest.end:type_name -> kvstore.admin.v1.EndRestoreRequest
-	78,  // 27: kvstore.admin.v1.ListSlowResponse.calls:type_name -> kvstore.admin.v1.SlowCall
-	79,  // 28: kvstore.admin.v1.SlowCall.stages:type_name -> kvstore.admin.v1.WriteStages
-	89,  // 29: kvstore.admin.v1.GetAccessResponse.roles:type_name -> kvstore.admin.v1.Role
-	90,  // 30: kvstore.admin.v1.GetAccessResponse.users:type_name -> kvstore.admin.v1.User
-	91,  // 31: kvstore.admin.v1.GetAccessResponse.tokens:type_name -> kvstore.admin.v1.Token
-	88,  // 32: kvstore.admin.v1.Role.changed:type_name -> kvstore.admin.v1.Change
-	88,  // 33: kvstore.admin.v1.User.changed:type_name -> kvstore.admin.v1.Change
-	88,  // 34: kvstore.admin.v1.Token.changed:type_name -> kvstore.admin.v1.Change
-	96,  // 35: kvstore.admin.v1.SetUserRequest.roles:type_name -> kvstore.admin.v1.Names
-	96,  // 36: kvstore.admin.v1.SetUserRequest.certificates:type_name -> kvstore.admin.v1.Names
-	0,   // 37: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
-	3,   // 38: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
-	7,   // 39: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
-	10,  // 40: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
-	12,  // 41: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
-	14,  // 42: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
-	16,  // 43: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
-	18,  // 44: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
-	37,  // 45: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
-	41,  // 46: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
-	20,  // 47: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
-	24,  // 48: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
-	25,  // 49: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
-	28,  // 50: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
-	30,  // 51: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
-	32,  // 52: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
-	43,  // 53: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
-	45,  // 54: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
-	47,  // 55: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
-	50,  // 56: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
-	52,  // 57: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
-	56,  // 58: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
-	58,  // 59: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
-	60,  // 60: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
-	62,  // 61: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
-	65,  // 62: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
-	69,  // 63: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
-	72,  // 64: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
-	74,  // 65: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
-	76,  // 66: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
-	80,  // 67: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
-	82,  // 68: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
-	84,  // 69: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
-	86,  // 70: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
-	92,  // 71: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
-	94,  // 72: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
-	97,  // 73: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
-	99,  // 74: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
-	101, // 75: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
-	103, // 76: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
-	1,   // 77: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
-	4,   // 78: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
-	8,   // 79: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
-	11,  // 80: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
-	13,  // 81: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
-	15,  // 82: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
-	17,  // 83: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
-	19,  // 84: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
-	38,  // 85: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
-	42,  // 86: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
-	21,  // 87: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
-	36,  // 88: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
-	26,  // 89: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
-	29,  // 90: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
-	31,  // 91: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
-	33,  // 92: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
-	44,  // 93: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
-	46,  // 94: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
-	48,  // 95: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
-	51,  // 96: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
-	53,  // 97: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
-	57,  // 98: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
-	59,  // 99: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
-	61,  // 100: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
-	63,  // 101: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
-	68,  // 102: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
-	71,  // 103: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
-	73,  // 104: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
-	75,  // 105: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
-	77,  // 106: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
-	81,  // 107: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
-	83,  // 108: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
-	85,  // 109: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
-	87,  // 110: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
-	93,  // 111: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
-	95,  // 112: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
-	98,  // 113: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
-	100, // 114: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
-	102, // 115: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
-	104, // 116: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
-	77,  // [77:117] is the sub-list for method output_type
-	37,  // [37:77] is the sub-list for method input_type
-	37,  // [37:37] is the sub-list for extension type_name
-	37,  // [37:37] is the sub-list for extension extendee
-	0,   // [0:37] is the sub-list for field type_name
+	10,  // 5: kvstore.admin.v1.GetMetricsHistoryResponse.cluster:type_name -> kvstore.admin.v1.MetricSeries
+	9,   // 6: kvstore.admin.v1.GetMetricsHistoryResponse.nodes:type_name -> kvstore.admin.v1.NodeHistory
+	6,   // 7: kvstore.admin.v1.GetMetricsHistoryResponse.silent:type_name -> kvstore.admin.v1.SilentNode
+	10,  // 8: kvstore.admin.v1.NodeHistory.series:type_name -> kvstore.admin.v1.MetricSeries
+	1,   // 9: kvstore.admin.v1.InspectNodeResponse.status:type_name -> kvstore.admin.v1.StatusResponse
+	5,   // 10: kvstore.admin.v1.InspectNodeResponse.figures:type_name -> kvstore.admin.v1.NodeFigures
+	13,  // 11: kvstore.admin.v1.InspectNodeResponse.operations:type_name -> kvstore.admin.v1.OperationMetrics
+	60,  // 12: kvstore.admin.v1.GetNodeConfigResponse.values:type_name -> kvstore.admin.v1.ConfigValue
+	95,  // 13: kvstore.admin.v1.ListClusterSlowResponse.nodes:type_name -> kvstore.admin.v1.ListSlowResponse
+	6,   // 14: kvstore.admin.v1.ListClusterSlowResponse.silent:type_name -> kvstore.admin.v1.SilentNode
+	20,  // 15: kvstore.admin.v1.ListNodesResponse.nodes:type_name -> kvstore.admin.v1.Node
+	33,  // 16: kvstore.admin.v1.GetClusterSettingsResponse.settings:type_name -> kvstore.admin.v1.ClusterSettings
+	34,  // 17: kvstore.admin.v1.ClusterSettings.backups:type_name -> kvstore.admin.v1.BackupSchedule
+	34,  // 18: kvstore.admin.v1.UpdateClusterSettingsRequest.backups:type_name -> kvstore.admin.v1.BackupSchedule
+	38,  // 19: kvstore.admin.v1.SplitClusterRequest.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	38,  // 20: kvstore.admin.v1.SplitClusterResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	45,  // 21: kvstore.admin.v1.GetCheckResponse.groups:type_name -> kvstore.admin.v1.GroupCheck
+	46,  // 22: kvstore.admin.v1.GroupCheck.replicas:type_name -> kvstore.admin.v1.ReplicaCheck
+	33,  // 23: kvstore.admin.v1.UpdateClusterSettingsResponse.settings:type_name -> kvstore.admin.v1.ClusterSettings
+	50,  // 24: kvstore.admin.v1.ListShardsResponse.shards:type_name -> kvstore.admin.v1.Shard
+	51,  // 25: kvstore.admin.v1.Shard.change:type_name -> kvstore.admin.v1.ShardChange
+	60,  // 26: kvstore.admin.v1.GetConfigResponse.values:type_name -> kvstore.admin.v1.ConfigValue
+	65,  // 27: kvstore.admin.v1.ListBackupsResponse.backups:type_name -> kvstore.admin.v1.StoredBackup
+	66,  // 28: kvstore.admin.v1.ListBackupsResponse.running:type_name -> kvstore.admin.v1.RunningBackup
+	67,  // 29: kvstore.admin.v1.ListBackupsResponse.last_failure:type_name -> kvstore.admin.v1.BackupFailure
+	34,  // 30: kvstore.admin.v1.ListBackupsResponse.schedule:type_name -> kvstore.admin.v1.BackupSchedule
+	66,  // 31: kvstore.admin.v1.StartBackupResponse.running:type_name -> kvstore.admin.v1.RunningBackup
+	72,  // 32: kvstore.admin.v1.BeginBackupResponse.shards:type_name -> kvstore.admin.v1.BackupShard
+	38,  // 33: kvstore.admin.v1.BeginBackupResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	73,  // 34: kvstore.admin.v1.BackupShard.files:type_name -> kvstore.admin.v1.BackupFile
+	82,  // 35: kvstore.admin.v1.BeginRestoreResponse.slices:type_name -> kvstore.admin.v1.RestoredSlice
+	38,  // 36: kvstore.admin.v1.BeginRestoreResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	85,  // 37: kvstore.admin.v1.LoadRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedRow
+	84,  // 38: kvstore.admin.v1.LoadRowsRequest.leases:type_name -> kvstore.admin.v1.LoadedLease
+	88,  // 39: kvstore.admin.v1.LoadRequestIdsRequest.ids:type_name -> kvstore.admin.v1.LoadedRequestId
+	34,  // 40: kvstore.admin.v1.RestoreMetadataRequest.schedule:type_name -> kvstore.admin.v1.BackupSchedule
+	90,  // 41: kvstore.admin.v1.RestoreMetadataRequest.end:type_name -> kvstore.admin.v1.EndRestoreRequest
+	96,  // 42: kvstore.admin.v1.ListSlowResponse.calls:type_name -> kvstore.admin.v1.SlowCall
+	97,  // 43: kvstore.admin.v1.SlowCall.stages:type_name -> kvstore.admin.v1.WriteStages
+	107, // 44: kvstore.admin.v1.GetAccessResponse.roles:type_name -> kvstore.admin.v1.Role
+	108, // 45: kvstore.admin.v1.GetAccessResponse.users:type_name -> kvstore.admin.v1.User
+	109, // 46: kvstore.admin.v1.GetAccessResponse.tokens:type_name -> kvstore.admin.v1.Token
+	106, // 47: kvstore.admin.v1.Role.changed:type_name -> kvstore.admin.v1.Change
+	106, // 48: kvstore.admin.v1.User.changed:type_name -> kvstore.admin.v1.Change
+	106, // 49: kvstore.admin.v1.Token.changed:type_name -> kvstore.admin.v1.Change
+	114, // 50: kvstore.admin.v1.SetUserRequest.roles:type_name -> kvstore.admin.v1.Names
+	114, // 51: kvstore.admin.v1.SetUserRequest.certificates:type_name -> kvstore.admin.v1.Names
+	0,   // 52: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
+	3,   // 53: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
+	7,   // 54: kvstore.admin.v1.AdminService.GetMetricsHistory:input_type -> kvstore.admin.v1.GetMetricsHistoryRequest
+	11,  // 55: kvstore.admin.v1.AdminService.InspectNode:input_type -> kvstore.admin.v1.InspectNodeRequest
+	14,  // 56: kvstore.admin.v1.AdminService.GetNodeConfig:input_type -> kvstore.admin.v1.GetNodeConfigRequest
+	16,  // 57: kvstore.admin.v1.AdminService.ListClusterSlow:input_type -> kvstore.admin.v1.ListClusterSlowRequest
+	18,  // 58: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
+	21,  // 59: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
+	23,  // 60: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
+	25,  // 61: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
+	27,  // 62: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
+	29,  // 63: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
+	48,  // 64: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
+	52,  // 65: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
+	31,  // 66: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
+	35,  // 67: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
+	36,  // 68: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
+	39,  // 69: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
+	41,  // 70: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
+	43,  // 71: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
+	54,  // 72: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
+	56,  // 73: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
+	58,  // 74: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
+	61,  // 75: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
+	63,  // 76: kvstore.admin.v1.AdminService.ListBackups:input_type -> kvstore.admin.v1.ListBackupsRequest
+	68,  // 77: kvstore.admin.v1.AdminService.StartBackup:input_type -> kvstore.admin.v1.StartBackupRequest
+	70,  // 78: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
+	74,  // 79: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
+	76,  // 80: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
+	78,  // 81: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
+	80,  // 82: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
+	83,  // 83: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
+	87,  // 84: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
+	90,  // 85: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
+	92,  // 86: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
+	94,  // 87: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
+	98,  // 88: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
+	100, // 89: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
+	102, // 90: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
+	104, // 91: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
+	110, // 92: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
+	112, // 93: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
+	115, // 94: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
+	117, // 95: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
+	119, // 96: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
+	121, // 97: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
+	1,   // 98: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
+	4,   // 99: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
+	8,   // 100: kvstore.admin.v1.AdminService.GetMetricsHistory:output_type -> kvstore.admin.v1.GetMetricsHistoryResponse
+	12,  // 101: kvstore.admin.v1.AdminService.InspectNode:output_type -> kvstore.admin.v1.InspectNodeResponse
+	15,  // 102: kvstore.admin.v1.AdminService.GetNodeConfig:output_type -> kvstore.admin.v1.GetNodeConfigResponse
+	17,  // 103: kvstore.admin.v1.AdminService.ListClusterSlow:output_type -> kvstore.admin.v1.ListClusterSlowResponse
+	19,  // 104: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
+	22,  // 105: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
+	24,  // 106: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
+	26,  // 107: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
+	28,  // 108: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
+	30,  // 109: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
+	49,  // 110: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
+	53,  // 111: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
+	32,  // 112: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
+	47,  // 113: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
+	37,  // 114: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
+	40,  // 115: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
+	42,  // 116: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
+	44,  // 117: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
+	55,  // 118: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
+	57,  // 119: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
+	59,  // 120: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
+	62,  // 121: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
+	64,  // 122: kvstore.admin.v1.AdminService.ListBackups:output_type -> kvstore.admin.v1.ListBackupsResponse
+	69,  // 123: kvstore.admin.v1.AdminService.StartBackup:output_type -> kvstore.admin.v1.StartBackupResponse
+	71,  // 124: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
+	75,  // 125: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
+	77,  // 126: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
+	79,  // 127: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
+	81,  // 128: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
+	86,  // 129: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
+	89,  // 130: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
+	91,  // 131: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
+	93,  // 132: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
+	95,  // 133: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
+	99,  // 134: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
+	101, // 135: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
+	103, // 136: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
+	105, // 137: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
+	111, // 138: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
+	113, // 139: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
+	116, // 140: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
+	118, // 141: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
+	120, // 142: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
+	122, // 143: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
+	98,  // [98:144] is the sub-list for method output_type
+	52,  // [52:98] is the sub-list for method input_type
+	52,  // [52:52] is the sub-list for extension type_name
+	52,  // [52:52] is the sub-list for extension extendee
+	0,   // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_kvstore_admin_v1_admin_proto_init() }
@@ -7282,28 +8727,31 @@ func file_kvstore_admin_v1_admin_proto_init() {
 		return
 	}
 	file_kvstore_admin_v1_admin_proto_msgTypes[5].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[24].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[28].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[30].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[34].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[12].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[13].OneofWrappers = []any{}
 	file_kvstore_admin_v1_admin_proto_msgTypes[35].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[40].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[43].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[50].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[55].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[67].OneofWrappers = []any{
+	file_kvstore_admin_v1_admin_proto_msgTypes[39].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[41].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[45].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[46].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[51].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[54].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[61].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[65].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[73].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[85].OneofWrappers = []any{
 		(*LoadedRow_Json)(nil),
 		(*LoadedRow_Raw)(nil),
 	}
-	file_kvstore_admin_v1_admin_proto_msgTypes[74].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[97].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[92].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[115].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvstore_admin_v1_admin_proto_rawDesc), len(file_kvstore_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   106,
+			NumMessages:   124,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

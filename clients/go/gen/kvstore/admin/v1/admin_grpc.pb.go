@@ -23,6 +23,10 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	AdminService_Status_FullMethodName                = "/kvstore.admin.v1.AdminService/Status"
 	AdminService_Observe_FullMethodName               = "/kvstore.admin.v1.AdminService/Observe"
+	AdminService_GetMetricsHistory_FullMethodName     = "/kvstore.admin.v1.AdminService/GetMetricsHistory"
+	AdminService_InspectNode_FullMethodName           = "/kvstore.admin.v1.AdminService/InspectNode"
+	AdminService_GetNodeConfig_FullMethodName         = "/kvstore.admin.v1.AdminService/GetNodeConfig"
+	AdminService_ListClusterSlow_FullMethodName       = "/kvstore.admin.v1.AdminService/ListClusterSlow"
 	AdminService_ListNodes_FullMethodName             = "/kvstore.admin.v1.AdminService/ListNodes"
 	AdminService_AddNode_FullMethodName               = "/kvstore.admin.v1.AdminService/AddNode"
 	AdminService_RemoveNode_FullMethodName            = "/kvstore.admin.v1.AdminService/RemoveNode"
@@ -41,6 +45,8 @@ const (
 	AdminService_Flush_FullMethodName                 = "/kvstore.admin.v1.AdminService/Flush"
 	AdminService_GetConfig_FullMethodName             = "/kvstore.admin.v1.AdminService/GetConfig"
 	AdminService_CreateBackup_FullMethodName          = "/kvstore.admin.v1.AdminService/CreateBackup"
+	AdminService_ListBackups_FullMethodName           = "/kvstore.admin.v1.AdminService/ListBackups"
+	AdminService_StartBackup_FullMethodName           = "/kvstore.admin.v1.AdminService/StartBackup"
 	AdminService_BeginBackup_FullMethodName           = "/kvstore.admin.v1.AdminService/BeginBackup"
 	AdminService_ReadBackup_FullMethodName            = "/kvstore.admin.v1.AdminService/ReadBackup"
 	AdminService_VerifyBackupFile_FullMethodName      = "/kvstore.admin.v1.AdminService/VerifyBackupFile"
@@ -74,6 +80,19 @@ type AdminServiceClient interface {
 	// Returns the cluster's alarms and each node's current metrics. The responding node queries all
 	// other nodes and waits at most one second.
 	Observe(ctx context.Context, in *ObserveRequest, opts ...grpc.CallOption) (*ObserveResponse, error)
+	// Returns up to an hour of metrics for the cluster and for each node. Each node keeps its own
+	// history in memory, so a restart clears it. Needs no quorum, and waits at most two seconds for
+	// other nodes. Below cluster version 3, all other nodes are listed as silent.
+	GetMetricsHistory(ctx context.Context, in *GetMetricsHistoryRequest, opts ...grpc.CallOption) (*GetMetricsHistoryResponse, error)
+	// Returns the status and current metrics of any node. Needs no quorum. For another node, returns
+	// UNAVAILABLE if that node does not respond within two seconds, and FAILED_PRECONDITION below
+	// cluster version 3.
+	InspectNode(ctx context.Context, in *InspectNodeRequest, opts ...grpc.CallOption) (*InspectNodeResponse, error)
+	// Like GetConfig, for any node. Needs the admin permission, and fails like InspectNode.
+	GetNodeConfig(ctx context.Context, in *GetNodeConfigRequest, opts ...grpc.CallOption) (*GetNodeConfigResponse, error)
+	// Like ListSlow, for any node or for all nodes. Needs the admin permission. Below cluster
+	// version 3, all other nodes are listed as silent.
+	ListClusterSlow(ctx context.Context, in *ListClusterSlowRequest, opts ...grpc.CallOption) (*ListClusterSlowResponse, error)
 	// Lists the nodes of the cluster.
 	ListNodes(ctx context.Context, in *ListNodesRequest, opts ...grpc.CallOption) (*ListNodesResponse, error)
 	// Registers a new node, which joins when it is started, or undoes the drain of an existing
@@ -130,6 +149,14 @@ type AdminServiceClient interface {
 	// Writes a consistent, checksummed backup of this node's data to a new subdirectory of its backup
 	// directory (`kvstore.backup.dir`).
 	CreateBackup(ctx context.Context, in *CreateBackupRequest, opts ...grpc.CallOption) (*CreateBackupResponse, error)
+	// Lists the backups in the responding node's `kvstore.backup.url`, with the cluster's running
+	// backup and last failure. Cheap to poll: changes that other programs make to the target appear
+	// within 10 seconds. Without a quorum, the running backup and the failure may be stale.
+	ListBackups(ctx context.Context, in *ListBackupsRequest, opts ...grpc.CallOption) (*ListBackupsResponse, error)
+	// Starts a cluster backup to `kvstore.backup.url` in the background; poll ListBackups on any node
+	// for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless all
+	// running nodes can use the same target, during a restore, and below cluster version 3.
+	StartBackup(ctx context.Context, in *StartBackupRequest, opts ...grpc.CallOption) (*StartBackupResponse, error)
 	// Takes a point-in-time snapshot of all shards for a backup. The nodes keep the snapshot until
 	// EndBackup, or until it has not been read for 10 minutes.
 	BeginBackup(ctx context.Context, in *BeginBackupRequest, opts ...grpc.CallOption) (*BeginBackupResponse, error)
@@ -203,6 +230,46 @@ func (c *adminServiceClient) Observe(ctx context.Context, in *ObserveRequest, op
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ObserveResponse)
 	err := c.cc.Invoke(ctx, AdminService_Observe_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) GetMetricsHistory(ctx context.Context, in *GetMetricsHistoryRequest, opts ...grpc.CallOption) (*GetMetricsHistoryResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetMetricsHistoryResponse)
+	err := c.cc.Invoke(ctx, AdminService_GetMetricsHistory_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) InspectNode(ctx context.Context, in *InspectNodeRequest, opts ...grpc.CallOption) (*InspectNodeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(InspectNodeResponse)
+	err := c.cc.Invoke(ctx, AdminService_InspectNode_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) GetNodeConfig(ctx context.Context, in *GetNodeConfigRequest, opts ...grpc.CallOption) (*GetNodeConfigResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetNodeConfigResponse)
+	err := c.cc.Invoke(ctx, AdminService_GetNodeConfig_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) ListClusterSlow(ctx context.Context, in *ListClusterSlowRequest, opts ...grpc.CallOption) (*ListClusterSlowResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListClusterSlowResponse)
+	err := c.cc.Invoke(ctx, AdminService_ListClusterSlow_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -383,6 +450,26 @@ func (c *adminServiceClient) CreateBackup(ctx context.Context, in *CreateBackupR
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(CreateBackupResponse)
 	err := c.cc.Invoke(ctx, AdminService_CreateBackup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) ListBackups(ctx context.Context, in *ListBackupsRequest, opts ...grpc.CallOption) (*ListBackupsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListBackupsResponse)
+	err := c.cc.Invoke(ctx, AdminService_ListBackups_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) StartBackup(ctx context.Context, in *StartBackupRequest, opts ...grpc.CallOption) (*StartBackupResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StartBackupResponse)
+	err := c.cc.Invoke(ctx, AdminService_StartBackup_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -612,6 +699,19 @@ type AdminServiceServer interface {
 	// Returns the cluster's alarms and each node's current metrics. The responding node queries all
 	// other nodes and waits at most one second.
 	Observe(context.Context, *ObserveRequest) (*ObserveResponse, error)
+	// Returns up to an hour of metrics for the cluster and for each node. Each node keeps its own
+	// history in memory, so a restart clears it. Needs no quorum, and waits at most two seconds for
+	// other nodes. Below cluster version 3, all other nodes are listed as silent.
+	GetMetricsHistory(context.Context, *GetMetricsHistoryRequest) (*GetMetricsHistoryResponse, error)
+	// Returns the status and current metrics of any node. Needs no quorum. For another node, returns
+	// UNAVAILABLE if that node does not respond within two seconds, and FAILED_PRECONDITION below
+	// cluster version 3.
+	InspectNode(context.Context, *InspectNodeRequest) (*InspectNodeResponse, error)
+	// Like GetConfig, for any node. Needs the admin permission, and fails like InspectNode.
+	GetNodeConfig(context.Context, *GetNodeConfigRequest) (*GetNodeConfigResponse, error)
+	// Like ListSlow, for any node or for all nodes. Needs the admin permission. Below cluster
+	// version 3, all other nodes are listed as silent.
+	ListClusterSlow(context.Context, *ListClusterSlowRequest) (*ListClusterSlowResponse, error)
 	// Lists the nodes of the cluster.
 	ListNodes(context.Context, *ListNodesRequest) (*ListNodesResponse, error)
 	// Registers a new node, which joins when it is started, or undoes the drain of an existing
@@ -668,6 +768,14 @@ type AdminServiceServer interface {
 	// Writes a consistent, checksummed backup of this node's data to a new subdirectory of its backup
 	// directory (`kvstore.backup.dir`).
 	CreateBackup(context.Context, *CreateBackupRequest) (*CreateBackupResponse, error)
+	// Lists the backups in the responding node's `kvstore.backup.url`, with the cluster's running
+	// backup and last failure. Cheap to poll: changes that other programs make to the target appear
+	// within 10 seconds. Without a quorum, the running backup and the failure may be stale.
+	ListBackups(context.Context, *ListBackupsRequest) (*ListBackupsResponse, error)
+	// Starts a cluster backup to `kvstore.backup.url` in the background; poll ListBackups on any node
+	// for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless all
+	// running nodes can use the same target, during a restore, and below cluster version 3.
+	StartBackup(context.Context, *StartBackupRequest) (*StartBackupResponse, error)
 	// Takes a point-in-time snapshot of all shards for a backup. The nodes keep the snapshot until
 	// EndBackup, or until it has not been read for 10 minutes.
 	BeginBackup(context.Context, *BeginBackupRequest) (*BeginBackupResponse, error)
@@ -733,6 +841,18 @@ func (UnimplementedAdminServiceServer) Status(context.Context, *StatusRequest) (
 func (UnimplementedAdminServiceServer) Observe(context.Context, *ObserveRequest) (*ObserveResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method Observe not implemented")
 }
+func (UnimplementedAdminServiceServer) GetMetricsHistory(context.Context, *GetMetricsHistoryRequest) (*GetMetricsHistoryResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method GetMetricsHistory not implemented")
+}
+func (UnimplementedAdminServiceServer) InspectNode(context.Context, *InspectNodeRequest) (*InspectNodeResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method InspectNode not implemented")
+}
+func (UnimplementedAdminServiceServer) GetNodeConfig(context.Context, *GetNodeConfigRequest) (*GetNodeConfigResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method GetNodeConfig not implemented")
+}
+func (UnimplementedAdminServiceServer) ListClusterSlow(context.Context, *ListClusterSlowRequest) (*ListClusterSlowResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ListClusterSlow not implemented")
+}
 func (UnimplementedAdminServiceServer) ListNodes(context.Context, *ListNodesRequest) (*ListNodesResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method ListNodes not implemented")
 }
@@ -786,6 +906,12 @@ func (UnimplementedAdminServiceServer) GetConfig(context.Context, *GetConfigRequ
 }
 func (UnimplementedAdminServiceServer) CreateBackup(context.Context, *CreateBackupRequest) (*CreateBackupResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method CreateBackup not implemented")
+}
+func (UnimplementedAdminServiceServer) ListBackups(context.Context, *ListBackupsRequest) (*ListBackupsResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ListBackups not implemented")
+}
+func (UnimplementedAdminServiceServer) StartBackup(context.Context, *StartBackupRequest) (*StartBackupResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method StartBackup not implemented")
 }
 func (UnimplementedAdminServiceServer) BeginBackup(context.Context, *BeginBackupRequest) (*BeginBackupResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method BeginBackup not implemented")
@@ -900,6 +1026,78 @@ func _AdminService_Observe_Handler(srv interface{}, ctx context.Context, dec fun
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServiceServer).Observe(ctx, req.(*ObserveRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_GetMetricsHistory_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetMetricsHistoryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).GetMetricsHistory(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_GetMetricsHistory_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).GetMetricsHistory(ctx, req.(*GetMetricsHistoryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_InspectNode_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(InspectNodeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).InspectNode(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_InspectNode_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).InspectNode(ctx, req.(*InspectNodeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_GetNodeConfig_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetNodeConfigRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).GetNodeConfig(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_GetNodeConfig_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).GetNodeConfig(ctx, req.(*GetNodeConfigRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_ListClusterSlow_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListClusterSlowRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).ListClusterSlow(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_ListClusterSlow_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).ListClusterSlow(ctx, req.(*ListClusterSlowRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1224,6 +1422,42 @@ func _AdminService_CreateBackup_Handler(srv interface{}, ctx context.Context, de
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServiceServer).CreateBackup(ctx, req.(*CreateBackupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_ListBackups_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListBackupsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).ListBackups(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_ListBackups_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).ListBackups(ctx, req.(*ListBackupsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_StartBackup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StartBackupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).StartBackup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_StartBackup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).StartBackup(ctx, req.(*StartBackupRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1586,6 +1820,22 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _AdminService_Observe_Handler,
 		},
 		{
+			MethodName: "GetMetricsHistory",
+			Handler:    _AdminService_GetMetricsHistory_Handler,
+		},
+		{
+			MethodName: "InspectNode",
+			Handler:    _AdminService_InspectNode_Handler,
+		},
+		{
+			MethodName: "GetNodeConfig",
+			Handler:    _AdminService_GetNodeConfig_Handler,
+		},
+		{
+			MethodName: "ListClusterSlow",
+			Handler:    _AdminService_ListClusterSlow_Handler,
+		},
+		{
 			MethodName: "ListNodes",
 			Handler:    _AdminService_ListNodes_Handler,
 		},
@@ -1656,6 +1906,14 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CreateBackup",
 			Handler:    _AdminService_CreateBackup_Handler,
+		},
+		{
+			MethodName: "ListBackups",
+			Handler:    _AdminService_ListBackups_Handler,
+		},
+		{
+			MethodName: "StartBackup",
+			Handler:    _AdminService_StartBackup_Handler,
 		},
 		{
 			MethodName: "BeginBackup",

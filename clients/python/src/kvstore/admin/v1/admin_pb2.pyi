@@ -298,6 +298,370 @@ class SilentNode(google.protobuf.message.Message):
 global___SilentNode = SilentNode
 
 @typing.final
+class GetMetricsHistoryRequest(google.protobuf.message.Message):
+    """Selects the nodes, the time window and the resolution of a metrics history."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: builtins.int
+    WINDOW_SECONDS_FIELD_NUMBER: builtins.int
+    MAX_POINTS_FIELD_NUMBER: builtins.int
+    node: builtins.str
+    """The id of the only node to include. Empty for all nodes."""
+    window_seconds: builtins.int
+    """The length of the window, which ends now: at most 3600 seconds. 0 means 3600."""
+    max_points: builtins.int
+    """The maximum number of points in a series: at most 360. 0 means 120. A response has fewer points
+    if they would be less than 4 seconds apart, or if all nodes together would exceed 6,000 points.
+    """
+    def __init__(
+        self,
+        *,
+        node: builtins.str = ...,
+        window_seconds: builtins.int = ...,
+        max_points: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["max_points", b"max_points", "node", b"node", "window_seconds", b"window_seconds"]) -> None: ...
+
+global___GetMetricsHistoryRequest = GetMetricsHistoryRequest
+
+@typing.final
+class GetMetricsHistoryResponse(google.protobuf.message.Message):
+    """Aligned time series. All series have the same number of points, oldest first."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    START_MS_FIELD_NUMBER: builtins.int
+    STEP_MS_FIELD_NUMBER: builtins.int
+    POINTS_FIELD_NUMBER: builtins.int
+    CLUSTER_FIELD_NUMBER: builtins.int
+    NODES_FIELD_NUMBER: builtins.int
+    SILENT_FIELD_NUMBER: builtins.int
+    start_ms: builtins.int
+    """The start of the first point, in milliseconds since the Unix epoch on the responding node's
+    clock. Point i covers `step_ms` from `start_ms + i * step_ms`. The last point may be incomplete.
+    """
+    step_ms: builtins.int
+    """The length of each point's interval, in milliseconds."""
+    points: builtins.int
+    """The number of points in each series."""
+    @property
+    def cluster(self) -> global___MetricSeries:
+        """All of `nodes` together. Rates and sizes are sums, percentiles come from the merged histograms,
+        and the replication lag is the maximum.
+        """
+
+    @property
+    def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NodeHistory]:
+        """The nodes, ordered by id. A silent node is included only if other nodes reported its
+        replication lag.
+        """
+
+    @property
+    def silent(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SilentNode]:
+        """The nodes whose history is missing, ordered by id."""
+
+    def __init__(
+        self,
+        *,
+        start_ms: builtins.int = ...,
+        step_ms: builtins.int = ...,
+        points: builtins.int = ...,
+        cluster: global___MetricSeries | None = ...,
+        nodes: collections.abc.Iterable[global___NodeHistory] | None = ...,
+        silent: collections.abc.Iterable[global___SilentNode] | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["cluster", b"cluster"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["cluster", b"cluster", "nodes", b"nodes", "points", b"points", "silent", b"silent", "start_ms", b"start_ms", "step_ms", b"step_ms"]) -> None: ...
+
+global___GetMetricsHistoryResponse = GetMetricsHistoryResponse
+
+@typing.final
+class NodeHistory(google.protobuf.message.Message):
+    """The metrics history of one node."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    SERIES_FIELD_NUMBER: builtins.int
+    id: builtins.str
+    """The node's id."""
+    @property
+    def series(self) -> global___MetricSeries:
+        """The node's metrics."""
+
+    def __init__(
+        self,
+        *,
+        id: builtins.str = ...,
+        series: global___MetricSeries | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["series", b"series"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["id", b"id", "series", b"series"]) -> None: ...
+
+global___NodeHistory = NodeHistory
+
+@typing.final
+class MetricSeries(google.protobuf.message.Message):
+    """One value per point for each metric. NaN is a gap: the node was not running, or there was nothing
+    to measure, such as a latency without requests. A request counts on the node that received it.
+    Watch, Poll, Stats, GetRing and admin calls are not counted.
+    """
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    READS_FIELD_NUMBER: builtins.int
+    WRITES_FIELD_NUMBER: builtins.int
+    ERRORS_FIELD_NUMBER: builtins.int
+    P50_SECONDS_FIELD_NUMBER: builtins.int
+    P99_SECONDS_FIELD_NUMBER: builtins.int
+    SYNC_P99_SECONDS_FIELD_NUMBER: builtins.int
+    LAG_ENTRIES_FIELD_NUMBER: builtins.int
+    DISK_USED_BYTES_FIELD_NUMBER: builtins.int
+    DISK_FREE_BYTES_FIELD_NUMBER: builtins.int
+    MEMORY_BYTES_FIELD_NUMBER: builtins.int
+    @property
+    def reads(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
+        """Read requests per second, including failed requests."""
+
+    @property
+    def writes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
+        """Write requests per second, including failed requests."""
+
+    @property
+    def errors(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
+        """Requests per second that the node failed to serve."""
+
+    @property
+    def p50_seconds(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
+        """The estimated median request latency, in seconds."""
+
+    @property
+    def p99_seconds(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
+        """The estimated p99 request latency, in seconds."""
+
+    @property
+    def sync_p99_seconds(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
+        """The estimated p99 latency of write-ahead log syncs, in seconds."""
+
+    @property
+    def lag_entries(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
+        """The largest number of log entries that a replica on the node had yet to receive or to apply."""
+
+    @property
+    def disk_used_bytes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
+        """The size of the node's data on disk, in bytes."""
+
+    @property
+    def disk_free_bytes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
+        """The free space on the data disk, in bytes."""
+
+    @property
+    def memory_bytes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
+        """The resident memory of the process, in bytes."""
+
+    def __init__(
+        self,
+        *,
+        reads: collections.abc.Iterable[builtins.float] | None = ...,
+        writes: collections.abc.Iterable[builtins.float] | None = ...,
+        errors: collections.abc.Iterable[builtins.float] | None = ...,
+        p50_seconds: collections.abc.Iterable[builtins.float] | None = ...,
+        p99_seconds: collections.abc.Iterable[builtins.float] | None = ...,
+        sync_p99_seconds: collections.abc.Iterable[builtins.float] | None = ...,
+        lag_entries: collections.abc.Iterable[builtins.float] | None = ...,
+        disk_used_bytes: collections.abc.Iterable[builtins.float] | None = ...,
+        disk_free_bytes: collections.abc.Iterable[builtins.float] | None = ...,
+        memory_bytes: collections.abc.Iterable[builtins.float] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["disk_free_bytes", b"disk_free_bytes", "disk_used_bytes", b"disk_used_bytes", "errors", b"errors", "lag_entries", b"lag_entries", "memory_bytes", b"memory_bytes", "p50_seconds", b"p50_seconds", "p99_seconds", b"p99_seconds", "reads", b"reads", "sync_p99_seconds", b"sync_p99_seconds", "writes", b"writes"]) -> None: ...
+
+global___MetricSeries = MetricSeries
+
+@typing.final
+class InspectNodeRequest(google.protobuf.message.Message):
+    """Identifies a node to inspect."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    id: builtins.str
+    """The node's id. Empty for the responding node."""
+    def __init__(
+        self,
+        *,
+        id: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["id", b"id"]) -> None: ...
+
+global___InspectNodeRequest = InspectNodeRequest
+
+@typing.final
+class InspectNodeResponse(google.protobuf.message.Message):
+    """The status and current metrics of a node."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    STATUS_FIELD_NUMBER: builtins.int
+    FIGURES_FIELD_NUMBER: builtins.int
+    OPERATIONS_FIELD_NUMBER: builtins.int
+    PROCESS_MEMORY_BYTES_FIELD_NUMBER: builtins.int
+    process_memory_bytes: builtins.float
+    """The resident memory of the process, in bytes. Absent if the platform does not report it."""
+    @property
+    def status(self) -> global___StatusResponse:
+        """What Status returns on that node."""
+
+    @property
+    def figures(self) -> global___NodeFigures:
+        """What Observe returns for that node, including its disk size and free space."""
+
+    @property
+    def operations(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OperationMetrics]:
+        """The operations that the node has served since it started, ordered by name. Watch, Poll, Stats
+        and GetRing are omitted.
+        """
+
+    def __init__(
+        self,
+        *,
+        status: global___StatusResponse | None = ...,
+        figures: global___NodeFigures | None = ...,
+        operations: collections.abc.Iterable[global___OperationMetrics] | None = ...,
+        process_memory_bytes: builtins.float | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_process_memory_bytes", b"_process_memory_bytes", "figures", b"figures", "process_memory_bytes", b"process_memory_bytes", "status", b"status"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_process_memory_bytes", b"_process_memory_bytes", "figures", b"figures", "operations", b"operations", "process_memory_bytes", b"process_memory_bytes", "status", b"status"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_process_memory_bytes", b"_process_memory_bytes"]) -> typing.Literal["process_memory_bytes"] | None: ...
+
+global___InspectNodeResponse = InspectNodeResponse
+
+@typing.final
+class OperationMetrics(google.protobuf.message.Message):
+    """The metrics of one operation on one node. Rates and latencies cover the last 10 seconds."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    OP_FIELD_NUMBER: builtins.int
+    CALLS_FIELD_NUMBER: builtins.int
+    ERRORS_FIELD_NUMBER: builtins.int
+    P50_SECONDS_FIELD_NUMBER: builtins.int
+    P99_SECONDS_FIELD_NUMBER: builtins.int
+    TOTAL_FIELD_NUMBER: builtins.int
+    op: builtins.str
+    """The operation's name as used in metrics, such as put, get or batch_put."""
+    calls: builtins.float
+    """Calls per second, including failed calls."""
+    errors: builtins.float
+    """Calls per second that the node failed to serve."""
+    p50_seconds: builtins.float
+    """The estimated median latency, in seconds. Absent if there were no calls."""
+    p99_seconds: builtins.float
+    """The estimated p99 latency, in seconds. Absent if there were no calls."""
+    total: builtins.float
+    """The number of calls since the node started."""
+    def __init__(
+        self,
+        *,
+        op: builtins.str = ...,
+        calls: builtins.float = ...,
+        errors: builtins.float = ...,
+        p50_seconds: builtins.float | None = ...,
+        p99_seconds: builtins.float | None = ...,
+        total: builtins.float = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_p50_seconds", b"_p50_seconds", "_p99_seconds", b"_p99_seconds", "p50_seconds", b"p50_seconds", "p99_seconds", b"p99_seconds"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_p50_seconds", b"_p50_seconds", "_p99_seconds", b"_p99_seconds", "calls", b"calls", "errors", b"errors", "op", b"op", "p50_seconds", b"p50_seconds", "p99_seconds", b"p99_seconds", "total", b"total"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_p50_seconds", b"_p50_seconds"]) -> typing.Literal["p50_seconds"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_p99_seconds", b"_p99_seconds"]) -> typing.Literal["p99_seconds"] | None: ...
+
+global___OperationMetrics = OperationMetrics
+
+@typing.final
+class GetNodeConfigRequest(google.protobuf.message.Message):
+    """Identifies the node whose configuration to return."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    id: builtins.str
+    """The node's id. Empty for the responding node."""
+    def __init__(
+        self,
+        *,
+        id: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["id", b"id"]) -> None: ...
+
+global___GetNodeConfigRequest = GetNodeConfigRequest
+
+@typing.final
+class GetNodeConfigResponse(google.protobuf.message.Message):
+    """The effective configuration of a node. Secrets are masked."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    VALUES_FIELD_NUMBER: builtins.int
+    @property
+    def values(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ConfigValue]:
+        """The values, ordered by key."""
+
+    def __init__(
+        self,
+        *,
+        values: collections.abc.Iterable[global___ConfigValue] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["values", b"values"]) -> None: ...
+
+global___GetNodeConfigResponse = GetNodeConfigResponse
+
+@typing.final
+class ListClusterSlowRequest(google.protobuf.message.Message):
+    """Selects the nodes whose slow calls to list."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: builtins.int
+    node: builtins.str
+    """The id of the only node to include. Empty for all nodes."""
+    def __init__(
+        self,
+        *,
+        node: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["node", b"node"]) -> None: ...
+
+global___ListClusterSlowRequest = ListClusterSlowRequest
+
+@typing.final
+class ListClusterSlowResponse(google.protobuf.message.Message):
+    """The slowest calls of the last hour, by node."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NODES_FIELD_NUMBER: builtins.int
+    SILENT_FIELD_NUMBER: builtins.int
+    @property
+    def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ListSlowResponse]:
+        """The nodes that responded, ordered by id. Together they list at most the 1,024 slowest calls."""
+
+    @property
+    def silent(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SilentNode]:
+        """The nodes whose calls are missing, ordered by id."""
+
+    def __init__(
+        self,
+        *,
+        nodes: collections.abc.Iterable[global___ListSlowResponse] | None = ...,
+        silent: collections.abc.Iterable[global___SilentNode] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["nodes", b"nodes", "silent", b"silent"]) -> None: ...
+
+global___ListClusterSlowResponse = ListClusterSlowResponse
+
+@typing.final
 class ListNodesRequest(google.protobuf.message.Message):
     """Requests the list of nodes."""
 
@@ -1399,6 +1763,246 @@ class CreateBackupResponse(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "files", b"files", "keys", b"keys", "path", b"path"]) -> None: ...
 
 global___CreateBackupResponse = CreateBackupResponse
+
+@typing.final
+class ListBackupsRequest(google.protobuf.message.Message):
+    """Requests a page of the backups in `kvstore.backup.url`."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    LIMIT_FIELD_NUMBER: builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    limit: builtins.int
+    """The maximum number of backups: 1 to 1,000. 0 means 50."""
+    page_token: builtins.str
+    """The `next_page_token` of the previous page. Empty for the first page."""
+    def __init__(
+        self,
+        *,
+        limit: builtins.int = ...,
+        page_token: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["limit", b"limit", "page_token", b"page_token"]) -> None: ...
+
+global___ListBackupsRequest = ListBackupsRequest
+
+@typing.final
+class ListBackupsResponse(google.protobuf.message.Message):
+    """A page of backups, and the status of the backups that the nodes run."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TARGET_FIELD_NUMBER: builtins.int
+    ENCRYPTED_FIELD_NUMBER: builtins.int
+    BACKUPS_FIELD_NUMBER: builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    TOTAL_FIELD_NUMBER: builtins.int
+    TARGET_ERROR_FIELD_NUMBER: builtins.int
+    RUNNING_FIELD_NUMBER: builtins.int
+    LAST_FAILURE_FIELD_NUMBER: builtins.int
+    SCHEDULE_FIELD_NUMBER: builtins.int
+    NODE_FIELD_NUMBER: builtins.int
+    target: builtins.str
+    """The node's `kvstore.backup.url`, without credentials. Empty if no target is configured."""
+    encrypted: builtins.bool
+    """True if the node has a `kvstore.backup.key-file`. All backups in a target use the same key."""
+    next_page_token: builtins.str
+    """The token for the next page. Empty on the last page."""
+    total: builtins.int
+    """The number of backups on all pages."""
+    target_error: builtins.str
+    """The reason why the target cannot be listed, in which case `backups` is empty. Empty otherwise."""
+    node: builtins.str
+    """The responding node."""
+    @property
+    def backups(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___StoredBackup]:
+        """The backups, newest first. A backup with a custom name is ordered by the modification time of
+        its manifest.
+        """
+
+    @property
+    def running(self) -> global___RunningBackup:
+        """The backup that a node is running. Absent if there is none, and below cluster version 3."""
+
+    @property
+    def last_failure(self) -> global___BackupFailure:
+        """The failure of the last backup that a node ran. Absent if that backup succeeded."""
+
+    @property
+    def schedule(self) -> global___BackupSchedule:
+        """The backup schedule. Absent if scheduled backups are disabled."""
+
+    def __init__(
+        self,
+        *,
+        target: builtins.str = ...,
+        encrypted: builtins.bool = ...,
+        backups: collections.abc.Iterable[global___StoredBackup] | None = ...,
+        next_page_token: builtins.str = ...,
+        total: builtins.int = ...,
+        target_error: builtins.str = ...,
+        running: global___RunningBackup | None = ...,
+        last_failure: global___BackupFailure | None = ...,
+        schedule: global___BackupSchedule | None = ...,
+        node: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["last_failure", b"last_failure", "running", b"running", "schedule", b"schedule"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["backups", b"backups", "encrypted", b"encrypted", "last_failure", b"last_failure", "next_page_token", b"next_page_token", "node", b"node", "running", b"running", "schedule", b"schedule", "target", b"target", "target_error", b"target_error", "total", b"total"]) -> None: ...
+
+global___ListBackupsResponse = ListBackupsResponse
+
+@typing.final
+class StoredBackup(google.protobuf.message.Message):
+    """A backup in the target."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    STARTED_SECONDS_FIELD_NUMBER: builtins.int
+    KEYS_FIELD_NUMBER: builtins.int
+    BYTES_FIELD_NUMBER: builtins.int
+    SCHEDULED_FIELD_NUMBER: builtins.int
+    CONSISTENT_FIELD_NUMBER: builtins.int
+    OTHER_CLUSTER_FIELD_NUMBER: builtins.int
+    ERROR_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    """The backup's name, for `kvstore backup restore --name`."""
+    started_seconds: builtins.float
+    """The start time in seconds since the Unix epoch, or the manifest's modification time if `error`
+    is set.
+    """
+    keys: builtins.int
+    """The estimated number of keys."""
+    bytes: builtins.int
+    """The size in bytes, including files that other backups share."""
+    scheduled: builtins.bool
+    """True if the schedule started the backup, and false if a user did. Absent for backups of release
+    0.2.0.
+    """
+    consistent: builtins.bool
+    """True if the backup is consistent across shards."""
+    other_cluster: builtins.bool
+    """True if the backup is of another cluster that uses, or used, the same target."""
+    error: builtins.str
+    """The reason why the manifest cannot be read, in which case only the name and time are set."""
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        started_seconds: builtins.float = ...,
+        keys: builtins.int = ...,
+        bytes: builtins.int = ...,
+        scheduled: builtins.bool | None = ...,
+        consistent: builtins.bool = ...,
+        other_cluster: builtins.bool = ...,
+        error: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_scheduled", b"_scheduled", "scheduled", b"scheduled"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_scheduled", b"_scheduled", "bytes", b"bytes", "consistent", b"consistent", "error", b"error", "keys", b"keys", "name", b"name", "other_cluster", b"other_cluster", "scheduled", b"scheduled", "started_seconds", b"started_seconds"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_scheduled", b"_scheduled"]) -> typing.Literal["scheduled"] | None: ...
+
+global___StoredBackup = StoredBackup
+
+@typing.final
+class RunningBackup(google.protobuf.message.Message):
+    """A backup that a node is running."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: builtins.int
+    STARTED_SECONDS_FIELD_NUMBER: builtins.int
+    SCHEDULED_FIELD_NUMBER: builtins.int
+    DONE_BYTES_FIELD_NUMBER: builtins.int
+    TOTAL_BYTES_FIELD_NUMBER: builtins.int
+    node: builtins.str
+    """The node that writes the backup to the target."""
+    started_seconds: builtins.float
+    """The time of the request, in seconds since the Unix epoch."""
+    scheduled: builtins.bool
+    """True if the schedule started the backup."""
+    done_bytes: builtins.int
+    """The bytes copied so far."""
+    total_bytes: builtins.int
+    """The bytes to copy. 0 if they are not known yet, or if the node does not respond."""
+    def __init__(
+        self,
+        *,
+        node: builtins.str = ...,
+        started_seconds: builtins.float = ...,
+        scheduled: builtins.bool = ...,
+        done_bytes: builtins.int = ...,
+        total_bytes: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["done_bytes", b"done_bytes", "node", b"node", "scheduled", b"scheduled", "started_seconds", b"started_seconds", "total_bytes", b"total_bytes"]) -> None: ...
+
+global___RunningBackup = RunningBackup
+
+@typing.final
+class BackupFailure(google.protobuf.message.Message):
+    """A backup that failed, or a scheduled backup after which old backups could not be deleted."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    MESSAGE_FIELD_NUMBER: builtins.int
+    FAILED_SECONDS_FIELD_NUMBER: builtins.int
+    SCHEDULED_FIELD_NUMBER: builtins.int
+    NODE_FIELD_NUMBER: builtins.int
+    message: builtins.str
+    """A human-readable reason."""
+    failed_seconds: builtins.float
+    """The time of the failure in seconds since the Unix epoch. 0 below cluster version 3."""
+    scheduled: builtins.bool
+    """True if the schedule started the backup."""
+    node: builtins.str
+    """The node that ran the backup. Empty below cluster version 3."""
+    def __init__(
+        self,
+        *,
+        message: builtins.str = ...,
+        failed_seconds: builtins.float = ...,
+        scheduled: builtins.bool = ...,
+        node: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["failed_seconds", b"failed_seconds", "message", b"message", "node", b"node", "scheduled", b"scheduled"]) -> None: ...
+
+global___BackupFailure = BackupFailure
+
+@typing.final
+class StartBackupRequest(google.protobuf.message.Message):
+    """Requests a cluster backup to `kvstore.backup.url`."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___StartBackupRequest = StartBackupRequest
+
+@typing.final
+class StartBackupResponse(google.protobuf.message.Message):
+    """A backup is running, and continues if the client disconnects."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    RUNNING_FIELD_NUMBER: builtins.int
+    ALREADY_RUNNING_FIELD_NUMBER: builtins.int
+    already_running: builtins.bool
+    """True if the backup was running before this call, and so may lack the latest writes."""
+    @property
+    def running(self) -> global___RunningBackup:
+        """The backup."""
+
+    def __init__(
+        self,
+        *,
+        running: global___RunningBackup | None = ...,
+        already_running: builtins.bool = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["running", b"running"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["already_running", b"already_running", "running", b"running"]) -> None: ...
+
+global___StartBackupResponse = StartBackupResponse
 
 @typing.final
 class BeginBackupRequest(google.protobuf.message.Message):

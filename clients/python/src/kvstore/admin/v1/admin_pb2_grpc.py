@@ -25,6 +25,26 @@ class AdminServiceStub(object):
                 request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ObserveRequest.SerializeToString,
                 response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ObserveResponse.FromString,
                 )
+        self.GetMetricsHistory = channel.unary_unary(
+                '/kvstore.admin.v1.AdminService/GetMetricsHistory',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetMetricsHistoryRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetMetricsHistoryResponse.FromString,
+                )
+        self.InspectNode = channel.unary_unary(
+                '/kvstore.admin.v1.AdminService/InspectNode',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.InspectNodeRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.InspectNodeResponse.FromString,
+                )
+        self.GetNodeConfig = channel.unary_unary(
+                '/kvstore.admin.v1.AdminService/GetNodeConfig',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetNodeConfigRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetNodeConfigResponse.FromString,
+                )
+        self.ListClusterSlow = channel.unary_unary(
+                '/kvstore.admin.v1.AdminService/ListClusterSlow',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ListClusterSlowRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ListClusterSlowResponse.FromString,
+                )
         self.ListNodes = channel.unary_unary(
                 '/kvstore.admin.v1.AdminService/ListNodes',
                 request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ListNodesRequest.SerializeToString,
@@ -114,6 +134,16 @@ class AdminServiceStub(object):
                 '/kvstore.admin.v1.AdminService/CreateBackup',
                 request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.CreateBackupRequest.SerializeToString,
                 response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.CreateBackupResponse.FromString,
+                )
+        self.ListBackups = channel.unary_unary(
+                '/kvstore.admin.v1.AdminService/ListBackups',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ListBackupsRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ListBackupsResponse.FromString,
+                )
+        self.StartBackup = channel.unary_unary(
+                '/kvstore.admin.v1.AdminService/StartBackup',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.StartBackupRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.StartBackupResponse.FromString,
                 )
         self.BeginBackup = channel.unary_unary(
                 '/kvstore.admin.v1.AdminService/BeginBackup',
@@ -231,6 +261,39 @@ class AdminServiceServicer(object):
     def Observe(self, request, context):
         """Returns the cluster's alarms and each node's current metrics. The responding node queries all
         other nodes and waits at most one second.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetMetricsHistory(self, request, context):
+        """Returns up to an hour of metrics for the cluster and for each node. Each node keeps its own
+        history in memory, so a restart clears it. Needs no quorum, and waits at most two seconds for
+        other nodes. Below cluster version 3, all other nodes are listed as silent.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def InspectNode(self, request, context):
+        """Returns the status and current metrics of any node. Needs no quorum. For another node, returns
+        UNAVAILABLE if that node does not respond within two seconds, and FAILED_PRECONDITION below
+        cluster version 3.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetNodeConfig(self, request, context):
+        """Like GetConfig, for any node. Needs the admin permission, and fails like InspectNode.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListClusterSlow(self, request, context):
+        """Like ListSlow, for any node or for all nodes. Needs the admin permission. Below cluster
+        version 3, all other nodes are listed as silent.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -377,6 +440,24 @@ class AdminServiceServicer(object):
     def CreateBackup(self, request, context):
         """Writes a consistent, checksummed backup of this node's data to a new subdirectory of its backup
         directory (`kvstore.backup.dir`).
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListBackups(self, request, context):
+        """Lists the backups in the responding node's `kvstore.backup.url`, with the cluster's running
+        backup and last failure. Cheap to poll: changes that other programs make to the target appear
+        within 10 seconds. Without a quorum, the running backup and the failure may be stale.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def StartBackup(self, request, context):
+        """Starts a cluster backup to `kvstore.backup.url` in the background; poll ListBackups on any node
+        for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless all
+        running nodes can use the same target, during a restore, and below cluster version 3.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -544,6 +625,26 @@ def add_AdminServiceServicer_to_server(servicer, server):
                     request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ObserveRequest.FromString,
                     response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ObserveResponse.SerializeToString,
             ),
+            'GetMetricsHistory': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetMetricsHistory,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetMetricsHistoryRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetMetricsHistoryResponse.SerializeToString,
+            ),
+            'InspectNode': grpc.unary_unary_rpc_method_handler(
+                    servicer.InspectNode,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.InspectNodeRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.InspectNodeResponse.SerializeToString,
+            ),
+            'GetNodeConfig': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetNodeConfig,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetNodeConfigRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetNodeConfigResponse.SerializeToString,
+            ),
+            'ListClusterSlow': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListClusterSlow,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ListClusterSlowRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ListClusterSlowResponse.SerializeToString,
+            ),
             'ListNodes': grpc.unary_unary_rpc_method_handler(
                     servicer.ListNodes,
                     request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ListNodesRequest.FromString,
@@ -633,6 +734,16 @@ def add_AdminServiceServicer_to_server(servicer, server):
                     servicer.CreateBackup,
                     request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.CreateBackupRequest.FromString,
                     response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.CreateBackupResponse.SerializeToString,
+            ),
+            'ListBackups': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListBackups,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ListBackupsRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ListBackupsResponse.SerializeToString,
+            ),
+            'StartBackup': grpc.unary_unary_rpc_method_handler(
+                    servicer.StartBackup,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.StartBackupRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.StartBackupResponse.SerializeToString,
             ),
             'BeginBackup': grpc.unary_unary_rpc_method_handler(
                     servicer.BeginBackup,
@@ -776,6 +887,74 @@ class AdminService(object):
         return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.AdminService/Observe',
             kvstore_dot_admin_dot_v1_dot_admin__pb2.ObserveRequest.SerializeToString,
             kvstore_dot_admin_dot_v1_dot_admin__pb2.ObserveResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def GetMetricsHistory(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.AdminService/GetMetricsHistory',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.GetMetricsHistoryRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.GetMetricsHistoryResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def InspectNode(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.AdminService/InspectNode',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.InspectNodeRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.InspectNodeResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def GetNodeConfig(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.AdminService/GetNodeConfig',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.GetNodeConfigRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.GetNodeConfigResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListClusterSlow(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.AdminService/ListClusterSlow',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.ListClusterSlowRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.ListClusterSlowResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 
@@ -1082,6 +1261,40 @@ class AdminService(object):
         return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.AdminService/CreateBackup',
             kvstore_dot_admin_dot_v1_dot_admin__pb2.CreateBackupRequest.SerializeToString,
             kvstore_dot_admin_dot_v1_dot_admin__pb2.CreateBackupResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListBackups(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.AdminService/ListBackups',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.ListBackupsRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.ListBackupsResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def StartBackup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.AdminService/StartBackup',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.StartBackupRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.StartBackupResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

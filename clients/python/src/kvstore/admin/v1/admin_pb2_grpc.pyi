@@ -35,6 +35,38 @@ class AdminServiceStub:
     other nodes and waits at most one second.
     """
 
+    GetMetricsHistory: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.GetMetricsHistoryRequest,
+        kvstore.admin.v1.admin_pb2.GetMetricsHistoryResponse,
+    ]
+    """Returns up to an hour of metrics for the cluster and for each node. Each node keeps its own
+    history in memory, so a restart clears it. Needs no quorum, and waits at most two seconds for
+    other nodes. Below cluster version 3, all other nodes are listed as silent.
+    """
+
+    InspectNode: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.InspectNodeRequest,
+        kvstore.admin.v1.admin_pb2.InspectNodeResponse,
+    ]
+    """Returns the status and current metrics of any node. Needs no quorum. For another node, returns
+    UNAVAILABLE if that node does not respond within two seconds, and FAILED_PRECONDITION below
+    cluster version 3.
+    """
+
+    GetNodeConfig: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.GetNodeConfigRequest,
+        kvstore.admin.v1.admin_pb2.GetNodeConfigResponse,
+    ]
+    """Like GetConfig, for any node. Needs the admin permission, and fails like InspectNode."""
+
+    ListClusterSlow: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.ListClusterSlowRequest,
+        kvstore.admin.v1.admin_pb2.ListClusterSlowResponse,
+    ]
+    """Like ListSlow, for any node or for all nodes. Needs the admin permission. Below cluster
+    version 3, all other nodes are listed as silent.
+    """
+
     ListNodes: grpc.UnaryUnaryMultiCallable[
         kvstore.admin.v1.admin_pb2.ListNodesRequest,
         kvstore.admin.v1.admin_pb2.ListNodesResponse,
@@ -173,6 +205,24 @@ class AdminServiceStub:
     ]
     """Writes a consistent, checksummed backup of this node's data to a new subdirectory of its backup
     directory (`kvstore.backup.dir`).
+    """
+
+    ListBackups: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.ListBackupsRequest,
+        kvstore.admin.v1.admin_pb2.ListBackupsResponse,
+    ]
+    """Lists the backups in the responding node's `kvstore.backup.url`, with the cluster's running
+    backup and last failure. Cheap to poll: changes that other programs make to the target appear
+    within 10 seconds. Without a quorum, the running backup and the failure may be stale.
+    """
+
+    StartBackup: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.StartBackupRequest,
+        kvstore.admin.v1.admin_pb2.StartBackupResponse,
+    ]
+    """Starts a cluster backup to `kvstore.backup.url` in the background; poll ListBackups on any node
+    for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless all
+    running nodes can use the same target, during a restore, and below cluster version 3.
     """
 
     BeginBackup: grpc.UnaryUnaryMultiCallable[
@@ -329,6 +379,38 @@ class AdminServiceAsyncStub:
     other nodes and waits at most one second.
     """
 
+    GetMetricsHistory: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.GetMetricsHistoryRequest,
+        kvstore.admin.v1.admin_pb2.GetMetricsHistoryResponse,
+    ]
+    """Returns up to an hour of metrics for the cluster and for each node. Each node keeps its own
+    history in memory, so a restart clears it. Needs no quorum, and waits at most two seconds for
+    other nodes. Below cluster version 3, all other nodes are listed as silent.
+    """
+
+    InspectNode: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.InspectNodeRequest,
+        kvstore.admin.v1.admin_pb2.InspectNodeResponse,
+    ]
+    """Returns the status and current metrics of any node. Needs no quorum. For another node, returns
+    UNAVAILABLE if that node does not respond within two seconds, and FAILED_PRECONDITION below
+    cluster version 3.
+    """
+
+    GetNodeConfig: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.GetNodeConfigRequest,
+        kvstore.admin.v1.admin_pb2.GetNodeConfigResponse,
+    ]
+    """Like GetConfig, for any node. Needs the admin permission, and fails like InspectNode."""
+
+    ListClusterSlow: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.ListClusterSlowRequest,
+        kvstore.admin.v1.admin_pb2.ListClusterSlowResponse,
+    ]
+    """Like ListSlow, for any node or for all nodes. Needs the admin permission. Below cluster
+    version 3, all other nodes are listed as silent.
+    """
+
     ListNodes: grpc.aio.UnaryUnaryMultiCallable[
         kvstore.admin.v1.admin_pb2.ListNodesRequest,
         kvstore.admin.v1.admin_pb2.ListNodesResponse,
@@ -467,6 +549,24 @@ class AdminServiceAsyncStub:
     ]
     """Writes a consistent, checksummed backup of this node's data to a new subdirectory of its backup
     directory (`kvstore.backup.dir`).
+    """
+
+    ListBackups: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.ListBackupsRequest,
+        kvstore.admin.v1.admin_pb2.ListBackupsResponse,
+    ]
+    """Lists the backups in the responding node's `kvstore.backup.url`, with the cluster's running
+    backup and last failure. Cheap to poll: changes that other programs make to the target appear
+    within 10 seconds. Without a quorum, the running backup and the failure may be stale.
+    """
+
+    StartBackup: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.StartBackupRequest,
+        kvstore.admin.v1.admin_pb2.StartBackupResponse,
+    ]
+    """Starts a cluster backup to `kvstore.backup.url` in the background; poll ListBackups on any node
+    for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless all
+    running nodes can use the same target, during a restore, and below cluster version 3.
     """
 
     BeginBackup: grpc.aio.UnaryUnaryMultiCallable[
@@ -625,6 +725,46 @@ class AdminServiceServicer(metaclass=abc.ABCMeta):
     ) -> typing.Union[kvstore.admin.v1.admin_pb2.ObserveResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.ObserveResponse]]:
         """Returns the cluster's alarms and each node's current metrics. The responding node queries all
         other nodes and waits at most one second.
+        """
+
+    @abc.abstractmethod
+    def GetMetricsHistory(
+        self,
+        request: kvstore.admin.v1.admin_pb2.GetMetricsHistoryRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.GetMetricsHistoryResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.GetMetricsHistoryResponse]]:
+        """Returns up to an hour of metrics for the cluster and for each node. Each node keeps its own
+        history in memory, so a restart clears it. Needs no quorum, and waits at most two seconds for
+        other nodes. Below cluster version 3, all other nodes are listed as silent.
+        """
+
+    @abc.abstractmethod
+    def InspectNode(
+        self,
+        request: kvstore.admin.v1.admin_pb2.InspectNodeRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.InspectNodeResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.InspectNodeResponse]]:
+        """Returns the status and current metrics of any node. Needs no quorum. For another node, returns
+        UNAVAILABLE if that node does not respond within two seconds, and FAILED_PRECONDITION below
+        cluster version 3.
+        """
+
+    @abc.abstractmethod
+    def GetNodeConfig(
+        self,
+        request: kvstore.admin.v1.admin_pb2.GetNodeConfigRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.GetNodeConfigResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.GetNodeConfigResponse]]:
+        """Like GetConfig, for any node. Needs the admin permission, and fails like InspectNode."""
+
+    @abc.abstractmethod
+    def ListClusterSlow(
+        self,
+        request: kvstore.admin.v1.admin_pb2.ListClusterSlowRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.ListClusterSlowResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.ListClusterSlowResponse]]:
+        """Like ListSlow, for any node or for all nodes. Needs the admin permission. Below cluster
+        version 3, all other nodes are listed as silent.
         """
 
     @abc.abstractmethod
@@ -801,6 +941,28 @@ class AdminServiceServicer(metaclass=abc.ABCMeta):
     ) -> typing.Union[kvstore.admin.v1.admin_pb2.CreateBackupResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.CreateBackupResponse]]:
         """Writes a consistent, checksummed backup of this node's data to a new subdirectory of its backup
         directory (`kvstore.backup.dir`).
+        """
+
+    @abc.abstractmethod
+    def ListBackups(
+        self,
+        request: kvstore.admin.v1.admin_pb2.ListBackupsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.ListBackupsResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.ListBackupsResponse]]:
+        """Lists the backups in the responding node's `kvstore.backup.url`, with the cluster's running
+        backup and last failure. Cheap to poll: changes that other programs make to the target appear
+        within 10 seconds. Without a quorum, the running backup and the failure may be stale.
+        """
+
+    @abc.abstractmethod
+    def StartBackup(
+        self,
+        request: kvstore.admin.v1.admin_pb2.StartBackupRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.StartBackupResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.StartBackupResponse]]:
+        """Starts a cluster backup to `kvstore.backup.url` in the background; poll ListBackups on any node
+        for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless all
+        running nodes can use the same target, during a restore, and below cluster version 3.
         """
 
     @abc.abstractmethod
