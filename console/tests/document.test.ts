@@ -112,7 +112,7 @@ test("a compact document is edited indented, merged, and stored compact", () => 
   const text = '{"z":1.10,"z":"\\u00e9\\/","2":1E400,"plan":"free","seats":3}';
   return open("compact", text, async (page) => {
     await button(page, "Edit").click();
-    await editor(page).getByText("free").dblclick();
+    await editor(page).getByText('"free"', { exact: true }).dblclick();
     await page.keyboard.type("team");
     await kv.putText("compact", text.replace("3", "4"));
     await save(page);

@@ -52,16 +52,18 @@ export function Code({
             small
             variant="ghost"
             icon={ChevronsDownUp}
-            label="Fold all"
             onClick={() => editor.current?.fold()}
-          />
+          >
+            Fold all
+          </Button>
           <Button
             small
             variant="ghost"
             icon={ChevronsUpDown}
-            label="Unfold all"
             onClick={() => editor.current?.unfold()}
-          />
+          >
+            Unfold all
+          </Button>
         </div>
       </div>
       <div ref={host} class="document-host" />

@@ -65,10 +65,17 @@ export function Conflict(props: ConflictProps) {
             ? "Create it again with your text, or discard your text."
             : identical
               ? `Version ${version} already has exactly your text.`
-              : `Nothing was overwritten. The key is now at version ${version}.`}
-          {entry && ` ${describeExpiry(entry)}.`}
+              : "Nothing was overwritten. Your text is in the editor below, where you can save or discard it."}
         </p>
       </div>
+      {entry && (
+        <div class="row">
+          <h3>{ancestor ? "Their changes" : "Stored now"}</h3>
+          <small>
+            Version {String(version)} · {describeExpiry(entry)}
+          </small>
+        </div>
+      )}
       {entry && (
         <Diff
           library={library}
