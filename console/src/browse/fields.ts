@@ -1,6 +1,6 @@
 // Field paths in the syntax of the CLI, and text-level access to the fields of a document.
 
-import { tokens } from "../json.js";
+import { elements, extract as extractPointer, members, tokens } from "../json.js";
 
 /** Member names and array indexes. The empty path is the whole document. */
 export type Path = readonly string[];
@@ -56,39 +56,16 @@ export function pointerOf(path: Path): string {
 
 /** Yields the name or index, and the text, of each direct child of an object or array. */
 function* children(text: string): Generator<[string, string]> {
-  let [depth, at, start, index] = [0, 0, 0, 0];
-  let name: string | undefined;
-  for (const { kind, text: token } of tokens(text)) {
-    const mark = kind === "mark" ? token.trim() : "";
-    const closes = mark === "}" || mark === "]";
-    const end = at + token.length;
-    if (depth === 1 && (closes || mark === ",")) {
-      const child = text.slice(start, at).trim();
-      if (child !== "") {
-        yield [name ?? String(index++), child];
-      }
-      start = end;
-    } else if (depth === 1 && kind === "name") {
-      name = unquoted(token);
-    } else if (depth === 0 || (depth === 1 && mark === ":")) {
-      start = end;
-    }
-    depth += mark === "{" || mark === "[" ? 1 : closes ? -1 : 0;
-    at = end;
+  yield* members(text);
+  let index = 0;
+  for (const element of elements(text)) {
+    yield [String(index++), element];
   }
 }
 
 /** Returns the stored text of a field. Of duplicate members, the last counts, as on the server. */
 export function extract(text: string, path: Path): string | undefined {
-  let part: string | undefined = text.trim();
-  for (const step of path) {
-    const parent: string = part ?? "";
-    part = undefined;
-    for (const [name, child] of children(parent)) {
-      part = name === step ? child : part;
-    }
-  }
-  return part;
+  return extractPointer(text, pointerOf(path));
 }
 
 /** Sample values as JSON text, by dotted path. */

@@ -1,8 +1,8 @@
 // Exports keys to a file. The download starts only after the last key has been read.
 
 import { useState } from "preact/hooks";
-
 import { errorOf, kv } from "../api.js";
+import { download } from "../download.js";
 import { useLoaded } from "../load.js";
 import { bytes, count, several } from "../text.js";
 import { CliHint, Failure, Loading, Notice } from "../ui/index.js";
@@ -11,19 +11,11 @@ import { cliOptions, countKeys, exportKeys, type Selection } from "./selection.j
 import { ErrorText, Scope } from "./summary.js";
 import { type Task, TaskDialog } from "./task.js";
 
-/** How long the browser has to start reading a download. */
-const DOWNLOAD_MS = 60_000;
 const TOO_LARGE = `The console exports at most ${count(KEYS_MAX)} keys and ${bytes(BYTES_MAX)}. Use the command below.`;
 
 function fileName({ prefix, filter }: Selection): string {
   const words = prefix.slice(0, 60).match(/[\p{L}\p{N}]+/gu) ?? ["kvstore"];
   return `${words.join("-")}${filter.length > 0 ? "-filtered" : ""}.ndjson`;
-}
-
-function download(file: Blob, name: string): void {
-  const href = URL.createObjectURL(file);
-  Object.assign(document.createElement("a"), { href, download: name }).click();
-  setTimeout(() => URL.revokeObjectURL(href), DOWNLOAD_MS);
 }
 
 export function ExportDialog({
