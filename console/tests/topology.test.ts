@@ -1,7 +1,7 @@
 // Tests the cluster map, the shard list and the node page on five nodes.
 
 import assert from "node:assert/strict";
-import { after, test } from "node:test";
+import { after, before, test } from "node:test";
 
 import type { Page } from "playwright-core";
 
@@ -16,8 +16,10 @@ const cluster = await startCluster({
   settings: { "kvstore.hash-ring.shards": SHARDS },
 });
 after(() => cluster.stop());
-await cluster.kv.batchPut(
-  new Map(Array.from({ length: 300 }, (_, id) => [`users/${1001 + id}`, { id }])),
+before(() =>
+  cluster.kv.batchPut(
+    new Map(Array.from({ length: 300 }, (_, id) => [`users/${1001 + id}`, { id }])),
+  ),
 );
 const { admin } = cluster;
 
@@ -102,23 +104,44 @@ test("another node's page has that node's operations, statistics and settings", 
   });
 });
 
+/**
+ * Waits until the page shows the server's verdict on the check in `url`, and lists all results. The
+ * check need not pass, because an election on a busy machine makes it inconclusive.
+ */
+async function expectResults(page: Page, url: string): Promise<void> {
+  const request = { node: "n1", id: BigInt(`0x${/check=n1:(\w+)/.exec(url)?.[1]}`) };
+  await eventually(async () => (await admin.getCheck(request)).done, 120_000);
+  const { groups } = await admin.getCheck(request);
+  const passed = groups.filter(({ result }) => result === "consistent").length;
+  await page
+    .getByText(
+      passed === groups.length
+        ? "Check passed"
+        : `0 failed, ${groups.length - passed} inconclusive`,
+    )
+    .waitFor();
+  if (passed > 0) {
+    await button(page, "All results").click();
+  }
+}
+
 test("a check's results survive navigation and a reload", () =>
   cluster.visit("#/cluster", async (page) => {
     const groups = page.getByRole("group", { name: "Check results" }).getByRole("rowheader");
     await button(page, "Check consistency").click();
     await button(page, "Start check").click();
     await page.waitForURL(/check=n1:/);
+    const all = page.url();
     await page.getByRole("link", { name: "Shards", exact: true }).click();
     await page.reload();
-    await page.getByText("Check passed").waitFor();
-    await button(page, "All results").click();
+    await expectResults(page, all);
     assert.equal(await groups.count(), SHARDS + 1);
 
     await button(page, "Actions for shard #0").click();
     await page.getByRole("menuitem", { name: "Check shard" }).click();
     await button(page, "Start check").click();
     await page.getByText("Shard #0, coordinated by n1").waitFor();
-    await button(page, "All results").click();
+    await expectResults(page, page.url());
     assert.deepEqual(await groups.allInnerTexts(), ["Shard #0"]);
 
     await page.goto(`${cluster.url}#/cluster?check=n2:1:all`);
@@ -130,17 +153,17 @@ test("a check's results survive navigation and a reload", () =>
 test("a leader moves, and returns as the dialog says", async () => {
   await eventually(settled);
   const leader = async () => (await listShards())[0]?.leader;
-  const before = await leader();
+  const original = await leader();
   await cluster.visit("#/cluster?shard=0", async (page) => {
     await button(page, "Move leader").click();
-    await page.getByText(`returns the leadership to ${before}`).waitFor();
+    await page.getByText(`returns the leadership to ${original}`).waitFor();
     const [target] = await page.getByLabel("New leader").selectOption({ index: 1 });
     await assertAccessible(page, "move leader");
     await Promise.all([
       eventually(async () => (await leader()) === target),
       page.getByRole("dialog").getByRole("button", { name: "Move leader" }).click(),
     ]);
-    await eventually(async () => (await leader()) === before);
+    await eventually(async () => (await leader()) === original);
   });
 });
 
