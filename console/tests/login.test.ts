@@ -119,6 +119,19 @@ test("a change of roles is picked up", async () => {
   );
 });
 
+test("a denied call fails a visit, which the role tests rely on", () => {
+  const callAdminApi = (page: Page) =>
+    page.evaluate(async (token) => {
+      const headers = {
+        authorization: `Bearer ${token}`,
+        "content-type": "application/grpc-web+proto",
+      };
+      const request = { method: "POST", headers, body: new Uint8Array(5) };
+      await (await fetch("kvstore.admin.v1.AdminService/GetAccess", request)).text();
+    }, cluster.tokens.prefix);
+  return assert.rejects(cluster.visit("", callAdminApi), /a request was denied/);
+});
+
 test("a proxy with a path prefix can supply the credential", async (context) => {
   const headers = { authorization: `Bearer ${cluster.tokens.prefix}` };
   const site = await serve(cluster.node("n1").http, { base: "/tools/kv", headers });

@@ -5,7 +5,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { eventually, seed, startCluster, startLoad } from "./support/index.js";
 
-const [folder = "screenshots", seconds = "270"] = process.argv.slice(2);
+const [folder = "screenshots", seconds = "305"] = process.argv.slice(2);
 
 /** Each screenshot's URL, and an element that appears once the page has its data. */
 const SHOTS: Record<string, readonly [string, string]> = {
@@ -23,15 +23,15 @@ const SHOTS: Record<string, readonly [string, string]> = {
 };
 
 const cluster = await startCluster({ nodes: 5, auth: true, zones: true, backups: true });
+await seed(cluster);
 const stopLoad = startLoad(cluster, 25);
 try {
-  await seed(cluster);
   for (const [index, key] of ["locks/billing", "locks/migrate", "leaders/mailer"].entries()) {
     const lease = await eventually(() => cluster.kv.grantLease(600 * (index + 1)));
     await cluster.kv.put(key, { host: `worker-${index + 1}` }, { lease });
   }
   await cluster.admin.updateClusterSettings({ backups: { everySeconds: 3_600, keepLast: 24 } });
-  // The charts need some history.
+  // By default, the load fills the charts' five-minute range.
   await sleep(1_000 * Number(seconds));
   await cluster.visit("", async (page) => {
     for (const [name, [hash, ready]] of Object.entries(SHOTS)) {

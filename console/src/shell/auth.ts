@@ -35,6 +35,9 @@ export const UNCONFIRMED = sessionOf({
   endsMs: 0n,
 });
 
+/** The token that was denied the status. It is not tried again, because denials are audited. */
+let deniedStatus: string | undefined;
+
 /** Returns the session for a token. With `fallBack`, the result may be `UNCONFIRMED`. */
 async function identify(secret: string, fallBack: boolean): Promise<Session> {
   const options = {
@@ -44,12 +47,16 @@ async function identify(secret: string, fallBack: boolean): Promise<Session> {
   try {
     return sessionOf(await admin.whoAmI({}, options));
   } catch (thrown) {
-    if (!fallBack || errorOf(thrown).reason !== "NOT_SERVING") {
+    if (!fallBack || secret === deniedStatus || errorOf(thrown).reason !== "NOT_SERVING") {
       throw thrown;
     }
     // Such a node still reports its status to observers, who need it to diagnose the outage.
     await admin.status({}, options).catch((second) => {
-      throw errorOf(second).kind === "unauthenticated" ? second : thrown;
+      const { kind } = errorOf(second);
+      if (kind === "permission-denied") {
+        deniedStatus = secret;
+      }
+      throw kind === "unauthenticated" ? second : thrown;
     });
     return UNCONFIRMED;
   }
@@ -71,7 +78,6 @@ export function logOut(): void {
 
 export function useAuth(): Auth {
   const known = useRef<Session | undefined>(undefined);
-  const fallBack = useRef(true);
   const adopt = (session: Session): void => {
     if (JSON.stringify(session) !== JSON.stringify(known.current)) {
       known.current = session;
@@ -81,16 +87,14 @@ export function useAuth(): Auth {
   const { value, failure, again } = usePolled(async () => {
     const secret = token.value;
     try {
-      const session = await identify(secret, fallBack.current && !known.current);
+      const session = await identify(secret, !known.current);
       // A login may have replaced the token while the call was in flight.
       if (secret === token.value) {
         adopt(session);
       }
       return Date.now();
     } catch (thrown) {
-      const { kind, reason } = errorOf(thrown);
-      // The fallback is tried only once, because each denial is audited.
-      fallBack.current &&= reason !== "NOT_SERVING";
+      const { kind } = errorOf(thrown);
       if (kind === "unauthenticated" && secret === token.value) {
         loginRequired.set(true);
       }

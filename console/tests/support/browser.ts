@@ -57,6 +57,15 @@ export async function visit(
       faults.push(`a request was denied: ${response.url()}`);
     }
   });
+  const dist = process.env.CONSOLE_DIST;
+  if (dist && origin.startsWith("https:")) {
+    // TLS connections go directly to the node, so the proxy cannot replace the files.
+    for (const file of ["", "app.js", "editor.js", "style.css"]) {
+      await context.route(`${origin}/${file}`, (route) =>
+        route.fulfill({ path: `${dist}/${file || "index.html"}` }),
+      );
+    }
+  }
   if (token) {
     await context.addInitScript((token) => {
       // The window's name survives a reload, so a logout is not undone.
