@@ -82,6 +82,13 @@ test("a stalling node is found even if all nodes have the same high latency", (c
   });
 });
 
+test("the node that serves the console reports its own stalls", (context) => {
+  context.after(repeat(() => stall(cluster.node("n1"))));
+  return cluster.visit("", async (page) => {
+    await page.getByText(/n1 is slow.*Process stall time is \d/).waitFor({ timeout: 90_000 });
+  });
+});
+
 test("slow calls and charts cover all nodes, or the selected node", () =>
   cluster.visit("#/slow", async (page) => {
     const nodes = async () =>

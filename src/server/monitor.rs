@@ -7,6 +7,7 @@
 mod recorder;
 mod shards;
 mod skew;
+mod stalls;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -19,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::recorder::{Recorder, follower_lags};
 use self::skew::SkewDetector;
+use self::stalls::StallMeter;
 use super::cluster::Cluster;
 use super::readiness::lag;
 use super::storage::Storage;
@@ -58,6 +60,7 @@ pub(super) struct Monitor {
     trend: Trend,
     skew: SkewDetector,
     recorder: Recorder,
+    stalls: Arc<StallMeter>,
     counts: VecDeque<(Instant, Counts)>,
 }
 
@@ -87,12 +90,21 @@ impl Monitor {
             trend: Trend::default(),
             skew: SkewDetector::new(storage.router.clone()),
             recorder: Recorder::default(),
+            stalls: Arc::default(),
             counts: VecDeque::new(),
         }
     }
 
     /// Samples periodically until `stopping` is cancelled.
     pub(super) async fn run(self, stopping: CancellationToken) {
+        let stalls = Arc::clone(&self.stalls);
+        tokio::select! {
+            () = self.sample_until(stopping) => {}
+            never = stalls.run() => match never {},
+        }
+    }
+
+    async fn sample_until(self, stopping: CancellationToken) {
         let mut monitor = self;
         let mut ticks = interval(SAMPLE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -141,6 +153,7 @@ impl Monitor {
             disk_used_bytes: self.data.as_ref().map(|data| self.recorder.disk_used(data)),
             disk_free_bytes: disk.map(|disk| disk.available),
             memory_bytes: resident_memory_bytes(),
+            stall_seconds: self.stalls.take().as_secs_f64(),
             ..load
         };
         let history = self.observer.history();

@@ -37,6 +37,7 @@ const OTHERS = [
   panel("Errors per second", "rate", "Errors", "errors"),
   panel("Replication lag (log entries)", "entries", "Largest lag", "lagEntries"),
   panel("Disk sync latency (p99)", "seconds", "Log sync", "syncP99Seconds", "No disk syncs"),
+  panel("Process stalls", "seconds", "Longest stall", "stallSeconds"),
   panel("Memory", "bytes", "Resident", "memoryBytes"),
   panel("Disk used", "bytes", "Used", "diskUsedBytes"),
   panel("Disk free", "bytes", "Free", "diskFreeBytes"),

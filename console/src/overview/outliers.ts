@@ -7,7 +7,13 @@ import type { MetricSeries, NodeHistory } from "../../gen/kvstore/admin/v1/admin
 import { type History, mean, median, recent, sum } from "../metrics/series.js";
 import { count, duration } from "../text.js";
 
-const METRICS = ["p99Seconds", "p50Seconds", "syncP99Seconds", "lagEntries"] as const;
+const METRICS = [
+  "p99Seconds",
+  "p50Seconds",
+  "syncP99Seconds",
+  "lagEntries",
+  "stallSeconds",
+] as const;
 type Compared = (typeof METRICS)[number];
 
 const RATIO_MIN = 3;
@@ -17,7 +23,13 @@ const REQUESTS_MIN = 20;
 /** A peer with this fraction of a node's write share has a similar workload. */
 const SIMILAR_SHARE = 0.9;
 /** The least difference from the peers that matters. */
-const MARGINS = { p99Seconds: 0.05, p50Seconds: 0.01, syncP99Seconds: 0.025, lagEntries: 20 };
+const MARGINS = {
+  p99Seconds: 0.05,
+  p50Seconds: 0.01,
+  syncP99Seconds: 0.025,
+  lagEntries: 20,
+  stallSeconds: 0.05,
+};
 const ROUND_TRIP_MARGIN_SECONDS = 0.1;
 /** A healthy follower trails its leader by the writes in flight, so the lag margin grows with load. */
 const IN_FLIGHT_SECONDS = 0.05;
@@ -45,7 +57,7 @@ function writeShare(history: History, series: MetricSeries | undefined): number 
  */
 function peersOf(history: History, node: NodeHistory, metric: Compared): NodeHistory[] {
   const others = history.nodes.filter((other) => other !== node);
-  if (metric === "syncP99Seconds" || metric === "lagEntries") {
+  if (metric !== "p99Seconds" && metric !== "p50Seconds") {
     return others;
   }
   const [surelyRead, surelyWrite] = metric === "p99Seconds" ? [0.002, 0.05] : [0.35, 0.65];
@@ -112,6 +124,7 @@ const NAMES = {
   p99Seconds: "p99 latency",
   p50Seconds: "p50 latency",
   syncP99Seconds: "Disk sync latency",
+  stallSeconds: "Process stall time",
 };
 
 function describe({ metric, value, peers }: Outlier): string {

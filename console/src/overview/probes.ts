@@ -1,8 +1,7 @@
 // Measures how quickly each node responds, to find the cause of high latency on all nodes.
 //
-// A node that stalls delays every request for the shards that it leads, whichever node received the
-// request. Its own metrics do not stand out, because they omit the time that a request waits in the
-// socket. A round trip to the node includes that time.
+// A node behind a slow network link delays every request for the shards that it leads, whichever
+// node received the request. Its own metrics need not stand out, but a round trip to the node does.
 
 import { useMemo } from "preact/hooks";
 

@@ -15,6 +15,7 @@ const HEALTHY = {
   p99Seconds: 0.008,
   syncP99Seconds: 0.002,
   lagEntries: 1,
+  stallSeconds: 0.001,
   diskUsedBytes: 3e9,
   diskFreeBytes: 8e10,
   memoryBytes: 4e8,

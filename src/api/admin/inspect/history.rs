@@ -89,6 +89,7 @@ fn accumulate(point: &mut MetricsSample, next: &MetricsSample) {
     add_histogram(&mut point.latencies, &next.latencies);
     add_histogram(&mut point.syncs, &next.syncs);
     point.apply_lag = point.apply_lag.max(next.apply_lag);
+    point.stall_seconds = point.stall_seconds.max(next.stall_seconds);
     point.disk_used_bytes = next.disk_used_bytes;
     point.disk_free_bytes = next.disk_free_bytes;
     point.memory_bytes = next.memory_bytes;

@@ -13,7 +13,7 @@ use crate::telemetry::quantile;
 const WINDOW_SECONDS_MAX: u32 = 3_600;
 const POINTS_DEFAULT: u32 = 120;
 
-/// Maximum number of points of all nodes together. A point takes 80 bytes in the response.
+/// Maximum number of points of all nodes together. A point takes 88 bytes in the response.
 const TOTAL_POINTS_MAX: usize = 6_000;
 
 /// Twice the sampling interval, so that a late sample does not leave a gap.
@@ -129,6 +129,7 @@ struct Point {
     disk_used: Option<f64>,
     disk_free: Option<f64>,
     memory: Option<f64>,
+    stall: Option<f64>,
 }
 
 #[expect(clippy::cast_precision_loss, reason = "the API documents precision up to 2^53")]
@@ -154,6 +155,7 @@ impl Point {
         add_histogram(&mut self.latencies, &sample.latencies);
         add_histogram(&mut self.syncs, &sample.syncs);
         self.add_lag(sample.apply_lag);
+        self.stall = Some(self.stall.unwrap_or(0.0).max(sample.stall_seconds));
     }
 
     fn add_lag(&mut self, entries: u64) {
@@ -176,5 +178,6 @@ fn columns(points: &[Point]) -> MetricSeries {
         disk_used_bytes: column(|it| it.disk_used),
         disk_free_bytes: column(|it| it.disk_free),
         memory_bytes: column(|it| it.memory),
+        stall_seconds: column(|it| it.stall),
     }
 }

@@ -141,7 +141,7 @@ fn response_for_fifty_nodes_is_bounded() {
         (0..50).map(|id| node(&format!("{id:064}"), vec![reads(1, 9); 120])).collect();
     let response = grid.merge(&nodes, &[], Vec::new());
     assert_eq!((response.points, response.step_ms), (120, 30_000));
-    assert!(response.encoded_len() < 512 << 10);
+    assert!(response.encoded_len() < 576 << 10);
 }
 
 #[test]

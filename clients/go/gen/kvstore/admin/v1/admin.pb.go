@@ -690,7 +690,7 @@ type GetMetricsHistoryResponse struct {
 	// The number of points in each series.
 	Points uint32 `protobuf:"varint,3,opt,name=points,proto3" json:"points,omitempty"`
 	// All of `nodes` together. Rates and sizes are sums, percentiles come from the merged histograms,
-	// and the replication lag is the maximum.
+	// and replication lag and stalls are maxima.
 	Cluster *MetricSeries `protobuf:"bytes,4,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	// The nodes, ordered by id. A silent node is included only if other nodes reported its
 	// replication lag.
@@ -852,7 +852,10 @@ type MetricSeries struct {
 	// The free space on the data disk, in bytes.
 	DiskFreeBytes []float64 `protobuf:"fixed64,9,rep,packed,name=disk_free_bytes,json=diskFreeBytes,proto3" json:"disk_free_bytes,omitempty"`
 	// The resident memory of the process, in bytes.
-	MemoryBytes   []float64 `protobuf:"fixed64,10,rep,packed,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
+	MemoryBytes []float64 `protobuf:"fixed64,10,rep,packed,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
+	// The longest time by which a timer fired late, in seconds. It rises if the process is throttled,
+	// swapping or short of CPU.
+	StallSeconds  []float64 `protobuf:"fixed64,11,rep,packed,name=stall_seconds,json=stallSeconds,proto3" json:"stall_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -953,6 +956,13 @@ func (x *MetricSeries) GetDiskFreeBytes() []float64 {
 func (x *MetricSeries) GetMemoryBytes() []float64 {
 	if x != nil {
 		return x.MemoryBytes
+	}
+	return nil
+}
+
+func (x *MetricSeries) GetStallSeconds() []float64 {
+	if x != nil {
+		return x.StallSeconds
 	}
 	return nil
 }
@@ -7890,7 +7900,7 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x06silent\x18\x06 \x03(\v2\x1c.kvstore.admin.v1.SilentNodeR\x06silent\"U\n" +
 	"\vNodeHistory\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x126\n" +
-	"\x06series\x18\x02 \x01(\v2\x1e.kvstore.admin.v1.MetricSeriesR\x06series\"\xd4\x02\n" +
+	"\x06series\x18\x02 \x01(\v2\x1e.kvstore.admin.v1.MetricSeriesR\x06series\"\xf9\x02\n" +
 	"\fMetricSeries\x12\x14\n" +
 	"\x05reads\x18\x01 \x03(\x01R\x05reads\x12\x16\n" +
 	"\x06writes\x18\x02 \x03(\x01R\x06writes\x12\x16\n" +
@@ -7905,7 +7915,8 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x0fdisk_used_bytes\x18\b \x03(\x01R\rdiskUsedBytes\x12&\n" +
 	"\x0fdisk_free_bytes\x18\t \x03(\x01R\rdiskFreeBytes\x12!\n" +
 	"\fmemory_bytes\x18\n" +
-	" \x03(\x01R\vmemoryBytes\"$\n" +
+	" \x03(\x01R\vmemoryBytes\x12#\n" +
+	"\rstall_seconds\x18\v \x03(\x01R\fstallSeconds\"$\n" +
 	"\x12InspectNodeRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"\x9c\x02\n" +
 	"\x13InspectNodeResponse\x128\n" +

@@ -348,7 +348,7 @@ class GetMetricsHistoryResponse(google.protobuf.message.Message):
     @property
     def cluster(self) -> global___MetricSeries:
         """All of `nodes` together. Rates and sizes are sums, percentiles come from the merged histograms,
-        and the replication lag is the maximum.
+        and replication lag and stalls are maxima.
         """
 
     @property
@@ -420,6 +420,7 @@ class MetricSeries(google.protobuf.message.Message):
     DISK_USED_BYTES_FIELD_NUMBER: builtins.int
     DISK_FREE_BYTES_FIELD_NUMBER: builtins.int
     MEMORY_BYTES_FIELD_NUMBER: builtins.int
+    STALL_SECONDS_FIELD_NUMBER: builtins.int
     @property
     def reads(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
         """Read requests per second, including failed requests."""
@@ -460,6 +461,12 @@ class MetricSeries(google.protobuf.message.Message):
     def memory_bytes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
         """The resident memory of the process, in bytes."""
 
+    @property
+    def stall_seconds(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
+        """The longest time by which a timer fired late, in seconds. It rises if the process is throttled,
+        swapping or short of CPU.
+        """
+
     def __init__(
         self,
         *,
@@ -473,8 +480,9 @@ class MetricSeries(google.protobuf.message.Message):
         disk_used_bytes: collections.abc.Iterable[builtins.float] | None = ...,
         disk_free_bytes: collections.abc.Iterable[builtins.float] | None = ...,
         memory_bytes: collections.abc.Iterable[builtins.float] | None = ...,
+        stall_seconds: collections.abc.Iterable[builtins.float] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["disk_free_bytes", b"disk_free_bytes", "disk_used_bytes", b"disk_used_bytes", "errors", b"errors", "lag_entries", b"lag_entries", "memory_bytes", b"memory_bytes", "p50_seconds", b"p50_seconds", "p99_seconds", b"p99_seconds", "reads", b"reads", "sync_p99_seconds", b"sync_p99_seconds", "writes", b"writes"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["disk_free_bytes", b"disk_free_bytes", "disk_used_bytes", b"disk_used_bytes", "errors", b"errors", "lag_entries", b"lag_entries", "memory_bytes", b"memory_bytes", "p50_seconds", b"p50_seconds", "p99_seconds", b"p99_seconds", "reads", b"reads", "stall_seconds", b"stall_seconds", "sync_p99_seconds", b"sync_p99_seconds", "writes", b"writes"]) -> None: ...
 
 global___MetricSeries = MetricSeries
 
