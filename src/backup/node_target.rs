@@ -28,22 +28,21 @@ impl TargetSettings {
         // Such credentials would not be used, and error messages would repeat them.
         if without_credentials(url) != url {
             return Err(unusable(
-                "kvstore.backup.url contains credentials or parameters; pass them in environment variables",
+                "kvstore.backup.url contains credentials; pass them in environment variables",
             ));
         }
         BackupTarget::open(url, self.key()?).await
     }
 }
 
-/// Removes the user, password and query parameters from a bucket URL.
+/// Removes the user and password from a bucket URL. A `?` is part of the path.
 pub(super) fn without_credentials(url: &str) -> String {
     let Some((scheme, mut rest)) = url.split_once("://") else { return url.to_owned() };
     // A secret key may contain slashes, so the `@` need not be in the first segment.
     if rest.split('/').next().is_some_and(|first| first.contains([':', '@'])) {
         rest = rest.rsplit('@').next().unwrap_or_default();
     }
-    let path = rest.split_once('?').filter(|(_, query)| query.contains('='));
-    format!("{scheme}://{}", path.map_or(rest, |(path, _)| path))
+    format!("{scheme}://{rest}")
 }
 
 /// Runs `work` on a dedicated thread, because a target blocks on its file system and on encryption.
@@ -84,10 +83,10 @@ mod tests {
 
     #[test]
     fn only_credentials_are_removed_from_a_url() {
-        for url in ["s3://id:secret@b/p", "s3://id:se/cr@et@b/p", "s3://b/p?sig=secret"] {
+        for url in ["s3://id:secret@b/p", "s3://id:se/cr@et@b/p"] {
             assert_eq!(without_credentials(url), "s3://b/p");
         }
-        for url in ["/mnt/a:b@c?d=e", "s3://b/ops@example", "s3://tenant:b/p", "gs://b/why?"] {
+        for url in ["/mnt/a:b@c?d=e", "s3://b/ops@example", "s3://tenant:b/p", "gs://b/p?a=b"] {
             assert_eq!(without_credentials(url), url);
         }
     }
