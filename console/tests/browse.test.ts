@@ -5,6 +5,7 @@ import { after, test } from "node:test";
 
 import type { Page } from "playwright-core";
 
+import { median } from "../src/metrics/series.js";
 import {
   assertAccessible,
   type Cluster,
@@ -321,43 +322,35 @@ test("below cluster version 3, folders work and filters are unavailable", () =>
     assert.ok(await button(page, "Filter by field").isDisabled());
   }));
 
-/** Returns the milliseconds from opening `hash`, or from the page load, until row 100 is painted. */
-function paintTime(page: Page, hash = ""): Promise<number> {
-  return page.evaluate(async (hash) => {
-    const start = hash ? performance.now() : 0;
-    location.hash = hash || location.hash;
+/** Returns the milliseconds from the start of the page load until row 100 is painted. */
+function paintTime(page: Page): Promise<number> {
+  return page.evaluate(async () => {
     do {
       await new Promise(requestAnimationFrame);
-    } while (
-      !document.querySelector("[title='many/0000099']") &&
-      performance.now() < start + 30_000
-    );
+    } while (!document.querySelector("[title='many/0000099']") && performance.now() < 30_000);
     await new Promise(requestAnimationFrame);
-    return Math.round(performance.now() - start);
-  }, hash);
+    return Math.round(performance.now());
+  });
 }
 
 test("a folder with a million keys opens within a second, and can be searched", async (context) => {
-  const large = await startCluster({ settings: { "kvstore.storage.engine": "memory" } });
+  const large = await startCluster({ settings: { "kvstore.storage.engine": "lsm" } });
   context.after(() => large.stop());
   await fill(large, "many/", 1_000_000);
   await large.kv.put("many/zone/needle", { rare: true });
 
-  await large.visit("icon.svg", async (page) => {
-    await page.goto(`${large.url}#/keys?prefix=many/`, { waitUntil: "commit" });
-    const cold = await paintTime(page);
-    // The machine may be busy, so one fast attempt is enough. Each attempt reads the rows again.
-    const times: number[] = [];
-    while (times.length < 20 && Math.min(...times) >= 1_000) {
-      await page.getByRole("treeitem", { name: "All keys" }).click();
-      await page.getByText("All documents here are in subfolders").waitFor();
-      times.push(await paintTime(page, "#/keys?prefix=many/"));
-    }
-    console.log(
-      `a million keys: first page in ${times.join(", ")} ms, ${cold} ms from a cold start`,
-    );
-    assert.ok(Math.min(...times) < 1_000, `${times}`);
+  // Each visit has an empty cache, so the times include loading the console.
+  const times: number[] = [];
+  while (times.length < 5) {
+    await large.visit("icon.svg", async (page) => {
+      await page.goto(`${large.url}#/keys?prefix=many/`, { waitUntil: "commit" });
+      times.push(await paintTime(page));
+    });
+  }
+  console.log(`a million keys: first page in ${times.join(", ")} ms`);
+  assert.ok(median(times) < 1_000, `${times}`);
 
+  await large.visit("#/keys?prefix=many/", async (page) => {
     await button(page, "Next page").click();
     await shows(page, numbered(100, 100));
     await button(page, "Previous page").click();
