@@ -1,7 +1,7 @@
 // The cluster's backups. Observers see only the state of the schedule.
 
 import { Archive, CalendarClock, Play } from "lucide";
-import { useState } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 
 import { admin } from "../api.js";
 import { useAction, usePolled } from "../load.js";
@@ -24,7 +24,9 @@ import { Failures, Running, ScheduledSummary, Summary } from "./status.js";
 import "./backups.css";
 
 const PAGE_BACKUPS = 25;
-const POLL_MS = 2_000;
+const RUNNING_POLL_MS = 2_000;
+/** Longer, because the audit log records every call. */
+const IDLE_POLL_MS = 10_000;
 /** Object storage can be slow, and starting a backup checks the target from every node. */
 const TIMEOUT_MS = 60_000;
 
@@ -47,6 +49,7 @@ export function BackupsPage(props: PageProps) {
 
 function AdminBackups({ route, view }: PageProps) {
   const pageToken = route.field("from");
+  const [running, setRunning] = useState(false);
   const {
     value: list,
     failure,
@@ -54,9 +57,10 @@ function AdminBackups({ route, view }: PageProps) {
   } = usePolled(
     (signal) =>
       admin.listBackups({ limit: PAGE_BACKUPS, pageToken }, { signal, timeoutMs: TIMEOUT_MS }),
-    POLL_MS,
+    running ? RUNNING_POLL_MS : IDLE_POLL_MS,
     [pageToken],
   );
+  useEffect(() => setRunning(list?.running !== undefined), [list]);
   const [editing, setEditing] = useState(false);
   const start = useAction(async () => {
     const { alreadyRunning } = await admin.startBackup({}, { timeoutMs: TIMEOUT_MS });
