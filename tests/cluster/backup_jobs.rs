@@ -5,7 +5,8 @@ use std::time::Instant;
 
 use kvstore::proto::admin::admin_service_client::AdminServiceClient;
 use kvstore::proto::admin::{
-    ListBackupsRequest, ListBackupsResponse, StartBackupRequest, StartBackupResponse,
+    ListBackupsRequest, ListBackupsResponse, SplitClusterRequest, StartBackupRequest,
+    StartBackupResponse,
 };
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -16,6 +17,7 @@ use crate::cluster::{Cluster, Setup};
 use crate::operator::POLL_INTERVAL;
 use crate::process::Process;
 use crate::scenario::TURN;
+use crate::upgrade::VERSION_MAX;
 use crate::watch_mirror::read;
 
 async fn connect(node: &Process) -> AdminServiceClient<Channel> {
@@ -88,6 +90,36 @@ async fn all_nodes_share_one_backup_which_survives_its_node_and_restores() {
     let restored = Cluster::start(&Setup::of(1)).await;
     restored.done(&["backup", "restore", target.to_str().expect("text")]).await;
     assert!(read(&restored.client(0)).await.0 == stored, "the restored keys differ");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn backup_that_races_the_split_restores() {
+    let _turn = TURN.lock().await;
+    let setup = Setup::of(3).whole().with(&[("KVSTORE_BACKUP_URL", "../target")]);
+    let cluster = Cluster::start(&setup).await;
+    fill(&cluster).await;
+    let (node, (stored, _)) = (&cluster.nodes[0], read(&cluster.client(0)).await);
+    start(node).await.expect("started");
+    connect(node).await.split_cluster(SplitClusterRequest::default()).await.expect("started");
+    let page = list_until(node, |page| page.running.is_none()).await;
+    assert!(page.total == 1 && page.last_failure.is_none(), "{page:?}");
+
+    let restored = Cluster::start(&Setup::of(1)).await;
+    restored.done(&["backup", "restore", node.path("../target").to_str().expect("text")]).await;
+    assert!(read(&restored.client(0)).await.0 == stored, "the restored keys differ");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn schedule_runs_without_jobs_at_cluster_version_2() {
+    let _turn = TURN.lock().await;
+    let setup = Setup::of(1).with(&[("KVSTORE_BACKUP_URL", "../target"), (VERSION_MAX, "2")]);
+    let cluster = Cluster::start(&setup).await;
+    fill(&cluster).await;
+    cluster.done(&["backup", "schedule", "--every", "31d"]).await;
+    let page = list_until(&cluster.nodes[0], |page| page.total > 0).await;
+    assert!(page.backups[0].scheduled == Some(true) && page.last_failure.is_none(), "{page:?}");
 }
 
 /// Asserts that below cluster version 3, the first node lists backups but starts none.
