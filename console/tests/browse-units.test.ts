@@ -18,6 +18,7 @@ import {
   type Query,
   UNREAD,
 } from "../src/browse/listing.js";
+import { ITERATIONS } from "./support/json.js";
 
 const SEED = Number(process.env.SEED ?? 46);
 const ALL: Query = {
@@ -135,7 +136,7 @@ test("changes apply only within the page, and never replace a newer version", ()
 
 test(`any field and operand survive formatting and extraction (seed ${SEED})`, () => {
   const alphabet = 'a1.$"\\/~ =!<,(){}[]:\n\u2028é';
-  for (let round = 0; round < 2_000; round++) {
+  for (let round = 0; round < ITERATIONS; round++) {
     const path = [word(alphabet), "1", word(alphabet)];
     const operand = pick([
       JSON.stringify(word(alphabet)),

@@ -9,8 +9,9 @@ import { BYTES_MAX } from "../src/transfer/limits.js";
 import { parseFile } from "../src/transfer/parse.js";
 import { checkFile, PROBLEMS_MAX } from "../src/transfer/plan.js";
 import { exportKeys } from "../src/transfer/selection.js";
+import { ITERATIONS } from "./support/json.js";
 
-const SEEDS = 300;
+const SEEDS = Math.ceil(ITERATIONS / 7);
 const { signal } = new AbortController();
 const SCALARS = [
   "null",
