@@ -185,6 +185,10 @@ impl Meta {
 
     /// Applies `transition` to the cluster state and commits the result.
     ///
+    /// Then waits until [`Self::state`] includes the change (read-your-writes), because a quorum
+    /// can commit the change before this node applies it. If that wait times out, the call logs a
+    /// warning and still succeeds, because the change is committed.
+    ///
     /// # Errors
     ///
     /// FAILED_PRECONDITION if `transition` fails. The errors of [`Self::confirmed`] mean that
@@ -193,7 +197,14 @@ impl Meta {
         &self,
         transition: impl FnMut(&mut ClusterState) -> std::result::Result<T, TransitionError>,
     ) -> Result<T> {
-        self.change_document(transition).await
+        let deadline = Instant::now() + self.change_timeout;
+        let (value, replaced) = self.change_document(transition, deadline).await?;
+        if let Some(version) = replaced
+            && timeout_at(deadline, self.changed(version.0)).await.is_err()
+        {
+            tracing::warn!("a cluster change is committed, but this node has not applied it yet");
+        }
+        Ok(value)
     }
 
     /// Returns the latest users document known to this node, or `None` if it has none.
@@ -237,28 +248,31 @@ impl Meta {
         &self,
         mut transition: impl FnMut(&mut Document) -> std::result::Result<T, TransitionError>,
     ) -> Result<T> {
-        let changed = self.change_document(|users: &mut Document| {
+        let checked = |users: &mut Document| {
             let value = transition(users)?;
             users.check_size().map(|()| value)
-        });
-        changed.await
+        };
+        let deadline = Instant::now() + self.change_timeout;
+        self.change_document(checked, deadline).await.map(|(value, _)| value)
     }
 
+    /// Returns the result of `transition`, and the replaced version if the document changed.
     async fn change_document<D: MetaDocument, T>(
         &self,
         mut transition: impl FnMut(&mut D) -> std::result::Result<T, TransitionError>,
-    ) -> Result<T> {
-        let deadline = Instant::now() + self.change_timeout;
+        deadline: Instant,
+    ) -> Result<(T, Option<Version>)> {
         loop {
             let before: VersionedDocument<D> =
                 timeout_at(deadline, self.confirm()).await.map_err(|_| late())??;
             let mut document = (*before.document).clone();
             let value = transition(&mut document)
                 .map_err(|TransitionError(why)| Error::new(Reason::FailedPrecondition, why))?;
-            if document == *before.document
-                || self.store(&document, before.version, deadline).await?
-            {
-                return Ok(value);
+            if document == *before.document {
+                return Ok((value, None));
+            }
+            if self.store(&document, before.version, deadline).await? {
+                return Ok((value, Some(before.version)));
             }
         }
     }

@@ -15,6 +15,7 @@ mod corruption;
 mod disk_space;
 mod downtime;
 mod invariants;
+mod metadata;
 mod moves;
 mod nemesis;
 mod network;
