@@ -44,10 +44,20 @@ test("the skip link, the search and the navigation work by keyboard", () =>
     await focused(page, "users/1001");
     await page.keyboard.type("/users/100\n");
     await page.waitForURL(`${cluster.url}#/keys?prefix=users/100`);
-    await focused(page, "");
+    await focused(page, "users/100…");
     await tabTo(page, "Shards");
     await page.keyboard.press("Enter");
     await focused(page, "Shards");
+  }));
+
+test("the heading keeps the focus when a slow page finishes loading", () =>
+  cluster.visit("#/nowhere", async (page) => {
+    await page.getByRole("heading", { name: "Page not found" }).waitFor();
+    const loading = focused(page, "Documents");
+    await page.route("**/GetRing", (route) => loading.then(() => route.continue()));
+    await page.evaluate(() => location.assign("#/keys?prefix=users/"));
+    await loading;
+    await focused(page, "users/");
   }));
 
 test("the sidebar becomes a menu at phone width", () =>

@@ -6,7 +6,7 @@ import type { Alarm } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import type { Since, View } from "../cluster.js";
 import { address } from "../route.js";
 import { clock } from "../text.js";
-import { Icon, Notice, useTitle } from "../ui/index.js";
+import { Heading, Icon, Notice } from "../ui/index.js";
 import { alarmProblem, type Verdict } from "../verdict.js";
 
 const LOOKS = {
@@ -18,14 +18,11 @@ const LOOKS = {
 export function Banner({ verdict, since }: { verdict: Verdict; since: View["since"] }) {
   const { state, sentence, outlook, problems } = verdict;
   const { tone, icon } = LOOKS[state];
-  useTitle(sentence);
   return (
     <section class={`verdict tone-${tone}`}>
       <Icon icon={icon} size={26} />
       <div class="grow">
-        <h1 tabIndex={-1} aria-live="polite">
-          {sentence}
-        </h1>
+        <Heading title={sentence} live />
         <p class="muted">{outlook}</p>
         {problems.length > 0 && (
           <ul>

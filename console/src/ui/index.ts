@@ -6,7 +6,7 @@ export { Field, useFocus } from "./field.js";
 export { Icon, type IconNode } from "./icon.js";
 export { Menu, type MenuItem, Popover } from "./menu.js";
 export { NodeLink, NodeState } from "./node.js";
-export { Card, CliHint, PageHeader, type PageProps, useTitle } from "./page.js";
+export { Card, CliHint, Heading, PageHeader, type PageProps, useTitle } from "./page.js";
 export { Empty, Failure, Loading, Notice } from "./states.js";
 export { type Head, Table } from "./table.js";
 export { Tabs } from "./tabs.js";

@@ -2,7 +2,7 @@
 
 import { Terminal } from "lucide";
 import type { ComponentChildren } from "preact";
-import { useEffect } from "preact/hooks";
+import { useEffect, useLayoutEffect, useRef } from "preact/hooks";
 
 import type { View } from "../cluster.js";
 import type { Route } from "../route.js";
@@ -25,6 +25,35 @@ export function useTitle(title: string): void {
   }, [title]);
 }
 
+/**
+ * The page's heading, which also sets the title of the browser's tab. A page may replace its heading,
+ * for example when its data arrives, so a focused heading passes the focus to its replacement.
+ */
+export function Heading({ title, live }: { title: string; live?: boolean }) {
+  const element = useRef<HTMLHeadingElement>(null);
+  useTitle(title);
+  useLayoutEffect(() => {
+    const heading = element.current;
+    return () => {
+      if (document.activeElement === heading) {
+        queueMicrotask(restoreFocus);
+      }
+    };
+  }, []);
+  return (
+    <h1 ref={element} tabIndex={-1} aria-live={live ? "polite" : undefined}>
+      {title}
+    </h1>
+  );
+}
+
+/** Focuses the current heading, unless the new content has taken the focus. */
+function restoreFocus(): void {
+  if (document.activeElement === document.body) {
+    document.querySelector("h1")?.focus({ preventScroll: true });
+  }
+}
+
 interface SectionProps {
   readonly description?: ComponentChildren;
   readonly actions?: ComponentChildren;
@@ -38,12 +67,11 @@ export function PageHeader({
   actions,
   children,
 }: SectionProps & { title: string }) {
-  useTitle(title);
   return (
     <div class="page-header">
       <div class="heading">
         <div class="row">
-          <h1 tabIndex={-1}>{title}</h1>
+          <Heading title={title} />
           {children}
         </div>
         {description && <div class="muted">{description}</div>}
