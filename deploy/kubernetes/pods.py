@@ -49,6 +49,13 @@ def by_address(text: str) -> str:
     return re.sub(r"kvstore-(\d+)\.kvstore-peers(\.[-\w]+\.svc)?", lambda name: address(int(name[1])), text)
 
 
+def is_alive(pid: int) -> bool:
+    try:
+        return " Z " not in Path(f"/proc/{pid}/stat").read_text()
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+
+
 class Pod:
     """One pod of the StatefulSet or of a Job."""
 
@@ -139,7 +146,7 @@ class Pod:
         pid = int((self.home / "pid").read_text())
         os.kill(pid, signal.SIGTERM)
         deadline = time.monotonic() + self.spec["terminationGracePeriodSeconds"]
-        while Path(f"/proc/{pid}/stat").exists() and " Z " not in Path(f"/proc/{pid}/stat").read_text():
+        while is_alive(pid):
             if time.monotonic() > deadline:
                 os.kill(pid, signal.SIGKILL)
                 sys.exit(f"{self.name} did not stop in time")
