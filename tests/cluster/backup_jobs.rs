@@ -39,6 +39,14 @@ pub(crate) async fn start(node: &Process) -> Result<StartBackupResponse, Status>
     }
 }
 
+/// Waits for a running backup to end, and then creates a new backup with StartBackup.
+pub(crate) async fn create(node: &Process) {
+    let before = list_until(node, |page| page.running.is_none()).await.total;
+    start(node).await.expect("the backup starts");
+    let page = list_until(node, |page| page.running.is_none()).await;
+    assert!(page.total > before && page.last_failure.is_none(), "{page:?}");
+}
+
 async fn list_until(
     node: &Process,
     holds: impl Fn(&ListBackupsResponse) -> bool,

@@ -2,18 +2,21 @@
 //!
 //! Under mixed load a cluster grows from 1 to 3 nodes, is upgraded, splits, grows to 5 nodes,
 //! shrinks and lets a wiped node rejoin under its old id, while nodes are killed and paused. Then a
-//! backup is restored into a new cluster.
+//! client and a node each create a backup, which is restored into a new cluster.
 
 use rand::Rng as _;
 
-use crate::Void;
 use crate::cluster::{Cluster, Setup};
 use crate::mixed::MixedLoad;
 use crate::renewal::{QUICK, renew};
 use crate::scenario::{Scene, run};
 use crate::upgrade::{VERSION_MAX, upgrade_to_newest};
+use crate::{Void, backup_jobs, inspect};
 
 const SHARDS: u32 = 4;
+
+/// The nodes' shared backup target, relative to each node's directory.
+const TARGET: &str = "../target";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
@@ -22,6 +25,7 @@ async fn all_features_work_through_the_life_of_a_cluster() {
         .shards(SHARDS)
         .whole()
         .with(&QUICK)
+        .with(&[("KVSTORE_BACKUP_URL", TARGET)])
         .with(&[(VERSION_MAX, "2"), ("KVSTORE_HASHRING_SPLITAFTER", "0")]);
     let mut is_done = false;
     run("everything", setup, async |scene: &mut Scene<'_>| {
@@ -41,7 +45,9 @@ async fn lifecycle(scene: &mut Scene<'_>, mixed: &MixedLoad) -> Result<(), Void>
     cluster.join().await;
     cluster.join().await;
     cluster.all_settle().await;
+    inspect::assert_only_local(cluster).await;
     upgrade_to_newest(cluster, mixed).await;
+    inspect::assert_every_node_is_inspectable(cluster).await;
 
     // Adding a fourth node triggers the split of shard 0. That shard loses its leader just as its
     // data starts to be copied.
@@ -57,6 +63,8 @@ async fn lifecycle(scene: &mut Scene<'_>, mixed: &MixedLoad) -> Result<(), Void>
     cluster.join().await;
     cluster.all_settle().await;
     cluster.ready().await;
+    // The faults below may fail this backup, but it must end and must not block the next one.
+    backup_jobs::start(&cluster.nodes[0]).await.expect("the backup starts");
     cluster.replace_leader(0).await;
     mixed.wait_for_progress().await;
 
@@ -71,16 +79,22 @@ async fn lifecycle(scene: &mut Scene<'_>, mixed: &MixedLoad) -> Result<(), Void>
     cluster.nodes[wiped].wipe();
     cluster.start_node(wiped);
     renew(cluster, wiped).await;
+    inspect::assert_all_nodes(cluster).await;
+    inspect::assert_every_node_is_inspectable(cluster).await;
     mixed.wait_for_progress().await;
     Ok(())
 }
 
-/// Restores a backup into a standalone node, which must have the same data and request ids.
+/// Restores each backup into a standalone node, which must have the same data and request ids.
 async fn restore(cluster: &Cluster, mixed: &MixedLoad) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let target = directory.path().to_str().expect("text");
     cluster.kvstore_until_ok(&["backup", "create", target]).await;
-    let restored = Cluster::start(&Setup::of(1).whole()).await;
-    restored.done(&["backup", "restore", target]).await;
-    mixed.verify(&restored.client(0)).await;
+    let node = &cluster.nodes[0];
+    backup_jobs::create(node).await;
+    for target in [target, node.path(TARGET).to_str().expect("text")] {
+        let restored = Cluster::start(&Setup::of(1).whole()).await;
+        restored.done(&["backup", "restore", target]).await;
+        mixed.verify(&restored.client(0)).await;
+    }
 }

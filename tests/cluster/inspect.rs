@@ -84,6 +84,20 @@ pub(crate) async fn assert_only_local(cluster: &Cluster) {
     assert_eq!(error.code(), Code::FailedPrecondition, "{error}");
 }
 
+/// Waits until the first node serves the status, settings and slow calls of every node.
+pub(crate) async fn assert_every_node_is_inspectable(cluster: &Cluster) {
+    for id in cluster.nodes.iter().map(|node| &node.name) {
+        let status = async || inspect(cluster, id).await;
+        until(status, |it| it.status.as_ref().is_some_and(|status| status.node == *id)).await;
+        let request = || GetNodeConfigRequest { id: id.clone() };
+        let config = async || admin(cluster, 0).get_node_config(request()).await;
+        until(config, |it| it.values.iter().any(|setting| setting.value == *id)).await;
+    }
+    let slow =
+        async || admin(cluster, 0).list_cluster_slow(ListClusterSlowRequest::default()).await;
+    until(slow, |it| it.nodes.len() == cluster.nodes.len() && it.silent.is_empty()).await;
+}
+
 /// Waits until the first node has the history of all nodes.
 pub(crate) async fn assert_all_nodes(cluster: &Cluster) {
     until(
