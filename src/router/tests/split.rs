@@ -242,7 +242,7 @@ fn split_is_unnoticed_by_callers() {
             assert!(writing.await.expect("no call fails") > 10);
 
             let router = play.routers.lock()[&3].clone();
-            assert_eq!(router.shard_count(), 4);
+            wait("the new node has applied the split", || router.shard_count() == 4).await;
             let again = router.put(repeated(id("a")), within(PATIENCE)).expect("room").await;
             assert_eq!(again.expect("a retry"), first);
             let stored = router.batch_put(batch(), None, id("b"), within(PATIENCE));
