@@ -25,8 +25,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use tokio::sync::watch;
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use crate::access::{Access, Document, Freshness};
@@ -102,7 +102,10 @@ pub struct Meta {
     route: Arc<ShardRoute>,
     /// The routes to all shards.
     shards: Vec<Arc<ShardRoute>>,
-    known: watch::Sender<Option<VersionedDocument<ClusterState>>>,
+    known: RwLock<Option<VersionedDocument<ClusterState>>>,
+    /// Notified when `known` changes. A tokio watch channel would wake the waiters in random order,
+    /// which makes simulations nondeterministic.
+    updated: Notify,
     /// The latest users document known to this node. The lock serializes updates.
     users: Mutex<Option<VersionedDocument<Document>>>,
     /// Authorizes this node's requests, and is kept in sync with `users`.
@@ -122,8 +125,8 @@ impl Meta {
         // Do not trust the stored user list until it is revalidated, because the users may have
         // changed while this node was down.
         access.freshness.trust_until(Some(Duration::ZERO));
-        let (known, users) = (watch::Sender::new(None), Mutex::default());
-        Self { route, shards, known, users, access, change_timeout: patience }
+        let (known, updated, users) = (RwLock::default(), Notify::new(), Mutex::default());
+        Self { route, shards, known, updated, users, access, change_timeout: patience }
     }
 
     /// The route to the group.
@@ -141,7 +144,7 @@ impl Meta {
     /// Returns the latest cluster state known to this node, which may be stale, or `None` if it has
     /// none yet.
     pub fn state(&self) -> Option<Arc<ClusterState>> {
-        self.known.borrow().as_ref().map(|known| Arc::clone(&known.document))
+        self.known.read().as_ref().map(|known| Arc::clone(&known.document))
     }
 
     /// True if this node leads the meta group.
@@ -151,17 +154,19 @@ impl Meta {
 
     /// The version of [`Self::state`]. It increases with every change.
     pub fn version(&self) -> u64 {
-        self.known.borrow().as_ref().map_or(0, |known| known.version.0)
+        self.known.read().as_ref().map_or(0, |known| known.version.0)
     }
 
     /// Waits until the version of the known state differs from `version`.
     pub async fn changed(&self, version: u64) {
-        let mut known = self.known.subscribe();
-        let is_other = |known: &Option<VersionedDocument<_>>| {
-            known.as_ref().is_some_and(|known| known.version.0 != version)
-        };
-        // Cannot fail, because `self` owns the sender.
-        let _ = known.wait_for(is_other).await;
+        loop {
+            // Subscribe before the check, so that no update is missed in between.
+            let updated = self.updated.notified();
+            if self.known.read().as_ref().is_some_and(|known| known.version.0 != version) {
+                return;
+            }
+            updated.await;
+        }
     }
 
     /// Reads the cluster state linearizably: the result was current at some point during the call.
@@ -299,15 +304,14 @@ impl Meta {
     fn reload(&self) -> Result<Option<VersionedDocument<ClusterState>>> {
         if let Some(newer) = self.read::<ClusterState>(self.version())? {
             self.note_split(&newer.document);
-            self.known.send_if_modified(|known| {
-                let is_newer = known.as_ref().is_none_or(|known| known.version < newer.version);
-                if is_newer {
-                    *known = Some(newer);
-                }
-                is_newer
-            });
+            let mut known = self.known.write();
+            if known.as_ref().is_none_or(|known| known.version < newer.version) {
+                *known = Some(newer);
+                drop(known);
+                self.updated.notify_waiters();
+            }
         }
-        Ok(self.known.borrow().clone())
+        Ok(self.known.read().clone())
     }
 
     /// Reloads the users from the local replica and passes them to [`Access`]. If there is no
@@ -322,7 +326,7 @@ impl Meta {
         let mut users = self.users.lock();
         let version = users.as_ref().map_or(Version::ABSENT, |known| known.version);
         let newer = match self.read::<Document>(version.0) {
-            Ok(None) if users.is_none() && is_current && self.known.borrow().is_some() => {
+            Ok(None) if users.is_none() && is_current && self.known.read().is_some() => {
                 Some(VersionedDocument { document: Arc::default(), version: Version::ABSENT })
             }
             Err(error) if error.reason() == Reason::Corruption => {

@@ -108,8 +108,7 @@ impl ReadHandle {
     /// Waits until the change log has a change with the given sequence number. Also returns if the
     /// shard has no change log.
     pub async fn changed(&self, number: u64) {
-        // Cannot fail, because the replica owns the sender.
-        let _ = self.0.state().next_change().wait_for(|next| *next == 0 || *next > number).await;
+        self.0.state().wait_for_change(number).await;
     }
 
     /// Rejects a read if a split or restore has closed the shard, unless the read allows stale

@@ -59,7 +59,7 @@ use arc_swap::ArcSwap;
 use futures::future::BoxFuture;
 use openraft::vote::RaftLeaderId as _;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 pub(crate) use self::apply::StagedBatch;
 pub use self::apply::StateMachine;
@@ -127,6 +127,9 @@ pub struct ReplicaState {
     checks: PendingChecks,
     /// Publishes the next change log sequence number to watchers, or 0 if there is no change log.
     next_change: watch::Sender<u64>,
+    /// Notified when `next_change` changes. The watch channel wakes its own receivers in random
+    /// order, which would make simulations nondeterministic.
+    change_logged: Notify,
     /// Names of obsolete engines that have not been removed yet.
     retired: Mutex<Vec<String>>,
 }
@@ -172,6 +175,7 @@ impl ReplicaState {
             clock: GroupClock::default(),
             checks: PendingChecks::default(),
             next_change: watch::Sender::new(next_change),
+            change_logged: Notify::new(),
             retired: Mutex::default(),
         }))
     }
@@ -326,9 +330,25 @@ impl ReplicaState {
         self.next_change.subscribe()
     }
 
+    /// Waits until the change log has the change `number`, or until there is no change log.
+    pub(crate) async fn wait_for_change(&self, number: u64) {
+        loop {
+            // Subscribe before the check, so that no change is missed in between.
+            let logged = self.change_logged.notified();
+            let next = *self.next_change.borrow();
+            if next == 0 || next > number {
+                // A caller that never has to wait must still yield to other tasks.
+                return tokio::task::consume_budget().await;
+            }
+            logged.await;
+        }
+    }
+
     fn notify_watchers(&self, head: ShardHeader) {
         let next = next_change(head);
-        self.next_change.send_if_modified(|known| std::mem::replace(known, next) != next);
+        if self.next_change.send_if_modified(|known| std::mem::replace(known, next) != next) {
+            self.change_logged.notify_waiters();
+        }
     }
 
     fn head(&self) -> ShardHeader {
