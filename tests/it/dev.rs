@@ -7,17 +7,12 @@ use std::process::{Child, Command, Output, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
+use crate::ports::free_ports;
+
 fn kvstore(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvstore"));
     command.args(arguments).env_clear();
     command
-}
-
-/// Returns the first of six consecutive free ports, below the range of ephemeral ports.
-fn free_ports() -> u16 {
-    let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    let mut candidates = (0..100).map(|_| rand::random_range(10_000..20_000));
-    candidates.find(|first| (*first..first + 6).all(is_free)).expect("some ports are free")
 }
 
 fn dev(first_port: u16) -> Command {
@@ -39,7 +34,8 @@ impl Drop for Cluster {
 
 #[test]
 fn cluster_replicates_survives_a_killed_node_and_stops_on_ctrl_c() {
-    let mut cluster = Cluster(dev(free_ports()).stdout(Stdio::piped()).spawn().expect("starts"));
+    let mut cluster =
+        Cluster(dev(free_ports(6).start).stdout(Stdio::piped()).spawn().expect("starts"));
     let printed = BufReader::new(cluster.0.stdout.as_mut().expect("it is piped")).lines();
     let printed = printed.map(|line| line.expect("text"));
     let printed: Vec<_> = printed.take_while(|line| !line.contains("Ctrl-C")).collect();
@@ -66,7 +62,7 @@ fn cluster_replicates_survives_a_killed_node_and_stops_on_ctrl_c() {
 
 #[test]
 fn busy_port_fails_with_its_cause_and_leaves_no_node_running() {
-    let first = free_ports();
+    let first = free_ports(6).start;
     let _busy = TcpListener::bind(("127.0.0.1", first + 1)).expect("it was free");
     let Output { status, stderr, .. } = dev(first).output().expect("runs");
     let stderr = String::from_utf8_lossy(&stderr);

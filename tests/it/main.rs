@@ -37,6 +37,7 @@ mod library;
 mod memory;
 mod metrics;
 mod node;
+mod ports;
 mod process;
 mod public_paths;
 mod released_data;

@@ -4,7 +4,6 @@
 //! documents.
 
 use std::collections::BTreeMap;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
@@ -20,6 +19,7 @@ use serde_json::value::RawValue;
 use tempfile::TempDir;
 
 use crate::node::WAIT_TIMEOUT;
+use crate::ports::free_port;
 
 /// The releases whose data directories are kept as fixtures, identified by commit hash.
 pub(crate) const RELEASES: [&str; 2] = ["b71431e", "1ecc62f"];
@@ -157,11 +157,6 @@ impl Drop for Node {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
-}
-
-fn free_port() -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    listener.local_addr().expect("it is bound").port()
 }
 
 #[tokio::test]

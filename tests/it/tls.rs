@@ -17,6 +17,7 @@ use rustls::pki_types::pem::PemObject as _;
 use tempfile::TempDir;
 
 use crate::node::{TestNode, WAIT_TIMEOUT, eventually, get, put};
+use crate::ports::free_ports;
 use crate::process::Program;
 
 /// Runs the program with a security directory.
@@ -200,12 +201,8 @@ struct Cluster {
 impl Cluster {
     /// Starts all nodes with `settings`.
     fn new(settings: &[&str]) -> Self {
-        let bound: Vec<_> =
-            (0..3).map(|_| std::net::TcpListener::bind("127.0.0.1:0").expect("a port")).collect();
-        let ports = bound.iter().map(|it| it.local_addr().expect("bound").port()).collect();
-        drop(bound);
         let mut cluster = Self {
-            ports,
+            ports: free_ports(3).collect(),
             data: (0..3).map(|_| tempfile::tempdir().expect("a directory")).collect(),
             certificates: certificates(&["n0", "n1", "n2"]),
             programs: Vec::new(),
