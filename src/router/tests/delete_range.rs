@@ -3,7 +3,7 @@
 use super::nodes::{Nodes, wide, within};
 use super::split::{join_fourth, three_and_a_fourth};
 use super::*;
-use crate::node::sim::{PATIENCE, Weather, simulate, wait};
+use crate::node::sim::{PATIENCE, Shape, Weather, simulate, wait};
 use crate::raft::types::GroupId;
 use crate::storage::Direction;
 
@@ -59,21 +59,25 @@ async fn below_cluster_version_3_each_key_has_its_own_command() {
     assert_eq!(left(&bench.router, "").await, ["b"]);
 }
 
-#[tokio::test]
-async fn keys_that_are_written_meanwhile_stay() {
-    let bench = Bench::new(1);
-    bench.batch_put(entries("a/", 0..5_000)).await.expect("stored");
-    // The call advances only when it is polled, so it waits for the writes below.
-    let mut deleted = std::pin::pin!(bench.router.delete_range(below("a/"), deadline()));
-    while bench.text("a/00000").await.is_some() {
-        assert!(futures::poll!(&mut deleted).is_pending());
-        tokio::task::yield_now().await;
-    }
-    for name in ["a/00000", "a/04999", "a/x"] {
-        bench.put(name, "new").await;
-    }
-    assert_eq!(deleted.await.expect("done"), 4_999, "the last key was overwritten first");
-    assert_eq!(left(&bench.router, "").await, ["a/00000", "a/04999", "a/x"]);
+/// Runs in virtual time, because with real threads one poll could complete the whole call.
+#[test]
+fn keys_that_are_written_meanwhile_stay() {
+    simulate(1, async || {
+        let nodes = Nodes::start(Shape { founders: 3, groups: 1, ..wide() }, 1).await;
+        let router = nodes.router(0);
+        nodes.store(0, entries("a/", 0..5_000)).await;
+        // The call advances only when it is polled, so it waits for the writes below.
+        let mut deleted = Box::pin(router.delete_range(below("a/"), within(PATIENCE)));
+        while nodes.get(0, &key("a/00000")).await.expect("reads").is_some() {
+            assert!(futures::poll!(&mut deleted).is_pending());
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        let written = ["a/00000", "a/04999", "a/x"];
+        nodes.store(0, written.map(|name| (key(name), json("2"))).into()).await;
+        assert_eq!(deleted.await.expect("done"), 4_999, "the last key was overwritten first");
+        assert_eq!(left(&router, "").await, written);
+        nodes.end().await;
+    });
 }
 
 #[tokio::test]
