@@ -207,8 +207,8 @@ func TestEveryCallHasADeadline(t *testing.T) {
 }
 
 func TestTheDeadlineCoversAllRetries(t *testing.T) {
-	script := &putScript{errors: []error{noLeader}}
-	client, _ := connect(t, Config{Timeout: 100 * time.Millisecond}, (&fake{onPut: script.next}).start(t))
+	server := (&fake{onPut: (&putScript{errors: []error{noLeader}}).next}).start(t)
+	client, _ := connect(t, Config{Timeout: 100 * time.Millisecond}, server)
 	client.random = func(bound time.Duration) time.Duration { return bound / 4 }
 	client.sleep = sleep
 	started := time.Now()
@@ -217,8 +217,8 @@ func TestTheDeadlineCoversAllRetries(t *testing.T) {
 	if !errors.Is(err, ErrUnavailable) && !errors.Is(err, ErrOutcomeUnknown) {
 		t.Errorf("got %v", err)
 	}
-	if took := time.Since(started); took > 5*time.Second || len(script.ids) < 2 {
-		t.Fatalf("took %v, %d attempts", took, len(script.ids))
+	if took := time.Since(started); took > 5*time.Second || server.calls.Load() < 2 {
+		t.Fatalf("took %v, %d attempts", took, server.calls.Load())
 	}
 }
 
