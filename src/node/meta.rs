@@ -120,13 +120,13 @@ impl Meta {
         route: Arc<ShardRoute>,
         shards: Vec<Arc<ShardRoute>>,
         access: Arc<Access>,
-        patience: Duration,
+        change_timeout: Duration,
     ) -> Self {
         // Do not trust the stored user list until it is revalidated, because the users may have
         // changed while this node was down.
         access.freshness.trust_until(Some(Duration::ZERO));
         let (known, updated, users) = (RwLock::default(), Notify::new(), Mutex::default());
-        Self { route, shards, known, updated, users, access, change_timeout: patience }
+        Self { route, shards, known, updated, users, access, change_timeout }
     }
 
     /// The route to the group.
