@@ -94,7 +94,7 @@ pub(crate) use self::shared_barrier::{Admission, GATE, PAUSE_MAX, pause_writes};
 pub use self::takeover::{is_empty, take_over};
 pub use self::write_barrier::{WriteBarrier, hold};
 use crate::access::{Access, Document};
-use crate::cluster::{ClusterState, Feature, KeyGroups, Replicas};
+use crate::cluster::{Capability, ClusterState, Feature, KeyGroups, Replicas};
 pub use crate::compat::node::*;
 use crate::error::{Error, Reason, Result};
 use crate::peers::transport::RequestHandler;
@@ -323,6 +323,12 @@ impl Node {
     /// Returns true if all nodes of the cluster support `feature`.
     pub fn allows(&self, feature: Feature) -> bool {
         self.meta.state().is_some_and(|state| state.allows(feature))
+    }
+
+    /// Returns true if all nodes of the cluster support `capability`.
+    #[doc(hidden)]
+    pub fn supports(&self, capability: Capability) -> bool {
+        self.meta.state().is_some_and(|state| state.supports(capability))
     }
 
     /// The cluster's key group rule, once this node knows that the cluster is split.

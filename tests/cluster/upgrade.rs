@@ -18,7 +18,7 @@ use crate::version_gates;
 pub(crate) const VERSION_MAX: &str = "KVSTORE_CLUSTER_VERSIONMAX";
 
 /// The newest cluster version of the current binary.
-const NEWEST: u64 = 3;
+const NEWEST: u64 = 4;
 
 /// Three nodes with the older binary, at cluster version 1.
 pub(crate) fn earlier() -> Setup {

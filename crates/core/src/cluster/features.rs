@@ -3,8 +3,8 @@
 //!
 //! Adjacent releases can run in one cluster, which allows rolling upgrades. Each node reports the
 //! cluster versions that its binary supports (`Release`), and the cluster state stores the active
-//! version (`state/version`). A node uses a [`Feature`] only once the cluster has reached the
-//! version that introduces it.
+//! version (`state/version`). A node uses a [`Feature`] or a [`Capability`] only once the cluster
+//! has reached the version that introduces it.
 //!
 //! A release that adds a feature must also add a cluster version. As an exception, it may reuse the
 //! previous release's cluster version if no feature requires that version yet.
@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 const OLDEST: u32 = 1;
 
 /// The newest cluster version that this binary supports.
-pub(super) const NEWEST: u32 = 3;
+pub(super) const NEWEST: u32 = 4;
 
-/// A feature that older releases do not understand.
+/// A feature of cluster version 2 or 3, which older releases do not understand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {
     /// Commands with conditions on many keys.
@@ -111,6 +111,44 @@ impl Feature {
             Self::Documents => "patches, queries and TTL updates",
             Self::Leases => "leases",
             Self::NodeInspection => "metrics and details of other nodes",
+        }
+    }
+}
+
+/// A feature of cluster version 4 or later. These are not variants of [`Feature`], because that
+/// enum was released as exhaustive, so a new variant would break programs that match on it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Capability {
+    /// Nodes exchange health reports, and a degraded node gives up its leaderships.
+    NodeHealth,
+    /// Maintenance mode, in which a node keeps its replicas but leads no group.
+    Cordons,
+    /// Log entries that limit how many bytes their commands may write.
+    WriteAllowances,
+    /// Conditions are charged to the work budget of their log entry.
+    MeteredConditions,
+    /// A split that has not finished can be cancelled.
+    SplitCancellation,
+    /// Leases belong to one incarnation of a user, and count against that user's share.
+    LeaseShares,
+}
+
+impl Capability {
+    /// Returns the cluster version that introduces the capability.
+    pub const fn since(self) -> u32 {
+        4
+    }
+
+    /// Returns the capability's name for use in messages.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::NodeHealth => "node health reports",
+            Self::Cordons => "cordons",
+            Self::WriteAllowances => "write allowances",
+            Self::MeteredConditions => "metered conditions",
+            Self::SplitCancellation => "cancelled splits",
+            Self::LeaseShares => "lease shares",
         }
     }
 }

@@ -40,6 +40,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
+#[doc(hidden)]
+pub use self::features::Capability;
 pub use self::features::{Feature, Release};
 pub use self::key_groups::{KeyGroups, placement_hash};
 #[doc(hidden)]

@@ -12,7 +12,7 @@
 //! ([`Settings::upgrade_by_hand`](super::Settings)).
 
 use super::{ClusterState, JoiningNode, TransitionError, refuse};
-use crate::cluster::features::Feature;
+use crate::cluster::features::{Capability, Feature};
 use crate::cluster::list;
 
 /// The version of a new cluster until all initial members have reported their releases.
@@ -27,6 +27,12 @@ impl ClusterState {
     /// True if all nodes understand `feature`.
     pub fn allows(&self, feature: Feature) -> bool {
         self.version >= feature.since()
+    }
+
+    /// True if all nodes understand `capability`.
+    #[doc(hidden)]
+    pub fn supports(&self, capability: Capability) -> bool {
+        self.version >= capability.since()
     }
 
     /// True once the initial members have reported their releases, which decides the version.
