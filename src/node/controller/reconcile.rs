@@ -65,6 +65,8 @@ pub(crate) async fn reconcile_cluster(node: Arc<Node>) {
 #[derive(Default)]
 struct FailureDetector {
     silent: BTreeMap<NodeName, Instant>,
+    /// The start of the replacement timer of each node that is unreachable and not cordoned.
+    replaceable: BTreeMap<NodeName, Instant>,
     /// Drained nodes, and when each was first seen without replicas.
     parting: BTreeMap<NodeName, Instant>,
     /// Nodes that could not be declared lost, with the reason that was last logged.
@@ -83,6 +85,12 @@ impl FailureDetector {
         self.silent.retain(|node, _| !reached.contains(node) && state.members.contains_key(node));
         for node in state.members.keys().filter(|node| !reached.contains(*node)) {
             self.silent.entry(node.clone()).or_insert(now);
+        }
+
+        self.replaceable
+            .retain(|node, _| self.silent.contains_key(node) && !state.is_cordoned(node));
+        for node in self.silent.keys().filter(|node| !state.is_cordoned(node)) {
+            self.replaceable.entry(node.clone()).or_insert(now);
         }
     }
 
@@ -120,6 +128,12 @@ impl FailureDetector {
             _ => Some((next, Instant::now())),
         };
         self.upgrade.is_some_and(|(_, since)| since.elapsed() >= UPGRADE_AFTER)
+    }
+
+    /// Returns the nodes that have been both unreachable and uncordoned for at least `least`.
+    fn replaceable_for(&self, least: Duration) -> Vec<NodeName> {
+        let due = self.replaceable.iter().filter(|(_, since)| since.elapsed() >= least);
+        due.map(|(node, _)| node.clone()).collect()
     }
 
     fn silent_for(&self, least: Duration) -> BTreeSet<NodeName> {
@@ -203,7 +217,7 @@ async fn give_up(
     if patience.is_zero() {
         return Ok(());
     }
-    for name in watch.silent_for(patience) {
+    for name in watch.replaceable_for(patience) {
         match state.clone().give_up(&name) {
             Ok(()) if is_lost(&&name) => {}
             Ok(()) => {
@@ -228,8 +242,32 @@ async fn give_up(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::Settings;
+    use crate::cluster::{Capability, Settings};
     use crate::node::sim::newcomer;
+
+    #[tokio::test(start_paused = true)]
+    async fn replacement_timer_restarts_when_a_node_is_uncordoned() {
+        let names: [NodeName; 3] = ["n1", "n2", "n3"].map(Into::into);
+        let founders = names.iter().map(newcomer).collect();
+        let mut state = ClusterState::found(founders, 1, Settings::default());
+        state.version = Capability::Cordons.since();
+        let reached = names[1..].iter().cloned().collect();
+        let timeout = Duration::from_mins(30);
+        let mut detector = FailureDetector::default();
+        detector.note(&state, &reached);
+
+        state.cordon(&names[0], &[1, 2, 3]).expect("other nodes can lead");
+        tokio::time::advance(timeout).await;
+        detector.note(&state, &reached);
+        assert!(detector.replaceable_for(timeout).is_empty());
+
+        state.uncordon(&names[0]).expect("a member");
+        detector.note(&state, &reached);
+        assert!(detector.replaceable_for(timeout).is_empty());
+
+        tokio::time::advance(timeout).await;
+        assert_eq!(detector.replaceable_for(timeout), names[..1]);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn new_leader_grants_a_leaving_node_its_grace_period() {

@@ -51,6 +51,7 @@ use crate::types::ShardId;
 mod backup_jobs;
 mod backups;
 mod checks;
+mod cordons;
 mod meta_voters;
 mod renewed;
 mod split_plan;
@@ -128,6 +129,9 @@ pub struct ClusterState {
     /// Pending replacements: maps a node that has yet to join to the node that it will replace.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub replacements: BTreeMap<NodeName, NodeName>,
+    /// The members in maintenance mode. Empty below cluster version 4.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    cordons: BTreeSet<NodeName>,
     /// The last consistency check of each group. Empty below cluster version 3.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     checks: BTreeMap<u32, CheckRecord>,
@@ -323,6 +327,7 @@ impl ClusterState {
             backups: None,
             backup_jobs: BackupJobs::default(),
             replacements: BTreeMap::new(),
+            cordons: BTreeSet::new(),
             checks: BTreeMap::new(),
             key_groups: None,
             configured_shards: None,
@@ -622,6 +627,7 @@ impl ClusterState {
         for name in &gone {
             self.revision += 1;
             self.members.remove(name);
+            self.cordons.remove(name);
             self.split_preferences.remove(name);
             self.replacements.retain(|_, old| old != name);
         }

@@ -121,10 +121,11 @@ impl ClusterState {
     ///
     /// # Errors
     ///
-    /// Same as [`Self::remove`].
+    /// Same as [`Self::remove`]. Also fails if the node is cordoned.
     pub fn give_up(&mut self, name: &NodeName) -> Result<(), TransitionError> {
         match self.node(name)?.life {
             NodeLifecycle::Leaving | NodeLifecycle::Lost => {}
+            _ if self.is_cordoned(name) => return refuse(format!("node {name} is cordoned")),
             NodeLifecycle::Draining => self.set_life(name, NodeLifecycle::Lost),
             NodeLifecycle::Member => {
                 self.check_spare(name, "replaced")?;
