@@ -112,6 +112,10 @@ pub(crate) enum Bug {
     AppendAfterStop,
     /// A replica stays quiesced although its leader's node no longer sends heartbeats for it.
     DeepSleep,
+    /// Nodes do not monitor their health, so a degraded node keeps its leaderships.
+    UnmonitoredHealth,
+    /// A leader expires leases without checking that it could have committed their renewals.
+    ExpiryDuringStall,
     /// Every restore of a backup starts assigning key versions at the same number, so two restores
     /// reuse each other's versions.
     FixedVersionGap,

@@ -1,9 +1,8 @@
 //! Reacts to a shortage of disk space: starts garbage collection, and notifies the other nodes.
 //!
-//! A follower cannot reject an entry, and cannot apply a delete before the puts that precede it. If
-//! leaders kept sending puts to a full follower, deletes could therefore never free its disk. So a
-//! full node notifies its peers, which reject puts for the shards in which that node votes. This
-//! resembles etcd's `NOSPACE` alarm, but the notice expires unless it is repeated.
+//! A leader rejects puts once the notices show that no quorum has space
+//! (`raft/replica/full_disks.rs`). Unlike etcd's `NOSPACE` alarm, a notice expires unless it is
+//! repeated.
 
 use std::sync::Arc;
 use std::time::Duration;

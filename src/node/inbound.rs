@@ -1,16 +1,16 @@
 //! Dispatches inbound peer messages to the replica that they address. A message for another cluster
 //! or replica is rejected, so that a stale or misconfigured peer cannot affect a Raft group.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, Either, join_all};
 
-use super::{Node, check, users};
+use super::{Node, check, health, users};
 use crate::peers::transport::Receiver;
 use crate::raft::blocking::blocking;
-use crate::raft::files::remove_files;
+use crate::raft::files::{directory_bytes, remove_files};
 use crate::raft::log::GroupLog;
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::replica::{Replica, is_clock_request};
@@ -160,6 +160,12 @@ impl Receiver for Inbound {
             self.0.settings.room.note_full_peer(from);
             return reply(Reply::Told(Bytes::new()));
         }
+        if let Request::Ask(report) = &request
+            && health::is_report(report)
+            && envelope.cluster == self.0.settings.cluster
+        {
+            return reply(Reply::Told(self.0.respond_to_report(from, report)));
+        }
         if let Request::Ask(question) = request {
             return match self.0.request_handler.get() {
                 Some(answers) if envelope.cluster == self.0.settings.cluster => {
@@ -204,6 +210,22 @@ impl Receiver for Inbound {
             .addressed(from, &envelope, &request)
             .map_err(|refusal| Reply::Refused(refusal).encode())?;
         Ok(self.0.inbox.join(format!("{}-{}", envelope.group.0, envelope.from)))
+    }
+
+    fn admit_files(&self, header: &Bytes, directory: &Path, bytes: u64) -> Result<(), Bytes> {
+        let (envelope, _) = Request::decode(header).ok_or_else(|| malformed().encode())?;
+        let fs = &*self.0.settings.fs;
+        let staged = blocking(|| directory_bytes(fs, directory)).unwrap_or(0);
+        let replica = self.0.replica(envelope.group);
+        if replica.is_none_or(|replica| replica.admit_snapshot(bytes.saturating_sub(staged))) {
+            return Ok(());
+        }
+
+        // Free the files of an earlier attempt. If that fails, the next attempt tries again.
+        let _ = blocking(|| remove_files(fs, directory));
+        let why =
+            format!("node {} has no disk space for a snapshot of {bytes} bytes", self.0.name());
+        Err(Reply::Refused(Rejection::NotHere(why)).encode())
     }
 
     fn received_files(

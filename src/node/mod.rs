@@ -14,7 +14,9 @@
 //! | heartbeats for quiesced groups | `coalesced_heartbeats` |
 //! | log compaction | `log_retention` |
 //! | reacting to a nearly full disk | `disk_pressure` |
-//! | leader balancing | `maintenance` |
+//! | detecting that this node is degraded | `health/` |
+//! | balancing and evacuating leaders | `leader_placement` |
+//! | keeping peer connections open | `maintenance` |
 //! | measuring downtime for TTLs | `saved_clocks` |
 //! | the replicated cluster state | `meta` |
 //! | propagating user changes, and bounding their staleness | `users` |
@@ -35,14 +37,16 @@
 //!   on disk.
 //! * Each group should be led by its **preferred** node: the first voting node of its placement.
 //!   All nodes compute the same preferred node, so leadership is balanced without counting each
-//!   node's leaders.
+//!   node's leaders. A degraded or cordoned node is skipped.
 
 pub(crate) mod check;
 mod coalesced_heartbeats;
 mod controller;
 mod corruption;
 mod disk_pressure;
+mod health;
 mod inbound;
+mod leader_placement;
 mod log_retention;
 mod maintenance;
 mod meta;
@@ -99,6 +103,7 @@ pub use crate::compat::node::*;
 use crate::error::{Error, Reason, Result};
 use crate::peers::transport::RequestHandler;
 use crate::raft::blocking::blocking;
+use crate::raft::health::HealthTable;
 use crate::raft::log::LogStore;
 use crate::raft::replica::{Replica, Settings, Status};
 pub(crate) use crate::raft::state::is_engine_of;
@@ -187,6 +192,7 @@ pub struct Node {
     table: Mutex<ReplicaTable>,
     corrupt_replicas: Mutex<CorruptReplicas>,
     checks: Checks,
+    health: Arc<HealthTable>,
     split_policy: OnceLock<SplitPolicy>,
     /// The shard clocks as they were last written to disk.
     saved_clocks: Mutex<ClockFile>,
@@ -245,6 +251,7 @@ impl Node {
             table: Mutex::new(table),
             corrupt_replicas: Mutex::default(),
             checks: Checks::default(),
+            health: Arc::default(),
             split_policy: OnceLock::new(),
             directory,
             is_alone: AtomicBool::new(options.is_alone),
@@ -252,6 +259,7 @@ impl Node {
         });
         let pacers = Arc::default();
         for route in node.all_routes() {
+            route.set_health_table(&node.health);
             route.activate(&node.settings, Arc::clone(&pacers));
         }
         ShardRoute::share_reads(&node.routes, &node.settings);
@@ -282,6 +290,8 @@ impl Node {
             run(Box::pin(Arc::clone(self).compact_logs())),
             run(Box::pin(Arc::clone(self).relieve_disk_pressure())),
             run(Box::pin(Arc::clone(self).keep_clocks_saved())),
+            run(Box::pin(Arc::clone(self).monitor_health())),
+            run(Box::pin(Arc::clone(self).evacuate_leaders())),
             run(Box::pin(Arc::clone(self).balance_leaders())),
             run(Box::pin(Arc::clone(self).maintain_connections())),
             run(Box::pin(Arc::clone(self).send_coalesced_heartbeats())),

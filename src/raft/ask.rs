@@ -11,4 +11,5 @@ pub(crate) enum AskKind {
     Inspect = 6,
     Clock = 16,
     DiskFull = 17,
+    Health = 18,
 }

@@ -19,6 +19,7 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, block_in_place, spawn_blocking};
@@ -27,6 +28,9 @@ use crate::util::blocking::Scheduler;
 
 /// Interval at which `wait_while` polls its condition.
 const POLL: Duration = Duration::from_millis(1);
+
+/// How long a task waits for a lock before it assumes that the lock's holder is blocked on disk I/O.
+const LOCK_WAIT_INLINE_MAX: Duration = Duration::from_micros(200);
 
 /// Maximum number of concurrent [`offload`] calls on multi-threaded runtimes. The limit keeps slow
 /// reads from using all 512 threads of tokio's blocking pool. That would stall every task, because
@@ -75,7 +79,13 @@ pub(crate) fn wait_while(condition: impl Fn() -> bool, limit: Duration) {
     }
 }
 
-pub(super) fn has_threads() -> bool {
+/// Locks a mutex whose holder may be waiting for the disk, without stalling other tasks.
+pub(crate) fn lock_beside_io<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.try_lock_for(LOCK_WAIT_INLINE_MAX).unwrap_or_else(|| blocking(|| mutex.lock()))
+}
+
+/// Returns true on a multi-threaded runtime, which a simulation never uses.
+pub(crate) fn has_threads() -> bool {
     let flavor = Handle::try_current().map(|runtime| runtime.runtime_flavor());
     flavor.is_ok_and(|flavor| flavor == RuntimeFlavor::MultiThread)
 }

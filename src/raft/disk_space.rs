@@ -38,7 +38,7 @@ pub(crate) enum DiskPressure {
     Near,
     /// Like `Near`, but less than twice the reserve is free, so the node frees what it can.
     Low,
-    /// Less than the reserve is free, or so little more that puts are being rejected.
+    /// Less than the reserve is free, or so little more that puts or replicated data are rejected.
     Full,
 }
 
@@ -61,6 +61,8 @@ pub struct DiskSpace {
     last_pressure: Mutex<DiskPressure>,
     /// When a write was last rejected for lack of local space.
     rejected_at: Mutex<Option<Instant>>,
+    /// When a local voter last had no space for its leader's data.
+    voter_blocked_at: Mutex<Option<Instant>>,
     full: Episode,
 }
 
@@ -76,6 +78,7 @@ impl DiskSpace {
             full_peers: Mutex::default(),
             last_pressure: Mutex::new(DiskPressure::None),
             rejected_at: Mutex::new(None),
+            voter_blocked_at: Mutex::new(None),
             full: Episode::new(RECOVERY_LOG_DELAY),
         }
     }
@@ -84,8 +87,10 @@ impl DiskSpace {
     pub(crate) fn pressure(&self) -> DiskPressure {
         let free = self.fs.space(&self.directory).map_or(u64::MAX, |space| space.available);
         let is_rejecting = self.rejected_at.lock().is_some_and(|at| at.elapsed() < NOTICE_TTL);
+        let is_blocked = self.voter_blocked_at.lock().is_some_and(|at| at.elapsed() < NOTICE_TTL);
         let pressure = match free.checked_sub(self.free_min) {
             None => DiskPressure::Full,
+            Some(_) if is_blocked => DiskPressure::Full,
             Some(spare) if spare < self.free_min.min(AMPLE_BYTES) => {
                 if is_rejecting {
                     DiskPressure::Full
@@ -101,7 +106,7 @@ impl DiskSpace {
     }
 
     /// Returns the latest result of [`Self::pressure`], without a system call.
-    pub(super) fn last_pressure(&self) -> DiskPressure {
+    pub(crate) fn last_pressure(&self) -> DiskPressure {
         *self.last_pressure.lock()
     }
 
@@ -110,20 +115,53 @@ impl DiskSpace {
         self.full_peers.lock().insert(node.clone(), Instant::now());
     }
 
-    /// Returns DISK_FULL if one of a shard's `voters` has recently reported a full disk.
-    pub(crate) fn check_peers(&self, voters: impl FnOnce() -> BTreeSet<NodeName>) -> Result<()> {
+    /// Returns the peers that have recently reported a full disk.
+    pub(super) fn full_peers(&self) -> BTreeSet<NodeName> {
         let mut full = self.full_peers.lock();
         full.retain(|_, at| at.elapsed() < NOTICE_TTL);
-        if full.is_empty() {
-            return Ok(());
-        }
-        let Some(node) = voters().into_iter().find(|node| full.contains_key(node)) else {
-            return Ok(());
-        };
-        let message = format!(
-            "node {node} has a replica of this shard and less free disk space than kvstore.storage.disk-free-min; delete keys, free space on that node, or stop it"
-        );
-        Err(Error::new(Reason::DiskFull, message))
+        full.keys().cloned().collect()
+    }
+
+    /// Records that a local voter has no space for its leader's data.
+    pub(super) fn note_blocked_voter(&self) {
+        *self.voter_blocked_at.lock() = Some(Instant::now());
+    }
+
+    /// Returns true if this node has no space for puts.
+    pub(super) fn is_full(&self) -> bool {
+        self.last_pressure() == DiskPressure::Full || !self.take_space(0, self.free_min)
+    }
+
+    /// Returns true if the storage engines still accept writes.
+    pub(crate) fn can_apply(&self) -> bool {
+        self.take_space(0, self.free_min / 16)
+    }
+
+    /// Returns true if a follower may append `bytes` of entries that add data. They may use a
+    /// quarter of the reserve, because flushing the memtables can take half of it.
+    pub(super) fn admit_replicated(&self, bytes: u64) -> bool {
+        self.take_space(bytes * DISK_BYTES_PER_BYTE, self.free_min / 4 * 3)
+    }
+
+    /// Returns true if a snapshot of `bytes` fits. It may use half of the reserve, because it
+    /// replaces the replica's data.
+    pub(super) fn fits_snapshot(&self, bytes: u64) -> bool {
+        self.take_space(bytes, self.free_min / 2)
+    }
+
+    /// Deducts `bytes` from the cached free space, unless less than `floor` would remain. Unknown
+    /// free space counts as unlimited.
+    fn take_space(&self, bytes: u64, floor: u64) -> bool {
+        let mut sample = self.last_sample.lock();
+        sample.take_if(|(at, _)| at.elapsed() >= CACHE_TTL);
+        let (_, free) = sample.get_or_insert_with(|| {
+            let free = self.fs.space(&self.directory).map_or(u64::MAX, |space| space.available);
+            (Instant::now(), free)
+        });
+
+        let left = free.checked_sub(bytes).filter(|left| *left >= floor);
+        *free = left.unwrap_or(*free);
+        left.is_some()
     }
 
     /// Checks whether commands that add `bytes` of data may be proposed, and deducts them from the

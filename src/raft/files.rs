@@ -1,9 +1,15 @@
-//! Removes snapshot directories, which have no subdirectories and are useless after a restart.
+//! Measures and removes snapshot directories, which have no subdirectories and are useless after a
+//! restart.
 
 use std::io;
 use std::path::Path;
 
 use crate::util::fs::FileSystem;
+
+/// Returns the total size of the files in `directory`.
+pub(crate) fn directory_bytes(fs: &dyn FileSystem, directory: &Path) -> io::Result<u64> {
+    fs.list(directory)?.into_iter().map(|name| fs.open(&directory.join(name))?.size()).sum()
+}
 
 /// Removes `directory` and its files. Succeeds if the directory does not exist.
 pub(crate) fn remove_files(fs: &dyn FileSystem, directory: &Path) -> io::Result<()> {

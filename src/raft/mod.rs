@@ -21,6 +21,7 @@ pub(crate) mod files;
 #[doc(hidden)]
 pub mod fuzzing;
 mod guards;
+pub(crate) mod health;
 pub(crate) mod lock_queue;
 pub mod log;
 pub mod message;

@@ -432,6 +432,9 @@ impl Cluster {
         if state.has_gone(node.name()) {
             return Some(LEFT.to_owned());
         }
+        if let Some(why) = readiness::why_degraded(node) {
+            return Some(why);
+        }
         let waits = |(id, _): (ShardId, &cluster::Shard)| {
             node.replica(GroupId(id.0)).is_some_and(|replica| replica.state().is_receiving())
         };

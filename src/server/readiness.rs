@@ -56,8 +56,19 @@ pub(super) fn by_state(node: &Node) -> Vec<(&'static str, usize)> {
     ]
 }
 
-/// Returns the health of every shard on `node`, by name, and of the meta group.
+/// Explains why `node` is degraded, if it is.
+pub(super) fn why_degraded(node: &Node) -> Option<String> {
+    let reason = node.degradation()?;
+    Some(format!("this node is degraded, because {reason}; it serves again after a stable period"))
+}
+
+/// Returns the health of every shard on `node`, by name, and of the meta group. A degraded node
+/// reports only the reason, because its view of the shards may be outdated.
 pub(super) fn health(node: &Node, state: &ClusterState) -> ComponentHealth {
+    if let Some(why) = why_degraded(node) {
+        return ComponentHealth::new(Status::OutOfService).detail("reason", why);
+    }
+
     let replicas = node.replicas().into_iter();
     let shards =
         replicas.map(|replica| (ShardId(replica.group().0).to_string(), replica_health(&replica)));

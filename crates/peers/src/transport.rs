@@ -17,7 +17,7 @@
 //! * At most [`IN_FLIGHT_BYTES_MAX`] bytes per node and lane can be awaiting replies. Beyond
 //!   that, `call` waits for capacity, up to its timeout.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -117,6 +117,12 @@ pub trait Receiver: Send + Sync + 'static {
     /// that rejects them. The directory may contain files from an earlier attempt. Only one
     /// transfer per header runs at a time.
     fn staging(&self, from: &NodeName, header: &Bytes) -> Result<PathBuf, Bytes>;
+
+    /// Checks that the staging directory has space for files of the given total size, before any of
+    /// them is sent. Returns `Err` with a reply that rejects them.
+    fn admit_files(&self, _header: &Bytes, _directory: &Path, _bytes: u64) -> Result<(), Bytes> {
+        Ok(())
+    }
 
     /// Handles a completed transfer, whose files in `directory` are verified and synced, and
     /// returns the encoded reply. The receiver is responsible for removing the directory.

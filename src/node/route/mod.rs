@@ -56,6 +56,7 @@ use crate::command::Command;
 use crate::error::{Error, Reason, Result};
 use crate::peers::transport::Lane;
 use crate::raft::Committers;
+use crate::raft::health::HealthTable;
 use crate::raft::lock_queue::LockWaitQueue;
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::queued::QueuedCommands;
@@ -81,6 +82,7 @@ pub struct ShardRoute {
     /// How the cluster divides its keys. Set on all routes before `was_split` is set on any.
     layout: OnceLock<ShardLayout>,
     read_scheduler: OnceLock<Arc<ReadScheduler>>,
+    health: OnceLock<Arc<HealthTable>>,
     barrier: SharedBarrier,
     token_checksums: AtomicBool,
 }
@@ -118,6 +120,7 @@ impl ShardRoute {
             was_split: AtomicBool::new(false),
             layout: OnceLock::new(),
             read_scheduler: OnceLock::new(),
+            health: OnceLock::new(),
             barrier: SharedBarrier::default(),
             token_checksums: AtomicBool::new(false),
         })
@@ -133,10 +136,23 @@ impl ShardRoute {
         self.local_replica.load_full()
     }
 
+    /// Connects the route and its future replicas to the node's health reports.
+    pub(super) fn set_health_table(&self, table: &Arc<HealthTable>) {
+        self.health.get_or_init(|| Arc::clone(table));
+    }
+
+    /// Returns true if the peer `node` reports that it is degraded.
+    pub(crate) fn is_peer_degraded(&self, node: &NodeName) -> bool {
+        self.health.get().is_some_and(|table| table.is_peer_degraded(node))
+    }
+
     /// Sets or clears the local replica.
     pub(super) fn set_local_replica(&self, replica: Option<Arc<Replica>>) {
         if let (Some(replica), Some(scheduler)) = (&replica, self.read_scheduler.get()) {
             replica.set_read_scheduler(scheduler);
+        }
+        if let (Some(replica), Some(health)) = (&replica, self.health.get()) {
+            replica.set_health_table(health);
         }
         let alone = replica.clone().filter(|replica| replica.is_alone());
         if alone.is_none() {
@@ -397,7 +413,8 @@ impl ShardRoute {
                 (Ok(()), None) => {}
             }
         }
-        let node = active.leader_hint.lock().next_to_ask(believed.as_ref(), &self.others(active));
+        let candidates = self.leader_candidates(active);
+        let node = active.leader_hint.lock().next_to_ask(believed.as_ref(), &candidates);
         let nobody = || failed.unwrap_or_else(|| self.no_leader());
         node.map(Target::There).ok_or_else(nobody)
     }
@@ -407,7 +424,20 @@ impl ShardRoute {
     fn not_leading(&self, active: &ActiveRoute, node: &NodeName, hint: Option<NodeName>) -> bool {
         // Ignore hints that name this node.
         let hint = hint.filter(|hint| *hint != active.settings.node);
-        active.leader_hint.lock().not_leading(node, hint, &self.others(active))
+        let candidates = self.leader_candidates(active);
+        active.leader_hint.lock().not_leading(node, hint, &candidates)
+    }
+
+    /// The nodes to try while the leader is unknown. A degraded node is tried only if no other node
+    /// is up, or if one names it as the leader.
+    fn leader_candidates(&self, active: &ActiveRoute) -> Vec<NodeName> {
+        let mut others = self.others(active);
+        if let Some(table) = self.health.get()
+            && others.iter().filter_map(|node| table.peer(node)).any(|it| it.degradation.is_none())
+        {
+            others.retain(|node| !self.is_peer_degraded(node));
+        }
+        others
     }
 
     /// The other nodes that host the shard.

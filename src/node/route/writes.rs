@@ -85,12 +85,7 @@ impl ShardRoute {
             let pacer = active.pacer(&leader);
             match leader {
                 Target::Here(replica) => {
-                    let disk = &active.settings.room;
-                    let commands = match disk.check_peers(|| replica.voter_nodes()) {
-                        // The meta group stays writable, so that the full node can be replaced.
-                        Err(full) if self.id != GroupId::META => keep_deletes(commands, &full),
-                        _ => reject_if_disk_full(disk, commands),
-                    };
+                    let commands = active.admit_by_space(&replica, commands);
                     let commands = active.lock_waiters.pass(replica.state(), commands);
                     if commands.is_empty() {
                         continue;
@@ -258,6 +253,32 @@ fn rejected_with_deletes(
 }
 
 impl ActiveRoute {
+    /// Returns the commands for which the group of the local `leader` has disk space. The other
+    /// commands are rejected, or requeued for a successor that has space.
+    fn admit_by_space(
+        &self,
+        leader: &Replica,
+        commands: Vec<QueuedCommands>,
+    ) -> Vec<QueuedCommands> {
+        let disk = &self.settings.room;
+        if leader.group() == GroupId::META && disk.can_apply() {
+            // The meta group may use the reserve, so that operators can deal with the full nodes.
+            return commands;
+        }
+
+        if leader.yields_for_space() {
+            // Deletes wait too, because they must not overtake the earlier puts of a session.
+            let message = "the shard's leader has a full disk, and no other replica has taken over yet; the write was not applied";
+            self.put_back(commands, &Error::new(Reason::NoLeader, message));
+            return Vec::new();
+        }
+
+        match leader.check_peer_space() {
+            Ok(()) => reject_if_disk_full(disk, commands),
+            Err(full) => keep_deletes(commands, &full),
+        }
+    }
+
     fn pacer(&self, leader: &Target) -> Arc<Pacer> {
         self.pacers.for_leader(match leader {
             Target::Here(_) => &self.settings.node,

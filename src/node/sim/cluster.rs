@@ -39,7 +39,7 @@ use crate::wal::{Background, Level};
 const LOG_SENT_BYTES: u64 = 2 << 10;
 
 /// The free space below which a node rejects puts. No simulation writes this much.
-const DISK_FREE_MIN: u64 = 1 << 30;
+pub(super) const DISK_FREE_MIN: u64 = 1 << 30;
 
 /// The start time of a simulation, late enough that clocks can be set back.
 const NOON_MS: u64 = 1_000_000_000;
@@ -151,12 +151,19 @@ impl Incarnation {
     }
 }
 
+/// The latency of a simulated disk's syncs, in milliseconds.
+struct DiskSpeed {
+    /// The maximum of the random latency.
+    sync_ms_max: AtomicU64,
+    /// The latency that a fault adds. Lowering it also shortens a sync that has already started.
+    delay_ms: AtomicU64,
+}
+
 struct Member {
     standing: Standing,
     fs: SimFileSystem,
     clock: Arc<SimClock>,
-    /// Maximum log sync latency, in milliseconds.
-    sync_ms_max: Arc<std::sync::atomic::AtomicU64>,
+    disk_speed: Arc<DiskSpeed>,
     incarnations: u64,
     /// The number of disks that the node has lost.
     lost_disks: u128,
@@ -193,7 +200,7 @@ impl Cluster {
             standing: if index < shape.founders { Standing::Founder } else { Standing::Spare },
             fs: SimFileSystem::new(random.random()),
             clock: Arc::new(SimClock { start, offset_ms: AtomicI64::new(0) }),
-            sync_ms_max: Arc::new(3.into()),
+            disk_speed: Arc::new(DiskSpeed { sync_ms_max: 3.into(), delay_ms: 0.into() }),
             incarnations: 0,
             lost_disks: 0,
             version_max: shape.version_max,
@@ -407,12 +414,17 @@ impl Cluster {
 
     /// Sets the maximum sync latency of the node's disk.
     pub(crate) fn set_sync_ms_max(&self, node: NodeIndex, most: u64) {
-        self.members.lock()[node].sync_ms_max.store(most, Ordering::SeqCst);
+        self.members.lock()[node].disk_speed.sync_ms_max.store(most, Ordering::SeqCst);
+    }
+
+    /// Adds a fixed delay to every sync of the node's disk.
+    pub(crate) fn set_sync_delay_ms(&self, node: NodeIndex, delay_ms: u64) {
+        self.members.lock()[node].disk_speed.delay_ms.store(delay_ms, Ordering::SeqCst);
     }
 
     /// Starts a node from its disk.
     pub(crate) async fn start(&self, index: NodeIndex) -> Result<()> {
-        let (fs, clock, sync_ms_max, number, seed) = {
+        let (fs, clock, disk_speed, number, seed) = {
             let mut members = self.members.lock();
             let member = &mut members[index];
             assert!(member.running.is_none(), "node {index} is up already");
@@ -421,7 +433,7 @@ impl Cluster {
             (
                 member.fs.clone(),
                 Arc::clone(&member.clock),
-                Arc::clone(&member.sync_ms_max),
+                Arc::clone(&member.disk_speed),
                 member.incarnations,
                 seed,
             )
@@ -453,7 +465,7 @@ impl Cluster {
         let disk = tokio::spawn(work_disk(
             Arc::clone(&log),
             Arc::clone(&environment),
-            sync_ms_max,
+            disk_speed,
             StdRng::seed_from_u64(seed),
         ));
         let transport = SimTransport::new(&self.network, index, fs.clone());
@@ -624,11 +636,16 @@ fn remove_directories(fs: &SimFileSystem, directory: &std::path::Path) -> std::i
 async fn work_disk(
     log: Arc<LogStore>,
     environment: Arc<LsmEnvironment>,
-    sync_ms_max: Arc<std::sync::atomic::AtomicU64>,
+    speed: Arc<DiskSpeed>,
     mut random: StdRng,
 ) {
     loop {
-        let most = sync_ms_max.load(Ordering::SeqCst);
+        let started = Instant::now();
+        while started.elapsed() < Duration::from_millis(speed.delay_ms.load(Ordering::SeqCst)) {
+            sleep(Duration::from_millis(10)).await;
+        }
+
+        let most = speed.sync_ms_max.load(Ordering::SeqCst);
         sleep(Duration::from_millis(random.random_range(1..=most.max(1)))).await;
         log.drive();
         match random.random_range(0..16) {

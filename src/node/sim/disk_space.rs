@@ -38,10 +38,15 @@ fn idle_log_shrinks_after_a_grace_period() {
 }
 
 #[test]
-fn full_follower_stops_puts_but_not_deletes_or_expiry() {
+fn full_quorum_stops_puts_but_not_deletes_or_expiry() {
     simulate(1, async || {
         let cluster = led_by_first(1).await;
-        cluster.running(0).expect("up").node.settings().room.note_full_peer(cluster.name(2));
+        let leader = cluster.running(0).expect("up").node;
+        wait("the nodes report their health", || leader.health_of(cluster.name(1)).is_some()).await;
+        leader.settings().room.note_full_peer(cluster.name(2));
+        put(&cluster, 1, 2).await;
+
+        leader.settings().room.note_full_peer(cluster.name(1));
         // A follower forwards these commands in one message.
         let propose = |change| cluster.propose(1, GROUP, change, None, PATIENCE);
         let (stored, deleted, ticked) = tokio::join!(

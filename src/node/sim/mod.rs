@@ -14,6 +14,7 @@ mod cluster;
 mod corruption;
 mod disk_space;
 mod downtime;
+mod gray_faults;
 mod invariants;
 mod metadata;
 mod moves;
@@ -31,6 +32,7 @@ mod users;
 mod wiped;
 
 pub(crate) use self::cluster::{Cluster, Shape, newcomer};
+pub(crate) use self::gray_faults::GrayFault;
 pub(crate) use self::invariants::Invariants;
 pub(crate) use self::nemesis::{Appetite, Nemesis, disturb};
 pub(crate) use self::network::{NodeIndex, Weather};

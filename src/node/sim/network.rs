@@ -23,7 +23,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::peers::Progress;
 use crate::peers::transport::{Failure, Lane, Receiver, Transport};
-use crate::raft::files::remove_files;
+use crate::raft::files::{directory_bytes, remove_files};
 use crate::raft::message::Reply;
 use crate::raft::process::Process;
 use crate::raft::types::NodeName;
@@ -402,6 +402,10 @@ impl SimNetwork {
             Ok(staging) => staging,
             Err(refused) => return Ok(refused),
         };
+        let bytes = directory_bytes(fs, directory).map_err(|error| lost(&error))?;
+        if let Err(rejection) = endpoint.receiver.admit_files(&header, &staging, bytes) {
+            return Ok(rejection);
+        }
         remove_files(&endpoint.fs, &staging).map_err(|error| lost(&error))?;
         endpoint.fs.create_dir_all(&staging).map_err(|error| lost(&error))?;
         drop(endpoint);

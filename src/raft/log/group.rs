@@ -9,7 +9,6 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
@@ -22,13 +21,9 @@ use super::record::{
 };
 use super::tail::Tail;
 use super::{Shared, durable_level, io_error};
-use crate::raft::blocking::blocking;
+use crate::raft::blocking::lock_beside_io;
 use crate::raft::types::{Entry, GroupId, LogId, Vote};
 use crate::wal::{self, Kind, Level, Owner, Position};
-
-/// How long a task waits for a group's lock before it assumes that the lock's holder is blocked on
-/// disk I/O.
-const LOCK_WAIT_INLINE_MAX: Duration = Duration::from_micros(200);
 
 /// A handle to one group's Raft log. Clones share the same log.
 #[derive(Debug, Clone)]
@@ -86,8 +81,7 @@ impl Group {
     /// Locks the group's state. An append may hold this lock during disk I/O, so a task that waits
     /// for the lock must not stall the other tasks of its tokio worker thread.
     pub(super) fn lock(&self) -> MutexGuard<'_, GroupState> {
-        let locked = self.state.try_lock_for(LOCK_WAIT_INLINE_MAX);
-        locked.unwrap_or_else(|| blocking(|| self.state.lock()))
+        lock_beside_io(&self.state)
     }
 
     pub(super) const fn owner(&self) -> Owner {
@@ -296,6 +290,20 @@ impl GroupLog {
     /// Starts [`Self::commit`] in the background. A later call of that function reports any error.
     pub(crate) fn start_commit(&self, position: Position, level: Level) {
         let _ = self.shared.wal.on_level(position, level.min(durable_level()), drop);
+    }
+
+    /// Rewrites the group's unchanged state record, and calls `done` once the sync has ended. The
+    /// time until then is the latency that an entry would have had.
+    pub(crate) fn probe(&self, done: impl FnOnce() + Send + 'static) -> io::Result<()> {
+        let mut state = self.state();
+        let hard = state.hard.clone();
+        let indexes = state.index.range();
+        let position = self.shared.append_state(&self.group, &mut state, hard, indexes)?;
+        let needed = state.needed().unwrap_or(position);
+        drop(state);
+
+        self.shared.release_after(&self.group, needed, position)?;
+        self.shared.wal.on_level(position, Level::Sync, |_| done()).map_err(io_error)
     }
 
     /// Updates the hard state and waits until the update is durable.

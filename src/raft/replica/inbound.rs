@@ -37,6 +37,10 @@ impl Replica {
                 return Reply::Refused(Rejection::NotHere(error.message().to_owned()));
             }
         };
+        if let Some(reason) = self.health_objection(envelope.from, &request) {
+            return Reply::Refused(Rejection::NotHere(format!("{}: {reason}", self.group)));
+        }
+
         match &mut request {
             Request::Append(request) => drop_later_commit(request),
             Request::Vote(request) => drop_stale_transfer(request, self.log.vote()),

@@ -87,6 +87,7 @@ impl Replica {
             && self.with_server(|it| {
                 it.state == ServerState::Leader && it.current_leader == Some(self.id)
             })
+            && !self.is_deposed()
     }
 
     /// Returns this replica's leader id (term and replica id) if it is the leader. If two calls
@@ -113,7 +114,8 @@ impl Replica {
             if leader == self.id {
                 // After a restart, openraft still names this replica as the leader if it led
                 // before, so check the server state too.
-                return (metrics.state == ServerState::Leader).then_some(Leader::Here);
+                let leads = metrics.state == ServerState::Leader && !self.is_deposed();
+                return leads.then_some(Leader::Here);
             }
             let node = metrics.membership_config.membership().get_node(&leader)?.clone();
             Some(Leader::There(leader, node))
@@ -171,7 +173,23 @@ impl Replica {
         })
     }
 
-    /// If this replica is the leader, transfers leadership to the most up-to-date reachable voter.
+    /// Returns the reachable voters that could take over from this leader, most up-to-date first.
+    pub(crate) fn transfer_candidates(&self) -> Vec<NodeName> {
+        let status = self.status();
+        let voters = self.voters();
+        let others = status.lag.iter().filter(|(id, _)| voters.contains(id));
+        let mut others: Vec<_> =
+            others.filter_map(|(id, lag)| Some(((*lag)?, status.replicas.get(id)?))).collect();
+
+        others.retain(|(lag, node)| {
+            *lag <= APPEND_ENTRIES_MAX && self.settings.transport.reaches(node)
+        });
+        others.sort_by_key(|(lag, _)| *lag);
+        others.into_iter().map(|(_, node)| node.clone()).collect()
+    }
+
+    /// If this replica is the leader, transfers leadership to the most up-to-date reachable voter,
+    /// preferably on a healthy node.
     /// Gives up if that voter stops responding, as it does when all nodes stop together.
     pub async fn step_down(&self) {
         let status = self.status();
@@ -179,11 +197,12 @@ impl Replica {
         if !status.leads || status.failed.is_some() || self.check_majority().is_err() {
             return;
         }
-        let voters = self.voters();
-        let others = status.lag.iter().filter(|(id, _)| voters.contains(id));
-        let others = others.filter_map(|(id, lag)| Some(((*lag)?, *id, status.replicas.get(id)?)));
-        let reachable = others.filter(|(_, _, node)| self.settings.transport.reaches(node));
-        let Some((_, _, successor)) = reachable.min() else { return };
+        let candidates = self.transfer_candidates();
+        let Some(successor) = candidates.iter().min_by_key(|node| self.is_peer_degraded(node))
+        else {
+            return;
+        };
+
         let transferred = async {
             if let Err(error) = self.hand_over_to(successor).await {
                 tracing::warn!(group = %self.group, %error, "leadership transfer failed");

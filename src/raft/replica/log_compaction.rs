@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 
 use super::{Replica, ReplicaId, Status, TypeConfig};
-use crate::raft::DiskPressure;
 use crate::raft::blocking::blocking;
 
 impl Replica {
@@ -28,17 +27,14 @@ impl Replica {
         self.purge_at_least(0, keep).await;
     }
 
-    /// True if disk space is low on this node, or another voter's disk is full.
-    pub(crate) fn lacks_disk_space(&self) -> bool {
-        let disk = &self.settings.room;
-        disk.last_pressure() >= DiskPressure::Low
-            || disk.check_peers(|| self.voter_nodes()).is_err()
-    }
-
     /// Returns the last entry that every reachable follower has, or `u64::MAX` if this replica has
-    /// no such followers.
+    /// no such followers. A follower with a full disk does not count, because it may never catch up.
     pub(crate) fn replicated_index(&self) -> u64 {
-        let (status, answers) = (self.status(), self.answering(self.settings.election_timeout));
+        let status = self.status();
+        let full = self.settings.room.full_peers();
+        let mut answers = self.answering(self.settings.election_timeout);
+        answers.retain(|replica| status.replicas.get(replica).is_none_or(|it| !full.contains(it)));
+
         let lags = status.lag.iter().filter(|(replica, _)| answers.contains(replica));
         let matched = lags.map(|(_, lag)| lag.map_or(0, |lag| status.last_index - lag));
         matched.min().unwrap_or(u64::MAX)

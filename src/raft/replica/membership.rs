@@ -177,7 +177,12 @@ impl Replica {
         }
         let stays = |replica: &&ReplicaId| goal.voters.contains(*replica);
         let next = voters.iter().filter(stays).min_by_key(|replica| {
-            (status.lag.get(*replica).copied().flatten().unwrap_or(u64::MAX), **replica)
+            let is_degraded = now.get_node(replica).is_some_and(|node| self.is_peer_degraded(node));
+            (
+                is_degraded,
+                status.lag.get(*replica).copied().flatten().unwrap_or(u64::MAX),
+                **replica,
+            )
         });
         if let Some(node) = next.and_then(|next| now.get_node(next)) {
             self.hand_over_to(node).await?;

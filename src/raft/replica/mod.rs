@@ -13,6 +13,7 @@
 //! | leader tracking and leadership transfer | `leadership` |
 //! | agreeing on the group's time after a restart or an election | `clock_sync` |
 //! | withholding votes after a restart | `quarantine` |
+//! | degraded nodes and full disks | `degraded`, `full_disks` |
 //! | heartbeats | `heartbeat` |
 //! | quiescing idle groups | `quiescence` |
 //! | requests from other replicas | `inbound` |
@@ -54,6 +55,8 @@
 
 mod batched_reads;
 mod clock_sync;
+mod degraded;
+mod full_disks;
 mod heartbeat;
 mod inbound;
 mod leadership;
@@ -75,8 +78,8 @@ mod writes;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
@@ -106,6 +109,7 @@ use crate::raft::blocking::blocking;
 use crate::raft::clock::{LeaderClockState, is_due};
 use crate::raft::commits::CommitDemand;
 use crate::raft::guards::Acknowledgements;
+use crate::raft::health::HealthTable;
 use crate::raft::log::GroupLog;
 use crate::raft::message::{Envelope, Rejection, Reply};
 use crate::raft::network::{AnnouncedCommit, Network, SnapshotTransfers};
@@ -153,6 +157,9 @@ pub struct Replica {
     /// ReadIndex check contacts this voter first.
     quick_voter: AtomicU64,
     quarantined: AtomicBool,
+    health: OnceLock<Arc<HealthTable>>,
+    /// When this replica last rejected entries or a snapshot for lack of disk space.
+    rejected_data_at: Mutex<Option<Instant>>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -220,6 +227,8 @@ impl Replica {
                     sleep: Quiescence::default(),
                     quick_voter: AtomicU64::new(0),
                     quarantined: AtomicBool::new(false),
+                    health: OnceLock::new(),
+                    rejected_data_at: Mutex::default(),
                     tasks: Mutex::default(),
                 });
                 // Initialize the group's replicated clock from the timestamp of the last applied
@@ -276,6 +285,8 @@ impl Replica {
             sleep: Quiescence::default(),
             quick_voter: AtomicU64::new(0),
             quarantined: AtomicBool::new(!pristine),
+            health: OnceLock::new(),
+            rejected_data_at: Mutex::default(),
             tasks: Mutex::default(),
         });
         if mode == StartMode::LeadsOthers {

@@ -26,6 +26,7 @@ use tokio::time::Instant;
 
 use super::Replica;
 use crate::injected_bugs::{self, Bug};
+use crate::raft::blocking::lock_beside_io;
 use crate::raft::types::{GroupId, LogId, NodeName, StoredMembership};
 
 /// A group quiesces after this many election timeouts without a new entry.
@@ -36,7 +37,8 @@ const IDLE_TIMEOUTS: u32 = 3;
 pub(super) struct Quiescence {
     /// True while the replica is quiesced. Written only while the `idle` mutex is held.
     is_asleep: AtomicBool,
-    /// On a leader, the last entry and the time since which the group has been idle.
+    /// On a leader, the last entry and the time since which the group has been idle. The mutex is
+    /// held while the log is locked, which may wait for the disk.
     idle: Mutex<Option<(LogId, Instant)>>,
     woken: Notify,
 }
@@ -50,7 +52,7 @@ impl Replica {
     /// Returns true if the replica is a quiesced follower. Periodic background tasks use this cheap
     /// check to skip such replicas.
     pub(crate) fn is_quiesced_follower(&self) -> bool {
-        self.is_asleep() && self.sleep.idle.lock().is_none()
+        self.is_asleep() && lock_beside_io(&self.sleep.idle).is_none()
     }
 
     /// Returns the last entry and the membership if this replica leads an idle group. Also wakes a
@@ -74,7 +76,7 @@ impl Replica {
         if self.is_quiesced_follower() {
             return None;
         }
-        let mut idle = self.sleep.idle.lock();
+        let mut idle = lock_beside_io(&self.sleep.idle);
         let members = self.with_server(|metrics| {
             (metrics.state == ServerState::Leader).then(|| Arc::clone(&metrics.membership_config))
         })?;
@@ -87,7 +89,7 @@ impl Replica {
     /// Quiesces the leader. Called after every follower has quiesced in response to the coalesced
     /// heartbeat that was sent at time `sent`.
     pub(crate) fn quiesce_as_leader(&self, sent: Instant) {
-        let idle = self.sleep.idle.lock();
+        let idle = lock_beside_io(&self.sleep.idle);
         // A request may have woken the leader in the meantime.
         if idle.is_some() {
             self.last_contact.note(sent);
@@ -98,7 +100,7 @@ impl Replica {
     /// Handles a coalesced heartbeat from the leader on `node`, whose log ends at `last`. Returns
     /// true if this follower is now quiesced.
     pub(crate) fn quiesce_as_follower(&self, node: &NodeName, last: LogId, now: Instant) -> bool {
-        let mut idle = self.sleep.idle.lock();
+        let mut idle = lock_beside_io(&self.sleep.idle);
         let leads = || self.node_of(last.leader_id.node_id).as_ref() == Some(node);
         let agrees = self.last_if_caught_up() == Some(last) && (self.is_asleep() || leads());
         if agrees {
@@ -111,7 +113,7 @@ impl Replica {
 
     /// Resumes openraft's ticks. Returns true if the replica was quiesced.
     pub(crate) fn wake(&self) -> bool {
-        let mut idle = self.sleep.idle.lock();
+        let mut idle = lock_beside_io(&self.sleep.idle);
         *idle = None;
         self.set_quiesced(false)
     }

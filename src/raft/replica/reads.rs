@@ -26,13 +26,14 @@ use crate::raft::types::{LogId, ReplicaId};
 
 impl Replica {
     /// Returns true if this replica may serve a read. `stale` is true if the read need not be
-    /// linearizable. Learners never serve reads, because they may not have any data yet.
+    /// linearizable. Learners never serve reads, because they may not have any data yet. Neither
+    /// does a follower that has no disk space to catch up.
     pub(crate) fn may_read(&self, stale: bool) -> bool {
         self.with_metrics(|metrics| {
             let belongs = metrics.state != ServerState::Learner && metrics.running_state.is_ok();
             let leads = || metrics.state == ServerState::Leader;
             belongs && (stale || self.settings.follower_reads || leads())
-        })
+        }) && !self.is_blocked_by_space()
     }
 
     /// Waits until reads of [`Self::state`] see all writes that were acknowledged before this call.

@@ -223,6 +223,11 @@ impl Transfer {
             Ok(directory) => directory,
             Err(reply) => return Ok(Some(reply)),
         };
+        let bytes = list.files.iter().map(|file| file.size).fold(0, u64::saturating_add);
+        if let Err(reply) = self.receiver.admit_files(&list.header, &directory, bytes) {
+            return Ok(Some(reply));
+        }
+
         let files = Arc::new(list.files);
         let staging = Staging { place, header: list.header, directory, files };
         staging.blocking(prepare_directory).await?;

@@ -1,5 +1,5 @@
-//! Full disks. A full follower notifies the leaders, which reject puts but accept deletes, including
-//! cross-shard deletes. Puts succeed again once there is free space.
+//! Full disks. Full followers notify the leaders. Once no quorum has space, the leaders reject puts
+//! but accept deletes, including cross-shard deletes. Puts succeed again once there is free space.
 //!
 //! Under load, this workload only fills disks, and the other workloads check that rejected writes
 //! have no effect.
@@ -24,7 +24,7 @@ use crate::shard::ChangeLogLimits;
 
 pub(super) struct FullDisk {
     clients: u32,
-    /// A disk fills only once under load, because that blocks most writes for seconds.
+    /// Disks fill only once under load, because that can block most writes for seconds.
     has_filled: Cell<bool>,
 }
 
@@ -38,10 +38,10 @@ fn sends_notices(cluster: &Cluster) -> bool {
     cluster.state().is_some_and(|state| state.allows(Feature::DiskFullNotices))
 }
 
-/// Returns a node that has a replica of the first shard and does not lead it.
-fn follower(cluster: &Cluster) -> NodeIndex {
-    let mut holders = cluster.holders(GroupId(0)).into_iter();
-    holders.find(|node| Some(*node) != cluster.leader(GroupId(0))).expect("three replicas")
+/// Returns the nodes that have a replica of the first shard and do not lead it.
+fn followers(cluster: &Cluster) -> Vec<NodeIndex> {
+    let holders = cluster.holders(GroupId(0)).into_iter();
+    holders.filter(|node| Some(*node) != cluster.leader(GroupId(0))).collect()
 }
 
 /// Returns one key under `prefix` for each shard, in shard order.
@@ -52,7 +52,7 @@ fn key_per_shard(cluster: &Cluster, prefix: &str) -> Vec<String> {
     (0..layout.shards).map(|shard| find(shard).expect("enough candidates").clone()).collect()
 }
 
-/// Fills the disks of `nodes`, of which at least one has a replica of the first shard, and checks
+/// Fills the disks of `nodes`, which include a quorum of the first shard, and checks
 /// which writes succeed. Returns the error with which a put to that shard was rejected.
 async fn check_full(client: &Client<'_>, nodes: &[NodeIndex]) -> Check<Error> {
     let (world, cluster) = (client.world, &client.deployment.cluster);
@@ -100,9 +100,9 @@ async fn check_full(client: &Client<'_>, nodes: &[NodeIndex]) -> Check<Error> {
     Ok(rejection)
 }
 
-/// True if `rejection` was caused by a notice from `node`, and not by the leader's own disk.
-fn is_notice_of(cluster: &Cluster, node: NodeIndex, rejection: &Error) -> bool {
-    rejection.message().contains(&format!("node {} has a replica", cluster.name(node)))
+/// True if `rejection` was caused by a notice from a follower, and not by the leader's own disk.
+fn is_from_notice(rejection: &Error) -> bool {
+    rejection.message().contains("too few replicas of this shard have space")
 }
 
 impl Workload for FullDisk {
@@ -114,11 +114,15 @@ impl Workload for FullDisk {
         Box::pin(async move {
             let (world, cluster) = (client.world, &client.deployment.cluster);
             if sends_notices(cluster) && world.one_in(3) && !self.has_filled.replace(true) {
-                let node = world.pick(&cluster.present());
+                let nodes = [(); 2].map(|()| world.pick(&cluster.present()));
                 world.count("fault: full disk");
-                cluster.set_disk_full(node, true);
+                for node in nodes {
+                    cluster.set_disk_full(node, true);
+                }
                 world.sleep_ms(1_000..1_500).await;
-                cluster.set_disk_full(node, false);
+                for node in nodes {
+                    cluster.set_disk_full(node, false);
+                }
             }
             Ok(())
         })
@@ -129,8 +133,7 @@ impl Workload for FullDisk {
             let (world, cluster) = (client.world, &client.deployment.cluster);
             if sends_notices(cluster) {
                 world.phase.set("full disk");
-                let node = follower(cluster);
-                if is_notice_of(cluster, node, &check_full(client, &[node]).await?) {
+                if is_from_notice(&check_full(client, &followers(cluster)).await?) {
                     world.count("disk-full notice");
                 }
             }
@@ -151,9 +154,9 @@ fn cross_shard_deletes_succeed_on_full_disks() {
             let client = Client::new(&world, &deployment, 0);
             check_full(&client, &cluster.present()).await.expect("with all disks full");
             if founders > 1 {
-                let node = follower(cluster);
-                let rejection = check_full(&client, &[node]).await.expect("with a full follower");
-                assert!(is_notice_of(cluster, node, &rejection), "{rejection}");
+                let rejection =
+                    check_full(&client, &followers(cluster)).await.expect("with full followers");
+                assert!(is_from_notice(&rejection), "{rejection}");
             }
             assert_eq!(world.record.violation(), None);
             deployment.end().await;

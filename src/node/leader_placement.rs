@@ -1,0 +1,130 @@
+//! Decides which node leads each group, and transfers this node's leaderships accordingly.
+//!
+//! * **Evacuation.** A node that is degraded, full or cordoned transfers all its leaderships at
+//!   once, including the meta group's. It keeps a group only if no other voter is a better leader.
+//! * **Balancing.** Any other node transfers one shard at a time to the shard's preferred leader,
+//!   provided that the preferred leader is fit to lead.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::Node;
+use crate::cluster::ClusterState;
+use crate::raft::Replica;
+use crate::raft::types::{GroupId, NodeName, next_heartbeat, spawn};
+use crate::types::ShardId;
+
+/// Interval between two checks of this node's leaderships.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+
+/// How long a node leads a group before it transfers leadership to the group's preferred leader.
+/// The delay lets a preferred leader that has just restarted catch up first.
+const MOVE_AFTER: Duration = Duration::from_secs(5);
+
+/// How well a node is suited to lead, from best to worst. Evacuation moves a leadership only to a
+/// strictly better node, so two unsuitable nodes do not pass it back and forth.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fitness {
+    Fit,
+    Cordoned,
+    Unhealthy,
+}
+
+impl Node {
+    /// Transfers all leaderships away while this node is not fit to lead.
+    pub(super) async fn evacuate_leaders(self: Arc<Self>) {
+        let mut transfers = BTreeMap::<GroupId, JoinHandle<()>>::new();
+        loop {
+            next_heartbeat(POLL_INTERVAL).await;
+            transfers.retain(|_, transfer| !transfer.is_finished());
+            let Some(state) = self.meta.state() else { continue };
+            let own = self.fitness(&state, self.name());
+            if own == Fitness::Fit {
+                continue;
+            }
+
+            for (group, replica) in self.replicas.load().iter() {
+                if replica.is_leader()
+                    && !transfers.contains_key(group)
+                    && let Some(successor) = self.successor(&state, replica, own)
+                {
+                    // Each transfer has its own task, because a hung disk may block some of them.
+                    let replica = Arc::clone(replica);
+                    let task = spawn(async move { transfer(&replica, &successor).await });
+                    transfers.insert(*group, task);
+                }
+            }
+        }
+    }
+
+    /// Transfers the shards that this node leads to their preferred leaders.
+    pub(super) async fn balance_leaders(self: Arc<Self>) {
+        let mut misplaced_since = BTreeMap::<GroupId, Instant>::new();
+        loop {
+            next_heartbeat(POLL_INTERVAL * 3).await;
+            let Some(state) = self.meta.state() else { continue };
+
+            for replica in self.replicas() {
+                let group = replica.group();
+                let preferred = state.preferred_leader(ShardId(group.0));
+                let preferred = preferred.filter(|it| *it != self.name() && replica.is_leader());
+                let Some(preferred) = preferred else {
+                    misplaced_since.remove(&group);
+                    continue;
+                };
+
+                let since = misplaced_since.entry(group).or_insert_with(Instant::now);
+                if since.elapsed() >= MOVE_AFTER && self.fitness(&state, preferred) == Fitness::Fit
+                {
+                    *since = Instant::now();
+                    transfer(&replica, preferred).await;
+                }
+            }
+        }
+    }
+
+    fn fitness(&self, state: &ClusterState, node: &NodeName) -> Fitness {
+        // The direct comparison matters while too few nodes are up for any to count as degraded.
+        let is_unhealthy = self.health.own().is_some_and(|own| {
+            self.health_of(node).is_none_or(|health| {
+                health.degradation.is_some()
+                    || health.sample.is_disk_full
+                    || health.sample.is_worse_than(&own.sample)
+            })
+        });
+
+        if is_unhealthy {
+            Fitness::Unhealthy
+        } else if state.is_cordoned(node) {
+            Fitness::Cordoned
+        } else {
+            Fitness::Fit
+        }
+    }
+
+    /// Returns the best voter that is fitter than this node. Ties follow the order of the shard's
+    /// placement, which spreads the leaderships over the remaining nodes.
+    fn successor(&self, state: &ClusterState, replica: &Replica, own: Fitness) -> Option<NodeName> {
+        let placement = match replica.group() {
+            GroupId::META => &[],
+            GroupId(shard) => state.planned(ShardId(shard)),
+        };
+        let rank = |node: NodeName| {
+            let position = placement.iter().position(|it| *it == node).unwrap_or(usize::MAX);
+            (self.fitness(state, &node), position, node)
+        };
+
+        let (fitness, _, node) = replica.transfer_candidates().into_iter().map(rank).min()?;
+        (fitness < own).then_some(node)
+    }
+}
+
+async fn transfer(replica: &Replica, successor: &NodeName) {
+    if let Err(error) = replica.hand_over_to(successor).await {
+        tracing::debug!(group = %replica.group(), %error, "leadership transfer failed; will retry");
+    }
+}

@@ -1,0 +1,80 @@
+//! Faults that leave a simulated node alive but degraded.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::cluster::{Cluster, DISK_FREE_MIN};
+use super::network::NodeIndex;
+use crate::raft::health::Degradation;
+
+/// A fault with which a node still sends heartbeats.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum GrayFault {
+    /// No sync completes.
+    HungDisk,
+    /// Syncs take 700 ms.
+    SlowDisk,
+    /// The process runs for 20 ms in every 420 ms.
+    Throttled,
+    /// Another program has taken nearly all of the disk's reserve.
+    FullDisk,
+}
+
+impl GrayFault {
+    pub(crate) const ALL: [Self; 4] =
+        [Self::HungDisk, Self::SlowDisk, Self::Throttled, Self::FullDisk];
+
+    /// Returns what a node with this fault should report.
+    pub(crate) const fn degradation(self) -> Degradation {
+        match self {
+            Self::HungDisk | Self::SlowDisk => Degradation::SlowDisk,
+            Self::Throttled => Degradation::Stalling,
+            Self::FullDisk => Degradation::DiskFull,
+        }
+    }
+
+    /// Runs `work` while `nodes` have this fault, and then repairs them.
+    pub(crate) async fn during<T>(
+        self,
+        cluster: &Cluster,
+        nodes: &[NodeIndex],
+        work: impl Future<Output = T>,
+    ) -> T {
+        let result = tokio::select! {
+            biased;
+            never = self.sustain(cluster, nodes) => match never {},
+            result = work => result,
+        };
+
+        self.set(cluster, nodes, false);
+        result
+    }
+
+    async fn sustain(self, cluster: &Cluster, nodes: &[NodeIndex]) -> Infallible {
+        loop {
+            self.set(cluster, nodes, true);
+            sleep(Duration::from_millis(400)).await;
+            if self == Self::Throttled {
+                self.set(cluster, nodes, false);
+                sleep(Duration::from_millis(20)).await;
+            }
+        }
+    }
+
+    fn set(self, cluster: &Cluster, nodes: &[NodeIndex], is_active: bool) {
+        for &node in nodes {
+            let process = cluster.running(node).map(|running| running.process).unwrap_or_default();
+            match (self, is_active) {
+                (Self::HungDisk, true) => cluster.set_sync_delay_ms(node, u64::MAX),
+                (Self::SlowDisk, true) => cluster.set_sync_delay_ms(node, 700),
+                (Self::HungDisk | Self::SlowDisk, false) => cluster.set_sync_delay_ms(node, 0),
+                (Self::Throttled, true) => process.pause(),
+                (Self::Throttled, false) => process.resume(),
+                (Self::FullDisk, true) => cluster.fs(node).set_capacity(DISK_FREE_MIN / 32),
+                (Self::FullDisk, false) => cluster.set_disk_full(node, false),
+            }
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! What a node knows about its own health and that of its peers. `node/health` measures and
+//! exchanges these values, and replicas and routes use them to avoid degraded nodes.
+//!
+//! Health affects only liveness. A wrong or stale value can move a leader, but no guarantee depends
+//! on it. No function here waits for the disk.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::types::NodeName;
+
+/// How long a report is valid. A node without a valid report counts as down.
+const REPORT_TTL: Duration = Duration::from_secs(3);
+
+/// A node is slower than a peer if one of its delays is at least this many times the peer's.
+const SLOWDOWN_FACTOR: u32 = 5;
+
+/// Delays below these floors are always acceptable, because healthy machines often differ by more
+/// than [`SLOWDOWN_FACTOR`] at that scale.
+const SYNC_LATENCY_FLOOR: Duration = Duration::from_millis(100);
+const SCHEDULING_DELAY_FLOOR: Duration = Duration::from_millis(100);
+const APPLY_DELAY_FLOOR: Duration = Duration::from_secs(2);
+
+/// The reason why a node is degraded. The discriminants are part of the peer protocol.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Degradation {
+    DiskFull = 1,
+    Stalling = 2,
+    SlowDisk = 3,
+    SlowApply = 4,
+}
+
+impl Degradation {
+    /// All reasons, with causes before their symptoms. For example, a stalling process also
+    /// measures slow syncs.
+    pub(crate) const ALL: [Self; 4] =
+        [Self::DiskFull, Self::Stalling, Self::SlowDisk, Self::SlowApply];
+
+    /// Returns the stable name for logs, metrics and the API.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::DiskFull => "disk_full",
+            Self::Stalling => "stalling",
+            Self::SlowDisk => "slow_disk",
+            Self::SlowApply => "slow_apply",
+        }
+    }
+}
+
+impl fmt::Display for Degradation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::DiskFull => "its disk is full",
+            Self::Stalling => "its process is often paused or throttled",
+            Self::SlowDisk => "its disk hangs or is much slower than its peers' disks",
+            Self::SlowApply => "it applies committed writes much later than its peers",
+        })
+    }
+}
+
+/// One measurement of a node. An operation that has not finished counts with its age.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct HealthSample {
+    /// How long it takes to append a record to the Raft log and sync it.
+    pub(crate) sync_latency: Duration,
+    /// How long the slowest voter has been waiting to apply a committed entry.
+    pub(crate) apply_delay: Duration,
+    /// How late the operating system wakes a sleeping thread.
+    pub(crate) scheduling_delay: Duration,
+    /// True if the node has no space for puts.
+    pub(crate) is_disk_full: bool,
+}
+
+impl HealthSample {
+    /// Returns true if this sample is much worse than `peer` in the given respect.
+    pub(crate) fn is_worse_in(&self, respect: Degradation, peer: &Self) -> bool {
+        let is_slower = |delay: fn(&Self) -> Duration, floor: Duration| {
+            delay(self) >= floor && delay(self) / SLOWDOWN_FACTOR >= delay(peer)
+        };
+        match respect {
+            Degradation::DiskFull => self.is_disk_full && !peer.is_disk_full,
+            Degradation::Stalling => is_slower(|it| it.scheduling_delay, SCHEDULING_DELAY_FLOOR),
+            Degradation::SlowDisk => is_slower(|it| it.sync_latency, SYNC_LATENCY_FLOOR),
+            Degradation::SlowApply => is_slower(|it| it.apply_delay, APPLY_DELAY_FLOOR),
+        }
+    }
+
+    /// Returns true if this sample is much worse than `peer` in any respect.
+    pub(crate) fn is_worse_than(&self, peer: &Self) -> bool {
+        Degradation::ALL.into_iter().any(|respect| self.is_worse_in(respect, peer))
+    }
+
+    /// Returns true if the sample would count as degraded beside faultless peers.
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.is_worse_than(&Self::default())
+    }
+}
+
+/// A node's report of its own health.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct NodeHealth {
+    pub(crate) sample: HealthSample,
+    /// Set while the node is much worse than most of its peers, and for a stable period afterwards.
+    pub(crate) degradation: Option<Degradation>,
+}
+
+/// The latest health reports of this node and its peers. Empty on a standalone node and below
+/// cluster version 4.
+#[derive(Debug, Default)]
+pub(crate) struct HealthTable {
+    own: Mutex<Option<NodeHealth>>,
+    /// Mirrors `own`, so that requests on a healthy node take no lock.
+    is_degraded: AtomicBool,
+    peers: Mutex<BTreeMap<NodeName, (NodeHealth, Instant)>>,
+}
+
+impl HealthTable {
+    pub(crate) fn own(&self) -> Option<NodeHealth> {
+        *self.own.lock()
+    }
+
+    /// Returns why this node is degraded, if it is.
+    pub(crate) fn degradation(&self) -> Option<Degradation> {
+        if self.is_degraded.load(Ordering::Acquire) { self.own()?.degradation } else { None }
+    }
+
+    /// Stores this node's report, and drops the expired reports of its peers.
+    pub(crate) fn set_own(&self, health: Option<NodeHealth>) {
+        let is_degraded = health.is_some_and(|health| health.degradation.is_some());
+        *self.own.lock() = health;
+        self.is_degraded.store(is_degraded, Ordering::Release);
+
+        self.peers.lock().retain(|_, (_, received)| received.elapsed() < REPORT_TTL);
+    }
+
+    pub(crate) fn record_peer(&self, node: &NodeName, health: NodeHealth) {
+        self.peers.lock().insert(node.clone(), (health, Instant::now()));
+    }
+
+    /// Returns the report of the peer `node`, unless it has expired.
+    pub(crate) fn peer(&self, node: &NodeName) -> Option<NodeHealth> {
+        self.peer_within(node, REPORT_TTL)
+    }
+
+    /// Returns the report of the peer `node` if it arrived less than `age` ago.
+    pub(crate) fn peer_within(&self, node: &NodeName, age: Duration) -> Option<NodeHealth> {
+        let (health, received) = *self.peers.lock().get(node)?;
+        (received.elapsed() < age).then_some(health)
+    }
+
+    pub(crate) fn is_peer_degraded(&self, node: &NodeName) -> bool {
+        self.peer(node).is_some_and(|health| health.degradation.is_some())
+    }
+
+    /// Returns true if most of `voters` are up and not degraded. `own` is this node's name.
+    pub(crate) fn has_healthy_quorum(&self, own: &NodeName, voters: &BTreeSet<NodeName>) -> bool {
+        let report = |node: &NodeName| if node == own { self.own() } else { self.peer(node) };
+        let healthy = voters.iter().filter_map(report).filter(|it| it.degradation.is_none());
+        2 * healthy.count() > voters.len()
+    }
+}
