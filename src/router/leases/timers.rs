@@ -11,13 +11,14 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, try_join_all};
 use futures::stream::FuturesUnordered;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-use super::super::Router;
 use super::super::shard_map::ShardMap;
-use crate::command::{LeaseBacklog, LeaseCommand, Postponement};
+use super::super::{Router, wait};
+use crate::command::{Change, LeaseBacklog, LeaseCommand, Postponement};
 use crate::error::{Error, Reason, Result};
+use crate::injected_bugs::{self, Bug};
 use crate::raft::Replica;
 use crate::raft::types::{LeaderId, LogId};
 use crate::shard::leases::LeaseQuery;
@@ -129,7 +130,9 @@ impl Scheduler<'_> {
                 continue;
             };
             let Some(leader) = replica.serving_term() else { continue };
-            let tenure = previous.remove(&shard).filter(|tenure| tenure.leader == leader);
+            let is_stalled =
+                replica.delays_writes(STALL_MAX) && !injected_bugs::is(Bug::ExpiryDuringStall);
+            let tenure = previous.remove(&shard).filter(|it| it.leader == leader && !is_stalled);
             let floor = Timestamp::BEGINNING;
             let mut tenure =
                 tenure.unwrap_or(Tenure { leader, since: now, floor, searched: None, leases: 0 });
@@ -197,7 +200,7 @@ impl TimerBatch {
     async fn run(&self, router: &Router, duty: Duty) -> Result<bool> {
         let (ids, deadline) = (self.ids(), Instant::now() + WITHIN);
         let commands = match duty {
-            Duty::Expire => vec![self.expire(deadline).await?],
+            Duty::Expire => vec![self.expire(router, deadline).await?],
             Duty::Check(home) => self.check(router, home, deadline).await,
             Duty::Revoke => match router.release_all(self.slices, &ids, deadline).await {
                 Ok(()) => vec![LeaseCommand::Expire { ids, at: self.replica.now(), serving_ms: 0 }],
@@ -212,14 +215,21 @@ impl TimerBatch {
         Ok(steps.iter().any(|(_, backlog)| *backlog == LeaseBacklog::Ready))
     }
 
-    /// Confirms the quorum before building the command. A command that was proposed during an outage
-    /// would commit ahead of the renewals that the outage has prevented.
-    async fn expire(&self, deadline: Instant) -> Result<LeaseCommand> {
-        let (at, started) = (self.replica.now(), Instant::now());
-        if !self.replica.is_alone() {
-            let confirmed = timeout_at(deadline, self.replica.confirm()).await;
-            confirmed.map_err(|_| Error::new(Reason::NoQuorum, "the shard has no quorum"))??;
+    /// Commits an empty command before building the `Expire` command, to prove that a renewal could
+    /// have committed too. A command that was proposed during an outage or a disk stall would commit
+    /// ahead of the renewals that the fault has prevented.
+    async fn expire(&self, router: &Router, deadline: Instant) -> Result<LeaseCommand> {
+        let at = self.replica.now();
+        let started = Instant::now();
+        let leader = self.replica.serving_term();
+
+        if !injected_bugs::is(Bug::ExpiryDuringStall) {
+            wait(router.shard_of_id(self.shard)?.propose(Change::Tick.into())?, deadline).await?;
         }
+        if leader.is_none() || self.replica.serving_term() != leader {
+            return Err(Error::new(Reason::NoLeader, "this node no longer leads the shard"));
+        }
+
         let serving = started.duration_since(self.serving_since);
         let serving_ms = if started.elapsed() > STALL_MAX { 0 } else { millis(serving) };
         Ok(LeaseCommand::Expire { ids: self.ids(), at, serving_ms })

@@ -10,7 +10,8 @@ use super::*;
 use crate::command::{
     LeaseCommand, LeaseRef, LeaseUser, Operation, OperationError, TxnOutcome, Update,
 };
-use crate::node::sim::{self, PATIENCE, Shape, Weather, shape, simulate};
+use crate::injected_bugs::{self, Bug};
+use crate::node::sim::{self, GrayFault, PATIENCE, Shape, Weather, shape, simulate};
 use crate::raft::types::GroupId;
 use crate::router::maintenance::maintain_leases;
 use crate::types::LeaseId;
@@ -107,6 +108,25 @@ async fn seconds(count: u64) {
 /// Each shard has one replica, so most reads are forwarded.
 fn spread() -> Shape {
     Shape { replication_factor: 1, ..shape() }
+}
+
+/// Hangs all disks until just after a lease's deadline. Returns true if the lease survives.
+async fn survives_hung_disks(scenario: &Scenario) -> bool {
+    let cluster = &scenario.0.cluster;
+    let id = scenario.lease_with_keys(3).await;
+    let outage = sleep(Duration::from_millis(4_500));
+    GrayFault::HungDisk.during(cluster, &cluster.present(), outage).await;
+
+    sleep(Duration::from_millis(500)).await;
+    scenario.renew(id).await
+}
+
+#[test]
+fn lease_outlives_a_stall_in_which_no_renewal_could_commit() {
+    Scenario::run(&shape(), async |it| assert!(survives_hung_disks(it).await));
+    injected_bugs::with(Bug::ExpiryDuringStall, || {
+        Scenario::run(&shape(), async |it| assert!(!survives_hung_disks(it).await));
+    });
 }
 
 #[test]
