@@ -11,6 +11,7 @@
 //! * `backups`: cluster-wide backup and restore.
 //! * `inspect`: the metrics history, and the details of other nodes.
 //! * `observe`: alarms and metrics collected from all nodes.
+//! * `preconditions`: conditional changes of users and roles.
 //! * `slow`: the slow request log.
 //! * `split`: the split of the initial shard.
 //! * `users`: users, roles and tokens.
@@ -22,6 +23,7 @@ pub(super) mod cluster;
 pub(super) mod inspect;
 pub(super) mod member;
 pub(super) mod observe;
+mod preconditions;
 pub(super) mod slow;
 mod split;
 pub(super) mod users;
@@ -673,32 +675,36 @@ impl AdminService for AdminApi {
         &self,
         request: Request<SetRoleRequest>,
     ) -> Result<Response<SetRoleResponse>, Status> {
+        let headers = request.metadata().clone().into_headers();
         let (request, caller) = split_caller(request);
-        answer(self.api.set_role(request, &caller).await)
+        answer(self.api.set_role(request, &headers, &caller).await)
     }
 
     async fn delete_role(
         &self,
         request: Request<DeleteRoleRequest>,
     ) -> Result<Response<DeleteRoleResponse>, Status> {
+        let headers = request.metadata().clone().into_headers();
         let (request, caller) = split_caller(request);
-        answer(self.api.delete_role(request, &caller).await)
+        answer(self.api.delete_role(request, &headers, &caller).await)
     }
 
     async fn set_user(
         &self,
         request: Request<SetUserRequest>,
     ) -> Result<Response<SetUserResponse>, Status> {
+        let headers = request.metadata().clone().into_headers();
         let (request, caller) = split_caller(request);
-        answer(self.api.set_user(request, &caller).await)
+        answer(self.api.set_user(request, &headers, &caller).await)
     }
 
     async fn delete_user(
         &self,
         request: Request<DeleteUserRequest>,
     ) -> Result<Response<DeleteUserResponse>, Status> {
+        let headers = request.metadata().clone().into_headers();
         let (request, caller) = split_caller(request);
-        answer(self.api.delete_user(request, &caller).await)
+        answer(self.api.delete_user(request, &headers, &caller).await)
     }
 
     async fn add_token(

@@ -4,6 +4,8 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use http::HeaderMap;
+
 use crate::access::{
     Caller, ChangeRecord, Document, Keys, Permission, Rights, Role, TOKEN, Token, TokenHash,
     UserChange,
@@ -11,6 +13,7 @@ use crate::access::{
 use crate::api::Api;
 use crate::api::admin::changes;
 use crate::api::admin::cluster::{UserChangeResult, UserMutation};
+use crate::api::admin::preconditions::EntryName;
 use crate::api::middleware::admin_call::{begin_change, describe_change};
 use crate::cluster::TransitionError;
 use crate::error::{Error, Reason, Result};
@@ -66,10 +69,11 @@ impl Api {
     pub(in crate::api) async fn set_role(
         &self,
         request: SetRoleRequest,
+        headers: &HeaderMap,
         caller: &Caller,
     ) -> Result<SetRoleResponse> {
-        let name = request.name.clone();
-        let changed = self.change_users(caller, &name, |by| Ok(set_role(request, by))).await?;
+        let entry = EntryName::Role(request.name.clone());
+        let changed = self.change_entry(caller, entry, headers, |by| set_role(request, by)).await?;
         Ok(SetRoleResponse { pending: changed.pending })
     }
 
@@ -77,12 +81,13 @@ impl Api {
     pub(in crate::api) async fn delete_role(
         &self,
         request: DeleteRoleRequest,
+        headers: &HeaderMap,
         caller: &Caller,
     ) -> Result<DeleteRoleResponse> {
-        let name = request.name.clone();
+        let entry = EntryName::Role(request.name.clone());
         let delete: UserMutation = Box::new(move |document| document.delete_role(&request.name));
         let UserChangeResult { done, pending } =
-            self.change_users(caller, &name, |_| Ok(delete)).await?;
+            self.change_entry(caller, entry, headers, |_| delete).await?;
         Ok(DeleteRoleResponse { deleted: done, pending })
     }
 
@@ -90,10 +95,11 @@ impl Api {
     pub(in crate::api) async fn set_user(
         &self,
         request: SetUserRequest,
+        headers: &HeaderMap,
         caller: &Caller,
     ) -> Result<SetUserResponse> {
-        let name = request.name.clone();
-        let changed = self.change_users(caller, &name, |by| Ok(set_user(request, by))).await?;
+        let entry = EntryName::User(request.name.clone());
+        let changed = self.change_entry(caller, entry, headers, |by| set_user(request, by)).await?;
         Ok(SetUserResponse { pending: changed.pending })
     }
 
@@ -101,14 +107,15 @@ impl Api {
     pub(in crate::api) async fn delete_user(
         &self,
         request: DeleteUserRequest,
+        headers: &HeaderMap,
         caller: &Caller,
     ) -> Result<DeleteUserResponse> {
-        let name = request.name.clone();
+        let entry = EntryName::User(request.name.clone());
         let delete: UserMutation = Box::new(move |document| {
             document.delete_user_at(&request.name, SystemClock.now(), request.force)
         });
         let UserChangeResult { done, pending } =
-            self.change_users(caller, &name, |_| Ok(delete)).await?;
+            self.change_entry(caller, entry, headers, |_| delete).await?;
         Ok(DeleteUserResponse { deleted: done, pending })
     }
 

@@ -96,6 +96,20 @@ impl Conditions {
         self.matches(version) && self.is_new(version)
     }
 
+    /// Like [`Self::hold`], for a user or role, whose revision may be 0. `None` means that the user
+    /// or role does not exist.
+    pub(in crate::api) fn hold_for(&self, revision: Option<u64>) -> bool {
+        let names = |tags: &Tags, accepts_weak: bool| match (tags, revision) {
+            (_, None) => false,
+            (Tags::Any, Some(_)) => true,
+            (Tags::Listed(tags), Some(revision)) => {
+                tags.iter().any(|tag| (accepts_weak || !tag.is_weak) && tag.names(revision))
+            }
+        };
+        self.matching.as_ref().is_none_or(|tags| names(tags, false))
+            && !self.none_matching.as_ref().is_some_and(|tags| names(tags, true))
+    }
+
     /// True if `If-Match` is absent or matches the version.
     pub(in crate::api) fn matches(&self, version: u64) -> bool {
         match &self.matching {

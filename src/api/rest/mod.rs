@@ -196,6 +196,7 @@ impl Rest {
         };
         match asked.method {
             Method::POST | Method::DELETE if paths::is_of_leases(asked.path) => Err(names_no_key()),
+            _ if paths::is_for_admins(asked.path) => Ok(self.require(asked, &asked.query).await),
             _ if !paths::is_of_keys(asked.path) => self.run(asked, &asked.query).await,
             Method::GET => {
                 let response = self.run(asked, &asked.query).await?;

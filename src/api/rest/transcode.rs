@@ -359,33 +359,33 @@ impl AdminService for Handlers {
     async fn set_role(
         &self,
         request: SetRoleRequest,
-        _: &mut Context,
+        context: &mut Context,
     ) -> Result<SetRoleResponse, Status> {
-        self.0.set_role(request, &self.1).await.map_err(refuse)
+        self.0.set_role(request, &context.take_request_headers(), &self.1).await.map_err(refuse)
     }
 
     async fn delete_role(
         &self,
         request: DeleteRoleRequest,
-        _: &mut Context,
+        context: &mut Context,
     ) -> Result<DeleteRoleResponse, Status> {
-        self.0.delete_role(request, &self.1).await.map_err(refuse)
+        self.0.delete_role(request, &context.take_request_headers(), &self.1).await.map_err(refuse)
     }
 
     async fn set_user(
         &self,
         request: SetUserRequest,
-        _: &mut Context,
+        context: &mut Context,
     ) -> Result<SetUserResponse, Status> {
-        self.0.set_user(request, &self.1).await.map_err(refuse)
+        self.0.set_user(request, &context.take_request_headers(), &self.1).await.map_err(refuse)
     }
 
     async fn delete_user(
         &self,
         request: DeleteUserRequest,
-        _: &mut Context,
+        context: &mut Context,
     ) -> Result<DeleteUserResponse, Status> {
-        self.0.delete_user(request, &self.1).await.map_err(refuse)
+        self.0.delete_user(request, &context.take_request_headers(), &self.1).await.map_err(refuse)
     }
 
     async fn add_token(

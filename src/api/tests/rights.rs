@@ -5,6 +5,7 @@ mod enforcement;
 mod leases;
 mod logs;
 mod matrix;
+mod preconditions;
 mod revocation;
 
 use std::collections::HashMap;
