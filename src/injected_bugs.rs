@@ -74,6 +74,8 @@ pub(crate) enum Bug {
     /// A read ignores the lock of a transaction that has committed in another shard, and returns
     /// the old value.
     SkippedLocks,
+    /// A repeated point-in-time read ignores the locks that its first attempt did not encounter.
+    IgnoredLaterLocks,
     /// A transaction is aborted in some participants although its primary shard may commit it.
     BlindAbort,
     /// After resending Commit, a coordinator returns values that the primary shard read at the time

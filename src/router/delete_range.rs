@@ -68,9 +68,8 @@ impl Router {
         commands: DeleteCommands,
         deadline: Instant,
     ) -> Result<u64> {
-        let fresh = Freshness::Linearizable;
         let ReadPage { items, resume_after, .. } =
-            self.read_page(range.clone(), PAGE, fresh, deadline).await?;
+            self.read_page_per_key(&range, PAGE, deadline).await?;
         let mut slices = self.slices();
         // If the range fits in one page, skip the shards that have none of its keys.
         let found: BTreeSet<ShardId> =

@@ -26,6 +26,7 @@ mod gather;
 mod leases;
 pub(crate) mod maintenance;
 mod merge;
+mod point_in_time;
 mod query;
 mod reads;
 mod released;

@@ -12,14 +12,16 @@ use super::gather::is_unreadable;
 use super::merge::{self, ReadItem, ReadPage};
 use super::query::{PageLimits, Query};
 use super::remote::{
-    KeyBatch, ReadRequest, ReadResponse, ReadResult, ShardChanges, Step, UnservedShard,
+    EncounteredLock, KeyBatch, ReadRequest, ReadResponse, ReadResult, ShardChanges, Step,
+    UnservedShard,
 };
 use super::shard_map::ShardMap;
-use super::txn::{decisions_of, encountered_locks};
+use super::txn::decisions_of;
 use super::typed_read::Read;
 use crate::error::{Error, Reason, Result};
 use crate::shard::leases::{LeaseQuery, LeaseReport};
 use crate::shard::{Freshness, ReadDocument, ReadHandle, Shard, key_text};
+use crate::storage::KeyRange;
 use crate::types::{Key, ShardId};
 
 /// Reads of up to this many documents or changes run inline instead of on the blocking thread pool.
@@ -122,8 +124,8 @@ impl Router {
         }
     }
 
-    /// Returns the documents under `keys` in request order, omitting missing keys. The read is
-    /// consistent per shard, but not across shards.
+    /// Returns the documents under `keys` in request order, omitting missing keys. Unless the read
+    /// is stale, it sees one point in time if all keys are in one shard.
     ///
     /// # Errors
     ///
@@ -160,11 +162,20 @@ impl Router {
             positions.entry(slices.shard_of(key.as_bytes())).or_default().push(position);
         }
         let shards = (slices, positions.keys().copied().collect());
+        let is_point_in_time = positions.len() == 1 && unread.len() > 1;
         let (keys, positions) = (std::mem::take(unread), positions.into_iter().collect());
         let request = Read::documents(KeyBatch { keys, positions, bytes_max });
-        let result = self.gather_resolved(&request, &shards, freshness, deadline).await;
+        let result = if is_point_in_time {
+            self.gather_at_one_time(&request, &shards, freshness, deadline).await
+        } else {
+            self.gather_resolved(&request, &shards, freshness, deadline).await.map(Some)
+        };
         *unread = request.into_keys();
-        let (result, keys) = (result?, unread);
+        let keys = unread;
+        let Some(result) = result? else {
+            return Box::pin(self.read_keys_in_txn(keys.clone(), bytes_max, deadline)).await;
+        };
+
         let mut found: Vec<Option<ReadDocument>> = vec![None; keys.len()];
         let mut bytes = 0;
         for (position, document) in result.into_iter().flatten() {
@@ -179,8 +190,8 @@ impl Router {
         Ok(items.collect())
     }
 
-    /// Returns one page of `query`, in order and consistent per shard. The page may be smaller than
-    /// `limits` even if more items follow.
+    /// Returns one page of `query`, in order. The page may be smaller than `limits` even if more
+    /// items follow. Unless the read is stale, it sees one point in time if the range is in one shard.
     ///
     /// # Errors
     ///
@@ -195,17 +206,36 @@ impl Router {
         if let Some(id) = query.snapshot() {
             return Box::pin(self.page_of_snapshot(id, query, limits, deadline)).await;
         }
+
         loop {
             let slices = self.slices();
-            let shards = (slices, slices.shards_in([query.range()]));
-            let page = self.page_of(shards, query.clone(), limits, freshness, deadline).await;
+            let shards = slices.shards_in([query.range()]);
+            let page = if shards.len() == 1 {
+                self.page_at_one_time((slices, shards), &query, limits, freshness, deadline).await
+            } else {
+                self.page_of((slices, shards), query.clone(), limits, freshness, deadline).await
+            };
             if !self.raced_with_split(slices, &page) {
                 return page;
             }
         }
     }
 
-    /// As [`Self::read_page`], restricted to the given shards.
+    /// As [`Self::read_page`], but linearizable only per key, which is cheaper under contention.
+    pub(super) async fn read_page_per_key(
+        &self,
+        query: &Query,
+        limits: PageLimits,
+        deadline: Instant,
+    ) -> Result<ReadPage> {
+        let read = |slices: ShardMap| {
+            let shards = (slices, slices.shards_in([query.range()]));
+            self.page_of(shards, query.clone(), limits, Freshness::Linearizable, deadline)
+        };
+        self.across_split(read).await
+    }
+
+    /// As [`Self::read_page`], restricted to the given shards, and linearizable only per key.
     pub(super) async fn page_of(
         &self,
         shards: (ShardMap, BTreeSet<ShardId>),
@@ -270,10 +300,10 @@ impl Router {
                     Vec::new(),
                 ));
             }
-            let mut locks = encountered_locks(request, &handles, freshness)?;
-            let result = self.read_handles(request, &handles).await?;
-            // Check again, because more locks may have appeared during a long read.
-            locks.extend(encountered_locks(request, &handles, freshness)?);
+            let (result, mut locks) = self.read_handles(request, &handles).await?;
+            if freshness == Freshness::Stale {
+                locks.clear();
+            }
             Ok::<_, Error>((result, locks))
         };
         let read = read.await;
@@ -343,7 +373,7 @@ impl Router {
         deadline: Instant,
     ) -> Result<ReadResult> {
         let confirmed = self.refresh_counts(handles, deadline).await;
-        let mut result = self.read_handles(request, handles).await?;
+        let (mut result, _) = self.read_handles(request, handles).await?;
         if let ReadResult::Counts(counts) = &mut result {
             for (count, is_confirmed) in counts.iter_mut().zip(confirmed) {
                 count.is_exact &= is_confirmed;
@@ -356,9 +386,9 @@ impl Router {
         &self,
         request: &Arc<ReadRequest>,
         handles: &[(ShardId, ReadHandle)],
-    ) -> Result<ReadResult> {
+    ) -> Result<(ReadResult, Vec<EncounteredLock>)> {
         if handles.is_empty() {
-            return Ok(request.empty_result());
+            return Ok((request.empty_result(), Vec::new()));
         }
         if request.is_short(handles.iter().map(|(_, handle)| handle.next_change())) {
             return self.read_now(request, handles);
@@ -367,20 +397,25 @@ impl Router {
         blocking(move || router.read_now(&request, &handles)).await
     }
 
-    /// Reads from the local storage engines, blocking the calling thread.
+    /// Reads from the local storage engines, blocking the calling thread. Also returns the locks of
+    /// the transactions that may change the result.
     fn read_now(
         &self,
         request: &ReadRequest,
         handles: &[(ShardId, ReadHandle)],
-    ) -> Result<ReadResult> {
-        match request {
+    ) -> Result<(ReadResult, Vec<EncounteredLock>)> {
+        let mut locks = Vec::new();
+        let result = match request {
             ReadRequest::Documents(wanted) => {
-                self.read_documents(wanted, handles).map(ReadResult::Documents)
+                self.read_documents(wanted, handles, &mut locks).map(ReadResult::Documents)
             }
             ReadRequest::Page { query, limits } => {
                 let mut readers = Vec::with_capacity(handles.len());
                 for (id, handle) in handles {
-                    readers.push(self.shard_of_id(*id)?.reader(handle));
+                    let (reader, found) =
+                        self.shard_of_id(*id)?.range_reader(handle, query.range())?;
+                    readers.push(reader);
+                    locks.extend(EncounteredLock::all(*id, found));
                 }
                 merge::page(&readers, query, *limits).map(ReadResult::Page)
             }
@@ -405,7 +440,10 @@ impl Router {
             }
             ReadRequest::Leases(query) => {
                 let mut report = LeaseReport::default();
-                for (_, handle) in handles {
+                for (id, handle) in handles {
+                    if matches!(query, LeaseQuery::Keys(_)) {
+                        locks.extend(EncounteredLock::all(*id, handle.locks_in(KeyRange::ALL)?));
+                    }
                     report = report.merge(handle.read_leases(query)?);
                 }
                 Ok(ReadResult::Leases(report))
@@ -418,13 +456,15 @@ impl Router {
                 let held = *step == Step::Take { held: true };
                 self.take_local_views(*id, held, handles).map(ReadResult::Taken)
             }
-        }
+        };
+        Ok((result?, locks))
     }
 
     fn read_documents(
         &self,
         wanted: &KeyBatch,
         handles: &[(ShardId, ReadHandle)],
+        locks: &mut Vec<EncounteredLock>,
     ) -> Result<Vec<(usize, ReadDocument)>> {
         let mut found = Vec::new();
         let mut bytes = 0;
@@ -432,12 +472,14 @@ impl Router {
             let positions = wanted.positions_in(&[*id]);
             let keys: Vec<&[u8]> =
                 positions.iter().map(|&position| wanted.keys[position].as_bytes()).collect();
-            self.shard_of_id(*id)?.read_keys(handle, &keys, &mut |index, document| {
+            let shard = self.shard_of_id(*id)?;
+            let of_shard = shard.read_keys(handle, &keys, &mut |index, document| {
                 bytes += keys[index].len() + document.value.bytes().len();
                 check_bytes(bytes, wanted.bytes_max)?;
                 found.push((positions[index], document));
                 Ok(())
             })?;
+            locks.extend(EncounteredLock::all(*id, of_shard));
         }
         Ok(found)
     }

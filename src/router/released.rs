@@ -89,6 +89,7 @@ impl Shard {
         visit: &mut dyn FnMut(usize, Document) -> Result<()>,
     ) -> Result<()> {
         self.read_keys(handle, keys, &mut |position, found| visit(position, document(found)))
+            .map(drop)
     }
 }
 

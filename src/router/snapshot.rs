@@ -37,7 +37,7 @@ use super::shard_map::ShardMap;
 use super::typed_read::Read;
 use super::watch::{Filter, Position, token_before};
 use crate::cluster::NodeName;
-use crate::command::{Operation, OperationResult, Txn, TxnId, TxnOutcome};
+use crate::command::TxnId;
 use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::{Admission, GATE, PAUSE_MAX, PauseBudget, pause_writes};
@@ -199,6 +199,19 @@ impl Router {
         Ok(merge::join(pages?, direction, joined))
     }
 
+    /// Reads one page from a snapshot that is taken before `take_by`, and released afterwards.
+    pub(super) async fn page_of_new_snapshot(
+        &self,
+        query: Query,
+        limits: PageLimits,
+        take_by: Instant,
+        deadline: Instant,
+    ) -> Result<ReadPage> {
+        let id = self.snapshot(take_by).await?.id;
+        let _release = SnapshotGuard { router: self, id: Some(id) };
+        self.page_of_snapshot(id, query, limits, deadline).await
+    }
+
     /// As [`Self::read_keys`], but reads all `keys` at a single point in time.
     ///
     /// # Errors
@@ -211,8 +224,8 @@ impl Router {
         deadline: Instant,
     ) -> Result<Vec<ReadItem>> {
         let (mut keys, fresh) = (keys, Freshness::Linearizable);
-        // Keys in a single shard need no snapshot. Loop, because a concurrent split can spread the
-        // keys over several shards.
+        // Keys in a single shard are always read at one point in time. Loop, because a concurrent
+        // split can spread the keys over several shards.
         let mut slices = self.slices();
         while slices.is_one_shard(&keys) {
             let found = self.batch_get_by(slices, &mut keys, bytes_max, fresh, deadline).await;
@@ -224,37 +237,7 @@ impl Router {
             }
             slices = self.slices();
         }
-        let operations = keys.iter().map(|key| Operation::Get { key: key.clone() }).collect();
-        let txn = Txn { operations, found_bytes_max: bytes_max as u64, ..Txn::default() };
-        let TxnOutcome::Done { results, .. } = self.read_only_txn(&txn, deadline).await? else {
-            let message =
-                format!("the answer has more than {bytes_max} bytes (kvstore.limits.page-size)");
-            return Err(Error::new(Reason::LimitExceeded, message).with("max", bytes_max));
-        };
-        let items = keys.into_iter().zip(results).filter_map(|(key, result)| match result {
-            OperationResult::Get(found) => Some(ReadItem::found(key, found?, None)),
-            OperationResult::GetLeased(found, lease) => {
-                Some(ReadItem::found(key, found, Some(lease)))
-            }
-            _ => None,
-        });
-        Ok(items.collect())
-    }
-
-    /// Runs a read-only transaction. Retries after an unknown outcome, which is safe because the
-    /// transaction changes nothing.
-    async fn read_only_txn(&self, txn: &Txn, deadline: Instant) -> Result<TxnOutcome> {
-        loop {
-            match self.txn(txn.clone(), None, deadline)?.await {
-                Err(error) if error.kind() == Kind::Unknown => {
-                    if Instant::now() + FIRST_BACKOFF >= deadline {
-                        return Err(Error::new(Reason::DeadlineExceeded, error.message()));
-                    }
-                    sleep(FIRST_BACKOFF).await;
-                }
-                outcome => return outcome,
-            }
-        }
+        self.read_keys_in_txn(keys, bytes_max, deadline).await
     }
 
     /// Asks all nodes, in the background, to release a snapshot once it has been idle for `after`.

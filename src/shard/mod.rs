@@ -17,6 +17,7 @@
 mod change_log;
 pub(crate) mod leases;
 mod locks;
+mod read_view;
 #[cfg(test)]
 mod tests;
 mod views;
@@ -36,7 +37,7 @@ use crate::raft::state::count::{DocumentCount, ScanPacer};
 use crate::raft::state::views::View;
 use crate::raft::{self, Replica};
 use crate::state_machine::locks::ResolvedIntent;
-use crate::state_machine::record::{self, RowKey, StoredDocument};
+use crate::state_machine::record::{self, StoredDocument};
 use crate::state_machine::{Changes, read_changes};
 use crate::storage::{self, Direction, EntryRef, KeyRange, StorageEngine};
 use crate::ticket::Ticket;
@@ -266,8 +267,12 @@ impl Shard {
     pub(crate) fn read_key_alone(&self, key: &[u8]) -> Option<Option<ReadDocument>> {
         let read = |replica: &Replica, engine: &dyn StorageEngine| {
             // If the shard has locks, take the slow path, which handles cross-shard transactions.
-            let is_free = !replica.state().has_locks();
-            is_free.then(|| find(replica, engine, key).ok()).flatten()
+            if replica.state().has_locks() {
+                return None;
+            }
+            let (found, has_locks) =
+                replica.state().lock_flag().during(|| find(replica, engine, key));
+            found.ok().filter(|_| !has_locks)
         };
         let found = self.route.with_replica_alone(read)?;
         self.reads.fetch_add(found.is_some().into(), Ordering::Relaxed);
@@ -280,33 +285,22 @@ impl Shard {
     ///
     /// CORRUPTION or INTERNAL if the engine cannot read it.
     pub(crate) fn read_key(&self, handle: &ReadHandle, key: &[u8]) -> Result<Option<ReadDocument>> {
-        self.read(handle, |engine| find(&handle.0, engine, key))
-    }
+        self.count_read();
+        let state = handle.0.state();
+        if !state.has_locks() {
+            let read = || state.with_engine(|engine| find(&handle.0, engine, key));
+            if let (found, false) = state.lock_flag().during(read) {
+                return found;
+            }
+        }
 
-    /// Reads `keys` at one point in time. For each key that exists, calls `visit` with the key's
-    /// index in `keys` and its document.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::read_key`], or the first error that `visit` returns.
-    pub(crate) fn read_keys(
-        &self,
-        handle: &ReadHandle,
-        keys: &[&[u8]],
-        visit: &mut dyn FnMut(usize, ReadDocument) -> Result<()>,
-    ) -> Result<()> {
-        let rows: Vec<_> = keys.iter().map(|key| record::document_key(key)).collect();
-        let rows: Vec<&[u8]> = rows.iter().map(RowKey::as_slice).collect();
-        self.read(handle, |engine| {
-            let mut result = Ok(());
-            engine.get_many(&rows, &mut |position, entry| {
-                if result.is_ok() {
-                    result =
-                        document(&handle.0, entry).and_then(|document| visit(position, document));
-                }
-            })?;
-            result
-        })
+        // The document's expiry time may be stored in a lock.
+        let mut found = None;
+        handle.read_keys(&[key], &mut |_, document| {
+            found = Some(document);
+            Ok(())
+        })?;
+        Ok(found)
     }
 
     /// Returns a reader of the shard's current state. Keep scans short, because each scan delays
@@ -350,15 +344,6 @@ impl Shard {
     /// NOT_SERVING if this node has no replica of the shard.
     pub fn engine(&self) -> Result<Arc<dyn StorageEngine>> {
         Ok(self.replica()?.state().engine())
-    }
-
-    fn read<T>(
-        &self,
-        handle: &ReadHandle,
-        read: impl FnOnce(&dyn StorageEngine) -> Result<T>,
-    ) -> Result<T> {
-        self.count_read();
-        handle.0.state().with_engine(read)
     }
 
     fn replica(&self) -> Result<Arc<Replica>> {

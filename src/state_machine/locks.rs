@@ -61,7 +61,7 @@ pub(crate) struct Lock {
     /// True if the transaction may write the key.
     pub(crate) is_written: bool,
     /// The document's original expiry time. Expiry is suspended while the key is locked.
-    pub(super) expires_at: Option<Timestamp>,
+    pub(crate) expires_at: Option<Timestamp>,
 }
 
 /// A transaction that is prepared in this shard and holds locks.
@@ -334,17 +334,36 @@ pub(crate) fn lock_of(engine: &dyn Reader, key: &[u8]) -> Result<Option<Lock>> {
 ///
 /// As [`lock_of`].
 pub(crate) fn locks_in(engine: &dyn Reader, range: KeyRange<'_>) -> Result<Vec<Lock>> {
-    let (start, end) = (lock_key(range.start), range.end.map(lock_key));
-    let range = KeyRange::new(&start, Some(end.as_deref().unwrap_or(&HELD)));
-    let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
-    let mut rows = engine.scan(range, Direction::Forward)?;
-    while let Some(row) = rows.next()? {
-        let lock = Lock::decode(row.value).ok_or_else(malformed)?;
+    let mut found = Vec::new();
+    let mut seen = BTreeSet::new();
+    visit_locks(engine, range, |_, lock| {
         if lock.is_written && seen.insert(lock.id) {
             found.push(lock);
         }
-    }
+    })?;
     Ok(found)
+}
+
+/// Calls `visit` with each locked key of `range` and its lock.
+///
+/// # Errors
+///
+/// As [`lock_of`].
+pub(crate) fn visit_locks(
+    engine: &dyn Reader,
+    range: KeyRange<'_>,
+    mut visit: impl FnMut(&str, Lock),
+) -> Result<()> {
+    let start = lock_key(range.start);
+    let end = range.end.map(lock_key);
+    let range = KeyRange::new(&start, Some(end.as_deref().unwrap_or(&HELD)));
+
+    let mut rows = engine.scan(range, Direction::Forward)?;
+    while let Some(row) = rows.next()? {
+        let key = std::str::from_utf8(&row.key[LOCK.len()..]).map_err(|_| malformed())?;
+        visit(key, Lock::decode(row.value).ok_or_else(malformed)?);
+    }
+    Ok(())
 }
 
 /// Returns up to `count` transactions that were prepared in this shard at or before `upto`.

@@ -254,6 +254,7 @@ impl ReplicaState {
             return Err(Error::new(Reason::Internal, message));
         }
         rows::put_applied(&mut staged.batch, &last);
+        self.locked.before_write(staged.head.unfinished.held > 0);
         let write = || generation.engine.write(&staged.batch, Durability::None);
         generation.counter.track(&staged.batch, write)?;
         self.changes.note(&staged.batch);
@@ -262,7 +263,7 @@ impl ReplicaState {
         // Publish whether the shard is closed and whether it has transaction locks. Reads check
         // both flags after they have waited for this entry to be applied.
         self.closed.store(!staged.head.is_open(), Ordering::Release);
-        self.locked.store(staged.head.unfinished.held > 0, Ordering::Release);
+        self.locked.after_write(staged.head.unfinished.held > 0);
         let mut progress = generation.progress.lock();
         progress.applied.last_log_id = Some(last);
         progress.head = staged.head;

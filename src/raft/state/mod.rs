@@ -39,6 +39,7 @@ mod closed;
 pub(crate) mod count;
 mod generation;
 mod hash;
+mod lock_flag;
 mod lookahead;
 mod rows;
 mod snapshot;
@@ -70,6 +71,7 @@ pub use self::generation::UnflushedEntries;
 use self::hash::PendingChecks;
 pub(crate) use self::hash::StateHasher;
 pub use self::hash::state_hash;
+use self::lock_flag::LockFlag;
 pub use self::snapshot::{ReceivedSnapshot, SnapshotBuilder, SnapshotData};
 pub use self::stored_replicas::{StoredReplica, StoredReplicas};
 pub(crate) use self::version_floor::version_floor;
@@ -118,8 +120,7 @@ pub struct ReplicaState {
     writes: AtomicU64,
     /// True if a split has closed the shard to writes and linearizable reads.
     closed: AtomicBool,
-    /// True if any cross-shard transaction holds locks.
-    locked: AtomicBool,
+    locked: LockFlag,
     changes: ChangeTracker,
     views: Views,
     /// Kept here so that it survives a switch between standalone and replicated mode.
@@ -169,7 +170,7 @@ impl ReplicaState {
             next_generation: AtomicU64::new(number + 1),
             writes: AtomicU64::new(0),
             closed: AtomicBool::new(closed),
-            locked: AtomicBool::new(locked),
+            locked: LockFlag::new(locked),
             changes: ChangeTracker::default(),
             views: Views::default(),
             clock: GroupClock::default(),
@@ -381,7 +382,12 @@ impl ReplicaState {
 
     /// Returns true if any cross-shard transaction holds locks, as of the last applied entry.
     pub fn has_locks(&self) -> bool {
-        self.locked.load(Ordering::Acquire)
+        self.locked.is_set()
+    }
+
+    /// Returns the flag behind [`Self::has_locks`], for reads that must not overlook a new lock.
+    pub(crate) const fn lock_flag(&self) -> &LockFlag {
+        &self.locked
     }
 
     /// Returns the counts of unresolved cross-shard transactions, as of the last applied entry.

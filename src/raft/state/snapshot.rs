@@ -205,10 +205,10 @@ impl ReplicaState {
         // sees the new engine without its flags.
         self.closed.fetch_or(!is_open, Ordering::AcqRel);
         let is_locked = head.unfinished.held > 0;
-        self.locked.fetch_or(is_locked, Ordering::AcqRel);
+        self.locked.before_write(is_locked);
         let old = self.current.swap(generation);
         self.closed.store(!is_open, Ordering::Release);
-        self.locked.store(is_locked, Ordering::Release);
+        self.locked.after_write(is_locked);
         self.changes.mark_incomplete();
         self.notify_watchers(head);
         let name = old.name.clone();

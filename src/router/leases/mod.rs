@@ -240,7 +240,7 @@ impl Router {
     }
 
     /// Runs an idempotent operation, and repeats it if it failed while the shard was split.
-    async fn across_split<T, F: Future<Output = Result<T>>>(
+    pub(super) async fn across_split<T, F: Future<Output = Result<T>>>(
         &self,
         operation: impl Fn(ShardMap) -> F,
     ) -> Result<T> {

@@ -8,6 +8,7 @@
 
 use super::{read_bool, read_many, read_shard};
 use crate::command::{PrepareNumber, PrepareNumbers, TxnId, put_votes, read_votes};
+use crate::state_machine::locks::Lock;
 use crate::types::ShardId;
 use crate::util::coding::{Cursor, put_varint};
 use crate::util::time::Timestamp;
@@ -23,6 +24,19 @@ pub(in crate::router) struct EncounteredLock {
     pub(in crate::router) vote: PrepareNumber,
     /// The transaction cannot commit after this time on the primary shard's clock.
     pub(in crate::router) not_after: Timestamp,
+}
+
+impl EncounteredLock {
+    /// Converts the `locks` that a read found in `shard`.
+    pub(in crate::router) fn all(shard: ShardId, locks: Vec<Lock>) -> impl Iterator<Item = Self> {
+        locks.into_iter().map(move |Lock { home, id, vote, not_after, .. }| Self {
+            shard,
+            home,
+            id,
+            vote,
+            not_after,
+        })
+    }
 }
 
 /// A primary shard's decisions on the requested transactions.

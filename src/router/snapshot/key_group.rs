@@ -110,13 +110,7 @@ pub(super) fn unresolved_locks(
 ) -> Result<Vec<EncounteredLock>> {
     let mut locks = Vec::new();
     for (shard, view) in views.iter().filter(|(_, view)| view.resolved_intents().is_none()) {
-        locks.extend(locks_in(view.reader(), range)?.into_iter().map(|lock| EncounteredLock {
-            shard: *shard,
-            home: lock.home,
-            id: lock.id,
-            vote: lock.vote,
-            not_after: lock.not_after,
-        }));
+        locks.extend(EncounteredLock::all(*shard, locks_in(view.reader(), range)?));
     }
     Ok(locks)
 }

@@ -10,6 +10,7 @@
 //! * all reads against a model while shards move (`scatter_gather`)
 //! * filters, projections and delimiters against a model (`selections`)
 //! * operations within one key group (`key_groups`)
+//! * point-in-time reads of one shard under cross-shard transactions (`causality`)
 //! * leases through outages and the split (`leases`)
 //! * partially failed batches (`torn`)
 //! * the split of a cluster's only shard while nodes crash, join and leave (`split`), and requests
@@ -23,6 +24,7 @@
 //! * watchers that mirror the store under the same faults (`watch_mirror`)
 //! * groups that quiesce between calls, under the same faults (`quiescence`)
 
+mod causality;
 mod corruption;
 mod covering_reads;
 mod delete_range;

@@ -248,6 +248,39 @@ fn checked_key_outlives_its_ttl_until_the_decision() {
 }
 
 #[test]
+fn reads_show_the_ttl_of_a_locked_key() {
+    simulate(0, async || {
+        let scenario = Scenario::begin().await;
+        let checked = scenario.nodes.key_in(scenario.other, "checked");
+        let keys = vec![scenario.elsewhere.clone(), checked.clone()];
+        for key in &keys {
+            scenario.put(Put { ttl: 100.try_into().ok(), ..put(key.as_str(), "0") }).await;
+        }
+        scenario.prepare(vec![Condition { key: checked, test: Predicate::Exists(true) }]).await;
+
+        for router in scenario.nodes.all().map(|node| scenario.nodes.router(node)) {
+            for level in [Freshness::Linearizable, Freshness::Stale] {
+                let deadline = within(PATIENCE);
+                let query =
+                    Query::new("", "", "", storage::Direction::Forward, false).expect("a range");
+                let limits = PageLimits { items: 10, bytes: 1_000 };
+                let page = router.page(query, limits, level, deadline).await.expect("it reads");
+                let batch = router.batch_get(keys.clone(), 1_000, level, deadline).await;
+
+                let items = page.items.into_iter().chain(batch.expect("it reads"));
+                let mut ttls: Vec<_> = items.map(|item| item.ttl_seconds).collect();
+                for key in &keys {
+                    let found = router.get(key.as_bytes(), level, deadline).await;
+                    ttls.extend(found.expect("it reads").map(|document| document.ttl_seconds));
+                }
+                assert_eq!(ttls, [Some(100); 6], "{level:?}");
+            }
+        }
+        scenario.nodes.end().await;
+    });
+}
+
+#[test]
 fn selections_include_committed_write_intents() {
     simulate(0, async || {
         let scenario = Scenario::begin().await;

@@ -425,7 +425,7 @@ impl Router {
     }
 
     /// Proposes a two-phase commit step to a shard and waits for the outcome.
-    pub(super) async fn take_txn_step(
+    pub(in crate::router) async fn take_txn_step(
         &self,
         shard: ShardId,
         step: TxnStep,

@@ -10,9 +10,10 @@
 //! | committed | retry, because the participant has not applied the writes yet. The second time, the reader sends the decision to the participant |
 //! | no decision, and `not_after` has passed | retry, because the participant may have applied the decision and the primary forgotten it. If the lock is still there, the transaction never committed and the result is valid |
 //!
-//! Locks first seen on a retry are ignored: their transactions commit after the read began, so the
-//! locked documents were current at that time. This guarantees that a read terminates under any
-//! transaction load.
+//! A retry may encounter new locks, whose transactions commit after the read began. Each of those
+//! documents was current at some time during the read, so a read that is linearizable per key ignores
+//! new locks, and terminates under any transaction load. A point-in-time read must check them too
+//! (`router/point_in_time.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,20 +22,36 @@ use tokio::time::{Instant, sleep};
 
 use super::super::Router;
 use super::super::gather::GatherResult;
-use super::super::remote::{Decisions, EncounteredLock, ReadRequest};
+use super::super::remote::{Decisions, EncounteredLock};
 use super::super::shard_map::ShardMap;
 use super::super::typed_read::Read;
 use crate::command::{CommitDecision, TxnId};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::shard::leases::LeaseQuery;
 use crate::shard::{Freshness, ReadHandle};
-use crate::storage::KeyRange;
 use crate::types::ShardId;
 
 /// Initial backoff before rereading a shard that has yet to apply a decision. It doubles each time.
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
+
+/// Number of times that new transactions may invalidate a point-in-time read before it gives up.
+const RACES_MAX: u32 = 6;
+
+/// The progress of a read that is repeated because of locks.
+struct Retries {
+    /// The locks of the previous attempt.
+    previous: BTreeSet<EncounteredLock>,
+    /// As in [`Router::committed`].
+    late: BTreeSet<EncounteredLock>,
+    pause: Duration,
+}
+
+impl Retries {
+    const fn new() -> Self {
+        Self { previous: BTreeSet::new(), late: BTreeSet::new(), pause: FIRST_PAUSE }
+    }
+}
 
 impl Router {
     /// As [`Self::gather`], but retries until the results are certain to include every transaction
@@ -51,38 +68,90 @@ impl Router {
         freshness: Freshness,
         deadline: Instant,
     ) -> Result<Vec<T>> {
-        let mut late = BTreeSet::new();
-        let mut pause = FIRST_PAUSE;
-        let mut first: Option<BTreeSet<EncounteredLock>> = None;
+        let mut retries = Retries::new();
         loop {
-            let (slices, asked) = (shards.0, shards.1.clone());
-            let mut gathered = self.gather(read, (slices, asked), freshness, deadline).await?;
-            let mut met = std::mem::take(&mut gathered.locks);
+            let mut gathered = self.gather(read, shards.clone(), freshness, deadline).await?;
+            let mut locks = std::mem::take(&mut gathered.locks);
             let result = gathered.into_complete()?;
-            met.retain(|lock| first.as_ref().is_none_or(|first| first.contains(lock)));
-            if met.is_empty() || injected_bugs::is(Bug::SkippedLocks) {
+
+            locks.retain(|lock| retries.previous.is_empty() || retries.previous.contains(lock));
+            // Boxed, because the future is large and few reads need it.
+            if locks.is_empty()
+                || Box::pin(self.validate_read(shards.0, locks, &mut retries, deadline)).await?
+            {
                 return Ok(result);
             }
-            // Boxed, because the future is large and few reads need it.
-            let committed = Box::pin(self.committed(slices, &met, &mut late, deadline)).await?;
-            let Some(committed) = committed else { return Ok(result) };
-            if Instant::now() + pause >= deadline {
-                let message = "the deadline passed while waiting for a shard to apply a committed transaction";
-                return Err(Error::new(Reason::NoLeader, message));
-            }
-            if pause > FIRST_PAUSE {
-                for (lock, succeeded) in committed {
-                    let decided = CommitDecision { succeeded, vote: lock.vote };
-                    // Ignore errors, because the coordinator may also deliver the decision. The
-                    // next read shows whether it was applied.
-                    let told = self.finish(lock.shard, lock.id, Some(decided), deadline);
-                    let _ = Box::pin(told).await;
-                }
-            }
-            first = Some(met);
-            sleep(pause).await;
-            pause = PAUSE_MAX.min(pause * 2);
         }
+    }
+
+    /// As [`Self::gather_resolved`], but reads a single shard at one point in time. Returns `None`
+    /// if new transactions keep invalidating the read.
+    pub(in crate::router) async fn gather_at_one_time<T>(
+        &self,
+        read: &Read<T>,
+        shard: &(ShardMap, BTreeSet<ShardId>),
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> Result<Option<Vec<T>>> {
+        debug_assert_eq!(shard.1.len(), 1, "different shards are read at different times");
+        if injected_bugs::is(Bug::IgnoredLaterLocks) {
+            return Box::pin(self.gather_resolved(read, shard, freshness, deadline))
+                .await
+                .map(Some);
+        }
+
+        let mut retries = Retries::new();
+        let mut races = 0;
+        while races < RACES_MAX {
+            let mut gathered = self.gather(read, shard.clone(), freshness, deadline).await?;
+            let locks = std::mem::take(&mut gathered.locks);
+            let result = gathered.into_complete()?;
+
+            races += u32::from(!locks.is_subset(&retries.previous));
+            if locks.is_empty()
+                || Box::pin(self.validate_read(shard.0, locks, &mut retries, deadline)).await?
+            {
+                return Ok(Some(result));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns true if a result is valid despite its `locks`. Otherwise waits until the read should
+    /// be repeated.
+    async fn validate_read(
+        &self,
+        slices: ShardMap,
+        locks: BTreeSet<EncounteredLock>,
+        retries: &mut Retries,
+        deadline: Instant,
+    ) -> Result<bool> {
+        if injected_bugs::is(Bug::SkippedLocks) {
+            return Ok(true);
+        }
+        let committed = self.committed(slices, &locks, &mut retries.late, deadline).await?;
+        let Some(mut committed) = committed else { return Ok(true) };
+
+        if !locks.is_disjoint(&retries.previous) {
+            retries.pause = PAUSE_MAX.min(retries.pause * 2);
+        }
+        if Instant::now() + retries.pause >= deadline {
+            let message =
+                "the deadline passed while waiting for a shard to apply a committed transaction";
+            return Err(Error::new(Reason::NoLeader, message));
+        }
+
+        committed.retain(|(lock, _)| retries.previous.contains(lock));
+        for (lock, succeeded) in committed {
+            let decided = CommitDecision { succeeded, vote: lock.vote };
+            // Ignore errors, because the coordinator may also deliver the decision. The next read
+            // shows whether it was applied.
+            let _ = self.finish(lock.shard, lock.id, Some(decided), deadline).await;
+        }
+
+        retries.previous = locks;
+        sleep(retries.pause).await;
+        Ok(false)
     }
 
     /// Asks the primary shards whether the transactions whose locks a read encountered (`met`) have
@@ -136,38 +205,6 @@ impl Router {
         }
         Ok((!is_right).then_some(committed))
     }
-}
-
-/// Returns the locks on the keys of a read. Stale reads ignore locks.
-pub(in crate::router) fn encountered_locks(
-    request: &ReadRequest,
-    handles: &[(ShardId, ReadHandle)],
-    freshness: Freshness,
-) -> Result<Vec<EncounteredLock>> {
-    let mut met = Vec::new();
-    if freshness == Freshness::Stale {
-        return Ok(met);
-    }
-    for (shard, handle) in handles {
-        let locks = match request {
-            ReadRequest::Documents(wanted) => {
-                let positions = wanted.positions_in(&[*shard]);
-                let keys = positions.iter().map(|&position| wanted.keys[position].as_bytes());
-                handle.locks_on(keys)?
-            }
-            ReadRequest::Page { query, .. } => handle.locks_in(query.range())?,
-            ReadRequest::Leases(LeaseQuery::Keys(_)) => handle.locks_in(KeyRange::ALL)?,
-            _ => Vec::new(),
-        };
-        met.extend(locks.into_iter().map(|lock| EncounteredLock {
-            shard: *shard,
-            home: lock.home,
-            id: lock.id,
-            vote: lock.vote,
-            not_after: lock.not_after,
-        }));
-    }
-    Ok(met)
 }
 
 /// Reads which of the transactions `ids` have committed on their primary shard `shard`.

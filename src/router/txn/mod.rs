@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(super) use self::coordinator::Transactions;
 use self::coordinator::{Coordinator, TxnRequest};
-pub(super) use self::intents::{decisions_of, encountered_locks};
+pub(super) use self::intents::decisions_of;
 use self::orphans::COORDINATED_MAX;
 use super::shard_map::ShardMap;
 use super::{Batch, Router, rejection_error, wait};
@@ -108,6 +108,18 @@ impl Router {
                 )),
             }
         }
+    }
+
+    /// Runs `txn` with a coordinator, even if its keys are in one shard. Unlike a single command, it
+    /// then has priority over younger transactions while it waits for locks.
+    pub(super) fn coordinate_txn(
+        &self,
+        txn: Txn,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<TxnOutcome>> + use<> {
+        let fingerprint = Fingerprint::of_txn(&txn);
+        let request = TxnRequest { txn, fingerprint, request_id: None, batch_fingerprint: None };
+        self.coordinate(request, deadline)
     }
 
     /// Starts the coordinator of a cross-shard transaction.

@@ -50,12 +50,12 @@ use self::index::Registration;
 pub(super) use self::position::Position;
 use self::token::{Format, Token};
 pub(crate) use self::update::{BatchKey, ChangeBatch, WatchUpdate};
+use super::Router;
 use super::merge::{ReadItem, ReadPage};
 use super::query::{PageLimits, Query};
 use super::remote::ShardChanges;
 use super::selection::Selection;
 use super::shard_map::ShardMap;
-use super::{Freshness, Router};
 use crate::budget::Account;
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
@@ -351,9 +351,7 @@ impl Watcher {
     async fn read_state(&mut self, router: &Router, query: Query) -> Result<WatchMessage> {
         let asked = query.clone().selecting(self.selection.clone());
         let page = router.with_read_permit(self.account.as_ref(), |router| async move {
-            router
-                .read_page(asked, PAGE, Freshness::Linearizable, Instant::now() + READ_WITHIN)
-                .await
+            router.read_page_per_key(&asked, PAGE, Instant::now() + READ_WITHIN).await
         });
         let ReadPage { items, resume_after, .. } = page.await?;
         let deadline = Instant::now() + READ_WITHIN;

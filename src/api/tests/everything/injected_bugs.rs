@@ -58,6 +58,13 @@ fn torn_snapshot_at_the_split_is_found() {
 
 #[test]
 #[ignore = "long"]
+fn read_that_ignores_later_locks_is_found() {
+    let run = |seed| run_with(seed, Full, workloads::of_causality);
+    assert_found_by(Bug::IgnoredLaterLocks, run, 0, &["ahead of its twin"]);
+}
+
+#[test]
+#[ignore = "long"]
 fn rejected_batch_retry_after_the_split_is_found() {
     assert_found(Bug::BatchRetryAfterSplit, UntilSplit, 1, &["INVALID_REQUEST_ID"]);
 }

@@ -66,6 +66,11 @@ const RARE_EVENTS: &[&str] = &[
     "retry: at a restarted node",
     "retry: after a restore",
     "watch: reset",
+    "causality: count",
+    "causality: range",
+    "causality: scan",
+    "causality: txn",
+    "causality: watch",
     "key group: watch from a snapshot",
     "disk-full notice",
     "restore metadata: under load",
@@ -139,6 +144,12 @@ fn leases_work_under_faults() {
 fn documents_work_under_faults() {
     // In seed 31, a watch follows a replica that has not finished backfilling its expiry index.
     run_subset("everything::documents_work", &[31], workloads::of_documents);
+}
+
+#[test]
+#[ignore = "long"]
+fn reads_respect_causality_under_faults() {
+    run_subset("everything::reads_respect", &[], workloads::of_causality);
 }
 
 /// Two runs of a seed have the same messages, responses and states at every millisecond.

@@ -7,6 +7,7 @@ mod backup_files;
 mod backups;
 mod bank;
 mod batches;
+mod causality;
 mod consistency;
 mod counts;
 mod delete_range;
@@ -85,6 +86,7 @@ pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
         Box::new(registers::Registers),
         Box::new(lists::ListAppend::default()),
         Box::new(bank::Bank),
+        Box::new(causality::Causality::new()),
         Box::new(batches::Batches::default()),
         Box::new(retries::Retries::default()),
         Box::new(delete_range::DeleteRange),
@@ -115,6 +117,11 @@ pub(super) fn of_leases() -> Vec<Box<dyn Workload>> {
         Box::new(watch::Watch::default()),
         Box::new(backups::Backups::default()),
     ]
+}
+
+/// Like [`of_leases`], for point-in-time reads.
+pub(super) fn of_causality() -> Vec<Box<dyn Workload>> {
+    vec![Box::new(causality::Causality::new())]
 }
 
 /// Like [`of_leases`], for TTL updates, patches and queries.

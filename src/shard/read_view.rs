@@ -1,0 +1,107 @@
+//! Reads documents together with their transaction locks, from one view of the engine.
+//!
+//! Separate reads could miss a transaction that locks and unlocks a key while the documents are
+//! being read. A lock also holds the expiry time of its document, whose row has none meanwhile.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::{ReadDocument, ReadHandle, Shard, ShardReader, document, seconds_left};
+use crate::error::Result;
+use crate::raft::state::views::View;
+use crate::state_machine::locks::{Lock, ResolvedIntent, lock_of, visit_locks};
+use crate::state_machine::record::{self, RowKey};
+use crate::storage::{KeyRange, Reader};
+
+impl ReadHandle {
+    /// Returns a view of the current state, and true if the view may contain locks.
+    fn view(&self) -> Result<(Box<dyn Reader>, bool)> {
+        let state = self.0.state();
+        let (view, has_locks) = state.lock_flag().during(|| state.engine().view());
+        Ok((view?, has_locks))
+    }
+
+    /// As [`Shard::read_keys`], but does not count as a read in the statistics.
+    pub(super) fn read_keys(
+        &self,
+        keys: &[&[u8]],
+        visit: &mut dyn FnMut(usize, ReadDocument) -> Result<()>,
+    ) -> Result<Vec<Lock>> {
+        let (view, has_locks) = self.view()?;
+        let mut locks = BTreeMap::new();
+        if has_locks {
+            for (position, key) in keys.iter().enumerate() {
+                locks.extend(lock_of(&*view, key)?.map(|lock| (position, lock)));
+            }
+        }
+
+        let rows: Vec<_> = keys.iter().map(|key| record::document_key(key)).collect();
+        let rows: Vec<&[u8]> = rows.iter().map(RowKey::as_slice).collect();
+        let mut result = Ok(());
+        view.get_many(&rows, &mut |position, entry| {
+            if result.is_err() {
+                return;
+            }
+            result = document(&self.0, entry).and_then(|mut document| {
+                if let Some(at) = locks.get(&position).and_then(|lock| lock.expires_at) {
+                    document.ttl_seconds = Some(seconds_left(at, self.0.now()));
+                }
+                visit(position, document)
+            });
+        })?;
+        result?;
+
+        Ok(locks.into_values().filter(|lock| lock.is_written).collect())
+    }
+}
+
+impl Shard {
+    /// Reads `keys` from one state of the shard. For each key that exists, calls `visit` with the
+    /// key's index in `keys` and its document. Returns the locks of the transactions that may write
+    /// one of the keys.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::read_key`], or the first error that `visit` returns.
+    pub(crate) fn read_keys(
+        &self,
+        handle: &ReadHandle,
+        keys: &[&[u8]],
+        visit: &mut dyn FnMut(usize, ReadDocument) -> Result<()>,
+    ) -> Result<Vec<Lock>> {
+        self.count_read();
+        handle.read_keys(keys, visit)
+    }
+
+    /// Returns a reader for `range` in the current state, and one lock for each transaction that may
+    /// write to the range in that state.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::read_key`].
+    pub(crate) fn range_reader(
+        &self,
+        handle: &ReadHandle,
+        range: KeyRange<'_>,
+    ) -> Result<(ShardReader, Vec<Lock>)> {
+        let (reader, has_locks) = handle.view()?;
+        let view = View::new(reader, handle.0.now());
+
+        let mut locks = Vec::new();
+        if has_locks && !range.is_empty() {
+            let mut transactions = BTreeSet::new();
+            let mut expiries = BTreeMap::new();
+            visit_locks(view.reader(), range, |key, lock| {
+                if let Some(at) = lock.expires_at {
+                    expiries.insert(key.to_owned(), ResolvedIntent::Expires(at));
+                }
+                if lock.is_written && transactions.insert(lock.id) {
+                    locks.push(lock);
+                }
+            })?;
+            view.decide(expiries);
+        }
+
+        Ok((self.reader_of(Arc::new(view)), locks))
+    }
+}
