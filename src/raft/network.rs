@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::future::{Future, ready};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -34,6 +34,7 @@ use super::commits::{CommitDemand, delay_commit_only};
 use super::encoding::entry_bytes;
 use super::files::remove_files;
 use super::guards::{Acknowledgements, drop_later_commit};
+use super::health::HealthTable;
 use super::message::{Envelope, Rejection, Reply, Request};
 use super::state::SnapshotData;
 use super::types::{
@@ -66,6 +67,8 @@ pub(super) struct Network {
     /// Timeout for AppendEntries requests that carry entries. openraft would use its heartbeat
     /// timeout, which is so short that replication would stall on slow networks.
     pub(super) append_timeout: Duration,
+    /// The nodes' health reports, which extend that timeout for followers with slow disks.
+    pub(super) health: Arc<OnceLock<Arc<HealthTable>>>,
     /// True while this replica is a leader without a quorum and suppresses AppendEntries: see
     /// `replica/heartbeat.rs`.
     pub(super) silent: Arc<AtomicBool>,
@@ -91,6 +94,7 @@ impl Network {
             lane,
             transport: Arc::clone(&self.transport),
             append_timeout: self.append_timeout,
+            health: Arc::clone(&self.health),
             silent: Arc::clone(&self.silent),
             commit_wanted: Arc::clone(&self.commit_wanted),
             announced: Arc::clone(&self.announced),
@@ -121,6 +125,7 @@ pub(super) struct Peer {
     lane: Lane,
     transport: Arc<dyn Transport>,
     append_timeout: Duration,
+    health: Arc<OnceLock<Arc<HealthTable>>>,
     silent: Arc<AtomicBool>,
     commit_wanted: Arc<CommitDemand>,
     announced: Arc<AnnouncedCommit>,
@@ -205,6 +210,14 @@ impl Peer {
         stream::once(answers).flatten()
     }
 
+    /// Returns how long the follower may need to sync an entry. An entry can wait for two syncs,
+    /// because one may have just started.
+    fn sync_allowance(&self) -> Duration {
+        let health = self.health.get().and_then(|table| table.peer(&self.node));
+        let latency = health.unwrap_or_default().sample.sync_latency;
+        latency.min(self.append_timeout * 2) * 2
+    }
+
     async fn ask(&self, request: Request, option: &RPCOption) -> Result<Reply, CallError> {
         reply(self.call(Lane::Control, &request, option.soft_ttl()).await)
     }
@@ -237,7 +250,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {
         let timeout = match self.lane {
-            Lane::Entries => self.append_timeout,
+            Lane::Entries => self.append_timeout + self.sync_allowance(),
             // openraft abandons the heartbeat after this timeout anyway.
             Lane::Control | Lane::Callers => option.hard_ttl(),
         };
@@ -501,6 +514,7 @@ mod tests {
             replica: 1,
             transport: Arc::clone(&replies) as Arc<dyn Transport>,
             append_timeout: Duration::from_secs(1),
+            health: Arc::default(),
             silent: Arc::default(),
             announced: Arc::default(),
             acknowledgements: Arc::default(),

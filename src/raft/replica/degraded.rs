@@ -1,7 +1,7 @@
 //! How a replica behaves on, or beside, a node that is degraded (`node/health`).
 //!
 //! Every rule here only rejects a message or a role. Raft tolerates that like a lost message, so
-//! none of them can affect safety.
+//! no rule can affect safety.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -72,9 +72,13 @@ impl Replica {
     /// Returns true if this node's disk hangs. The replica then rejects AppendEntries, because the
     /// entries would pile up in memory.
     fn is_disk_hung(&self) -> bool {
-        let own = || self.health.get()?.own();
-        self.degradation().is_some()
-            && own().is_some_and(|own| own.sample.sync_latency > self.settings.patience())
+        self.degradation().is_some() && !self.is_disk_responsive()
+    }
+
+    /// Returns true if this node's syncs are known to complete before a request gives up.
+    pub(super) fn is_disk_responsive(&self) -> bool {
+        let own = self.health.get().and_then(|table| table.own());
+        own.is_some_and(|own| own.sample.sync_latency <= self.settings.patience())
     }
 
     /// Returns true if `candidate` is degraded and the healthy voters can elect a leader themselves.

@@ -48,7 +48,11 @@ impl Replica {
         }
         match request {
             Request::Append(request) => {
-                let reply = raft.append_entries(request).await;
+                let reply = if request.entries.is_empty() {
+                    self.handle_heartbeat(raft, request).await
+                } else {
+                    raft.append_entries(request).await
+                };
                 if !matches!(reply, Ok(AppendReply::HigherVote(_))) {
                     self.last_contact.note(Instant::now());
                     // Wake a quiesced replica only after the append, because openraft would

@@ -157,7 +157,7 @@ pub struct Replica {
     /// ReadIndex check contacts this voter first.
     quick_voter: AtomicU64,
     quarantined: AtomicBool,
-    health: OnceLock<Arc<HealthTable>>,
+    health: Arc<OnceLock<Arc<HealthTable>>>,
     /// When this replica last rejected entries or a snapshot for lack of disk space.
     rejected_data_at: Mutex<Option<Instant>>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -227,7 +227,7 @@ impl Replica {
                     sleep: Quiescence::default(),
                     quick_voter: AtomicU64::new(0),
                     quarantined: AtomicBool::new(false),
-                    health: OnceLock::new(),
+                    health: Arc::default(),
                     rejected_data_at: Mutex::default(),
                     tasks: Mutex::default(),
                 });
@@ -249,12 +249,14 @@ impl Replica {
         let announced = Arc::<AnnouncedCommit>::default();
         let acknowledgements = Arc::<Acknowledgements>::default();
         let copies = Arc::new(SnapshotTransfers::counted(settings.metrics.snapshots_sent.clone()));
+        let health = Arc::default();
         let network = Network {
             cluster: settings.cluster,
             group,
             replica: id,
             transport: Arc::clone(&settings.transport),
             append_timeout: settings.election_timeout,
+            health: Arc::clone(&health),
             silent: Arc::clone(&silent),
             commit_wanted: Arc::clone(&commit_wanted),
             announced: Arc::clone(&announced),
@@ -285,7 +287,7 @@ impl Replica {
             sleep: Quiescence::default(),
             quick_voter: AtomicU64::new(0),
             quarantined: AtomicBool::new(!pristine),
-            health: OnceLock::new(),
+            health,
             rejected_data_at: Mutex::default(),
             tasks: Mutex::default(),
         });

@@ -61,6 +61,7 @@ impl One {
             outbox: PathBuf::from("/outbox"),
             append_timeout: Duration::from_secs(1),
             commit_wanted: Arc::default(),
+            health: Arc::default(),
             silent: Arc::default(),
             announced: Arc::default(),
             acknowledgements: Arc::default(),
