@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::Node;
 use crate::cluster::ClusterState;
 use crate::raft::Replica;
+use crate::raft::health::NodeHealth;
 use crate::raft::types::{GroupId, NodeName, next_heartbeat, spawn};
 use crate::types::ShardId;
 
@@ -38,12 +39,15 @@ impl Node {
     /// Transfers all leaderships away while this node is not fit to lead.
     pub(super) async fn evacuate_leaders(self: Arc<Self>) {
         let mut transfers = BTreeMap::<GroupId, JoinHandle<()>>::new();
+        let mut unfit_polls = 0_u32;
         loop {
             next_heartbeat(POLL_INTERVAL).await;
             transfers.retain(|_, transfer| !transfer.is_finished());
             let Some(state) = self.meta.state() else { continue };
             let own = self.fitness(&state, self.name());
-            if own == Fitness::Fit {
+            unfit_polls = if own == Fitness::Fit { 0 } else { unfit_polls.saturating_add(1) };
+            // Wait for one exchange of reports, in case the other disks have just filled too.
+            if unfit_polls < 2 && self.degradation().is_none() {
                 continue;
             }
 
@@ -77,6 +81,11 @@ impl Node {
                     continue;
                 };
 
+                // A rebuilt replica is copied from the leader, which was chosen for being intact.
+                if state.shard(ShardId(group.0)).is_some_and(|shard| !shard.void.is_empty()) {
+                    continue;
+                }
+
                 let since = misplaced_since.entry(group).or_insert_with(Instant::now);
                 if since.elapsed() >= MOVE_AFTER && self.fitness(&state, preferred) == Fitness::Fit
                 {
@@ -88,11 +97,15 @@ impl Node {
     }
 
     fn fitness(&self, state: &ClusterState, node: &NodeName) -> Fitness {
+        // A report shows a full disk for a moment longer, which is no reason to evacuate.
+        let is_full = |health: NodeHealth| {
+            health.sample.is_disk_full && (node != self.name() || self.settings.room.is_full())
+        };
         // The direct comparison matters while too few nodes are up for any to count as degraded.
         let is_unhealthy = self.health.own().is_some_and(|own| {
             self.health_of(node).is_none_or(|health| {
                 health.degradation.is_some()
-                    || health.sample.is_disk_full
+                    || is_full(health)
                     || health.sample.is_worse_than(&own.sample)
             })
         });

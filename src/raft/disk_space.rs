@@ -128,7 +128,7 @@ impl DiskSpace {
     }
 
     /// Returns true if this node has no space for puts.
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.last_pressure() == DiskPressure::Full || !self.take_space(0, self.free_min)
     }
 

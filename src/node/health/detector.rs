@@ -55,7 +55,7 @@ impl Detector {
         self.samples.pop_front();
         self.samples.push_back(latest);
 
-        let own = self.smoothed(latest, Duration::min);
+        let own = self.smoothed(latest, Duration::min, bool::min);
         let fault = Degradation::ALL.into_iter().find(|respect| {
             is_majority(peers, |peer| {
                 own.is_worse_in(*respect, &peer.sample) && !peer.sample.is_worse_than(&own)
@@ -78,25 +78,29 @@ impl Detector {
             self.degradation = None;
         }
 
-        NodeHealth { sample: self.smoothed(latest, Duration::max), degradation: self.degradation }
+        let sample = self.smoothed(latest, Duration::max, bool::max);
+        NodeHealth { sample, degradation: self.degradation }
     }
 
-    /// Combines each delay of `latest` with its median. Free space needs no smoothing.
+    /// Combines the median of each measurement with its value in `latest`.
     fn smoothed(
         &self,
         latest: HealthSample,
         combine: fn(Duration, Duration) -> Duration,
+        combine_full: fn(bool, bool) -> bool,
     ) -> HealthSample {
         let smooth = |delay: fn(&HealthSample) -> Duration| {
             let mut delays: [_; WINDOW] = std::array::from_fn(|index| delay(&self.samples[index]));
             delays.sort_unstable();
             combine(delays[WINDOW / 2], delay(&latest))
         };
+        let full_samples = self.samples.iter().filter(|it| it.is_disk_full).count();
+
         HealthSample {
             sync_latency: smooth(|it| it.sync_latency),
             apply_delay: smooth(|it| it.apply_delay),
             scheduling_delay: smooth(|it| it.scheduling_delay),
-            is_disk_full: latest.is_disk_full,
+            is_disk_full: combine_full(full_samples > WINDOW / 2, latest.is_disk_full),
         }
     }
 }

@@ -72,7 +72,7 @@ impl Meters {
             apply_delay,
             sync_latency: self.syncs.lock().read(),
             scheduling_delay: self.sleeps.lock().read().saturating_sub(SCHEDULING_PROBE),
-            is_disk_full: node.settings.room.last_pressure() == DiskPressure::Full,
+            is_disk_full: node.settings.room.pressure() == DiskPressure::Full,
         }
     }
 

@@ -14,7 +14,7 @@ use crate::raft::health::Degradation;
 pub(crate) enum GrayFault {
     /// No sync completes.
     HungDisk,
-    /// Syncs take 700 ms.
+    /// Writes take 1.4 s, as they do under load when each waits for two syncs of 700 ms.
     SlowDisk,
     /// The process runs for 20 ms in every 420 ms.
     Throttled,
@@ -68,7 +68,7 @@ impl GrayFault {
             let process = cluster.running(node).map(|running| running.process).unwrap_or_default();
             match (self, is_active) {
                 (Self::HungDisk, true) => cluster.set_sync_delay_ms(node, u64::MAX),
-                (Self::SlowDisk, true) => cluster.set_sync_delay_ms(node, 700),
+                (Self::SlowDisk, true) => cluster.set_sync_delay_ms(node, 1_400),
                 (Self::HungDisk | Self::SlowDisk, false) => cluster.set_sync_delay_ms(node, 0),
                 (Self::Throttled, true) => process.pause(),
                 (Self::Throttled, false) => process.resume(),
