@@ -31,6 +31,7 @@ enum Phase {
     Shrink,
     Renew,
     Upgrade,
+    GrayFailure,
 }
 
 impl Phase {
@@ -43,6 +44,7 @@ impl Phase {
             Self::Shrink => "phase: shrink",
             Self::Renew => "phase: renew",
             Self::Upgrade => "phase: upgrade",
+            Self::GrayFailure => "phase: gray failure",
         }
     }
 }
@@ -68,12 +70,15 @@ impl<'a> Operator<'a> {
     }
 
     pub(super) async fn run(mut self, extent: Extent) -> Check {
-        use Phase::{GrowToFive, GrowToThree, Renew, Shrink, Split, Standalone, Upgrade};
+        use Phase::{
+            GrayFailure, GrowToFive, GrowToThree, Renew, Shrink, Split, Standalone, Upgrade,
+        };
         let mut phases = vec![Standalone, GrowToThree, Split, GrowToFive, Shrink, Renew];
         // Two of three runs upgrade before the split. A split with key groups requires that.
         let is_late = self.client.deployment.manual_split.get().is_none() && self.world.one_in(3);
         let position = if is_late { self.world.random(3..=6) } else { 2 };
         phases.insert(position, Upgrade);
+        phases.insert(self.world.random(position.max(3) + 1..=phases.len()), GrayFailure);
         for phase in phases {
             self.world.phase.set(phase.name());
             tracing::info!("{}", phase.name());
@@ -92,6 +97,7 @@ impl<'a> Operator<'a> {
                 Shrink => self.shrink().await?,
                 Renew => self.renew().await?,
                 Upgrade => self.upgrade().await?,
+                GrayFailure => self.degrade_one().await?,
             }
             eventually(|| self.cluster.check_converged()).await?;
             self.world.count(phase.name());

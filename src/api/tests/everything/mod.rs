@@ -25,6 +25,7 @@ mod client;
 mod deployment;
 mod injected_bugs;
 mod lifecycle;
+mod liveness;
 mod run;
 mod split;
 mod workloads;
