@@ -54,10 +54,9 @@ impl Shard {
             }
             Some(marks) if !marks.is_whole => self.backfill_expiry_index(&replica).await,
             Some(marks) => {
-                let divisor = if replica.lacks_disk_space() { LOW_SPACE_DIVISOR } else { 1 };
-                let limits = ChangeLogLimits { bytes: limits.bytes / divisor, ..limits };
-                let oldest = replica.now();
-                let cut = replica.state().with_engine(|engine| cut(engine, &marks, oldest, limits));
+                let now = replica.now();
+                let cut = if replica.lacks_disk_space() { cut_for_low_space } else { cut };
+                let cut = replica.state().with_engine(|engine| cut(engine, &marks, now, limits));
                 match cut? {
                     Some(from) => {
                         let step =
@@ -121,6 +120,23 @@ fn cut(
         return Ok(None);
     }
     marks.cut(engine, before(time), bytes).map(|within| Some(within - 1))
+}
+
+/// As [`cut`], with a lower size limit. The change outside the limits is not retained if it exceeds
+/// even the normal size limit, unless it is the last change.
+fn cut_for_low_space(
+    engine: &dyn StorageEngine,
+    marks: &ChangeLogBounds,
+    now: Timestamp,
+    limits: ChangeLogLimits,
+) -> Result<Option<u64>> {
+    let lowered = ChangeLogLimits { bytes: limits.bytes / LOW_SPACE_DIVISOR, ..limits };
+    let from = cut(engine, marks, now, lowered)?;
+
+    let oldest = from.unwrap_or(marks.first);
+    let is_oversized = oldest + 1 < marks.next
+        && !marks.keeps(engine, oldest, Timestamp::BEGINNING, limits.bytes)?;
+    Ok(if is_oversized { Some(oldest + 1) } else { from })
 }
 
 /// Scans the engine from the row key `start`. Returns the keys that have a TTL, and the row key at

@@ -11,7 +11,7 @@
 //!
 //! A crash before a flush loses step 3, which is then replayed from the log. An error before step 4
 //! stops the group, so no client gets a response and no entry is skipped. A full disk does not stop
-//! the group, which waits for free space instead.
+//! the group: the engine keeps a bounded amount of writes in memory, and then the group waits.
 
 use std::io;
 use std::sync::Arc;
@@ -255,6 +255,7 @@ impl ReplicaState {
         }
         rows::put_applied(&mut staged.batch, &last);
         self.locked.before_write(staged.head.unfinished.held > 0);
+        staged.batch.mark_committed();
         let write = || generation.engine.write(&staged.batch, Durability::None);
         generation.counter.track(&staged.batch, write)?;
         self.changes.note(&staged.batch);

@@ -32,6 +32,7 @@ pub struct WriteBatch {
     encoded: Vec<u8>,
     count: usize,
     is_unlimited: bool,
+    is_committed: bool,
 }
 
 /// One write of a batch.
@@ -70,7 +71,7 @@ impl WriteBatch {
     pub fn with_capacity(bytes: usize) -> Self {
         let mut encoded = Vec::with_capacity(CLOCK_BYTES + bytes);
         encoded.extend_from_slice(&[0; CLOCK_BYTES]);
-        Self { encoded, count: 0, is_unlimited: false }
+        Self { encoded, count: 0, is_unlimited: false, is_committed: false }
     }
 
     /// Decodes a batch. Returns `None` if `bytes` is malformed.
@@ -81,7 +82,7 @@ impl WriteBatch {
             operations.read()?;
             count += 1;
         }
-        Some(Self { encoded: bytes.to_vec(), count, is_unlimited: false })
+        Some(Self { encoded: bytes.to_vec(), count, is_unlimited: false, is_committed: false })
     }
 
     /// Returns the encoded batch. The module documentation describes the format.
@@ -101,6 +102,19 @@ impl WriteBatch {
         self.encoded.fill(0);
         self.count = 0;
         self.is_unlimited = false;
+        self.is_committed = false;
+    }
+
+    /// Declares that the batch is committed in the caller's own log, so the caller cannot skip it.
+    /// An LSM engine without a WAL accepts such a batch even if the disk is full.
+    #[doc(hidden)]
+    pub const fn mark_committed(&mut self) {
+        self.is_committed = true;
+    }
+
+    /// True after [`Self::mark_committed`].
+    pub(super) const fn is_committed(&self) -> bool {
+        self.is_committed
     }
 
     /// Exempts the batch from [`BATCH_BYTES_MAX`](super::BATCH_BYTES_MAX). This is for callers that

@@ -355,6 +355,12 @@ pub trait Environment: Send + Sync + 'static {
     #[doc(hidden)]
     fn reclaim_space(&self, _garbage_percent: u8) {}
 
+    /// Returns the size of the writes that are only in memory so far, and will need disk space.
+    #[doc(hidden)]
+    fn unflushed_bytes(&self) -> u64 {
+        0
+    }
+
     /// Returns statistics for all engines and their shared resources.
     fn status(&self) -> EnvironmentStatus;
 

@@ -138,28 +138,29 @@ async fn log_read_error_stops_the_group() {
 /// few thousand writes. Waiting takes no real time, because tokio's paused clock jumps ahead when
 /// all tasks are sleeping.
 #[tokio::test(start_paused = true)]
-async fn apply_waits_while_the_disk_is_full() {
-    const RESERVE: u64 = 16 << 20;
-    const COUNT: usize = 3_000;
+async fn apply_waits_only_when_disk_and_memory_are_full() {
+    const COUNT: usize = 300;
+    let large = proposal(NOON, put("k", &"1".repeat(1 << 20), 0));
     let fs = SimFileSystem::new(1);
     let environment: Arc<dyn Environment> = lsm(&fs, 0, 1).expect("opens");
     let state = open(&environment, &LogStub::new());
     let fill = async |from: usize| {
         for index in from..from + COUNT {
-            apply(&state, &[entry(index, proposal(NOON, put("k", "1", 0)))]).await?;
+            apply(&state, &[entry(index, large.clone())]).await?;
         }
         io::Result::Ok(())
     };
-    fs.set_capacity(fs.used() + RESERVE - 1);
+    fs.set_capacity(fs.used());
     let mut filling = Box::pin(fill(0));
     let waited = tokio::time::timeout(DISK_FULL_WAIT_MAX / 2, &mut filling).await;
-    assert!(waited.is_err() && next(&state) < COUNT, "it waits: {waited:?}");
+    assert!(waited.is_err() && (100..COUNT).contains(&next(&state)), "it waits: {waited:?}");
     fs.set_capacity(u64::MAX);
+    state.engine().flush().expect("there is room");
     filling.await.expect("there is room");
     assert_eq!((next(&state), state.writes()), (COUNT, COUNT as u64), "none twice, none skipped");
     // The replica waits for free space only for a limited time and then fails, so that operators
     // notice the full disk.
-    fs.set_capacity(fs.used() + RESERVE - 1);
+    fs.set_capacity(fs.used());
     let full = fill(COUNT).await.expect_err("the disk stays full");
     assert!(full.to_string().contains("DISK_FULL"), "{full}");
 }

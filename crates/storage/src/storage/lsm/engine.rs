@@ -54,6 +54,8 @@ pub(super) struct Engine {
     pub(super) wants_flush: AtomicBool,
     /// True if level 0 needs a compaction for which the disk has no space.
     level_zero_lacks_space: AtomicBool,
+    /// True while the sealed memtables do not fit on the disk (`flush_space.rs`).
+    flush_lacks_space: AtomicBool,
     pub(super) counters: EngineCounters,
     pub(super) pacer: Pacer,
     // Locks, in the order given in the module documentation.
@@ -122,6 +124,7 @@ impl Engine {
             aborted: AtomicBool::new(false),
             wants_space: AtomicBool::new(false),
             wants_flush: AtomicBool::new(false),
+            flush_lacks_space: AtomicBool::new(false),
             level_zero_lacks_space: AtomicBool::new(false),
             counters: EngineCounters::default(),
             pacer,
@@ -204,7 +207,20 @@ impl Engine {
     /// Suspends or resumes write stalls for the compaction backlog. While level 0 cannot be
     /// compacted for lack of disk space, a stall would block the deletes that free the space.
     pub(super) fn set_level_zero_lacks_space(&self, lacks_space: bool) {
-        if self.level_zero_lacks_space.swap(lacks_space, Ordering::AcqRel) != lacks_space {
+        self.set_lack_of_space(&self.level_zero_lacks_space, lacks_space);
+    }
+
+    /// Suspends or resumes write stalls for the flush backlog, for the same reason.
+    pub(super) fn set_flush_lacks_space(&self, lacks_space: bool) {
+        self.set_lack_of_space(&self.flush_lacks_space, lacks_space);
+    }
+
+    pub(super) fn flush_lacks_space(&self) -> bool {
+        self.flush_lacks_space.load(Ordering::Acquire)
+    }
+
+    fn set_lack_of_space(&self, flag: &AtomicBool, lacks_space: bool) {
+        if flag.swap(lacks_space, Ordering::AcqRel) != lacks_space {
             let switch = self.switch.lock();
             self.report_load();
             drop(switch);
@@ -215,7 +231,8 @@ impl Engine {
     /// Reports the flush and compaction backlog to the write rate limiter.
     fn report_load(&self) {
         let tree = self.tree();
-        let mut load = Load { sealed: tree.sealed.len(), ..Load::default() };
+        let sealed = if self.flush_lacks_space() { 0 } else { tree.sealed.len() };
+        let mut load = Load { sealed, ..Load::default() };
         // Do not throttle on the compaction backlog if automatic compaction is off, because the
         // stalled writer may be the only thread that would run a manual compaction.
         if self.shared.options.compaction && !self.level_zero_lacks_space.load(Ordering::Acquire) {

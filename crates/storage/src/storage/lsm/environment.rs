@@ -303,6 +303,10 @@ impl Environment for LsmEnvironment {
         self.node.shared.queue.reclaim_due(garbage_percent.max(1));
     }
 
+    fn unflushed_bytes(&self) -> u64 {
+        self.node.shared.memtable_bytes() as u64
+    }
+
     fn status(&self) -> EnvironmentStatus {
         status::of_environment(&self.node.shared)
     }

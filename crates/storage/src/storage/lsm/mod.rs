@@ -11,7 +11,7 @@
 //! | table files and their handles, levels, versions, the manifest | `files`, `open_files`, `level`, `version`, `manifest` |
 //! | compaction policy, merging and write stalls | `compaction` |
 //! | point reads and scans | `tree`, `read`, `merge`, `scan`, `deleted_ranges` |
-//! | operations of one engine | `engine`, `write`, `flush`, `compact`, `reclaim`, `checkpoint`, `recovery`, `status` |
+//! | operations of one engine | `engine`, `write`, `flush`, `flush_space`, `compact`, `reclaim`, `checkpoint`, `recovery`, `status` |
 //! | all engines of a node | `environment`, `catalogue`, `quarantine`, `shared`, `disk_space`, `settings`, `worker` |
 //! | checksum verification of an open engine | `scrub` |
 //! | offline inspection, for operators | `inspect` |
@@ -32,6 +32,7 @@ mod engine;
 mod environment;
 pub(crate) mod files;
 mod flush;
+mod flush_space;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod fuzzing;
 mod inspect;

@@ -61,6 +61,9 @@ impl Engine {
         let mut completed = self.reclaiming.lock();
         // Readers may have released obsolete tables since the last compaction.
         let _ = self.directory.remove_garbage();
+        if self.flush_lacks_space() {
+            self.want_flush();
+        }
         let seqno = self.tree().seqno();
         if completed
             .is_some_and(|pass| pass.seqno == seqno && pass.garbage_percent <= garbage_percent)

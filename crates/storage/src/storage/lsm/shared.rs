@@ -75,6 +75,11 @@ impl Shared {
         xxh3_64_with_seed(&number.to_le_bytes(), self.options.seed)
     }
 
+    /// Returns the memory that the memtables of all engines use.
+    pub(super) fn memtable_bytes(&self) -> usize {
+        self.queue.engines().iter().map(|engine| engine.tree().memtable_bytes()).sum()
+    }
+
     /// Returns [`Error::DiskFull`] if free disk space is below the reserve.
     pub(super) fn check_disk_space(&self) -> Result<()> {
         self.disk_space.check_any(&*self.fs, &self.directory)

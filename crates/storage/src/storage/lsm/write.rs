@@ -24,7 +24,7 @@ impl Engine {
         if batch.is_empty() {
             return self.barrier(durability);
         }
-        self.shared.disk_space.check(&*self.shared.fs, &self.shared.directory, batch)?;
+        self.check_write_space(batch)?;
         self.admit(batch.size_bytes())?;
         let (seqno, position) = self.append(batch)?;
         self.commit(seqno, position, durability)?;
@@ -55,7 +55,7 @@ impl Engine {
         if first.0 + batch.len() as u64 > SEQNO_MAX.0 {
             return Err(Error::Invalid("sequence numbers are exhausted".to_owned()));
         }
-        if self.tree().active.is_full() {
+        if self.tree().active.is_full() && !self.flush_lacks_space() {
             let log_end = self.log_end();
             self.seal(&mut writer, log_end);
             self.shared.queue.flush_due(self.id());
@@ -168,7 +168,12 @@ impl Engine {
         if self.shared.options.threads > 0 && self.pacer.rate() == Some(0) {
             self.progress.wait(&mut trouble);
         }
-        trouble.as_ref().map_or(Ok(()), |error| Err(error.clone()))
+        match &*trouble {
+            // A lack of disk space suspends the stall.
+            Some(Error::DiskFull { .. }) if self.shared.log().is_none() && self.pacer.rate() != Some(0) => Ok(()),
+            Some(error) => Err(error.clone()),
+            None => Ok(()),
+        }
     }
 
     /// Keeps total memtable memory and the log size within their limits.

@@ -10,6 +10,7 @@ mod crash;
 mod deleted_ranges;
 mod faults;
 mod fixtures;
+mod flush_space;
 mod handles;
 mod interleavings;
 mod kill;
