@@ -57,6 +57,8 @@ pub(crate) enum Bug {
     ChunkDependentDelete,
     /// The size limit covers only a log entry's own size, not the data that applying it writes.
     UnboundedEntry,
+    /// A leader charges only the size of a command, and not the documents that it rewrites.
+    UnchargedRewrites,
     /// A node that has not loaded the cluster version stores a cross-shard batch non-atomically.
     VersionNotLoaded,
     /// A batch that was waiting during a split is stored non-atomically across the child shards.

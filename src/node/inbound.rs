@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::{BoxFuture, Either, join_all};
 
+use super::controller::SPLIT_SPACE_REQUEST;
 use super::{Node, check, health, users};
 use crate::peers::transport::Receiver;
 use crate::raft::blocking::blocking;
@@ -136,6 +137,12 @@ impl Receiver for Inbound {
             return Box::pin(async move {
                 Reply::Told(users::answer(&meta, &question).await.unwrap_or_default()).encode()
             });
+        }
+        if let Request::Ask(request) = &request
+            && request == SPLIT_SPACE_REQUEST
+            && envelope.cluster == self.0.settings.cluster
+        {
+            return reply(Reply::Told(self.0.respond_with_split_space()));
         }
         if let Request::Ask(request) = &request
             && check::is_request(request)

@@ -9,6 +9,7 @@ pub(crate) enum AskKind {
     Observe = 4,
     ConsistencyCheck = 5,
     Inspect = 6,
+    SplitSpace = 12,
     Clock = 16,
     DiskFull = 17,
     Health = 18,

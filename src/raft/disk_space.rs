@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::disk_reservation::Reservations;
 use super::types::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::telemetry::Episode;
@@ -20,7 +21,7 @@ const RECOVERY_LOG_DELAY: Duration = Duration::from_secs(10);
 /// How long the free space reported by the file system is cached.
 const CACHE_TTL: Duration = Duration::from_millis(100);
 
-/// A written byte is stored in the Raft log, in a table and in the change log.
+/// A replicated byte is stored in the Raft log, in a table and in the change log.
 const DISK_BYTES_PER_BYTE: u64 = 3;
 
 /// Writes cannot use this much space within a second.
@@ -53,7 +54,8 @@ impl DiskPressure {
 pub struct DiskSpace {
     fs: Arc<dyn FileSystem>,
     directory: PathBuf,
-    free_min: u64,
+    pub(super) free_min: u64,
+    pub(super) reservations: Reservations,
     /// When the free space was last queried, and how much of it the writes since then have left.
     last_sample: Mutex<Option<(Instant, u64)>>,
     /// When each peer last reported a full disk.
@@ -74,6 +76,7 @@ impl DiskSpace {
             fs,
             directory,
             free_min,
+            reservations: Reservations::default(),
             last_sample: Mutex::new(None),
             full_peers: Mutex::default(),
             last_pressure: Mutex::new(DiskPressure::None),
@@ -83,9 +86,19 @@ impl DiskSpace {
         }
     }
 
+    /// Queries the free space. If it is unknown, it counts as unlimited.
+    pub(super) fn free_bytes(&self) -> u64 {
+        self.fs.space(&self.directory).map_or(u64::MAX, |space| space.available)
+    }
+
+    /// Queries the free space above the reserve.
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        self.free_bytes().saturating_sub(self.free_min)
+    }
+
     /// Queries the free space and classifies it.
     pub(crate) fn pressure(&self) -> DiskPressure {
-        let free = self.fs.space(&self.directory).map_or(u64::MAX, |space| space.available);
+        let free = self.free_bytes();
         let is_rejecting = self.rejected_at.lock().is_some_and(|at| at.elapsed() < NOTICE_TTL);
         let is_blocked = self.voter_blocked_at.lock().is_some_and(|at| at.elapsed() < NOTICE_TTL);
         let pressure = match free.checked_sub(self.free_min) {
@@ -164,7 +177,7 @@ impl DiskSpace {
         left.is_some()
     }
 
-    /// Checks whether commands that add `bytes` of data may be proposed, and deducts them from the
+    /// Checks whether commands that need `bytes` on disk may be proposed, and deducts them from the
     /// cached free space.
     ///
     /// # Errors
@@ -180,9 +193,10 @@ impl DiskSpace {
                 *sample.insert((Instant::now(), space.available))
             }
         };
-        let free = free.saturating_sub(bytes * DISK_BYTES_PER_BYTE);
+        let left = free.saturating_sub(bytes);
+        let free = left.saturating_sub(self.reservations.bytes());
         if free >= self.free_min {
-            *sample = Some((at, free));
+            *sample = Some((at, left));
             if let Some(ended) = self.full.unmet() {
                 let seconds = ended.lasted.as_secs();
                 tracing::info!(refused = ended.times, seconds, "accepting writes again");

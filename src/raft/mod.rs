@@ -14,6 +14,7 @@ pub(crate) mod blocking;
 pub(crate) mod clock;
 mod commits;
 mod committer;
+mod disk_reservation;
 mod disk_space;
 mod encoding;
 pub(crate) mod files;

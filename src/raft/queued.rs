@@ -17,7 +17,7 @@ use super::disk_space::DiskSpace;
 use super::message::{Rejection, Reply, rejection_for};
 use crate::command::{Change, Command, Commit, Outcome, Prepare, TxnStep};
 use crate::error::{Error, Reason, Result};
-use crate::state_machine::write_too_large;
+use crate::state_machine::{disk_cost, write_too_large};
 use crate::telemetry::traces::{TraceContext, current};
 use crate::telemetry::{EntryTimings, StageTimings};
 use crate::ticket::Caller;
@@ -75,9 +75,11 @@ pub(crate) struct QueuedCommands {
     pub(crate) since: Instant,
     /// The trace context of the local client's request, if it is traced.
     pub(crate) traced: Option<Arc<TraceContext>>,
-    /// True if the leader has already found one of the command's keys locked by a transaction. Such
-    /// a command is forwarded separately, so that it does not delay other commands.
-    pub(crate) has_hit_lock: bool,
+    /// True if the leader has already deferred the command, or found one of its keys locked. Such a
+    /// command is forwarded separately, so that it does not delay other commands.
+    pub(crate) was_delayed: bool,
+    /// The positions that [`Self::defer`] has removed, in the order of the calls.
+    deferred: Vec<usize>,
     _bytes: OwnedSemaphorePermit,
 }
 
@@ -102,7 +104,8 @@ impl QueuedCommands {
             origin,
             since: Instant::now(),
             traced: current::traced(),
-            has_hit_lock: false,
+            was_delayed: false,
+            deferred: Vec::new(),
             _bytes: bytes,
         }
     }
@@ -123,6 +126,25 @@ impl QueuedCommands {
     /// Returns the number of bytes that the commands count against the node's memory budget.
     pub(crate) fn size_bytes(&self) -> usize {
         self.commands().iter().map(size_bytes).sum()
+    }
+
+    /// Returns the disk space that the commands need, excluding rewrites of stored documents.
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        self.commands().iter().map(disk_bytes).sum()
+    }
+
+    /// Removes one of several forwarded commands, which gets the outcome [`Outcome::Deferred`]. The
+    /// forwarding node resends it separately, so it can then be rejected without affecting other
+    /// clients. Returns false, and does nothing, if it is the only command.
+    pub(crate) fn defer(&mut self, position: usize) -> bool {
+        match &mut self.origin {
+            Origin::Node { commands, .. } if commands.len() > 1 => {
+                commands.remove(position);
+                self.deferred.push(position);
+                true
+            }
+            _ => false,
+        }
     }
 
     /// True if another node has forwarded the commands.
@@ -211,7 +233,10 @@ impl QueuedCommands {
                 caller.answer_with(answer, stages);
             }
             Origin::Node { commands, reply } => {
-                let outcomes = outcomes.take(commands.len()).collect();
+                let mut outcomes: Vec<_> = outcomes.take(commands.len()).collect();
+                for position in self.deferred.into_iter().rev() {
+                    outcomes.insert(position, Outcome::Deferred);
+                }
                 // The forwarding node may have stopped waiting.
                 let _ = reply.send(Reply::Applied(outcomes, stages));
             }
@@ -258,8 +283,7 @@ pub(crate) fn reject_if_disk_full(
     room: &DiskSpace,
     commands: Vec<QueuedCommands>,
 ) -> Vec<QueuedCommands> {
-    let bytes: usize = commands.iter().map(QueuedCommands::size_bytes).sum();
-    match room.check(bytes as u64) {
+    match room.check(commands.iter().map(QueuedCommands::disk_bytes).sum()) {
         Ok(()) => commands,
         Err(full) => keep_deletes(commands, &full),
     }
@@ -277,6 +301,11 @@ pub(crate) fn keep_deletes(commands: Vec<QueuedCommands>, full: &Error) -> Vec<Q
 
 pub(crate) fn size_bytes(command: &Command) -> usize {
     command.change.size_bytes() + COMMAND_OVERHEAD_BYTES
+}
+
+/// Returns the estimated size of `command` in the Raft log and in the engine.
+pub(crate) fn disk_bytes(command: &Command) -> u64 {
+    (size_bytes(command) + disk_cost::estimate(command)) as u64
 }
 
 pub(crate) fn unknown(why: &str) -> Error {

@@ -21,6 +21,7 @@
 //! [`ENTRY_WORK_BYTES_MAX`]. That limit defers only metered commands. Plain puts and deletes are
 //! still applied, because a session pipelines them and a later entry could overtake a deferred one.
 
+use super::disk_cost::{RewriteCost, rewrite_cost};
 use super::update::ENTRY_WORK_BYTES_MAX;
 use super::{CommandBatch, ShardHeader};
 use crate::command::{Change, Command, Outcome, TxnStep};
@@ -39,6 +40,8 @@ pub(crate) struct EntryEffect {
     pub(crate) head: ShardHeader,
     /// One outcome for each command.
     pub(crate) outcomes: Vec<Outcome>,
+    /// The commands that need more disk space than their size implies.
+    pub(crate) rewrites: Vec<RewriteCost>,
 }
 
 /// An engine read that failed while an entry was applied.
@@ -59,7 +62,7 @@ impl From<ReadFailure> for Error {
 impl EntryEffect {
     /// The effect of an entry without commands.
     pub(crate) fn empty(head: ShardHeader) -> Self {
-        Self { batch: WriteBatch::new(), head, outcomes: Vec::new() }
+        Self { batch: WriteBatch::new(), head, outcomes: Vec::new(), rewrites: Vec::new() }
     }
 }
 
@@ -80,6 +83,7 @@ pub(crate) fn apply_entry<'c>(
         let mut applying = CommandBatch::new(engine, head);
         applying.begin(stamp).map_err(|error| ReadFailure { command: None, error })?;
         let mut outcomes = Vec::with_capacity(commands.size_hint().0);
+        let mut rewrites = Vec::new();
         for (position, command) in commands.clone().enumerate() {
             if position >= fitting {
                 outcomes.push(if position == 0 { Outcome::TooLarge } else { Outcome::Deferred });
@@ -110,12 +114,14 @@ pub(crate) fn apply_entry<'c>(
                 }
                 fitting = 1;
             }
+            let written = applying.batch.size_bytes() - bytes_before;
+            rewrites.extend(rewrite_cost(command, position, written));
         }
         let (mut batch, head) = applying.finish(head);
         if !injected_bugs::is(Bug::UnboundedEntry) {
             batch.lift_size_limit();
         }
-        return Ok(EntryEffect { batch, head, outcomes });
+        return Ok(EntryEffect { batch, head, outcomes, rewrites });
     }
 }
 

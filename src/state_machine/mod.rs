@@ -10,6 +10,7 @@
 mod change_log;
 pub(crate) mod copied_leases;
 mod delete_many;
+pub(crate) mod disk_cost;
 mod entry;
 mod events;
 mod fingerprint;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::backup::key_group_rule;
-use crate::cluster::{ClusterState, NodeName, SplitRequest};
+use crate::cluster::{ClusterState, NodeName, SplitRequest, TransitionError};
 use crate::error::Result;
 use crate::node::Node;
 use crate::proto::admin::{SplitClusterRequest, SplitClusterResponse};
@@ -19,7 +19,24 @@ pub(super) async fn start(
     let SplitClusterRequest { shards, key_groups, dry_run } = request;
     let key_groups = key_group_rule::decode(key_groups.as_ref())?;
     let (request, own) = (SplitRequest { shards, key_groups }, node.split_policy().preference);
+
+    // An invalid request skips the space check, and is rejected below.
+    let current = node.meta().confirmed().await?;
+    let mut planned = ClusterState::clone(&current);
+    let is_valid =
+        current.awaits_split() && planned.split_on_request(request, own, reached).is_ok();
+    if is_valid {
+        node.check_split_space(&planned).await?;
+    }
+
     let changed = node.meta().change(|state: &mut ClusterState| {
+        let is_checked = is_valid && state.placement.epoch == current.placement.epoch;
+        if state.awaits_split() && !is_checked {
+            state.clone().split_on_request(request, own, reached)?;
+            let message = "the cluster changed while its disk space was being checked; retry";
+            return Err(TransitionError(message.to_owned()));
+        }
+
         let layout = if dry_run {
             state.clone().split_on_request(request, own, reached)?
         } else {

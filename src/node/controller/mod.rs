@@ -29,9 +29,11 @@
 mod reconcile;
 mod replica_moves;
 mod split_policy;
+mod split_space;
 mod splitting;
 
 pub(super) use self::reconcile::reconcile_cluster;
 pub(super) use self::replica_moves::move_replicas;
 pub(crate) use self::split_policy::SplitPolicy;
+pub(super) use self::split_space::SPLIT_SPACE_REQUEST;
 pub(super) use self::splitting::split;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use super::split_policy::{SplitAnnouncer, SplitTimer};
+use super::split_policy::{SplitAnnouncer, SplitSpaceGate, SplitTimer};
 use crate::cluster::{ClusterState, NodeLifecycle, NodeName};
 use crate::error::Result;
 use crate::node::Node;
@@ -75,6 +75,7 @@ struct FailureDetector {
     /// been up and have supported that version.
     upgrade: Option<(u32, Instant)>,
     split: SplitTimer,
+    split_space: SplitSpaceGate,
 }
 
 impl FailureDetector {
@@ -166,7 +167,8 @@ async fn reconcile_once(
 
     let gone = watch.silent_for(election_timeout * GONE_TIMEOUTS);
     let (policy, epoch) = (node.split_policy(), state.placement.epoch);
-    let is_split_due = watch.split.is_due(policy, state, &reached);
+    let is_split_due = watch.split.is_due(policy, state, &reached)
+        && watch.split_space.is_open(node, state, &reached).await;
     let plan = |state: &mut ClusterState| {
         // The grace period is void if the members have changed since this pass read the state.
         let has_begun = is_split_due

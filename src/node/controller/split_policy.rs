@@ -57,6 +57,34 @@ impl SplitTimer {
     }
 }
 
+/// Postpones an automatic split while a node lacks disk space for it.
+#[derive(Default)]
+pub(super) struct SplitSpaceGate {
+    logged_at: Option<Instant>,
+}
+
+impl SplitSpaceGate {
+    const LOG_INTERVAL: Duration = Duration::from_mins(10);
+
+    /// Returns true if the automatic split may begin.
+    pub(super) async fn is_open(
+        &mut self,
+        node: &Node,
+        state: &ClusterState,
+        reached: &BTreeSet<NodeName>,
+    ) -> bool {
+        let mut planned = state.clone();
+        planned.split_automatically(node.split_policy().preference, reached);
+        let Err(error) = node.check_split_space(&planned).await else { return true };
+
+        if self.logged_at.is_none_or(|at| at.elapsed() >= Self::LOG_INTERVAL) {
+            self.logged_at = Some(Instant::now());
+            tracing::warn!("postponing the automatic split: {}", error.message());
+        }
+        false
+    }
+}
+
 /// Publishes this node's split settings, and logs what they mean for the cluster. Runs on every
 /// node, so that the announcement also appears in the log of the node that has just joined.
 #[derive(Default)]

@@ -19,6 +19,12 @@
 //! If a step fails or the leader changes, a new attempt starts from the beginning. Step 4 takes
 //! about as long as a few writes, and has a timeout so that clients are not blocked indefinitely.
 //!
+//! # Cancellation
+//!
+//! An operator can cancel the split before step 5, and the source's leader cancels it if attempts
+//! keep failing on a full disk (`cluster/state/split_cancellation`). The leader then reopens the
+//! source if step 4 has closed it.
+//!
 //! # Expiry
 //!
 //! Each shard has its own clock for TTL checks, and copying a row takes time. The TTLs of copied
@@ -36,9 +42,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::cluster::{ClusterState, Feature, KeyGroups, slice_of};
+use crate::cluster::{Capability, ClusterState, Feature, KeyGroups, TransitionError, slice_of};
 use crate::command::{CopiedRow, Split};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
@@ -73,41 +79,162 @@ const FEW_BYTES: usize = 64 << 10;
 /// accepting writes regardless of how many changed keys remain.
 const ROUNDS_MAX: usize = 20;
 
+/// The leader gives up after this many attempts have failed on a full disk. One failure is not
+/// enough, because a disk may be full only briefly.
+const FULL_DISK_FAILURES_MAX: u32 = 2;
+
+/// The pause after giving up below cluster version 4, where a split cannot be cancelled.
+const FULL_DISK_PAUSE: Duration = Duration::from_hours(1);
+
 /// Splits the cluster's only shard once a split is due, if this node leads that shard.
 pub(crate) async fn split(node: Arc<Node>) {
-    let mut pause = POLL_INTERVAL;
+    let mut retries = Retries::default();
     loop {
         let version = node.meta().version();
         if let Some(state) = node.meta().state() {
             if state.whole.is_none() {
                 return;
             }
-            let source = node.routes().get(state.unsplit_id().0 as usize);
-            let replica = source.and_then(|source| source.local_replica());
-            if let (Some(source), Some(replica)) = (source, replica)
-                && state.is_splitting()
-                && replica.is_leader()
-                // A restore that is in progress must finish first.
-                && !replica.state().is_receiving()
+            if !state.is_splitting() {
+                retries = Retries::default();
+            }
+
+            if let Some(route) = node.routes().get(state.unsplit_id().0 as usize)
+                && let Some(replica) = route.local_replica().filter(|replica| replica.is_leader())
             {
-                let shards = &node.routes()[..state.shards.len()];
-                let layout = state.layout();
-                let effects = layout.split_effects().join("; ");
-                tracing::info!("splitting the only shard into {layout}: {effects}");
-                if let Err(error) =
-                    Attempt::run(&node, &replica, source, shards, layout.key_groups).await
-                {
-                    tracing::info!(%error, "shard split failed; retrying");
-                    // Retry quickly if the source shard is closed to writes, because clients are
-                    // blocked until the next split attempt reopens the shard.
-                    sleep(if replica.state().is_closed() { RETRY_PAUSE } else { pause }).await;
-                    pause = PAUSE_MAX.min(pause * 2);
+                let source = Source { node: &node, state: &state, route, replica: &replica };
+                source.reopen_after_cancellation().await;
+
+                // A restore that is in progress must finish first.
+                if state.is_splitting() && !replica.state().is_receiving() {
+                    tokio::select! {
+                        biased;
+                        () = source.cancelled() => retries = Retries::default(),
+                        () = source.attempt(&mut retries) => {}
+                    }
                     continue;
                 }
-                tracing::info!("the shard was split");
             }
         }
         let _ = timeout(POLL_INTERVAL, node.meta().changed(version)).await;
+    }
+}
+
+impl Node {
+    /// Cancels the split at an operator's request. Returns false if no split is in progress.
+    ///
+    /// # Errors
+    ///
+    /// FAILED_PRECONDITION if the split is complete or the cluster version is too old.
+    #[doc(hidden)]
+    pub async fn cancel_split(&self) -> Result<bool> {
+        self.meta().change(|state| state.cancel_split("an operator requested it")).await
+    }
+}
+
+/// The failed attempts of one split on this node.
+#[derive(Default)]
+struct Retries {
+    pause: Duration,
+    full_disk_failures: u32,
+}
+
+/// The unsplit shard, which this node leads.
+struct Source<'a> {
+    node: &'a Node,
+    state: &'a ClusterState,
+    route: &'a ShardRoute,
+    replica: &'a Replica,
+}
+
+impl Source<'_> {
+    /// Runs one attempt. If it fails, backs off or gives up.
+    async fn attempt(&self, retries: &mut Retries) {
+        let layout = self.state.layout();
+        let effects = layout.split_effects().join("; ");
+        tracing::info!("splitting the only shard into {layout}: {effects}");
+        let Err(error) = Attempt::run(self).await else {
+            tracing::info!("the shard was split");
+            return;
+        };
+        tracing::info!(%error, "an attempt to split the shard failed");
+
+        // While the source is closed, clients are blocked until the next attempt reopens it, so
+        // there is no time to query other nodes or to back off.
+        let is_closed = || self.replica.state().is_closed();
+        if error.reason() == Reason::DiskFull
+            || (!is_closed() && self.node.has_split_filled_a_disk(self.state).await)
+        {
+            retries.full_disk_failures += 1;
+            if retries.full_disk_failures >= FULL_DISK_FAILURES_MAX
+                && let Err(error) = self.give_up().await
+            {
+                tracing::warn!(%error, "cannot give up the split yet");
+            }
+        }
+
+        retries.pause = (retries.pause * 2).clamp(POLL_INTERVAL, PAUSE_MAX);
+        sleep(if is_closed() { RETRY_PAUSE } else { retries.pause }).await;
+    }
+
+    /// Frees the space of the copies, and stops filling the disks.
+    async fn give_up(&self) -> Result<()> {
+        let can_cancel = || self.node.supports(Capability::SplitCancellation);
+        if can_cancel() {
+            tracing::error!(
+                "cancelling the split because a disk is full; free disk space, then run `kvstore cluster split`"
+            );
+            return self.change(|state| state.cancel_split("a disk was full")).await.map(drop);
+        }
+
+        Attempt::claim(self).await?.reset().await?;
+        tracing::error!(
+            "discarded the split's copies because a disk is full; retrying in {FULL_DISK_PAUSE:?}, or after `kvstore cluster upgrade`"
+        );
+        let until = Instant::now() + FULL_DISK_PAUSE;
+        while Instant::now() < until && !can_cancel() && !self.replica.state().is_closed() {
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Changes the cluster state, unless this split was cancelled. A later split may have a
+    /// different layout.
+    async fn change<T>(
+        &self,
+        transition: impl Fn(&mut ClusterState) -> Result<T, TransitionError>,
+    ) -> Result<T> {
+        let fenced = |state: &mut ClusterState| {
+            if state.split_fence() != self.state.split_fence() {
+                return Err(TransitionError("the split was cancelled".to_owned()));
+            }
+            transition(state)
+        };
+        self.node.meta().change(fenced).await
+    }
+
+    /// Returns once this split has been cancelled.
+    async fn cancelled(&self) {
+        let meta = self.node.meta();
+        loop {
+            let version = meta.version();
+            if meta.state().is_some_and(|state| state.split_fence() > self.state.split_fence()) {
+                tracing::info!("the split was cancelled");
+                return;
+            }
+            meta.changed(version).await;
+        }
+    }
+
+    /// Reopens the shard if a cancelled attempt has closed it.
+    async fn reopen_after_cancellation(&self) {
+        let attempt = self.state.split_fence();
+        let patience = self.node.settings().patience();
+        if self.replica.state().closed_by().is_some_and(|closer| closer < attempt)
+            && let Err(error) = self.route.take_step(Split::Begin { attempt }, patience).await
+        {
+            tracing::warn!(%error, "cannot reopen the shard after the cancelled split; retrying");
+        }
     }
 }
 
@@ -136,30 +263,35 @@ struct Attempt<'a> {
 }
 
 impl<'a> Attempt<'a> {
-    async fn run(
-        node: &Node,
-        replica: &'a Replica,
-        source: &'a ShardRoute,
-        shards: &'a [Arc<ShardRoute>],
-        key_groups: Option<KeyGroups>,
-    ) -> Result<()> {
-        let number = node.meta().change(ClusterState::claim_split).await?;
-        let patience = node.settings().patience();
-        let parts = vec![0; shards.len()];
-        let mut attempt = Self {
-            number,
-            replica,
-            source,
+    /// Obtains the next attempt number.
+    async fn claim(source: &Source<'a>) -> Result<Self> {
+        let shards = &source.node.routes()[..source.state.shards.len()];
+        Ok(Self {
+            number: source.change(ClusterState::claim_split).await?,
+            replica: source.replica,
+            source: source.route,
             shards,
-            key_groups,
-            parts,
+            key_groups: source.state.layout().key_groups,
+            parts: vec![0; shards.len()],
             origin: None,
-            step_timeout: patience,
-        };
+            step_timeout: source.node.settings().patience(),
+        })
+    }
+
+    /// Reopens the source, and discards the rows of the child shards.
+    async fn reset(&self) -> Result<()> {
+        self.step(self.source, Split::Begin { attempt: self.number }).await?;
+        self.step_all(|| Split::Receive { attempt: self.number }).await
+    }
+
+    async fn run(source: &Source<'a>) -> Result<()> {
+        let mut attempt = Self::claim(source).await?;
+        let node = source.node;
+        let Self { number, replica, source, step_timeout: patience, .. } = attempt;
+
         // Start tracking changes before the first row is read.
         let notes = replica.state().track_changes();
-        attempt.step(source, Split::Begin { attempt: number }).await?;
-        attempt.step_all(|| Split::Receive { attempt: number }).await?;
+        attempt.reset().await?;
         if node.allows(Feature::SplitClock) && !injected_bugs::is(Bug::RelativeExpiryAtSplit) {
             attempt.origin = Some(replica.now());
             attempt.step_all(|| Split::AlignClock { attempt: number, elapsed_ms: 0 }).await?;

@@ -21,5 +21,5 @@ pub(super) fn into_messages(batch: Vec<QueuedCommands>) -> Vec<Vec<QueuedCommand
 fn may_share_message(first: &QueuedCommands, next: &QueuedCommands) -> bool {
     // Wait-die decides by the age of a single Prepare or Commit.
     let takes_locks = first.age().is_some() || next.age().is_some();
-    !takes_locks && first.is_step() == next.is_step() && first.has_hit_lock == next.has_hit_lock
+    !takes_locks && first.is_step() == next.is_step() && first.was_delayed == next.was_delayed
 }

@@ -9,6 +9,9 @@ use crate::command::{Change, Command, Outcome, Split};
 use crate::error::{Error, Reason, Result};
 use crate::raft::replica::RETRY_PAUSE;
 
+/// The pause before resending rows to a full disk. Leaders query their free space this often.
+const DISK_FULL_PAUSE: Duration = Duration::from_millis(100);
+
 impl ShardRoute {
     /// Commits one step of a split or restore to the shard's log. Steps are idempotent, so a failed
     /// proposal is retried until the timeout `patience` expires.
@@ -19,6 +22,7 @@ impl ShardRoute {
     /// [`Self::propose`].
     pub async fn take_step(&self, step: Split, patience: Duration) -> Result<()> {
         let deadline = Instant::now() + patience;
+        let mut disk_full = None;
         loop {
             let command = Command { change: Change::Split(step.clone()), request_id: None };
             let answer = match self.propose(command) {
@@ -33,7 +37,12 @@ impl ShardRoute {
                     let message = "this attempt to copy records into the shard was superseded by a newer attempt";
                     return Err(Error::new(Reason::FailedPrecondition, message));
                 }
-                Err(error) if Instant::now() >= deadline => return Err(error),
+                // The last try usually times out, which must not hide a full disk.
+                Err(error) if Instant::now() >= deadline => return Err(disk_full.unwrap_or(error)),
+                Err(error) if error.reason() == Reason::DiskFull => {
+                    disk_full = Some(error);
+                    sleep(DISK_FULL_PAUSE).await;
+                }
                 Err(_) => sleep(RETRY_PAUSE).await,
             }
         }

@@ -86,14 +86,14 @@ impl ShardRoute {
             match leader {
                 Target::Here(replica) => {
                     let commands = active.admit_by_space(&replica, commands);
-                    let commands = active.lock_waiters.pass(replica.state(), commands);
+                    let mut commands = active.lock_waiters.pass(replica.state(), commands);
                     if commands.is_empty() {
                         continue;
                     }
                     // A round can start late, so allow for two intervals.
                     replica.expect_next_entry_within(pacer.interval() * 2);
                     let slot = (slot, pacer.track());
-                    let outcome = replica.submit(&commands).await;
+                    let outcome = replica.submit(&mut commands).await;
                     let active = Arc::clone(&active);
                     spawn(async move {
                         active.finish(commands, outcome, &replica).await;
@@ -383,7 +383,7 @@ impl ActiveRoute {
                 outcome => queued.must_be_proposed_again(outcome),
             };
             if waits {
-                queued.has_hit_lock |= outcomes.next() == Some(Outcome::Locked);
+                queued.was_delayed |= outcomes.next() != Some(Outcome::Closed);
                 waiting.push(queued);
             } else {
                 queued.answer(&mut outcomes, passage);

@@ -184,6 +184,8 @@ pub(crate) struct Cluster {
     /// The number of reads so far.
     pub(super) reads: AtomicU64,
     downtime: Mutex<Downtime>,
+    /// The disk reserve of the nodes that start from now on.
+    pub(super) disk_free_min: AtomicU64,
     /// Called for each node that starts.
     started: OnceLock<OnStart>,
     /// The cleanup tasks that stop whatever is still running of each crashed node.
@@ -216,6 +218,7 @@ impl Cluster {
             start,
             reads: AtomicU64::new(0),
             downtime: Mutex::new(Downtime::Counted),
+            disk_free_min: AtomicU64::new(DISK_FREE_MIN),
             started: OnceLock::new(),
             endings: Mutex::default(),
         })
@@ -409,7 +412,18 @@ impl Cluster {
 
     /// Shrinks the node's disk to less than its reserve, or makes it unlimited again.
     pub(crate) fn set_disk_full(&self, node: NodeIndex, is_full: bool) {
-        self.fs(node).set_capacity(if is_full { DISK_FREE_MIN - 1 } else { u64::MAX });
+        self.fs(node).set_capacity(if is_full { self.disk_free_min() - 1 } else { u64::MAX });
+    }
+
+    fn disk_free_min(&self) -> u64 {
+        self.disk_free_min.load(Ordering::SeqCst)
+    }
+
+    /// Resizes the disks of all nodes, so that each has `bytes` free above its reserve.
+    pub(super) fn set_spare_space(&self, bytes: u64) {
+        for fs in self.present().into_iter().map(|node| self.fs(node)) {
+            fs.set_capacity(fs.used() + self.disk_free_min() + bytes);
+        }
     }
 
     /// Sets the maximum sync latency of the node's disk.
@@ -479,7 +493,7 @@ impl Cluster {
             stale_max: Some(STALE_MAX),
             follower_reads: self.shape.follower_reads,
             budget: Budget::new(1 << 20),
-            room: Arc::new(DiskSpace::new(shared.clone(), "/node".into(), DISK_FREE_MIN)),
+            room: Arc::new(DiskSpace::new(shared.clone(), "/node".into(), self.disk_free_min())),
             safety: Level::Sync,
             committers: Arc::new(Committers::new(CommitterRuntime::Tasks)),
             transport: transport.clone(),

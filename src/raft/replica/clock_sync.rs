@@ -224,7 +224,7 @@ impl Replica {
             return outcome.await.ok().map(drop);
         }
         self.wake();
-        self.propose(&[tick]).await.await.ok().map(drop)
+        self.propose(self.now(), &[tick]).await.await.ok().map(drop)
     }
 
     fn read_clock(&self, fence: Option<Timestamp>) -> ClockReading {

@@ -56,6 +56,7 @@
 mod batched_reads;
 mod clock_sync;
 mod degraded;
+mod disk_admission;
 mod full_disks;
 mod heartbeat;
 mod inbound;
@@ -151,6 +152,8 @@ pub struct Replica {
     acknowledgements: Arc<Acknowledgements>,
     copies: Arc<SnapshotTransfers>,
     clock_sync: ClockSync,
+    /// Each proposed entry holds a read lock until it is applied, so a writer waits for all of them.
+    proposing: Arc<tokio::sync::RwLock<()>>,
     last_contact: LastLeaderContact,
     sleep: Quiescence,
     /// The voter that most recently confirmed this replica's leadership for a read. The next
@@ -223,6 +226,7 @@ impl Replica {
                     acknowledgements: Arc::default(),
                     copies: Arc::default(),
                     clock_sync: ClockSync::default(),
+                    proposing: Arc::default(),
                     last_contact: LastLeaderContact::new(),
                     sleep: Quiescence::default(),
                     quick_voter: AtomicU64::new(0),
@@ -283,6 +287,7 @@ impl Replica {
             acknowledgements,
             copies,
             clock_sync: ClockSync::default(),
+            proposing: Arc::default(),
             last_contact: LastLeaderContact::new(),
             sleep: Quiescence::default(),
             quick_voter: AtomicU64::new(0),

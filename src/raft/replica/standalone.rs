@@ -41,6 +41,7 @@ use crate::command::Proposal;
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::committer::{Committers, Item};
+use crate::raft::disk_reservation::Reservation;
 use crate::raft::encoding::entry_bytes;
 use crate::raft::lock_queue::LockWaitQueue;
 use crate::raft::log::GroupLog;
@@ -96,6 +97,7 @@ pub(crate) struct PendingEntry {
     taken: Instant,
     /// Number of apply attempts that failed because the disk was full.
     refused: u32,
+    _reservation: Reservation,
 }
 
 impl StandaloneState {
@@ -300,20 +302,28 @@ impl StandaloneWriter {
         }
         let commands = self.mode.lock_queue.pass(&self.replica.state, commands);
         let taken = Instant::now();
-        let mut commands = reject_if_disk_full(&self.replica.settings.room, commands);
+        let disk = &self.replica.settings.room;
+        // The meta group may use the reserve, so that operators can still change users and settings.
+        let uses_reserve = self.group() == GroupId::META && disk.can_apply();
+        let mut commands =
+            if uses_reserve { commands } else { reject_if_disk_full(disk, commands) };
         if commands.is_empty() {
             return None;
         }
         let stamp = self.replica.now();
         // Compute the commands' effects before appending them to the log, because a logged entry
         // that cannot be applied would block all later entries forever.
-        let staged = self.replica.state.stage_commands(
-            stamp,
-            &mut commands,
-            QueuedCommands::commands,
-            QueuedCommands::refuse,
-        );
-        self.append_staged(commands, stamp, staged, taken)
+        let (staged, reservation) = self.replica.stage_what_fits(&mut commands, |commands| {
+            let (mut batch, outcomes) = self.replica.state.stage_commands(
+                stamp,
+                commands,
+                QueuedCommands::commands,
+                QueuedCommands::refuse,
+            );
+            let costs = std::mem::take(&mut batch.rewrites);
+            ((batch, outcomes), costs)
+        });
+        self.append_staged(commands, stamp, staged, reservation, taken)
     }
 
     /// True if applying `entry` takes long enough to overlap it with the next entry's sync.
@@ -339,11 +349,14 @@ impl StandaloneWriter {
         let Some(staged) = self.replica.state.stage_after(&previous.staged, stamp, all) else {
             return Err(commands);
         };
-        let bytes: usize = commands.iter().map(QueuedCommands::size_bytes).sum();
-        if self.replica.settings.room.check(bytes as u64).is_err() {
+        let bytes = commands.iter().map(QueuedCommands::disk_bytes).sum();
+        if self.replica.settings.room.check(bytes).is_err() {
             return Err(commands);
         }
-        let entry = self.append_staged(commands, stamp, staged, taken);
+        let Ok(reservation) = self.replica.reserve(&commands, &staged.0.rewrites) else {
+            return Err(commands);
+        };
+        let entry = self.append_staged(commands, stamp, staged, reservation, taken);
         Ok(entry.inspect(|entry| self.replica.log.start_commit(entry.position, Level::Sync)))
     }
 
@@ -352,6 +365,7 @@ impl StandaloneWriter {
         commands: Vec<QueuedCommands>,
         stamp: Timestamp,
         (staged, outcomes): (StagedBatch, Outcomes),
+        reservation: Reservation,
         taken: Instant,
     ) -> Option<PendingEntry> {
         if commands.is_empty() {
@@ -371,6 +385,7 @@ impl StandaloneWriter {
                 position,
                 taken,
                 refused: 0,
+                _reservation: reservation,
             }),
             Err(error) if is_disk_full(&error) => {
                 refuse(commands, &Error::new(Reason::DiskFull, error.to_string()));

@@ -1,5 +1,6 @@
 //! The leader's write path, which proposes a batch of commands as one log entry.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::errors::ClientWriteError;
@@ -11,6 +12,7 @@ use crate::raft::queued::QueuedCommands;
 use crate::raft::responder::{EntryResult, Responder};
 use crate::raft::types::Outcomes;
 use crate::telemetry::EntryTimings;
+use crate::util::time::Timestamp;
 
 /// The reason why proposing a log entry returned no command outcomes.
 pub(crate) enum AppendFailure {
@@ -27,25 +29,36 @@ impl Replica {
     }
 
     /// Proposes `commands` as one entry. Entries are appended in call order. The returned future
-    /// resolves to the outcomes and the entry's stage timings.
+    /// resolves to the outcomes and the entry's stage timings. Commands that do not fit on the disk
+    /// are rejected, and removed from `commands`.
     pub(crate) async fn submit(
         &self,
-        commands: &[QueuedCommands],
+        commands: &mut Vec<QueuedCommands>,
     ) -> impl Future<Output = Result<(Outcomes, EntryTimings), AppendFailure>> + Send + use<> {
         self.wake_leader().await;
         let is_ready = self.wait_for_clock().await
             && self.led_term().is_some_and(|term| self.clock_is_ready(term));
-        let proposed = if is_ready { Some(self.propose(commands).await) } else { None };
-        async move { proposed.ok_or(AppendFailure::NotAppended)?.await }
+
+        let proposed = if is_ready && let Some((stamp, reservation)) = self.admit(commands).await {
+            let in_flight = Arc::clone(&self.proposing).read_owned().await;
+            Some((self.propose(stamp, commands).await, reservation, in_flight))
+        } else {
+            None
+        };
+
+        async move {
+            let (outcome, _reservation, _in_flight) = proposed.ok_or(AppendFailure::NotAppended)?;
+            outcome.await
+        }
     }
 
     /// As [`Self::submit`], for a leader that is awake and has determined the group's time.
     pub(super) async fn propose(
         &self,
+        stamp: Timestamp,
         commands: &[QueuedCommands],
     ) -> impl Future<Output = Result<(Outcomes, EntryTimings), AppendFailure>> + Send + use<> {
         let taken = Instant::now();
-        let stamp = self.now();
         let proposal = Proposal::encode(stamp, commands.iter().flat_map(QueuedCommands::commands));
         let (responder, outcome) = Responder::new();
         let submitted = match self.raft() {

@@ -31,6 +31,7 @@ use super::{ReplicaState, rows, to_io};
 use crate::command::{Command, Outcome};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
+use crate::state_machine::disk_cost::RewriteCost;
 use crate::state_machine::{EntryEffect, ReadFailure, ShardHeader, apply_entry, write_too_large};
 use crate::storage::{Durability, WriteBatch};
 use crate::util::time::Timestamp;
@@ -95,12 +96,16 @@ pub(crate) struct StagedBatch {
     commands: u64,
     /// The ids of the consistency checks among the commands.
     checks: Vec<u64>,
+    pub(crate) rewrites: Vec<RewriteCost>,
 }
 
 impl StagedBatch {
     fn with_outcomes(effect: EntryEffect, checks: Vec<u64>) -> (Self, Outcomes) {
-        let EntryEffect { batch, head, outcomes } = effect;
-        (Self { batch, head, commands: outcomes.len() as u64, checks }, Outcomes(outcomes))
+        let EntryEffect { batch, head, outcomes, rewrites } = effect;
+        (
+            Self { batch, head, commands: outcomes.len() as u64, checks, rewrites },
+            Outcomes(outcomes),
+        )
     }
 }
 
@@ -225,6 +230,22 @@ impl ReplicaState {
         let effect = apply_entry(&reader, previous.head, stamp, commands.clone()).ok()?;
         let fits = effect.outcomes.first() != Some(&Outcome::TooLarge);
         fits.then(|| StagedBatch::with_outcomes(effect, check_ids(commands)))
+    }
+
+    /// Returns the rewrite costs that `commands` have as the next entry. A read error is left for
+    /// the state machine to report.
+    pub(crate) fn dry_run<'c>(
+        &self,
+        stamp: Timestamp,
+        commands: impl Iterator<Item = &'c Command> + Clone,
+    ) -> Vec<RewriteCost> {
+        let effect = apply_entry(&*self.engine(), self.head(), stamp, commands);
+        effect.map(|effect| effect.rewrites).unwrap_or_default()
+    }
+
+    /// Returns the bytes that the engines of all groups have yet to write to the disk.
+    pub(crate) fn unflushed_node_bytes(&self) -> u64 {
+        self.environment.unflushed_bytes()
     }
 
     /// Writes a staged batch to the engine, once its entry is durable in the log. `last` is the

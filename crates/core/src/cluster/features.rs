@@ -124,11 +124,9 @@ pub enum Capability {
     NodeHealth,
     /// Maintenance mode, in which a node keeps its replicas but leads no group.
     Cordons,
-    /// Log entries that limit how many bytes their commands may write.
-    WriteAllowances,
     /// Conditions are charged to the work budget of their log entry.
     MeteredConditions,
-    /// A split that has not finished can be cancelled.
+    /// A split that has not finished can be cancelled, and nodes report their space for a split.
     SplitCancellation,
     /// Leases belong to one incarnation of a user, and count against that user's share.
     LeaseShares,
@@ -145,7 +143,6 @@ impl Capability {
         match self {
             Self::NodeHealth => "node health reports",
             Self::Cordons => "cordons",
-            Self::WriteAllowances => "write allowances",
             Self::MeteredConditions => "metered conditions",
             Self::SplitCancellation => "cancelled splits",
             Self::LeaseShares => "lease shares",

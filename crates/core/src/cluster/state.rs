@@ -54,6 +54,7 @@ mod checks;
 mod cordons;
 mod meta_voters;
 mod renewed;
+mod split_cancellation;
 mod split_plan;
 mod transitions;
 mod unsplit;
@@ -66,6 +67,7 @@ pub use self::backups::{BackupPlan, CompletedBackup, RetentionPolicy};
 #[doc(hidden)]
 pub use self::checks::CheckOutcome;
 use self::checks::CheckRecord;
+use self::split_cancellation::SplitCancellation;
 pub use self::split_plan::{SplitPreference, SplitRequest};
 pub use self::unsplit::UnsplitShard;
 use self::wiped::Absence;
@@ -144,6 +146,9 @@ pub struct ClusterState {
     /// The nodes' split settings, unless they are the defaults. Empty once the split has begun.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     split_preferences: BTreeMap<NodeName, SplitPreference>,
+    /// The last cancelled split. `None` below cluster version 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    split_cancellation: Option<SplitCancellation>,
     last_replica: ReplicaNumber,
     /// See [`UnknownFields`].
     #[serde(flatten)]
@@ -332,6 +337,7 @@ impl ClusterState {
             key_groups: None,
             configured_shards: None,
             split_preferences: BTreeMap::new(),
+            split_cancellation: None,
             last_replica: 0,
             unknown: UnknownFields::new(),
         };
@@ -584,6 +590,9 @@ impl ClusterState {
         voters: &Replicas,
         learners: &Replicas,
     ) -> bool {
+        if voters.keys().any(|replica| self.is_of_cancelled_split(shard, *replica)) {
+            return false;
+        }
         let Some(shard) = self.shard_mut(shard) else { return false };
         if as_of < shard.as_of {
             return false;

@@ -57,6 +57,9 @@ impl Command {
             | Change::DeleteMany { .. }
             | Change::History(_)
             | Change::Tick => true,
+            // A split that has filled the disk must be able to reopen its source and to discard
+            // its copies.
+            Change::Split(step) => matches!(step, Split::Begin { .. } | Split::Receive { .. }),
             Change::Txn(txn) => txn.is_delete(),
             // A renewal only replaces a row, and rejecting it would expire the lease.
             Change::Lease(command) => !command.is_grant(),

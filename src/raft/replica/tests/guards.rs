@@ -62,7 +62,7 @@ async fn leader_with_delayed_responses() -> Fixture {
     fixture.replica.confirm_by_lease().await.expect("replica 1 leads");
     fixture.peers.partitioned.store(true, Ordering::Release);
     let (write, _ticket) = fixture.command(put());
-    drop(fixture.replica.submit(&[write]).await);
+    drop(fixture.replica.submit(&mut vec![write]).await);
     sleep(ELECTION_TIMEOUT * 7 / 10).await;
     fixture
 }

@@ -270,8 +270,8 @@ impl Member {
             let (value, if_version) = (Value::Raw("value".into()), Some(Version::ABSENT));
             queued(&self.replica, Change::Put { key, value, ttl: None, if_version }).0
         };
-        let commands: Vec<_> = (0..300).map(create).collect();
-        let Ok((outcomes, _)) = self.replica.submit(&commands).await.await else {
+        let mut commands: Vec<_> = (0..300).map(create).collect();
+        let Ok((outcomes, _)) = self.replica.submit(&mut commands).await.await else {
             panic!("the leader has changed");
         };
         outcomes.0

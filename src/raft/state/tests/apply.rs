@@ -134,9 +134,7 @@ async fn log_read_error_stops_the_group() {
     assert_eq!((error.to_string().as_str(), answered), ("torn", 0));
 }
 
-/// The test applies thousands of entries, because the engine may check the free space only every
-/// few thousand writes. Waiting takes no real time, because tokio's paused clock jumps ahead when
-/// all tasks are sleeping.
+/// Waiting takes no real time, because tokio's paused clock jumps ahead when all tasks are sleeping.
 #[tokio::test(start_paused = true)]
 async fn apply_waits_only_when_disk_and_memory_are_full() {
     const COUNT: usize = 300;

@@ -212,7 +212,7 @@ pub(super) fn apply_now(
 
 /// Runs `check` once per seed. `usual` is the default number of seeds, which `KVSTORE_SIM_SEED` or
 /// `KVSTORE_SIM_SEEDS` can override.
-fn for_seeds(usual: u64, check: impl Fn(u64) -> Verdict) {
+pub(super) fn for_seeds(usual: u64, check: impl Fn(u64) -> Verdict) {
     let number = |name| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
     let count = number("KVSTORE_SIM_SEEDS").unwrap_or(usual);
     for seed in number("KVSTORE_SIM_SEED").map_or(0..count, |seed| seed..seed + 1) {

@@ -7,6 +7,7 @@ mod apply;
 mod closed;
 mod commands;
 mod determinism;
+mod disk_cost;
 mod group;
 mod large_entries;
 mod model;

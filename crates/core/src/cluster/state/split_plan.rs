@@ -59,7 +59,7 @@ impl ClusterState {
         self.key_groups.filter(|_| self.whole.is_none())
     }
 
-    /// The layout of the child shards. It is final once the split has begun.
+    /// The layout of the child shards. It is final once the split is complete.
     pub fn layout(&self) -> ShardLayout {
         let shards = u32::try_from(self.shards.len()).expect("the shard count fits in a u32");
         ShardLayout { shards, key_groups: self.key_groups }
@@ -109,6 +109,11 @@ impl ClusterState {
     ///
     /// Explains why the cluster does not split automatically.
     pub fn automatic_layout(&self, own: SplitPreference) -> Result<ShardLayout, TransitionError> {
+        if let Some(reason) = self.split_cancellation() {
+            return refuse(format!(
+                "the last split was cancelled ({reason}); to split again, run `kvstore cluster split`"
+            ));
+        }
         if let Some((node, _)) = self.preferences(own).find(|(_, it)| it.manual) {
             return refuse(format!(
                 "{node} has kvstore.hash-ring.split: manual; to use all nodes, run `kvstore cluster split`"

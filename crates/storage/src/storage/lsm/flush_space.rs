@@ -15,7 +15,7 @@ use super::tree::SealedMemtable;
 use crate::storage::{BATCH_BYTES_MAX, Error, Result, WriteBatch};
 
 /// While flushes lack space, the memtables of all engines may exceed their limit by this much.
-const OVERFLOW_BYTES_MAX: usize = 4 * BATCH_BYTES_MAX;
+const OVERFLOW_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
 
 /// Maximum number of sealed memtables while flushes lack space, because reads search all of them.
 const SEALED_MAX: usize = 32;

@@ -170,7 +170,11 @@ impl Engine {
         }
         match &*trouble {
             // A lack of disk space suspends the stall.
-            Some(Error::DiskFull { .. }) if self.shared.log().is_none() && self.pacer.rate() != Some(0) => Ok(()),
+            Some(Error::DiskFull { .. })
+                if self.shared.log().is_none() && self.pacer.rate() != Some(0) =>
+            {
+                Ok(())
+            }
             Some(error) => Err(error.clone()),
             None => Ok(()),
         }

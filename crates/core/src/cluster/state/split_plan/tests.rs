@@ -87,3 +87,30 @@ fn stored_state_of_format_3_is_readable() {
     let state = ClusterState::from_json(include_bytes!("format-3.json")).expect("a state");
     assert_eq!((state.custom_layout(), state.unsplit_id()), (Some(LAYOUT), ShardId(8)));
 }
+
+#[test]
+fn cancellation_fences_the_split_and_resets_the_layout() {
+    let mut state = four_nodes();
+    let reached = all(&state);
+    assert_eq!(state.cancel_split("why"), Ok(false));
+    state.split_on_request(REQUEST, DEFAULTS, &reached).expect("begins");
+    let attempt = state.claim_split().expect("the split has begun");
+    let child = state.shards[0].clone();
+    ClusterState { version: 3, ..state.clone() }.cancel_split("why").expect_err("too old");
+
+    assert_eq!(state.cancel_split("why"), Ok(true));
+    let stored = String::from_utf8(state.to_json()).expect("JSON");
+    let record = r#""split_cancellation":{"fence":2,"last_replica":16,"reason":"why"}"#;
+    assert!(stored.contains(record), "{stored}");
+    assert_eq!(ClusterState::from_json(stored.as_bytes()).as_ref(), Ok(&state));
+    assert!(state.is_settled() && !state.split_automatically(DEFAULTS, &reached));
+
+    let layout = state.split_on_request(SplitRequest::default(), DEFAULTS, &reached);
+    assert_eq!(layout, Ok(ShardLayout::ungrouped(8)));
+    assert!(!state.report(ShardId(0), 5, &child.voters, &child.learners));
+    state.end_split(attempt).expect_err("the attempt was cancelled");
+
+    let attempt = state.claim_split().expect("the split has begun");
+    state.end_split(attempt).expect("the current attempt");
+    state.cancel_split("why").expect_err("too late");
+}
