@@ -6,6 +6,7 @@
 //!
 //! * A prune that sees a backup deletes no SSTables, and leaves them to the next prune.
 //! * A backup that sees a prune waits for it to finish.
+//! * A backup that sees another cluster's claim on its name fails.
 //!
 //! Claims are renewed periodically. A claim that is old by the target's clock was left by a crash,
 //! and is ignored.
@@ -15,7 +16,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
+use super::manifest::path_of;
 use super::target::BackupTarget;
+use crate::cluster::key_hash;
 use crate::error::{Error, Reason, Result};
 
 const FOLDER: &str = "running";
@@ -61,8 +64,45 @@ impl Claim {
         Ok(claim)
     }
 
+    /// Reserves the name of a new backup, because two backups of one name would overwrite each
+    /// other's files. A cluster takes over its own claim, so that it can retry an interrupted backup.
+    pub(super) async fn reserve_name(
+        place: &BackupTarget,
+        name: &str,
+        cluster: Uuid,
+    ) -> Result<Self> {
+        let prefix = format!("{FOLDER}/name-{:016x}-", key_hash(name.as_bytes()));
+        let claim = Self(format!("{prefix}{cluster}"), ClaimKind::Create);
+        place.write(&claim.0, b"").await?;
+
+        let check = async {
+            let is_taken = claim.sees_prefix(place, &prefix, ClaimKind::Create).await?
+                || place.read(&path_of(name)).await?.is_some();
+            if is_taken {
+                let message =
+                    format!("a concurrent backup has the name {name:?}; choose another name");
+                return Err(Error::new(Reason::FailedPrecondition, message));
+            }
+            Ok(())
+        };
+        if let Err(error) = check.await {
+            claim.end(place).await;
+            return Err(error);
+        }
+        Ok(claim)
+    }
+
     /// Returns true if another process holds an unexpired claim of kind `work`.
     pub(super) async fn sees(&self, place: &BackupTarget, work: ClaimKind) -> Result<bool> {
+        self.sees_prefix(place, &prefix(work), work).await
+    }
+
+    async fn sees_prefix(
+        &self,
+        place: &BackupTarget,
+        prefix: &str,
+        work: ClaimKind,
+    ) -> Result<bool> {
         let there = place.list(FOLDER).await?;
         let Some(own) = there.get(&self.0) else {
             let message = format!(
@@ -71,10 +111,9 @@ impl Claim {
             );
             return Err(Error::new(Reason::FailedPrecondition, message));
         };
-        let prefix = prefix(work);
         Ok(there.iter().any(|(path, other)| {
             let age = own.changed.duration_since(other.changed).unwrap_or_default();
-            *path != self.0 && path.starts_with(&prefix) && age < work.expires_after()
+            *path != self.0 && path.starts_with(prefix) && age < work.expires_after()
         }))
     }
 

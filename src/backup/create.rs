@@ -34,7 +34,7 @@ use crate::node::RESTORE;
 use crate::storage::check_table;
 use crate::types::ShardId;
 use crate::util::fs::{RealFileSystem, private};
-use crate::util::time::{Clock as _, SystemClock};
+use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// Maximum concurrent file transfers.
 const FILES_MAX: usize = 4;
@@ -130,14 +130,47 @@ pub(super) async fn create_from(
     progress: &dyn Progress,
 ) -> Result<BackupSummary, BackupError> {
     name.as_deref().map_or(Ok(()), check_name)?;
+    let made = SystemClock.now();
+    // Check that the target is writable before the cluster does any work.
+    drop(place.staging_dir()?);
+
+    let claim = Claim::new(place, ClaimKind::Create).await?;
+    let create = async {
+        let name = choose_name(place, &claim, name, made).await?;
+        claim.wait_for_prune(place).await?;
+        cut_and_store(source, place, name, made.as_millis(), consistency, progress).await
+    };
+    let created = claim.keep(place, Box::pin(create)).await;
+    claim.end(place).await;
+    created
+}
+
+/// Checks the requested `name`, or generates a name that no other backup has or will generate.
+async fn choose_name(
+    place: &BackupTarget,
+    claim: &Claim,
+    name: Option<String>,
+    made: Timestamp,
+) -> Result<String, BackupError> {
+    // Read the claims first. A backup that has no claim now has either written its manifest, or
+    // will see our claim.
+    let is_concurrent = claim.sees(place, ClaimKind::Create).await?;
     let lists = place.list("backups").await?;
     let is_taken = |name: &str| lists.contains_key(&path_of(name));
     if let Some(name) = name.as_deref().filter(|name| is_taken(name)) {
         let message = format!("there is a backup {name:?} already");
         return Err(Error::new(Reason::FailedPrecondition, message).into());
     }
-    let made = SystemClock.now();
-    let name = name.unwrap_or_else(|| free_name(made, is_taken));
+
+    let name = match name {
+        Some(name) => name,
+        // Schedules are aligned, so clusters that share a target start within the same second.
+        None if is_concurrent => {
+            format!("{}-{:08x}", free_name(made, is_taken), Uuid::new_v4().as_fields().0)
+        }
+        None => free_name(made, is_taken),
+    };
+
     // Leftovers of an interrupted backup are overwritten, but files of other programs must not be.
     let own_directory = format!("backups/{name}/");
     for path in lists.keys().filter(|path| path.starts_with(&own_directory)) {
@@ -149,16 +182,7 @@ pub(super) async fn create_from(
             return Err(Error::new(Reason::FailedPrecondition, message).into());
         }
     }
-    // Check that the target is writable before the cluster does any work.
-    drop(place.staging_dir()?);
-    let claim = Claim::new(place, ClaimKind::Create).await?;
-    let create = async {
-        claim.wait_for_prune(place).await?;
-        cut_and_store(source, place, name, made.as_millis(), consistency, progress).await
-    };
-    let created = claim.keep(place, create).await;
-    claim.end(place).await;
-    created
+    Ok(name)
 }
 
 /// Checkpoints all shards and stores their files in the target.
@@ -175,7 +199,7 @@ async fn cut_and_store(
         let StartedBackup { run, contents } = source.begin(made_ms).await?;
         let nodes = contents.shards.iter().map(|shard| shard.node.clone()).collect();
         let stored = if contents.consistent || consistency == Consistency::Preferred {
-            store(source, place, name.clone(), run, contents, progress).await
+            reserve_and_store(source, place, name.clone(), run, contents, progress).await
         } else {
             let message = "cannot take a consistent backup, because a shard leader was unreachable, slow or replaced in every attempt (the node's log has the cause); try again, or run `kvstore backup create` with --allow-inconsistent";
             Err(Error::new(Reason::FailedPrecondition, message).into())
@@ -193,6 +217,21 @@ async fn cut_and_store(
         attempt += 1;
         sleep(RETRY_DELAY).await;
     }
+}
+
+async fn reserve_and_store(
+    source: &Source<'_>,
+    place: &BackupTarget,
+    name: String,
+    run: Uuid,
+    contents: BackupManifest,
+    progress: &dyn Progress,
+) -> Result<BackupSummary, AttemptError> {
+    let claim = Claim::reserve_name(place, &name, contents.cluster).await?;
+    let stored =
+        claim.keep(place, Box::pin(store(source, place, name, run, contents, progress))).await;
+    claim.end(place).await;
+    stored
 }
 
 async fn store(
@@ -331,5 +370,28 @@ fn corruption_error(
         Err(failure) => AttemptError::Corrupt(error(format!(
             "{file} from {node} is corrupt ({detail}), and the node did not verify its copy: {failure}"
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn backups_that_start_in_the_same_second_get_different_names() {
+        let target = BackupTarget::in_memory(Arc::default(), None).await.expect("opens");
+
+        let mut names = BTreeSet::new();
+        for _ in 0..3 {
+            let claim = Claim::new(&target, ClaimKind::Create).await.expect("writes");
+            let name = choose_name(&target, &claim, None, Timestamp::BEGINNING).await;
+            names.insert(name.expect("a name"));
+        }
+
+        assert_eq!(names.len(), 3, "{names:?}");
+        assert!(names.contains("1970-01-01T00-00-00Z"));
     }
 }

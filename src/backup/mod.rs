@@ -76,6 +76,7 @@ pub(crate) use self::prepared::read_manifest;
 pub use self::prepared::{
     BackupListing, CorruptFile, VerifiedBackup, VerifyReport, check, list, newest,
 };
+pub(crate) use self::prune::prune_cluster;
 pub use self::prune::{PruneSummary, prune};
 pub(crate) use self::restore::load_all;
 pub use self::restore::{

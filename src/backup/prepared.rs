@@ -81,9 +81,12 @@ pub async fn list(place: &BackupTarget) -> Result<Vec<BackupListing>> {
     });
     let read = async |name: String| {
         let contents = read_manifest(place, &name).await;
-        BackupListing { name, contents }
+        // A concurrent prune may have removed the backup since the listing.
+        let is_pruned = contents.is_err() && matches!(place.read(&path_of(&name)).await, Ok(None));
+        (!is_pruned).then_some(BackupListing { name, contents })
     };
-    let mut found: Vec<_> = stream::iter(names).map(read).buffered(LISTS_MAX).collect().await;
+    let found: Vec<_> = stream::iter(names).map(read).buffered(LISTS_MAX).collect().await;
+    let mut found: Vec<_> = found.into_iter().flatten().collect();
     found.sort_by_key(|found| found.contents.as_ref().map_or(u64::MAX, |listed| listed.made_ms));
     Ok(found)
 }

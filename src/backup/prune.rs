@@ -6,6 +6,8 @@
 
 #[cfg(test)]
 mod foreign_file_tests;
+#[cfg(test)]
+mod shared_target_tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,7 +70,8 @@ fn choose<'a>(keep: RetentionPolicy, backups: &[(&'a str, u64)]) -> BTreeSet<&'a
 }
 
 /// Removes the backups that the policy `keep` does not retain, and all unreferenced files. With
-/// `dry_run`, only reports what would be removed.
+/// `dry_run`, only reports what would be removed. The policy applies separately to each cluster that
+/// has backups in the target.
 ///
 /// # Errors
 ///
@@ -79,16 +82,26 @@ pub async fn prune(
     keep: RetentionPolicy,
     dry_run: bool,
 ) -> Result<PruneSummary> {
+    prune_cluster(place, None, keep, dry_run).await
+}
+
+/// Like [`prune`], but if a `cluster` is given, retains all backups of the other clusters.
+pub(crate) async fn prune_cluster(
+    place: &BackupTarget,
+    cluster: Option<Uuid>,
+    keep: RetentionPolicy,
+    dry_run: bool,
+) -> Result<PruneSummary> {
     if keep == RetentionPolicy::default() {
         let message =
             "the retention policy must keep at least one backup, for example with keep-last 1";
         return Err(Error::new(Reason::InvalidRequest, message));
     }
     if dry_run {
-        return prune_now(place, keep, None).await;
+        return prune_now(place, cluster, keep, None).await;
     }
     let claim = Claim::new(place, ClaimKind::Prune).await?;
-    let pruned = claim.keep(place, prune_now(place, keep, Some(&claim))).await;
+    let pruned = claim.keep(place, prune_now(place, cluster, keep, Some(&claim))).await;
     claim.end(place).await;
     pruned
 }
@@ -96,6 +109,7 @@ pub async fn prune(
 /// Runs the prune. If the caller passes no claim (lease file), this is a dry run.
 async fn prune_now(
     place: &BackupTarget,
+    cluster: Option<Uuid>,
     keep: RetentionPolicy,
     claim: Option<&Claim>,
 ) -> Result<PruneSummary> {
@@ -116,10 +130,23 @@ async fn prune_now(
         clusters.entry(listed.cluster).or_default().push((name.as_str(), listed.made_ms));
         contents.insert(name.as_str(), listed);
     }
-    let kept: BTreeSet<_> = clusters.values().flat_map(|backups| choose(keep, backups)).collect();
+
+    let mut kept = BTreeSet::new();
+    for (id, backups) in &clusters {
+        if cluster.is_none_or(|cluster| cluster == *id) {
+            kept.extend(choose(keep, backups));
+        } else {
+            kept.extend(backups.iter().map(|(name, _)| *name));
+        }
+    }
+
     let (stay, go): (Vec<_>, Vec<_>) =
         found.iter().map(|found| found.name.clone()).partition(|name| kept.contains(name.as_str()));
     if claim.is_some() {
+        // Log first, because a removal that fails may still have deleted some backups.
+        for name in &go {
+            tracing::info!(name, "removing a backup that the retention policy does not keep");
+        }
         place.remove(&go.iter().map(|name| path_of(name)).collect::<Vec<_>>()).await?;
     }
     let mut pruned = PruneSummary { kept: stay, removed: go, postponed, ..PruneSummary::default() };
@@ -209,6 +236,10 @@ mod tests {
 
     /// Stores a backup with one table of its own, and one that it shares with others.
     pub(super) async fn store(place: &BackupTarget, name: &str, number: u64) {
+        store_for(Uuid::nil(), place, name, number).await;
+    }
+
+    pub(super) async fn store_for(cluster: Uuid, place: &BackupTarget, name: &str, number: u64) {
         let table = |uid| ManifestFile { name: format!("{uid}.sst"), bytes: 8, uid: Some(uid) };
         let own = ManifestFile { name: "checkpoint".to_owned(), bytes: 8, uid: None };
         let shard = ManifestShard {
@@ -222,7 +253,7 @@ mod tests {
         for file in &shard.files {
             place.write(&file.path(name, 0), b"kvLSMchk").await.expect("writes");
         }
-        let from = (Uuid::nil(), "lsm".to_owned());
+        let from = (cluster, "lsm".to_owned());
         let listed = BackupManifest::new(from, number, true, None, vec![shard]);
         place.write(&path_of(name), &listed.encode()).await.expect("writes");
     }

@@ -1,4 +1,4 @@
-//! Runs the backups to `kvstore.backup.url`, scheduled and manual, and prunes old ones.
+//! Runs the backups to `kvstore.backup.url`, scheduled and manual, and prunes this cluster's old ones.
 //!
 //! The schedule, the running job and the last failure are in the replicated cluster state. The meta
 //! group's leader starts a job when a backup is due, and `job` starts one on request. A job stays
@@ -20,9 +20,9 @@ use tokio_util::sync::CancellationToken;
 use super::agent::Agent;
 use super::create::{Consistency, create_from};
 use super::node_target::{TargetSettings, on_thread};
-use super::prune::prune;
+use super::prune::prune_cluster;
 use super::source::Source;
-use super::{BackupError, Progress as _};
+use super::{BackupError, BackupTarget, Progress as _};
 use crate::cluster::{BackupJob, ClusterState, CompletedBackup, Feature, RetentionPolicy};
 use crate::error::Result;
 use crate::node::Node;
@@ -33,6 +33,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The delay before a failed scheduled backup is retried.
 const RETRY_AFTER: Duration = Duration::from_mins(5);
+
+/// The delay before a prune that a running backup has postponed is repeated. Waiting for the next
+/// scheduled prune is not enough, because another cluster's backup may overlap every one of them.
+const PRUNE_RETRY_AFTER: Duration = Duration::from_secs(45);
 
 /// How long the node of a job must be unreachable before the leader takes the job over.
 const TAKE_OVER_AFTER: Duration = Duration::from_secs(10);
@@ -49,15 +53,16 @@ pub struct Scheduler {
     pub key_file: Option<PathBuf>,
 }
 
-/// The result of an attempt. Both fields are set if only the prune failed.
+/// The result of an attempt. `made` and `error` are both set if only the prune failed.
 struct AttemptOutcome {
     made: Option<CompletedBackup>,
     error: Option<String>,
+    is_prune_postponed: bool,
 }
 
 impl AttemptOutcome {
     const fn failed(error: String) -> Self {
-        Self { made: None, error: Some(error) }
+        Self { made: None, error: Some(error), is_prune_postponed: false }
     }
 }
 
@@ -68,7 +73,12 @@ impl Scheduler {
         self.agent.target().get_or_init(|| target);
         let scheduler = Arc::new(self);
         let (mut failed, mut unreachable) = (None::<Instant>, None);
+        let mut prune_postponed = None::<Instant>;
         while stopping.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_some() {
+            if prune_postponed.is_some_and(|since| since.elapsed() >= PRUNE_RETRY_AFTER) {
+                prune_postponed = scheduler.retry_prune(&stopping).await.then(Instant::now);
+            }
+
             let Ok(node) = scheduler.agent.node() else { continue };
             let Some(state) = node.meta().state() else { continue };
             let is_due = node.meta().is_led_here()
@@ -93,6 +103,7 @@ impl Scheduler {
             if let Some(outcome) = scheduler.attempt(node, job, &stopping).await {
                 if is_scheduled(job) {
                     failed = outcome.made.is_none().then(Instant::now);
+                    prune_postponed = outcome.is_prune_postponed.then(Instant::now);
                 }
                 stopping.run_until_cancelled(record(node, job, outcome)).await;
             }
@@ -177,20 +188,46 @@ impl Scheduler {
             "created a {} backup",
             kind(scheduled)
         );
-        let keep =
-            agent.node()?.meta().state().and_then(|state| Some(state.backups.as_ref()?.keep));
-        let error = match keep.filter(|keep| scheduled && *keep != RetentionPolicy::default()) {
-            Some(keep) => prune(&target, keep, false).await.err(),
-            None => None,
-        };
+        let pruned = if scheduled { self.prune(&target).await } else { Ok(false) };
         let took = SystemClock.now().saturating_since(begun);
         let made = CompletedBackup {
             begun_ms: begun.as_millis(),
             took_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
             added_bytes: added.new_bytes,
         };
-        let error = error.map(|error| format!("old backups were not removed: {error}"));
-        Ok(AttemptOutcome { made: Some(made), error })
+        let is_prune_postponed = matches!(pruned, Ok(true));
+        let error = pruned.err().map(|error| format!("old backups were not removed: {error}"));
+        Ok(AttemptOutcome { made: Some(made), error, is_prune_postponed })
+    }
+
+    /// Applies the schedule's retention policy to this cluster's backups. Returns true if a running
+    /// backup has postponed the removal of their files.
+    async fn prune(&self, target: &BackupTarget) -> Result<bool> {
+        let node = self.agent.node()?;
+        let keep = node.meta().state().and_then(|state| Some(state.backups.as_ref()?.keep));
+        let Some(keep) = keep.filter(|keep| *keep != RetentionPolicy::default()) else {
+            return Ok(false);
+        };
+
+        Ok(prune_cluster(target, Some(node.cluster()), keep, false).await?.postponed)
+    }
+
+    /// Repeats a postponed prune. Returns true if it was postponed again.
+    async fn retry_prune(self: &Arc<Self>, stopping: &CancellationToken) -> bool {
+        let scheduler = Arc::clone(self);
+        let stopping = stopping.clone();
+        let work = move || async move {
+            let prune = async {
+                let target = scheduler.agent.target_settings()?.open().await?;
+                scheduler.prune(&target).await
+            };
+            stopping.run_until_cancelled(Box::pin(prune)).await.unwrap_or(Ok(false))
+        };
+
+        on_thread("backup", work).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot remove unreferenced backup files; the next scheduled backup will retry");
+            false
+        })
     }
 }
 
@@ -222,7 +259,7 @@ async fn superseded(node: &Node, job: Option<&BackupJob>) {
 /// Records the result of a backup in the cluster state. Retries for a job until there is a quorum,
 /// because the job would otherwise run again.
 async fn record(node: &Node, job: Option<&BackupJob>, outcome: AttemptOutcome) {
-    let AttemptOutcome { made, error } = outcome;
+    let AttemptOutcome { made, error, .. } = outcome;
     if let Some(error) = &error {
         tracing::error!("the {} backup failed: {error}", kind(is_scheduled(job)));
     }

@@ -3,13 +3,14 @@
 
 mod metadata;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::{Subcommand, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
+use uuid::Uuid;
 
 use self::metadata::{MetadataPlan, Part};
 use super::args::{ConfigArgs, Connection, OutputArgs, seconds};
@@ -20,6 +21,7 @@ use crate::backup::{
     PrefixRestore, PruneSummary, VerifiedBackup, VerifyReport,
 };
 use crate::cluster::RetentionPolicy;
+use crate::error::Reason;
 use crate::proto::admin::{BackupSchedule, CreateBackupRequest, GetClusterSettingsRequest};
 use crate::server;
 use crate::util::time::{Clock as _, SystemClock};
@@ -124,6 +126,9 @@ pub(super) struct Prune {
     place: String,
     #[command(flatten)]
     keep: KeepArgs,
+    /// Delete only backups of this cluster; give its id as `backup list` shows it
+    #[arg(long, value_name = "ID")]
+    cluster: Option<String>,
     /// Show what would be deleted without deleting it
     #[arg(long)]
     dry_run: bool,
@@ -157,7 +162,8 @@ rule, all backups are kept.";
 
 const INCONSISTENT: &str = "the backup is not a point-in-time snapshot: its shards were captured at different times, so it may contain only part of a transaction";
 
-const PRUNE_HELP: &str = "A backup is kept if any rule selects it. The rules apply separately to each cluster in the location.
+const PRUNE_HELP: &str = "A backup is kept if any rule selects it. The rules apply separately to each cluster in the location,
+unless you select one with --cluster.
 Hours, days and weeks are in UTC. While a backup is running, unreferenced files are left for the
 next prune. Files that kvstore did not write are never removed.";
 
@@ -544,6 +550,33 @@ impl Restore {
 }
 
 impl Prune {
+    /// Resolves `--cluster`. Without that option, warns if the prune covers several clusters.
+    async fn selected_cluster(&self, place: &BackupTarget) -> Result<Option<Uuid>> {
+        let backups = backup::list(place).await?;
+        let mut clusters: BTreeSet<_> =
+            backups.iter().filter_map(|it| Some(it.contents.as_ref().ok()?.cluster)).collect();
+
+        let Some(prefix) = &self.cluster else {
+            if clusters.len() > 1 {
+                print_message(&format!(
+                    "the rules apply to each of the {} clusters in this location; select one with --cluster",
+                    clusters.len()
+                ));
+            }
+            return Ok(None);
+        };
+
+        clusters.retain(|id| id.to_string().starts_with(prefix));
+        if clusters.len() != 1 {
+            let message = format!(
+                "--cluster {prefix:?} matches {} clusters in this location, but must match one; see `kvstore backup list`",
+                clusters.len()
+            );
+            return Err(crate::error::Error::new(Reason::InvalidRequest, message).into());
+        }
+        Ok(clusters.pop_first())
+    }
+
     async fn run(self, output: &mut Output) -> Result<()> {
         let keep = RetentionPolicy {
             last: self.keep.last.unwrap_or_default(),
@@ -552,7 +585,8 @@ impl Prune {
             weekly: self.keep.weekly.unwrap_or_default(),
         };
         let place = self.key.open(&self.place).await?;
-        let pruned = backup::prune(&place, keep, self.dry_run).await?;
+        let cluster = self.selected_cluster(&place).await?;
+        let pruned = backup::prune_cluster(&place, cluster, keep, self.dry_run).await?;
         let PruneSummary { kept, removed, files, bytes, postponed } = &pruned;
         if self.form.is_json() {
             return output.json(

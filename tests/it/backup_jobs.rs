@@ -132,3 +132,29 @@ async fn backup_is_rejected_without_a_usable_target_and_during_a_restore() {
     node.admin().await.begin_restore(BeginRestoreRequest::default()).await.expect("it is empty");
     assert_rejected(&node, "being restored").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn schedule_prunes_only_the_backups_of_its_own_cluster() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let target = directory.path().to_str().expect("text");
+    let ours = TestNode::with(&[&format!("kvstore.backup.url={target}")]).await;
+    let theirs = TestNode::start().await;
+    let create = |node: &TestNode, name: &str| {
+        kvstore(node, &["backup", "create", target, "--name", name, "-o", "json"], b"").json()
+    };
+    let exists = |name: &str| directory.path().join(format!("backups/{name}.json")).exists();
+    create(&ours, "ours");
+    create(&theirs, "old");
+    let newest = create(&theirs, "new");
+
+    kvstore(&ours, &["backup", "schedule", "--every", "31d", "--keep-last", "1"], b"").done();
+    eventually("the schedule prunes", || async { !exists("ours") }).await;
+    finished(&ours).await;
+    assert!(exists("old") && exists("new"));
+    kvstore(&ours, &["backup", "verify", target], b"").done();
+
+    create(&ours, "ours");
+    let cluster = &newest["cluster"].as_str().expect("an id")[..8];
+    let prune = ["backup", "prune", target, "--keep-last", "1", "--cluster", cluster, "-o", "json"];
+    assert_eq!(kvstore(&ours, &prune, b"").json()["removed"], serde_json::json!(["old"]));
+}
