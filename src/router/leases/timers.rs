@@ -58,6 +58,8 @@ enum Duty {
 /// The state of one shard while this node leads it and accepts renewals without interruption.
 struct Tenure {
     leader: LeaderId,
+    /// Reveals a restore or split attempt that closed and reopened the shard between two ticks.
+    copy_attempt: Option<u64>,
     since: Instant,
     /// No timer is earlier. Searches start here, to skip the tombstones of handled timers.
     floor: Timestamp,
@@ -134,8 +136,10 @@ impl Scheduler<'_> {
                 replica.delays_writes(STALL_MAX) && !injected_bugs::is(Bug::ExpiryDuringStall);
             let tenure = previous.remove(&shard).filter(|it| it.leader == leader && !is_stalled);
             let floor = Timestamp::BEGINNING;
-            let mut tenure =
-                tenure.unwrap_or(Tenure { leader, since: now, floor, searched: None, leases: 0 });
+            let copy_attempt = replica.state().copying().map(|copying| copying.attempt);
+            let fresh =
+                Tenure { leader, copy_attempt, since: now, floor, searched: None, leases: 0 };
+            let mut tenure = tenure.filter(|it| it.copy_attempt == copy_attempt).unwrap_or(fresh);
             if let Err(error) = self.start_batches(slices, shard, &replica, &mut tenure) {
                 tracing::error!(%shard, %error, "cannot read the lease timers");
             }

@@ -8,12 +8,13 @@ use super::nodes::within;
 use super::split::{Play, join_fourth};
 use super::*;
 use crate::command::{
-    LeaseCommand, LeaseRef, LeaseUser, Operation, OperationError, TxnOutcome, Update,
+    LeaseCommand, LeaseRef, LeaseUser, Operation, OperationError, Split, TxnOutcome, Update,
 };
 use crate::injected_bugs::{self, Bug};
 use crate::node::sim::{self, GrayFault, PATIENCE, Shape, Weather, shape, simulate};
 use crate::raft::types::GroupId;
 use crate::router::maintenance::maintain_leases;
+use crate::state_machine::copied_leases;
 use crate::types::LeaseId;
 
 const KEYS: usize = 12;
@@ -254,4 +255,34 @@ fn calls_that_race_with_the_split_never_report_a_live_lease_as_ended() {
         assert!(it.revoke(id).await);
         assert_eq!(it.count().await, 0);
     });
+}
+
+#[test]
+fn lease_gets_its_grace_period_after_a_restore_that_is_faster_than_a_tick() {
+    for shape in [shape(), Shape { founders: 1, whole: true, ..spread() }] {
+        Scenario::run(&shape, async |it| {
+            let router = it.router(0);
+            let id = LeaseId::MIN;
+            let home = router.shard_of_id(router.slices().home_of(id)).expect("exists");
+            let is_live =
+                async || router.get_lease(id, &LeaseUser::Any, within(PATIENCE)).await.is_ok();
+            sleep(Duration::from_millis(20_010)).await;
+
+            let attempt = 1 << 40;
+            let ttl = TtlSeconds::new(6).expect("positive");
+            let rows = vec![copied_leases::restored(id, ttl, String::new(), 1_000)];
+            for step in [
+                Split::Receive { attempt },
+                Split::Rows { attempt, number: 0, rows },
+                Split::Serve { attempt, last_version: Version(1) },
+            ] {
+                home.route().take_step(step, PATIENCE).await.expect("applies");
+            }
+
+            sleep(Duration::from_millis(5_800)).await;
+            assert!(is_live().await, "the lease ended within its grace period");
+            seconds(2).await;
+            assert!(!is_live().await);
+        });
+    }
 }
