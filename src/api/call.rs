@@ -71,7 +71,7 @@ impl Call {
     /// Callers that are not users share one namespace.
     pub(super) fn request_id(&self, text: Option<&str>) -> Result<Option<RequestId>> {
         let id = validate::request_id(text)?;
-        let user = if self.caller.is_user() { self.caller.name() } else { None };
+        let user = if self.caller.is_user() { self.caller.principal() } else { None };
         Ok(match (id, user) {
             (Some(id), Some(user)) => Some(user_scoped_id(user, &id)),
             // Prevent a caller without a user name from forging a user-scoped request id.

@@ -276,6 +276,7 @@ impl AdminApi {
         let users =
             users.map_err(|why| Error::new(Reason::InvalidRequest, why).with("field", "access"))?;
         // Validate every part before the users change, because the caller may lose its access.
+        self.api.check_incarnations(users.as_ref())?;
         if let Some(end) = &end {
             check_last_version(end.last_version)?;
         }

@@ -24,6 +24,7 @@ pub(super) mod inspect;
 pub(super) mod member;
 pub(super) mod observe;
 mod preconditions;
+mod reused_names;
 pub(super) mod slow;
 mod split;
 pub(super) mod users;

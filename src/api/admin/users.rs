@@ -98,8 +98,11 @@ impl Api {
         headers: &HeaderMap,
         caller: &Caller,
     ) -> Result<SetUserResponse> {
+        self.check_name_reuse(&request, caller).await?;
+
         let entry = EntryName::User(request.name.clone());
-        let changed = self.change_entry(caller, entry, headers, |by| set_user(request, by)).await?;
+        let change = |by| self.with_incarnation(request.name.clone(), set_user(request, by));
+        let changed = self.change_entry(caller, entry, headers, change).await?;
         Ok(SetUserResponse { pending: changed.pending })
     }
 

@@ -2,7 +2,7 @@
 //! The home shard checks that the caller owns the lease.
 
 use super::validate;
-use crate::access::{Caller, Grant, Permission, allow};
+use crate::access::{Caller, Grant, Permission, allow, principal_name};
 use crate::api::{Api, call::Call};
 use crate::cluster::Feature;
 use crate::command::{LeaseRef, LeaseUser, TtlSeconds};
@@ -36,7 +36,7 @@ impl Api {
                 )
             })?;
             let request_id = call.request_id(request.request_id.as_deref())?;
-            let owner = call.caller.name().unwrap_or_default();
+            let owner = call.caller.principal().unwrap_or_default();
             let id = router.grant_lease(ttl, owner, request_id, call.deadline).await?;
             Ok(GrantLeaseResponse { id: id.get() })
         })
@@ -142,7 +142,7 @@ pub(super) fn lease_ref(id: LeaseId, caller: &Caller) -> LeaseRef {
 
 /// Returns the user whose leases `caller` may use.
 fn lease_user(caller: &Caller) -> LeaseUser {
-    match caller.name().zip(caller.rights()) {
+    match caller.principal().zip(caller.rights()) {
         Some((name, rights)) if !rights.admin => LeaseUser::Named(name.to_owned()),
         _ => LeaseUser::Any,
     }
@@ -150,6 +150,7 @@ fn lease_user(caller: &Caller) -> LeaseUser {
 
 fn describe(lease: LiveLease) -> Lease {
     let LiveLease { id, ttl, left, owner } = lease;
+    let owner = principal_name(&owner).to_owned();
     let left = u32::try_from(left.as_millis().div_ceil(1_000)).unwrap_or(u32::MAX);
     // The deadline includes a small allowance for clock error, which must not exceed the TTL here.
     Lease { id: id.get(), granted_ttl: ttl.get(), ttl: left.min(ttl.get()), owner }

@@ -18,8 +18,10 @@
 //!   it would drop permissions that this binary does not understand.
 //! * A change must not remove the last admin, unless it is forced.
 //! * Deleting a user revokes its certificates for good; see `deleted`.
+//! * A user inherits nothing from a deleted user of the same name; see `incarnations`.
 
 mod deleted;
+mod incarnations;
 mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +29,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use self::deleted::{EncodedDocument, Tombstones};
+use self::incarnations::Incarnations;
+pub use self::incarnations::principal_name;
 use super::credential::TokenHash;
 use super::lookup::OTHERS;
 use super::rights::{Keys, Rights};
@@ -156,6 +160,7 @@ pub struct Document {
     /// The tokens, keyed by their SHA-256 in hexadecimal.
     pub tokens: BTreeMap<String, Token>,
     deleted: Tombstones,
+    incarnations: Incarnations,
 }
 
 impl Default for Document {
@@ -164,7 +169,14 @@ impl Default for Document {
         let admin = User { roles: [ADMIN.to_owned()].into(), ..User::default() };
         let users = BTreeMap::from([(ADMIN.to_owned(), admin)]);
         let (roles, tokens, deleted) = Default::default();
-        Self { format: FORMAT, roles, users, tokens, deleted }
+        Self {
+            format: FORMAT,
+            roles,
+            users,
+            tokens,
+            deleted,
+            incarnations: Incarnations::default(),
+        }
     }
 }
 
@@ -296,6 +308,7 @@ impl Document {
             return refuse_last_admin(name);
         }
         self.tokens.retain(|_, token| token.user != name);
+        self.incarnations.remove(name);
         self.deleted.add(name, user.certificates_made_after.max(now.as_millis()));
         Ok(true)
     }

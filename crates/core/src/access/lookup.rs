@@ -66,6 +66,8 @@ impl fmt::Display for CredentialKind {
 #[derive(Debug)]
 pub(super) struct AuthenticatedCaller {
     pub(super) name: Arc<str>,
+    /// See [`Caller::principal`]. `None` if it equals the name.
+    pub(super) principal: Option<String>,
     pub(super) rights: Arc<Rights>,
     pub(super) shown: CredentialKind,
     pub(super) limits: Option<Arc<Limits>>,
@@ -82,7 +84,15 @@ impl AuthenticatedCaller {
     /// Creates a client identity that does not correspond to a stored user.
     fn new(name: &str, rights: Rights, shown: CredentialKind) -> Self {
         let (name, rights) = (name.into(), Arc::new(rights));
-        Self { name, rights, shown, limits: None, calls: Calls::default(), number: 0 }
+        Self {
+            name,
+            principal: None,
+            rights,
+            shown,
+            limits: None,
+            calls: Calls::default(),
+            number: 0,
+        }
     }
 
     /// True if the caller presented a credential.
@@ -159,7 +169,8 @@ impl Table {
             let (name, rights) = (Arc::clone(name), Arc::clone(rights));
             let limits = limits.get(&name).cloned();
             let calls = calls.get(&name).or_else(|| calls.get(OTHERS)).cloned().unwrap_or_default();
-            Arc::new(AuthenticatedCaller { name, rights, shown, limits, calls, number })
+            let principal = document.and_then(|document| document.principal(&name));
+            Arc::new(AuthenticatedCaller { name, principal, rights, shown, limits, calls, number })
         };
         let (mut tokens, mut certificates) = (HashMap::new(), HashMap::default());
         let mut users = HashMap::new();
@@ -251,6 +262,8 @@ impl Table {
             let calls = self.calls.get(name).or_else(|| self.calls.get(OTHERS));
             let known = AuthenticatedCaller {
                 name: Arc::clone(&claims.subject),
+                // The issuer defines the subject's identity. A stored user only limits or blocks it.
+                principal: None,
                 rights: Arc::new(rights),
                 shown: CredentialKind::Signed(Arc::clone(claims)),
                 limits: self.limits.get(name).cloned(),

@@ -39,6 +39,8 @@ use std::time::Duration;
 
 pub use self::connection::{Certificate, Connection, LastToken};
 pub use self::credential::{PROOF, Secrets, TOKEN, TokenHash, hash_of_key, make_proof, make_token};
+#[doc(hidden)]
+pub use self::document::principal_name;
 pub use self::document::{
     ADMIN, ANONYMOUS, ChangeRecord, DOCUMENT_BYTES_MAX, Document, OBSERVER, OPERATOR, READER, Role,
     Token, User, UserChange, is_built_in,
@@ -94,6 +96,13 @@ impl Caller {
     /// Returns the user's name, or `None` if the node does not require authentication.
     pub fn name(&self) -> Option<&str> {
         self.known.as_ref().map(|known| &*known.name)
+    }
+
+    /// Like [`Self::name`], but differs between a user and a deleted user of the same name. Stored
+    /// state that belongs to a user must be keyed by this value.
+    #[doc(hidden)]
+    pub fn principal(&self) -> Option<&str> {
+        self.known.as_ref().map(|known| known.principal.as_deref().unwrap_or(&known.name))
     }
 
     /// Returns the caller's permissions. `None` means that everything is allowed.

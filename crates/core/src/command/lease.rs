@@ -82,7 +82,7 @@ pub enum LeaseCommand {
         id: LeaseId,
         /// The time that the grant and each renewal allow.
         ttl: TtlSeconds,
-        /// The user's name, or empty without authentication.
+        /// The user's principal, or empty without authentication.
         owner: String,
         /// The grant fails if the shard is already the home of this many leases.
         leases_max: u64,

@@ -1,6 +1,7 @@
 //! Tests the ownership of leases, their listing, and the validation of lease requests.
 
 use super::*;
+use crate::proto::admin::{DeleteUserRequest, Names, SetUserRequest};
 use crate::proto::v1::{
     GetLeaseRequest, GrantLeaseRequest, ListLeasesRequest, RenewLeasesRequest, RevokeLeaseRequest,
 };
@@ -85,4 +86,71 @@ async fn invalid_lease_requests_are_rejected() {
         code(client.list_leases(list).await),
     ];
     assert_eq!(codes, [Code::InvalidArgument; 5]);
+}
+
+/// Creates or updates the user of caller W, with the permissions for another prefix.
+async fn set_writer(node: &Guarded) -> Result<(), tonic::Status> {
+    let name = "user-W".to_owned();
+    let roles = Some(Names { names: vec!["b-user".to_owned()] });
+    let request = SetUserRequest { name: name.clone(), roles, ..SetUserRequest::default() };
+    AdminServiceClient::new(node.channel_for('A')).set_user(request).await?;
+
+    let hash = TokenHash::of(node.callers[&'W'].secret.as_ref().expect("a token"));
+    let token = Token { user: name, ..Token::default() };
+    let add: UserMutation =
+        Box::new(move |users| users.add_token(hash, token.clone()).map(|()| true));
+    node.bench.cluster.change_users(add).await.expect("the user exists");
+    Ok(())
+}
+
+async fn delete_writer(node: &Guarded) {
+    let request = DeleteUserRequest { name: "user-W".to_owned(), force: false };
+    AdminServiceClient::new(node.channel_for('A')).delete_user(request).await.expect("deletes");
+}
+
+#[tokio::test]
+async fn recreated_user_inherits_neither_leases_nor_request_ids() {
+    let node = Guarded::new();
+    let mut client = Client::new(node.channel_for('W'));
+    let request = GrantLeaseRequest { ttl: 600, request_id: Some("same".to_owned()) };
+    let mut id = client.grant_lease(request.clone()).await.expect("granted").into_inner().id;
+    Arc::make_mut(&mut node.bench.cluster.ring.lock()).cluster_version = 4;
+
+    for _ in 0..2 {
+        // Neither the upgrade nor an edit takes a lease from its owner.
+        let get = GetLeaseRequest { id, keys: false };
+        set_writer(&node).await.expect("edits");
+        assert_eq!(client.get_lease(get).await.expect("owned").into_inner().owner, "user-W");
+
+        delete_writer(&node).await;
+        set_writer(&node).await.expect("creates");
+        let codes = [
+            code(client.get_lease(get).await),
+            code(client.put(leased_put("b/1".to_owned(), id)).await),
+            code(client.renew_leases(RenewLeasesRequest { ids: vec![id] }).await),
+            code(client.revoke_lease(RevokeLeaseRequest { id }).await),
+        ];
+        assert_eq!(codes, [Code::PermissionDenied; 4]);
+        let listed = client.list_leases(ListLeasesRequest::default()).await.expect("lists");
+        assert!(listed.into_inner().leases.is_empty());
+
+        let own = client.grant_lease(request.clone()).await.expect("granted").into_inner().id;
+        assert_ne!(own, id, "the grant was mistaken for a retry");
+        id = own;
+    }
+}
+
+#[tokio::test]
+async fn name_with_leases_cannot_be_reused_at_cluster_version_3() {
+    let node = Guarded::new();
+    Arc::make_mut(&mut node.bench.cluster.ring.lock()).cluster_version = 3;
+    let id = grant(&mut Client::new(node.channel_for('W'))).await;
+    delete_writer(&node).await;
+
+    assert_eq!(code(set_writer(&node).await), Code::FailedPrecondition);
+
+    let mut admin = Client::new(node.channel_for('A'));
+    admin.revoke_lease(RevokeLeaseRequest { id }).await.expect("revokes");
+    set_writer(&node).await.expect("creates");
+    assert!(!node.bench.cluster.users.lock().has_incarnations());
 }

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Document, Role, Token, User};
+use super::{Document, Incarnations, Role, Token, User};
 
 /// The prefix of a stored tombstone's name. User names cannot begin with it.
 pub(super) const PREFIX: &str = "(deleted) ";
@@ -51,6 +51,11 @@ impl Tombstones {
         }
     }
 
+    /// True if a tombstone applies to `name`.
+    pub(super) fn covers(&self, name: &str) -> bool {
+        self.0.contains_key(name) || self.0.contains_key(EVERYONE)
+    }
+
     fn raise(&mut self, name: &str, time: u64) {
         let known = self.0.entry(name.to_owned()).or_default();
         *known = time.max(*known);
@@ -76,7 +81,8 @@ pub(super) struct EncodedDocument {
 
 impl From<Document> for EncodedDocument {
     fn from(document: Document) -> Self {
-        let Document { format, roles, mut users, tokens, deleted } = document;
+        let Document { format, roles, mut users, tokens, deleted, incarnations } = document;
+        incarnations.embed(&mut users);
         for (name, certificates_made_after) in deleted.0 {
             let tombstone = User { disabled: true, certificates_made_after, ..User::default() };
             users.insert(format!("{PREFIX}{name}"), tombstone);
@@ -99,7 +105,8 @@ impl From<EncodedDocument> for Document {
                 None => deleted.add(name, time),
             }
         }
-        Self { format, roles, users, tokens, deleted }
+        let incarnations = Incarnations::extract(&mut users);
+        Self { format, roles, users, tokens, deleted, incarnations }
     }
 }
 
