@@ -53,6 +53,8 @@ use tokio::time::{Instant, timeout_at};
 pub(crate) use self::batch::{Atomicity, Batch};
 use self::cover::CoverCache;
 pub(crate) use self::delete_range::DeleteCommands;
+use self::leases::shares::CensusCache;
+pub(crate) use self::leases::shares::LeaseLimit;
 pub(crate) use self::merge::{ReadItem, ReadPage};
 pub use self::query::{PageLimits, Query};
 pub use self::released::{Item, Message, Page};
@@ -93,6 +95,8 @@ pub struct Router {
     hub: Arc<Hub>,
     cover: Arc<CoverCache>,
     scan_pacer: Arc<ScanPacer>,
+    /// One cache for each shard in `all`.
+    lease_censuses: Arc<[CensusCache]>,
     /// The client's memory budget account, for background work; see [`Self::charging`].
     account: Option<Arc<Account>>,
 }
@@ -146,6 +150,7 @@ impl Router {
             assert_eq!(shard.id().0 as usize, position, "shards are given in order of id");
         }
         Self {
+            lease_censuses: shards.iter().map(|_| CensusCache::default()).collect(),
             all: shards.into(),
             slices,
             request_ids: Arc::default(),

@@ -22,6 +22,7 @@ use super::remote::{ReadRequest, ReadResponse, RemoteRead, Step, encode_response
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::peers::RequestHandler;
+use crate::shard::lease_census::OWNERS_MAX;
 use crate::shard::leases::{LISTED_BYTES, LeaseQuery};
 
 /// Memory budget for all responses in progress, before scaling to the node's memory.
@@ -129,6 +130,7 @@ fn size_bytes(request: &ReadRequest, shards: usize) -> usize {
             LeaseQuery::Find(ids) | LeaseQuery::Unreleased(ids) => ids.len() * LISTED_BYTES,
             LeaseQuery::List { limit, .. } => limit.saturating_mul(LISTED_BYTES),
             LeaseQuery::Keys(_) => DOCUMENT_BYTES,
+            LeaseQuery::Census => OWNERS_MAX * LISTED_BYTES,
         },
         ReadRequest::Decisions(ids) => ids.len().saturating_mul(DECISION_BYTES),
         // Reserve nothing, because a long poll for changes would hold its share of the budget while

@@ -4,6 +4,7 @@
 //!
 //! Sampling runs on a blocking thread, because it queries the file system.
 
+mod leases;
 mod recorder;
 mod shards;
 mod skew;
@@ -18,6 +19,7 @@ use prometheus::{IntGaugeVec, Opts};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
+use self::leases::LeaseSampler;
 use self::recorder::{Recorder, follower_lags};
 use self::skew::SkewDetector;
 use self::stalls::StallMeter;
@@ -59,6 +61,7 @@ pub(super) struct Monitor {
     alarms: Alarms,
     trend: Trend,
     skew: SkewDetector,
+    leases: LeaseSampler,
     recorder: Recorder,
     stalls: Arc<StallMeter>,
     counts: VecDeque<(Instant, Counts)>,
@@ -89,6 +92,7 @@ impl Monitor {
             alarms: Alarms::default(),
             trend: Trend::default(),
             skew: SkewDetector::new(storage.router.clone()),
+            leases: LeaseSampler::new(storage.router.clone()),
             recorder: Recorder::default(),
             stalls: Arc::default(),
             counts: VecDeque::new(),
@@ -200,6 +204,7 @@ impl Monitor {
             handles: Handles::now(),
             is_open: self.is_open,
             skew: self.skew.sample(now),
+            leases: self.leases.sample(now),
             ..AlarmInputs::default()
         };
         let Some(node) = self.cluster.node() else { return (figures, 0) };

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use super::lease_census::LeaseCensus;
 use super::{ReadHandle, decode};
 use crate::command::{LeaseUser, TtlSeconds};
 use crate::error::Result;
-use crate::state_machine::leases::rows::{LeaseRow, lease_of, members, needs_release, scan_leases};
+use crate::state_machine::leases::rows::{
+    LeaseRow, lease_count, lease_of, members, needs_release, scan_leases,
+};
 use crate::state_machine::record::document_key;
 use crate::types::{Key, LeaseId};
 
@@ -30,6 +33,8 @@ pub(crate) enum LeaseQuery {
     Keys(LeaseId),
     /// The leases among these that may still have keys in the shard.
     Unreleased(Vec<LeaseId>),
+    /// The lease counts of a single shard. Needs `Capability::LeaseShares`.
+    Census,
 }
 
 /// The result of a [`LeaseQuery`]. Fields that the query does not ask for are empty.
@@ -40,6 +45,7 @@ pub(crate) struct LeaseReport {
     pub(crate) keys: Vec<Key>,
     /// True if `keys` may be incomplete.
     pub(crate) more_keys: bool,
+    pub(crate) census: Option<LeaseCensus>,
 }
 
 /// A lease that has not ended.
@@ -57,6 +63,7 @@ impl LeaseReport {
     pub(crate) fn merge(mut self, other: Self) -> Self {
         self.leases.extend(other.leases);
         self.unreleased.extend(other.unreleased);
+        self.census = self.census.or(other.census);
         self.keys.extend(other.keys);
         self.keys.sort();
         self.more_keys |= other.more_keys || self.keys.len() > KEYS_MAX;
@@ -66,6 +73,21 @@ impl LeaseReport {
 }
 
 impl ReadHandle {
+    /// Returns the number of leases whose home is this shard.
+    pub(crate) fn lease_count(&self) -> Result<u64> {
+        lease_count(&*self.0.state().engine())
+    }
+
+    /// Scans all leases whose home is this shard, and counts them by owner.
+    pub(crate) fn lease_census(&self) -> Result<LeaseCensus> {
+        let mut census = LeaseCensus::default();
+        scan_leases(&*self.0.state().engine(), LeaseId::MIN, |_, lease| {
+            census.add(lease.owner);
+            true
+        })?;
+        Ok(census)
+    }
+
     /// Runs `query`. A missing lease has ended only if the read is linearizable, and the shard was
     /// open both before and after the read.
     pub(crate) fn read_leases(&self, query: &LeaseQuery) -> Result<LeaseReport> {
@@ -107,6 +129,7 @@ impl ReadHandle {
                     }
                 }
             }
+            LeaseQuery::Census => report.census = Some(self.lease_census()?),
             LeaseQuery::Unreleased(ids) => {
                 for &id in ids {
                     if needs_release(&*engine, id)? {

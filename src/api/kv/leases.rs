@@ -12,7 +12,7 @@ use crate::proto::v1::{
     ListLeasesRequest, ListLeasesResponse, RenewLeasesRequest, RenewLeasesResponse,
     RevokeLeaseRequest, RevokeLeaseResponse,
 };
-use crate::router::Router;
+use crate::router::{LeaseLimit, Router};
 use crate::shard::leases::{KEYS_MAX, LISTED_BYTES, LiveLease};
 use crate::telemetry::{Op, Subject};
 use crate::types::{Key, LeaseId};
@@ -37,7 +37,8 @@ impl Api {
             })?;
             let request_id = call.request_id(request.request_id.as_deref())?;
             let owner = call.caller.principal().unwrap_or_default();
-            let id = router.grant_lease(ttl, owner, request_id, call.deadline).await?;
+            let limit = LeaseLimit::new(self.has_lease_shares());
+            let id = router.grant_lease(ttl, owner, limit, request_id, call.deadline).await?;
             Ok(GrantLeaseResponse { id: id.get() })
         })
         .await

@@ -2,9 +2,11 @@
 //!
 //! This file serves clients' lease calls, `attach.rs` verifies the leases of puts, and `timers.rs`
 //! is the background task that expires leases. An operation that races with the split is retried on
-//! the child shards.
+//! the child shards. `shares.rs` limits each user's leases, and `bulk.rs` revokes them.
 
 mod attach;
+mod bulk;
+pub(super) mod shares;
 pub(super) mod timers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +15,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
+use self::shares::LeaseLimit;
 use super::shard_map::ShardMap;
 use super::typed_read::Read;
 use super::{Freshness, Router, rejection_error, wait};
@@ -27,9 +30,6 @@ use crate::shard::leases::{LeaseQuery, LeaseReport, LiveLease};
 use crate::state_machine::Fingerprint;
 use crate::types::{LeaseId, RequestId, ShardId};
 
-/// Maximum number of leases with the same home shard.
-const LEASES_MAX: usize = 100_000;
-
 /// The pause before a revocation retries keys that a transaction has locked.
 const LOCKED_PAUSE: Duration = Duration::from_millis(20);
 
@@ -39,6 +39,7 @@ impl Router {
         &self,
         ttl: TtlSeconds,
         owner: &str,
+        limit: LeaseLimit,
         request_id: Option<RequestId>,
         deadline: Instant,
     ) -> Result<LeaseId> {
@@ -46,17 +47,29 @@ impl Router {
         // All attempts of a request have the same home, which deduplicates them. The rest of the id
         // is random, so that a reused request id cannot bring an ended lease back.
         let placement = request_id.as_ref().map_or_else(random, |id| key_hash(id.as_bytes()));
+        // The number of other users' leases in the home, once a grant has failed at the plain limit.
+        let mut others = None;
+
         loop {
-            let (slices, id) = (self.slices(), new_lease_id(placement, random()));
-            let (owner, leases_max) = (owner.to_owned(), LEASES_MAX as u64);
-            let change = Change::Lease(LeaseCommand::Grant { id, ttl, owner, leases_max });
+            let slices = self.slices();
+            let id = new_lease_id(placement, random());
+            let leases_max = limit.leases + others.unwrap_or(0) / 2;
+            let grant = LeaseCommand::Grant { id, ttl, owner: owner.to_owned(), leases_max };
+            let change = Change::Lease(grant);
             self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
             let command = Command { change, request_id: request_id.clone() };
             match self.propose_lease(slices.home_of(id), command, deadline).await {
                 Ok(LeaseOutcome::Granted(id)) => return Ok(id),
                 Ok(LeaseOutcome::IdTaken) => {}
+                Ok(LeaseOutcome::TooMany) if limit.has_shares && others.is_none() => {
+                    let count = |slices: ShardMap| {
+                        self.leases_of_others(slices, slices.home_of(id), owner, deadline)
+                    };
+                    others = Some(Box::pin(self.across_split(count)).await?);
+                }
+                Ok(LeaseOutcome::TooMany) => return Err(limit.exceeded()),
                 Ok(other) => return Err(lease_error(&other)),
-                Err(error) if self.was_rejected_by_split(slices, &error) => {}
+                Err(error) if self.was_rejected_by_split(slices, &error) => others = None,
                 Err(error) => return Err(error),
             }
         }
@@ -95,14 +108,7 @@ impl Router {
         user: &LeaseUser,
         deadline: Instant,
     ) -> Result<bool> {
-        let (slices, ended, backlog) = loop {
-            let (slices, revoke) = (self.slices(), LeaseCommand::Revoke { id, user: user.clone() });
-            match self.lease_step(slices.home_of(id), revoke, deadline).await {
-                Ok((ended, backlog)) => break (slices, ended, backlog),
-                Err(error) if self.was_rejected_by_split(slices, &error) => {}
-                Err(error) => return Err(error),
-            }
-        };
+        let (slices, ended, backlog) = self.end_lease(id, user, deadline).await?;
         if slices.count > 1 || backlog != LeaseBacklog::Empty {
             let ids = [id];
             let released = self.across_split(|slices| self.release_all(slices, &ids, deadline));
@@ -115,6 +121,25 @@ impl Router {
             })?;
         }
         Ok(ended > 0)
+    }
+
+    /// Proposes `Revoke` in the lease's home. Returns the shard map that it used, the number of
+    /// ended leases, and the home's remaining work.
+    async fn end_lease(
+        &self,
+        id: LeaseId,
+        user: &LeaseUser,
+        deadline: Instant,
+    ) -> Result<(ShardMap, u64, LeaseBacklog)> {
+        loop {
+            let slices = self.slices();
+            let revoke = LeaseCommand::Revoke { id, user: user.clone() };
+            match self.lease_step(slices.home_of(id), revoke, deadline).await {
+                Ok((ended, backlog)) => return Ok((slices, ended, backlog)),
+                Err(error) if self.was_rejected_by_split(slices, &error) => {}
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     /// Returns a live lease that `user` may use.
@@ -282,15 +307,6 @@ fn lease_error(outcome: &LeaseOutcome) -> Error {
                 "lease {id} belongs to another user; only its owner and administrators may use it"
             );
             Error::new(Reason::NotAllowed, message).with("lease", id)
-        }
-        LeaseOutcome::TooMany => {
-            let message = format!(
-                "the shard has reached its limit of {LEASES_MAX} leases; revoke unused leases, or attach several keys to one lease"
-            );
-            Error::new(Reason::LimitExceeded, message)
-                .with("limit", "leases in one shard")
-                .with("max", LEASES_MAX)
-                .with("unit", "leases")
         }
         other => {
             Error::new(Reason::Internal, format!("unexpected outcome from the shard: {other:?}"))

@@ -2,13 +2,15 @@
 //!
 //! | item | bytes |
 //! |---|---|
-//! | query | `1` find, ids; `2` list, first id, user, limit; `3` keys, id; `4` unreleased, ids |
-//! | report | leases (each: id, ttl, milliseconds left, owner as a slice), unreleased ids, keys (slices), more keys (1) |
+//! | query | `1` find, ids; `2` list, first id, user, limit; `3` keys, id; `4` unreleased, ids; `5` census |
+//! | report | leases (each: id, ttl, milliseconds left, owner as a slice), unreleased ids, keys (slices), flags (1): `1` more keys, `2` a census follows |
+//! | census | total, owners (each: principal as a slice, count) |
 
 use std::time::Duration;
 
-use super::{put_count, read_bool, read_count, read_key, read_many, read_text};
+use super::{put_count, read_count, read_key, read_many, read_text};
 use crate::command::{LeaseUser, TtlSeconds, put_lease_ids, read_lease_ids};
+use crate::shard::lease_census::LeaseCensus;
 use crate::shard::leases::{LeaseQuery, LeaseReport, LiveLease};
 use crate::types::LeaseId;
 use crate::util::coding::{Cursor, put_slice, put_varint};
@@ -17,6 +19,10 @@ const FIND: u8 = 1;
 const LIST: u8 = 2;
 const KEYS: u8 = 3;
 const UNRELEASED: u8 = 4;
+const CENSUS: u8 = 5;
+
+const MORE_KEYS: u8 = 1;
+const HAS_CENSUS: u8 = 2;
 
 pub(super) fn put_query(buffer: &mut Vec<u8>, query: &LeaseQuery) {
     match query {
@@ -34,6 +40,7 @@ pub(super) fn put_query(buffer: &mut Vec<u8>, query: &LeaseQuery) {
             buffer.push(KEYS);
             put_varint(buffer, id.get());
         }
+        LeaseQuery::Census => buffer.push(CENSUS),
         LeaseQuery::Unreleased(ids) => {
             buffer.push(UNRELEASED);
             put_lease_ids(buffer, ids);
@@ -51,6 +58,7 @@ pub(super) fn read_query(cursor: &mut Cursor<'_>) -> Option<LeaseQuery> {
         },
         KEYS => LeaseQuery::Keys(LeaseId::new(cursor.varint()?)?),
         UNRELEASED => LeaseQuery::Unreleased(read_lease_ids(cursor)?),
+        CENSUS => LeaseQuery::Census,
         _ => return None,
     })
 }
@@ -68,23 +76,40 @@ pub(super) fn put_report(buffer: &mut Vec<u8>, report: &LeaseReport) {
     for key in &report.keys {
         put_slice(buffer, key.as_bytes());
     }
-    buffer.push(report.more_keys.into());
+
+    let flags = if report.more_keys { MORE_KEYS } else { 0 };
+    let Some(census) = &report.census else { return buffer.push(flags) };
+    buffer.push(flags | HAS_CENSUS);
+    put_varint(buffer, census.total);
+    put_count(buffer, census.owners.len());
+    for (owner, count) in &census.owners {
+        put_slice(buffer, owner.as_bytes());
+        put_varint(buffer, *count);
+    }
 }
 
 pub(super) fn read_report(cursor: &mut Cursor<'_>) -> Option<LeaseReport> {
-    Some(LeaseReport {
-        leases: read_many(cursor, |cursor| {
-            Some(LiveLease {
-                id: LeaseId::new(cursor.varint()?)?,
-                ttl: TtlSeconds::new(u32::try_from(cursor.varint()?).ok()?)?,
-                left: Duration::from_millis(cursor.varint()?),
-                owner: read_text(cursor)?.to_owned(),
-            })
-        })?,
-        unreleased: read_lease_ids(cursor)?,
-        keys: read_many(cursor, read_key)?,
-        more_keys: read_bool(cursor)?,
-    })
+    let leases = read_many(cursor, |cursor| {
+        Some(LiveLease {
+            id: LeaseId::new(cursor.varint()?)?,
+            ttl: TtlSeconds::new(u32::try_from(cursor.varint()?).ok()?)?,
+            left: Duration::from_millis(cursor.varint()?),
+            owner: read_text(cursor)?.to_owned(),
+        })
+    })?;
+    let unreleased = read_lease_ids(cursor)?;
+    let keys = read_many(cursor, read_key)?;
+
+    let flags = cursor.u8().filter(|flags| flags & !(MORE_KEYS | HAS_CENSUS) == 0)?;
+    let census = if flags & HAS_CENSUS == 0 { None } else { Some(read_census(cursor)?) };
+    Some(LeaseReport { leases, unreleased, keys, more_keys: flags & MORE_KEYS != 0, census })
+}
+
+fn read_census(cursor: &mut Cursor<'_>) -> Option<LeaseCensus> {
+    let total = cursor.varint()?;
+    let owners =
+        read_many(cursor, |cursor| Some((read_text(cursor)?.to_owned(), cursor.varint()?)))?;
+    Some(LeaseCensus { total, owners: owners.into_iter().collect() })
 }
 
 #[cfg(test)]
@@ -98,11 +123,13 @@ mod tests {
         #[test]
         fn queries_and_reports_round_trip(
             id: LeaseId, ids: Vec<LeaseId>, ttl: TtlSeconds, limit: usize, name in "\\PC{1,9}",
+            total: Option<u64>, more_keys: bool,
         ) {
             for query in [
                 LeaseQuery::Find(ids.clone()),
                 LeaseQuery::List { from: id, user: LeaseUser::Named(name.clone()), limit },
                 LeaseQuery::Keys(id),
+                LeaseQuery::Census,
                 LeaseQuery::Unreleased(ids.clone()),
             ] {
                 let mut bytes = Vec::new();
@@ -111,8 +138,10 @@ mod tests {
             }
             let keys = vec![Key::new(name.clone()).expect("a key")];
             let left = Duration::from_millis(limit as u64);
+            let owners = [(name.clone(), id.get())].into();
+            let census = total.map(|total| LeaseCensus { total, owners });
             let leases = vec![LiveLease { id, ttl, left, owner: name }];
-            let report = LeaseReport { leases, unreleased: ids, keys, more_keys: true };
+            let report = LeaseReport { leases, unreleased: ids, keys, more_keys, census };
             let mut bytes = Vec::new();
             put_report(&mut bytes, &report);
             prop_assert_eq!(read_report(&mut Cursor::new(&bytes)), Some(report));

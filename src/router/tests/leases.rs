@@ -51,7 +51,36 @@ impl Scenario {
 
     async fn grant(&self, node: usize, ttl: u32, request_id: &str) -> LeaseId {
         let (ttl, id) = (TtlSeconds::new(ttl).expect("positive"), RequestId::new(request_id));
-        self.router(node).grant_lease(ttl, "", id, within(PATIENCE)).await.expect("granted")
+        self.router(node)
+            .grant_lease(ttl, "", LeaseLimit::new(true), id, within(PATIENCE))
+            .await
+            .expect("granted")
+    }
+
+    /// Sends concurrent grants through all nodes, and returns the leases that were within `limit`.
+    async fn grant_many(&self, owner: &str, count: usize, limit: LeaseLimit) -> Vec<LeaseId> {
+        let ttl = TtlSeconds::new(3_600).expect("positive");
+        let grant = async |number: usize| {
+            let request_id = RequestId::new(&format!("{owner}-{count}-{number}"));
+            let router = self.router(number % 3);
+            let granted = router.grant_lease(ttl, owner, limit, request_id, within(PATIENCE)).await;
+            granted.inspect_err(|error| assert_eq!(error.reason(), Reason::LimitExceeded)).ok()
+        };
+        join_all((0..count).map(grant)).await.into_iter().flatten().collect()
+    }
+
+    /// Runs a bulk revocation, and returns the number of leases and pages.
+    async fn revoke_owner(&self, owner: &str, dry_run: bool) -> (u64, usize) {
+        let mut counts = Vec::new();
+        let mut next = Some(LeaseId::MIN);
+        while let Some(from) = next {
+            let page =
+                self.router(1).revoke_leases_of(owner, from, dry_run, within(PATIENCE)).await;
+            let page = page.expect("revokes");
+            counts.push(page.leases);
+            next = page.next;
+        }
+        (counts.iter().sum(), counts.len())
     }
 
     async fn attach(
@@ -285,4 +314,42 @@ fn lease_gets_its_grace_period_after_a_restore_that_is_faster_than_a_tick() {
             assert!(!is_live().await);
         });
     }
+}
+
+#[test]
+fn user_at_its_limit_leaves_a_share_for_each_other_user() {
+    Scenario::run(&spread(), async |it| {
+        // Without shares, one user fills all four shards.
+        let plain = LeaseLimit { leases: 8, has_shares: false };
+        assert_eq!(it.grant_many("ada", 100, plain).await.len(), 32);
+        assert!(it.grant_many("bob", 10, plain).await.is_empty());
+
+        let shared = LeaseLimit { has_shares: true, ..plain };
+        for (owner, share) in [("ada", 0), ("bob", 16), ("eve", 8)] {
+            assert_eq!(it.grant_many(owner, 80, shared).await.len(), share, "{owner}");
+            seconds(3).await;
+            assert!(it.grant_many(owner, 10, shared).await.is_empty(), "{owner}");
+        }
+    });
+}
+
+#[test]
+fn bulk_revocation_ends_all_leases_of_one_name_in_pages() {
+    Scenario::run(&spread(), async |it| {
+        let limit = LeaseLimit::new(true);
+        let deleted = it.grant_many("ada", 600, limit).await;
+        let recreated = it.grant_many("ada\n1f", 450, limit).await;
+        let other = it.grant_many("adam", 5, limit).await;
+        for (keys, id) in keys().chunks(KEYS / 3).zip([deleted[0], recreated[0], other[0]]) {
+            it.attach(keys, id, None).await.expect("attaches");
+        }
+
+        assert_eq!(it.revoke_owner("ada", true).await, (1_050, 2));
+        assert_eq!(it.count().await, KEYS);
+
+        assert_eq!(it.revoke_owner("ada", false).await, (1_050, 2));
+        assert_eq!(it.count().await, KEYS / 3);
+        assert_eq!(it.revoke_owner("ada", false).await, (0, 1));
+        assert_eq!(it.revoke_owner("adam", true).await, (5, 1));
+    });
 }

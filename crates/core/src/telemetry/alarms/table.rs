@@ -29,6 +29,9 @@ const CLOCKS_APART: [f64; 2] = [2.0, 1.0];
 /// clear `shard_skew`.
 const SKEW_MAX: [u64; 2] = [4, 3];
 
+/// Leases in one shard: the thresholds that raise and clear `many_leases`.
+const LEASES_MAX: [u64; 2] = [80_000, 70_000];
+
 /// The `certificate_ends` alarm is raised when a certificate expires within this time.
 const EXPIRES_WITHIN: Duration = Duration::from_hours(14 * 24);
 
@@ -79,6 +82,9 @@ pub struct AlarmInputs {
     /// factor: that factor, and a description.
     #[doc(hidden)]
     pub skew: Option<(u64, String)>,
+    /// The shard with the most leases: their number, and a description.
+    #[doc(hidden)]
+    pub leases: Option<(u64, String)>,
 }
 
 /// The status of scheduled backups.
@@ -110,7 +116,7 @@ pub struct AlarmDefinition {
 
 /// All alarms.
 #[doc(hidden)]
-pub static TABLE: [AlarmDefinition; 19] = [
+pub static TABLE: [AlarmDefinition; 20] = [
     AlarmDefinition {
         name: "no_leader",
         description: "A shard has no leader.",
@@ -341,6 +347,17 @@ pub static TABLE: [AlarmDefinition; 19] = [
             (*factor >= SKEW_MAX[usize::from(is_raised)]).then(|| text.clone())
         },
         remedy: "spread the largest or busiest key or key group over several, because adding nodes does not divide a shard",
+    },
+    AlarmDefinition {
+        name: "many_leases",
+        description: "A shard has at least 80,000 leases, which is 80 % of one user's limit.",
+        severity: Warn,
+        after: Duration::from_secs(10),
+        condition: |inputs, is_raised| {
+            let (count, text) = inputs.leases.as_ref()?;
+            (*count >= LEASES_MAX[usize::from(is_raised)]).then(|| text.clone())
+        },
+        remedy: "if a client leaks leases, stop it and run kvstore lease revoke --owner NAME, which also deletes their keys",
     },
 ];
 

@@ -132,6 +132,11 @@ fn alarm_cases() -> Vec<(&'static str, &'static str, AlarmInputs)> {
             "shard-3 has",
             healthy_except(|it| it.skew = Some((4, "shard-3 has 400 MiB".to_owned()))),
         ),
+        (
+            "many_leases",
+            "80000 leases",
+            healthy_except(|it| it.leases = Some((80_000, "shard-3 has 80000 leases".to_owned()))),
+        ),
     ]
 }
 

@@ -13,12 +13,16 @@ use super::super::world::{Entries, Moment, Snapshot, World};
 use super::expiry::TOLERANCE_MS;
 use super::requests::{keys, merge, put, store, store_with, touch, txn};
 use super::{Profile, Step, Workload};
+use crate::access::{Permission, allow};
 use crate::cluster::Feature;
+use crate::command::TtlSeconds;
 use crate::error::Reason;
 use crate::proto::v1::{
     GetLeaseRequest, GrantLeaseRequest, ListLeasesRequest, PutOperation, PutRequest,
     RenewLeasesRequest, RevokeLeaseRequest, TxnRequest,
 };
+use crate::router::LeaseLimit;
+use crate::types::LeaseId;
 
 /// The TTL of the long lease, in seconds.
 const LONG_TTL: u32 = 3_600;
@@ -212,6 +216,35 @@ async fn revoke(client: &Client<'_>, lease: &LeaseHistory) -> Check {
     Ok(())
 }
 
+/// Grants a lease to a new owner and revokes it in bulk, which must not end any other lease. Calls
+/// the router, because the simulated clients are not authenticated.
+async fn revoke_by_owner(client: &Client<'_>) -> Check {
+    let owner = format!("owner-{}", client.world.unique());
+    let ttl = TtlSeconds::new(10).expect("positive");
+    let revoked = client.call(async |at, call| {
+        at.api.0.cluster.check_feature(Feature::Leases)?;
+        let router = at.api.router(allow(&call.caller, Permission::Admin)?);
+        // The low limit makes the grant take a census if its home has another lease.
+        let limit = LeaseLimit { leases: 1, has_shares: at.api.has_lease_shares() };
+        let id = match router.grant_lease(ttl, &owner, limit, None, call.deadline).await {
+            Err(error) if error.reason() == Reason::LimitExceeded => {
+                router.grant_lease(ttl, &owner, LeaseLimit::new(false), None, call.deadline).await?
+            }
+            granted => granted?,
+        };
+        router.revoke_leases_of(&owner, LeaseId::MIN, false, call.deadline).await?;
+        Ok(id.get())
+    });
+    let Ok(id) = Box::pin(revoked).await else { return Ok(()) };
+
+    let get = GetLeaseRequest { id, keys: false };
+    if let Some(lease) = client.send_until_ok_or(get, &[Reason::LeaseNotFound]).await? {
+        return Err(format!("{lease:?} outlives a bulk revocation"));
+    }
+    client.world.count("lease: revoked by owner");
+    Ok(())
+}
+
 /// Checks that the long lease is intact, and revokes it. `age_ms` is a lower bound on its age.
 async fn end_long_lease(client: &Client<'_>, lease: &LeaseHistory, age_ms: u64) -> Check {
     retry_grant(client, lease).await?;
@@ -270,7 +303,11 @@ impl Workload for Leases {
             if client.number == 0 && self.long_lease().is_none() {
                 self.create(client, LONG_TTL).await?;
             }
-            self.run_short_lease(client).await
+            self.run_short_lease(client).await?;
+            if client.world.one_in(3) {
+                revoke_by_owner(client).await?;
+            }
+            Ok(())
         })
     }
 
