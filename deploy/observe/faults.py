@@ -25,7 +25,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 from check import Prometheus, expressions
@@ -424,9 +424,28 @@ def large_key_group(stage: Stage) -> None:
     node.clears("shard_skew", lambda: node.run("compact"))
 
 
+def leaked_leases(stage: Stage) -> None:
+    """Grants 80,000 leases, and then revokes them in bulk."""
+    node = stage.one()
+
+    def grant(count: int) -> None:
+        with closing(http.client.HTTPConnection(node.instance, timeout=PATIENCE)) as connection:
+            for _ in range(count):
+                connection.request("POST", "/api/v1/leases", b'{"ttl":3600}', {"Content-Type": "application/json"})
+                response = connection.getresponse().read()
+                assert b'"id"' in response, response
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(grant, [20_000] * 4))
+    node.raises("many_leases")
+    node.run("lease", "revoke", "--owner", "")
+    node.clears("many_leases")
+
+
 STORIES = [
     *(killed_nodes, slow_and_full_disks, stalled_follower, filling_disk, failed_disk, flipped_bit, bad_memory),
     *(blocked_backups, unfinished_upgrade, wrong_clock, old_certificate, few_files, open_address, large_key_group),
+    leaked_leases,
 ]
 
 
