@@ -1,17 +1,15 @@
-//! A canonical, order-preserving encoding of JSON values.
+//! A canonical, order-preserving encoding of JSON scalars.
 //!
-//! Two values are equal exactly if their encodings are. For two numbers or two strings, the byte
+//! Two scalars are equal exactly if their encodings are. For two numbers or two strings, the byte
 //! order of the encodings is also the order of the values. No encoding is a prefix of another.
 
-use crate::DEPTH_MAX;
-use crate::scan::{Cursor, skip_value};
 use crate::string::unquote;
 
 pub(crate) const NUMBER: u8 = b'0';
 pub(crate) const STRING: u8 = b'"';
 
 /// Terminates strings, digits and containers, and sorts before their content.
-const END: u8 = 0;
+pub(crate) const END: u8 = 0;
 
 const NEGATIVE: u8 = 1;
 const ZERO: u8 = 2;
@@ -26,51 +24,26 @@ pub(crate) fn kind(value: &[u8]) -> u8 {
     }
 }
 
-/// Encodes a value that has no leading white space.
+/// Encodes a scalar that has no surrounding white space. A container yields only its [`kind`].
 pub(crate) fn encode(value: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(value.len() + 16);
-    push_value(value, 0, DEPTH_MAX, &mut out);
+    let mut out = Vec::with_capacity(32);
+    push_scalar(value, &mut out);
     out
 }
 
-/// Encodes the value at `at`, and returns its end.
-fn push_value(text: &[u8], at: usize, levels: usize, out: &mut Vec<u8>) -> usize {
-    let kind = kind(&text[at..]);
+/// As [`encode`], but appends to `out`.
+pub(crate) fn push_scalar(value: &[u8], out: &mut Vec<u8>) {
+    let kind = kind(value);
     out.push(kind);
-    let Some(mut cursor) = Cursor::enter(text, at).filter(|_| levels > 0) else {
-        let end = skip_value(text, at);
-        match kind {
-            NUMBER => push_number(&text[at..end], out),
-            STRING => push_string(&unquote(&text[at..end]), out),
-            _ => {}
-        }
-        return end;
-    };
-    let base = out.len();
-    let mut members = Vec::new();
-    while let Some(item) = cursor.next_item() {
-        let start = out.len() - base;
-        cursor.at = push_value(text, item.value, levels - 1, out);
-        if cursor.is_object {
-            members.push((unquote(item.name), start..out.len() - base));
-        }
+    match kind {
+        NUMBER => push_number(value, out),
+        STRING => push_string(&unquote(value), out),
+        _ => {}
     }
-    if cursor.is_object {
-        // The sort is stable, so the last of several members with one name survives.
-        members.reverse();
-        members.sort_by(|a, b| a.0.cmp(&b.0));
-        members.dedup_by(|a, b| a.0 == b.0);
-        let values = out.split_off(base);
-        for (name, span) in members {
-            out.extend_from_slice(&values[span]);
-            push_string(&name, out);
-        }
-    }
-    out.push(END);
-    cursor.end()
 }
 
 fn push_string(content: &[u8], out: &mut Vec<u8>) {
+    out.reserve(content.len() + 1);
     // UTF-8 never contains 0xff, so the increment frees 0 for the terminator.
     out.extend(content.iter().map(|byte| byte.wrapping_add(1)));
     out.push(END);
@@ -88,7 +61,7 @@ fn push_number(text: &[u8], out: &mut Vec<u8>) {
         return out.push(ZERO);
     };
     let point = mantissa.iter().position(|&byte| byte == b'.').unwrap_or(mantissa.len());
-    let shift = point as i128 - first as i128 + i128::from(first > point);
+    let shift = (point.cast_signed() - first.cast_signed()) as i64 + i64::from(first > point);
     push_signed(negative, out, |out| {
         push_exponent(exponent, shift, out);
         out.extend(mantissa[first..=last].iter().filter(|&&byte| byte != b'.'));
@@ -97,14 +70,15 @@ fn push_number(text: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Encodes the sum of `shift` and a decimal integer of any length.
-fn push_exponent(text: &[u8], shift: i128, out: &mut Vec<u8>) {
+fn push_exponent(text: &[u8], shift: i64, out: &mut Vec<u8>) {
     let (negative, digits) = split_sign(text);
     let shift = if negative { -shift } else { shift };
     let small = digits
         .iter()
-        .try_fold(0u64, |sum, digit| sum.checked_mul(10)?.checked_add((digit & 0xf).into()));
-    // The shift can change the sign only of an exponent that fits into 64 bits.
-    let (negative, digits, mut carry) = match small.map(|small| i128::from(small) + shift) {
+        .try_fold(0i64, |sum, digit| sum.checked_mul(10)?.checked_add((digit & 0xf).into()))
+        .filter(|&small| small < 1 << 62);
+    // The shift can change the sign only of an exponent that fits into 62 bits.
+    let (negative, digits, mut carry) = match small.map(|small| small + shift) {
         Some(0) => return out.push(ZERO),
         Some(sum) => (negative != (sum < 0), &[][..], sum.abs()),
         None => (negative, digits, shift),
@@ -114,7 +88,7 @@ fn push_exponent(text: &[u8], shift: i128, out: &mut Vec<u8>) {
         let start = out.len();
         let mut digits = digits.iter().rev();
         while digits.len() > 0 || carry > 0 {
-            carry += digits.next().map_or(0, |digit| i128::from(digit & 0xf));
+            carry += digits.next().map_or(0, |digit| i64::from(digit & 0xf));
             out.push(carry.rem_euclid(10).to_le_bytes()[0]);
             carry = carry.div_euclid(10);
         }

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use crate::canonical::{self, NUMBER, STRING};
-use crate::{DEPTH_MAX, ParseError, Pointer, select, syntax};
+use crate::{DEPTH_MAX, ParseError, Pointer, equality, select, syntax};
 
 /// The comparison of a [`FieldTest`]. The discriminants are stored, so they never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -95,12 +95,18 @@ impl FieldTest {
             self.canonical.first() == Some(&kind)
                 && accept(canonical::encode(part).as_slice().cmp(&self.canonical))
         };
+        let is_equal = || match kind {
+            b'[' | b'{' if self.canonical.first() == Some(&kind) => {
+                equality::equal(part, self.operand.as_bytes().trim_ascii())
+            }
+            _ => compare(Ordering::is_eq),
+        };
         let ordered = matches!(kind, NUMBER | STRING);
         match self.test {
             Test::Exists => true,
             Test::Missing => false,
-            Test::Equal => compare(Ordering::is_eq),
-            Test::NotEqual => !compare(Ordering::is_eq),
+            Test::Equal => is_equal(),
+            Test::NotEqual => !is_equal(),
             Test::Less => ordered && compare(Ordering::is_lt),
             Test::LessOrEqual => ordered && compare(Ordering::is_le),
             Test::Greater => ordered && compare(Ordering::is_gt),

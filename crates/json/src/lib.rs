@@ -29,6 +29,7 @@
 
 mod canonical;
 mod editor;
+mod equality;
 mod error;
 mod field_test;
 mod merge;
@@ -36,6 +37,8 @@ mod operation;
 mod patch;
 mod pointer;
 mod scan;
+#[cfg(test)]
+mod scan_count;
 mod string;
 mod syntax;
 mod tree;

@@ -52,6 +52,14 @@ impl Patch {
         &self.text
     }
 
+    /// Estimates the memory that the parsed operations use in addition to the source text.
+    #[doc(hidden)]
+    pub fn memory_bytes(&self) -> usize {
+        let operations = self.operations.as_deref().unwrap_or_default();
+        let pointers = operations.iter().flat_map(|op| iter::once(&op.path).chain(op.source()));
+        size_of_val(operations) + pointers.map(Pointer::memory_bytes).sum::<usize>()
+    }
+
     /// Returns the patched document.
     pub fn apply(&self, document: &[u8], limits: Limits) -> Result<Vec<u8>, PatchError> {
         self.apply_metered(document, limits).0

@@ -5,8 +5,16 @@
 
 use std::ops::Range;
 
+#[cfg(test)]
+use crate::scan_count::record;
+
+/// Tests count the scanned bytes.
+#[cfg(not(test))]
+fn record(_bytes: usize) {}
+
 pub(crate) fn skip_space(text: &[u8], mut at: usize) -> usize {
     while matches!(text.get(at), Some(b' ' | b'\t' | b'\n' | b'\r')) {
+        record(1);
         at += 1;
     }
     at
@@ -22,9 +30,10 @@ pub(crate) fn root(text: &[u8]) -> Range<usize> {
 pub(crate) fn skip_value(text: &[u8], mut at: usize) -> usize {
     match text.get(at) {
         Some(b'"') => skip_string(text, at),
-        Some(b'[' | b'{') => skip_container(text, at),
+        Some(b'[' | b'{') => skip_container(text, at, 0),
         _ => {
             while !matches!(text.get(at), None | Some(..=b' ' | b',' | b']' | b'}')) {
+                record(1);
                 at += 1;
             }
             at
@@ -32,13 +41,14 @@ pub(crate) fn skip_value(text: &[u8], mut at: usize) -> usize {
     }
 }
 
-fn skip_container(text: &[u8], mut at: usize) -> usize {
-    let mut depth = 0usize;
+/// Returns the end of a container, of which `depth` levels are already open at `at`.
+fn skip_container(text: &[u8], mut at: usize, mut depth: usize) -> usize {
     while let Some(&byte) = text.get(at) {
         if byte == b'"' {
             at = skip_string(text, at);
             continue;
         }
+        record(1);
         at += 1;
         // Brackets and braces differ only in this bit.
         match byte | 0x20 {
@@ -59,12 +69,15 @@ fn skip_string(text: &[u8], mut at: usize) -> usize {
     for _ in 0..3 {
         let Some(word) = chunk(text, at) else { break };
         let plain = plain_bytes(*word);
+        record(plain);
         at += plain;
         if word.get(plain) == Some(&b'"') {
             return at + 1;
         }
     }
-    skip_rest_of_string(text, at)
+    let end = skip_rest_of_string(text, at);
+    record(end.saturating_sub(at));
+    end
 }
 
 #[inline(never)]
@@ -111,6 +124,7 @@ fn plain_bytes(word: [u8; 8]) -> usize {
 pub(crate) fn depth(text: &[u8]) -> usize {
     let (mut at, mut depth, mut deepest) = (0, 0usize, 0);
     while let Some(&byte) = text.get(at) {
+        record(1);
         at = if byte == b'"' { skip_string(text, at) } else { at + 1 };
         match byte {
             b'[' | b'{' => depth += 1,
@@ -185,6 +199,11 @@ impl<'a> Cursor<'a> {
         let start = self.at;
         self.at = skip_value(self.text, start);
         &self.text[start..self.at]
+    }
+
+    /// Returns the end of the container, without reading its remaining items.
+    pub(crate) fn skip_rest(&self) -> usize {
+        skip_container(self.text, self.at, 1)
     }
 
     /// Returns the end of the container, once all items have been read.

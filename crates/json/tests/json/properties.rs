@@ -140,6 +140,26 @@ fn replace_changes_only_the_bytes_of_its_target() {
 }
 
 #[test]
+fn equality_of_similar_documents_matches_the_reference() {
+    for mut random in cases(2_000) {
+        let left = random.value(3);
+        let value: Value = serde_json::from_str(&left).expect("JSON");
+        let edit = op(random.pick(&["add", "replace"]), &random.path(&value), &random.value(0));
+        let Ok(right) = patch(&left, &[edit]) else { continue };
+        let other: Value = serde_json::from_str(&right).expect("JSON");
+        assert_eq!(holds(&left, Test::Equal, &right), value == other, "{left} {right}");
+
+        // Only the last of several members with one name counts, in the longer and the shorter text.
+        let repeated = format!(r#"{{"a":{left},"a":{right}}}"#);
+        for padding in [String::new(), " ".repeat(repeated.len())] {
+            let single = |member: &Value| format!(r#"{{"a":{padding}{member}}}"#);
+            assert!(holds(&repeated, Test::Equal, &single(&other)), "{repeated}");
+            assert_eq!(holds(&repeated, Test::Equal, &single(&value)), value == other, "{repeated}");
+        }
+    }
+}
+
+#[test]
 fn short_numbers_compare_like_floats() {
     for mut random in cases(10_000) {
         let [left, right] = [(); 2].map(|()| {
