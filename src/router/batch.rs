@@ -219,6 +219,7 @@ impl Keys {
 /// Fails with a shard's own error if it is certain that no part was applied. Otherwise fails with a
 /// partial-write error that lists the keys (`partial_write_error`).
 fn outcome(answers: Vec<(Keys, Result<Outcome>)>, id: Option<&RequestId>) -> Result<u32> {
+    let parts = answers.len();
     let mut stored = 0;
     let (mut unknown, mut not_applied) = (Keys::default(), Keys::default());
     let mut failure: Option<Error> = None;
@@ -245,14 +246,28 @@ fn outcome(answers: Vec<(Keys, Result<Outcome>)>, id: Option<&RequestId>) -> Res
     match failure {
         None => Ok(stored),
         Some(error) if stored == 0 && unknown.count == 0 => Err(error),
-        Some(error) => Err(partial_write_error(stored, &unknown, &not_applied, &error)),
+        Some(error) => Err(partial_write_error(parts, stored, &unknown, &not_applied, &error)),
     }
 }
 
-/// Builds the error for a batch that was, or may have been, only partially stored.
-fn partial_write_error(stored: u32, unknown: &Keys, not_applied: &Keys, error: &Error) -> Error {
+/// Builds the error for a batch of which some keys were, or may have been, stored. `parts` is the
+/// number of shards, each of which stores its keys atomically.
+fn partial_write_error(
+    parts: usize,
+    stored: u32,
+    unknown: &Keys,
+    not_applied: &Keys,
+    error: &Error,
+) -> Error {
+    let summary = if parts == 1 {
+        "the batch was applied either completely or not at all"
+    } else if stored > 0 && not_applied.count > 0 {
+        "the batch was partially applied, because not all shards stored their keys"
+    } else {
+        "the batch may be partially applied, because each shard stores its keys independently"
+    };
     let message = format!(
-        "the batch was partially applied, because not all shards stored their keys: {stored} keys are stored, {} may or may not be stored, {} are not stored: {}",
+        "{summary}: {stored} keys are stored, {} may or may not be stored, {} are not stored: {}",
         unknown.count,
         not_applied.count,
         error.message()
@@ -271,4 +286,28 @@ fn partial_write_error(stored: u32, unknown: &Keys, not_applied: &Keys, error: &
             .with("not_applied_keys", not_applied.to_json_list());
     }
     torn
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_claims_a_partial_write_only_if_there_was_one() {
+        let stored = || Ok(Outcome::PutMany { count: 2 });
+        let timed_out = || Err(Error::new(Reason::OutcomeUnknown, "the deadline passed"));
+        let rejected = || Err(Error::new(Reason::NoLeader, "no leader"));
+
+        for (answers, expected) in [
+            (vec![timed_out()], "completely or not at all"),
+            (vec![stored(), timed_out()], "may be partially applied"),
+            (vec![rejected(), timed_out()], "may be partially applied"),
+            (vec![stored(), rejected()], "was partially applied"),
+        ] {
+            let answers = answers.into_iter().map(|it| (Keys { count: 2, first: Vec::new() }, it));
+            let error = outcome(answers.collect(), None).expect_err("a part failed");
+            assert_eq!(error.reason(), Reason::OutcomeUnknown);
+            assert!(error.message().contains(expected), "{error}");
+        }
+    }
 }
