@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft::ChangeMembers;
+use openraft::errors::{ChangeMembershipError, ClientWriteError};
 use openraft::raft::Precondition;
 use tokio::time::timeout;
 
@@ -207,6 +208,9 @@ impl Replica {
         match timeout(limit, changing).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => {
+                if error.api_error().is_some_and(is_invalid_change) {
+                    tracing::error!(group = %self.group, %error, "invalid membership change");
+                }
                 Err(Error::new(Reason::FailedPrecondition, format!("{}: {error}", self.group)))
             }
             Err(_) => {
@@ -214,5 +218,26 @@ impl Replica {
                 Err(Error::new(Reason::NoQuorum, message))
             }
         }
+    }
+}
+
+/// True if the change itself is wrong. Other rejections mean that the change raced with an election
+/// or with another change, and the next step continues from the new state.
+fn is_invalid_change(error: &ClientWriteError<TypeConfig>) -> bool {
+    matches!(error, ClientWriteError::ChangeMembershipError(cause)
+        if !matches!(cause, ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_)))
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::errors::{EmptyMembership, ForwardToLeader};
+
+    use super::*;
+
+    #[test]
+    fn invalid_change_is_an_error_but_an_interrupted_change_is_not() {
+        let empty = ClientWriteError::ChangeMembershipError(EmptyMembership {}.into());
+        assert!(is_invalid_change(&empty));
+        assert!(!is_invalid_change(&ClientWriteError::ForwardToLeader(ForwardToLeader::empty())));
     }
 }

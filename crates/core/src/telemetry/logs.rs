@@ -38,15 +38,21 @@ const LINES_MAX: usize = 16_384;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The openraft modules that log an error whenever a Raft group stops. They are muted because it is
-/// normal for groups to stop during shutdown. If a group stops at any other time, the node logs the
-/// cause itself and terminates.
-const SHUTDOWN_TARGETS: [&str; 5] = [
+/// normal for groups to stop during shutdown, and when their replica moves to another node. If a
+/// group stops at any other time, the node logs the cause itself and terminates.
+const SHUTDOWN_TARGETS: [&str; 7] = [
     "openraft::core::heartbeat::worker",
     "openraft::core::raft_core",
+    "openraft::core::sm::handle",
+    "openraft::core::sm::worker",
     "openraft::raft::raft_inner",
     "openraft::raft::stream_append",
     "openraft::storage::callback",
 ];
+
+/// The openraft module that logs an error for every rejected membership change. It is muted because
+/// leadership transfers routinely interrupt a change. The replica logs invalid changes itself.
+const MEMBERSHIP_TARGET: &str = "openraft::raft::api::management";
 
 /// The audit logger. It cannot be disabled through log levels.
 const AUDIT: &str = "audit";
@@ -184,6 +190,7 @@ where
         .with_target("openraft", options.level.min(LevelFilter::ERROR));
     if !options.levels.iter().any(|(target, _)| target.starts_with("openraft")) {
         filter = filter.with_targets(SHUTDOWN_TARGETS.map(|target| (target, LevelFilter::OFF)));
+        filter = filter.with_target(MEMBERSHIP_TARGET, LevelFilter::OFF);
     }
     if let Some((_, level)) = options.levels.iter().find(|(target, _)| target == "kvstore::raft") {
         filter = filter.with_targets(WITH_RAFT.map(|target| (target, *level)));
@@ -283,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn openraft_errors_are_logged_except_those_of_stopping_groups() {
+    fn openraft_errors_are_logged_except_those_of_stopping_groups_and_replica_moves() {
         let lines = |levels: &[(&str, LevelFilter)]| {
             let levels = levels.iter().map(|(target, level)| ((*target).to_owned(), *level));
             let output = Output::default();
@@ -293,6 +300,8 @@ mod tests {
                 tracing::error!(target: "openraft::replication::stream_state", "broken");
                 tracing::warn!(target: "openraft::replication::stream_state", "not so bad");
                 tracing::error!(target: "openraft::core::heartbeat::worker", "ended");
+                tracing::error!(target: "openraft::core::sm::worker", "ended");
+                tracing::error!(target: "openraft::raft::api::management", "ended");
             });
             drop((dispatch, guard));
             let text = String::from_utf8(output.0.lock().clone()).expect("the log is UTF-8");
