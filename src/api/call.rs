@@ -26,6 +26,34 @@ const MARGIN: Duration = Duration::from_millis(2);
 /// sent.
 const USER_SCOPED_PREFIX: char = '\u{1}';
 
+/// The time at which the client's timeout ends, counted from the arrival of the request's headers.
+/// Admission control attaches it to the request.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ClientDeadline(Instant);
+
+impl ClientDeadline {
+    /// Starts the timeout of a request that has just arrived, if the request has a timeout.
+    pub(super) fn start(headers: &HeaderMap) -> Option<Self> {
+        Instant::now().checked_add(requested_timeout(headers)?).map(Self)
+    }
+
+    /// Returns how much longer the server may wait for the request's body.
+    pub(super) fn upload_time_left(self) -> Duration {
+        with_margin(self.0.saturating_duration_since(Instant::now()))
+    }
+
+    /// Subtracts the time since the request's arrival from its timeout header, as a gRPC proxy does.
+    /// Call this once the body has been received.
+    pub(super) fn deduct_upload(extensions: &Extensions, headers: &mut HeaderMap) {
+        let Some(Self(deadline)) = extensions.get() else { return };
+        let left = deadline.saturating_duration_since(Instant::now());
+        if requested_timeout(headers).is_some_and(|asked| asked > left + MARGIN / 2) {
+            let text = format!("{}m", left.as_millis().min(99_999_999));
+            headers.insert(TIMEOUT_HEADER, text.try_into().expect("digits and a letter"));
+        }
+    }
+}
+
 /// The deadline and caller of a request.
 #[derive(Debug, Clone)]
 pub(super) struct Call {
@@ -42,17 +70,14 @@ impl Call {
     /// Reads the deadline from the request headers. Uses the default if the header is missing or
     /// invalid.
     pub(super) fn new(caller: Caller, headers: &HeaderMap, limits: &RequestLimits) -> Self {
-        let asked =
-            headers.get(TIMEOUT_HEADER).and_then(|value| parse_timeout(value.to_str().ok()?));
-        Self::within(caller, asked, limits)
+        Self::within(caller, requested_timeout(headers), limits)
     }
 
     /// Uses the timeout that the client requested, or the default.
     pub(super) fn within(caller: Caller, asked: Option<Duration>, limits: &RequestLimits) -> Self {
         let timeout = asked.unwrap_or(limits.deadline_default).min(limits.deadline_max);
-        let timeout = timeout.saturating_sub(MARGIN.min(timeout / 4));
         Self {
-            deadline: Instant::now() + timeout,
+            deadline: Instant::now() + with_margin(timeout),
             has_client_deadline: asked.is_some(),
             caller,
             memory: CallMemory::default(),
@@ -102,6 +127,14 @@ pub(super) fn caller(extensions: &Extensions) -> Caller {
         }
         None => Caller::OPEN,
     }
+}
+
+fn requested_timeout(headers: &HeaderMap) -> Option<Duration> {
+    parse_timeout(headers.get(TIMEOUT_HEADER)?.to_str().ok()?)
+}
+
+fn with_margin(timeout: Duration) -> Duration {
+    timeout.saturating_sub(MARGIN.min(timeout / 4))
 }
 
 /// Reads a `grpc-timeout`: 1 to 8 digits and a unit (gRPC over HTTP/2, "Timeout").

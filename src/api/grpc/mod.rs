@@ -46,7 +46,9 @@ impl Api {
         let (metadata, extensions, message) = request.into_parts();
         let mut caller = call::caller(&extensions);
         self.renew(&mut caller).map_err(to_status)?;
-        let call = Call::new(caller, &metadata.into_headers(), &self.0.limits);
+        let mut headers = metadata.into_headers();
+        call::ClientDeadline::deduct_upload(&extensions, &mut headers);
+        let call = Call::new(caller, &headers, &self.0.limits);
         Ok((message, call.charged_to(CallMemory::of(&extensions))))
     }
 }

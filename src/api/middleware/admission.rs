@@ -27,6 +27,7 @@ use super::draining::{ConnectionDraining, DrainingBody, Operations};
 use super::response::ChargedBody;
 use super::slow_body::DeadlineBody;
 use crate::access::Caller;
+use crate::api::call::ClientDeadline;
 use crate::api::memory::{CALL_BYTES, COVERED_BYTES, CallMemory};
 use crate::api::rest::paths;
 use crate::api::{rest, status};
@@ -268,7 +269,12 @@ where
         } else if streams_requests(request.uri().path()) {
             DrainingBody::new(request, &self.in_flight).map(Body::new)
         } else {
-            DrainingBody::new(request, &self.in_flight).map(|it| Body::new(DeadlineBody::new(it)))
+            let deadline = ClientDeadline::start(request.headers());
+            if let Some(deadline) = deadline {
+                request.extensions_mut().insert(deadline);
+            }
+            DrainingBody::new(request, &self.in_flight)
+                .map(|it| Body::new(DeadlineBody::new(it, deadline)))
         };
         Answer { inner: Some(self.inner.call(request)), refused: None, admitted: Some(admitted) }
     }

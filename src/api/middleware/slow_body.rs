@@ -15,6 +15,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use tonic::codegen::StdError;
 
 use super::admission::BodyRejection;
+use crate::api::call::ClientDeadline;
 use crate::error::{Error, Reason};
 
 /// The longest wait for the next part of a body.
@@ -61,15 +62,30 @@ impl ReceiveDeadline {
     }
 }
 
-/// A request body that fails at its [`ReceiveDeadline`].
+/// A request body that fails at its [`ReceiveDeadline`], or at the client's own deadline.
 pub(super) struct DeadlineBody<B> {
     inner: B,
     deadline: ReceiveDeadline,
+    client_deadline: Option<ClientDeadline>,
+    /// The timer for `client_deadline`, which is created at the first wait.
+    client_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<B> DeadlineBody<B> {
-    pub(super) fn new(inner: B) -> Self {
-        Self { inner, deadline: ReceiveDeadline::default() }
+    pub(super) fn new(inner: B, client_deadline: Option<ClientDeadline>) -> Self {
+        Self { inner, deadline: ReceiveDeadline::default(), client_deadline, client_timer: None }
+    }
+
+    fn poll_expired(&mut self, context: &mut Context<'_>) -> Poll<Error> {
+        if let Some(deadline) = self.client_deadline {
+            let start = || Box::pin(sleep(deadline.upload_time_left()));
+            if self.client_timer.get_or_insert_with(start).as_mut().poll(context).is_ready() {
+                let message =
+                    "the deadline passed before the whole request had arrived; it was not applied";
+                return Poll::Ready(Error::new(Reason::DeadlineExceeded, message));
+            }
+        }
+        self.deadline.poll_expired(context)
     }
 }
 
@@ -82,7 +98,7 @@ impl<B: HttpBody<Data = Bytes, Error = StdError> + Unpin> HttpBody for DeadlineB
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
         let Poll::Ready(frame) = Pin::new(&mut self.inner).poll_frame(context) else {
-            let error = ready!(self.deadline.poll_expired(context));
+            let error = ready!(self.poll_expired(context));
             return Poll::Ready(Some(Err(BodyRejection::new(error).into())));
         };
         if let Some(Ok(frame)) = &frame {
@@ -115,7 +131,7 @@ mod tests {
             Ok(Frame::data(Bytes::from(vec![0; bytes])))
         });
         let begun = Instant::now();
-        let received = DeadlineBody::new(StreamBody::new(Box::pin(parts))).collect().await;
+        let received = DeadlineBody::new(StreamBody::new(Box::pin(parts)), None).collect().await;
         received.is_err().then(|| begun.elapsed().as_secs())
     }
 

@@ -114,10 +114,10 @@ impl Rest {
 
     /// Serves every path that no other route matches.
     pub(super) async fn serve(self, request: Request) -> Response<Body> {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
         let announcement = EpochHeader::from_request(&self.api, &head.headers);
         let mut body = Incoming::new(&head, body);
-        let answer = self.answer(&head, &mut body).await;
+        let answer = self.answer(&mut head, &mut body).await;
         let mut response = answer.unwrap_or_else(|error| error_response(&error));
         if let Some(announcement) = announcement {
             announcement.add_if_stale(&mut response);
@@ -125,7 +125,7 @@ impl Rest {
         response
     }
 
-    async fn answer(&self, head: &Parts, body: &mut Incoming) -> Result<Response<Body>> {
+    async fn answer(&self, head: &mut Parts, body: &mut Incoming) -> Result<Response<Body>> {
         let path = head.uri.path();
         let target = match Target::parse(path) {
             Ok(Target::Unknown) => {
@@ -142,6 +142,7 @@ impl Rest {
             }
         };
         let content = body.collect(&head.headers, self.api.limits().request_bytes).await?;
+        call::ClientDeadline::deduct_upload(&head.extensions, &mut head.headers);
         // The credential may have been revoked while the body was arriving.
         let mut caller = call::caller(&head.extensions);
         self.api.renew(&mut caller)?;
