@@ -10,6 +10,8 @@
 //! client, and the node does not need to know how many clients there will be.
 
 #[cfg(test)]
+pub(crate) mod testing;
+#[cfg(test)]
 mod tests;
 
 use std::collections::HashMap;

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Node;
 use crate::access::Document;
-use crate::cluster::{ClusterState, Feature, Replicas};
+use crate::cluster::{Capability, ClusterState, Feature, Replicas};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::blocking::blocking;
@@ -129,6 +129,7 @@ impl Node {
         let state = blocking(|| ReplicaState::open(environment, id, Arc::new(log.clone())))?;
         if id != GroupId::META {
             blocking(|| self.restore_clock(&state));
+            state.set_version_4_rules(self.supports(Capability::MeteredConditions));
         }
         let (settings, mode) = (self.settings.clone(), self.start_mode(id, replica_id));
         let replica = Replica::start(id, replica_id, log, state, settings, mode).await?;
@@ -179,6 +180,9 @@ impl Node {
             }
             route.barrier().set_mixed(!state.allows(Feature::SharedBarriers));
             route.set_token_checksums(state.allows(Feature::TokenChecksums));
+            if let Some(replica) = self.replica(id) {
+                replica.state().set_version_4_rules(state.supports(Capability::MeteredConditions));
+            }
             let (held, wanted) = (self.table.lock().replica(id), state.replica_on(shard, own));
             match (held, wanted) {
                 (Some(held), wanted) if wanted != Some(held) => unwanted.push((id, held)),

@@ -17,14 +17,14 @@
 //! cluster version 2, which stop with an error on a batch above the same size: every entry that
 //! those replicas can apply has the same result in this release.
 //!
-//! Updates, field conditions and lease conditions are also *metered* against
-//! [`ENTRY_WORK_BYTES_MAX`]. That limit defers only metered commands. Plain puts and deletes are
-//! still applied, because a session pipelines them and a later entry could overtake a deferred one.
+//! Transactions are also *metered* against a work budget (`work.rs`), as the entry's [`EntryRules`]
+//! specify. That budget defers only metered commands. Plain puts and deletes are still applied,
+//! because a session pipelines them and a later entry could overtake a deferred one.
 
 use super::disk_cost::{RewriteCost, rewrite_cost};
-use super::update::ENTRY_WORK_BYTES_MAX;
+use super::work::{ENTRY_READ_BYTES_MAX, ENTRY_WORK_BYTES_MAX};
 use super::{CommandBatch, ShardHeader};
-use crate::command::{Change, Command, Outcome, TxnStep};
+use crate::command::{Change, Command, EntryRules, Outcome, TxnStep};
 use crate::error::{Error, Reason};
 use crate::injected_bugs::{self, Bug};
 use crate::storage::{BATCH_BYTES_MAX, Operation, Reader, VALUE_BYTES_MAX, WriteBatch};
@@ -72,6 +72,7 @@ pub(crate) fn apply_entry<'c>(
     engine: &dyn Reader,
     head: ShardHeader,
     stamp: Timestamp,
+    rules: EntryRules,
     commands: impl Iterator<Item = &'c Command> + Clone,
 ) -> Result<EntryEffect, ReadFailure> {
     // A command cannot be removed from a batch. If one exceeds the size limit, discard the batch
@@ -94,10 +95,11 @@ pub(crate) fn apply_entry<'c>(
                 Some((at, _)) if position > *at => Some(Outcome::Deferred),
                 _ => applying.work.is_spent().then_some(Outcome::Deferred),
             };
-            if let Some(outcome) = skipped.filter(|_| is_metered(command)) {
+            if let Some(outcome) = skipped.filter(|_| is_metered(command, rules)) {
                 outcomes.push(outcome);
                 continue;
             }
+            applying.work.meters_reads = rules == EntryRules::Version4 && command.txn().is_some();
             let had_full_budget = applying.work.is_unused();
             let bytes_before = applying.batch.size_bytes();
             let failed = |error| ReadFailure { command: Some(position), error };
@@ -128,7 +130,7 @@ pub(crate) fn apply_entry<'c>(
 /// The error for [`Outcome::TooLarge`].
 pub(crate) fn write_too_large() -> Error {
     let message = format!(
-        "the request would write more than {ENTRY_WRITE_BYTES_MAX} bytes to one shard, or more than {VALUE_BYTES_MAX} bytes to one record, or would update or test more than {ENTRY_WORK_BYTES_MAX} bytes of stored documents in one shard; a cross-shard transaction also rewrites the values of its keys that have a ttl; nothing was changed; use fewer keys or smaller values"
+        "the request would write more than {ENTRY_WRITE_BYTES_MAX} bytes to one shard, or more than {VALUE_BYTES_MAX} bytes to one record, or would update or test more than {ENTRY_WORK_BYTES_MAX} bytes of stored documents in one shard, or read more than {ENTRY_READ_BYTES_MAX} bytes there; a cross-shard transaction also rewrites the values of its keys that have a ttl; nothing was changed; use fewer keys or smaller values"
     );
     Error::new(Reason::LimitExceeded, message)
         .with("limit", "bytes written to one shard")
@@ -136,16 +138,8 @@ pub(crate) fn write_too_large() -> Error {
         .with("unit", "bytes")
 }
 
-fn is_metered(command: &Command) -> bool {
-    match &command.change {
-        Change::Txn(txn) => txn.needs_version_3(),
-        Change::TxnStep(step) => match &**step {
-            TxnStep::Prepare(prepare) => prepare.part.needs_version_3(),
-            TxnStep::Commit(commit) => commit.part.needs_version_3(),
-            TxnStep::Finish { .. } | TxnStep::Settle { .. } | TxnStep::Forget { .. } => false,
-        },
-        _ => false,
-    }
+fn is_metered(command: &Command, rules: EntryRules) -> bool {
+    command.txn().is_some_and(|txn| rules == EntryRules::Version4 || txn.needs_version_3())
 }
 
 fn is_finish(command: &Command) -> bool {

@@ -22,6 +22,7 @@ pub(crate) mod split;
 mod txn;
 mod txn_step;
 mod update;
+pub(crate) mod work;
 
 pub(crate) use self::change_log::read_changes;
 pub use self::change_log::{ChangeLogBounds, Changes};
@@ -31,6 +32,7 @@ pub(crate) use self::fingerprint::Fingerprint;
 pub use self::record::StoredRow;
 pub(crate) use self::split::{CopyProgress, ShardHeader};
 
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -40,7 +42,7 @@ use self::change_log::ChangeLogWriter;
 use self::locks::UnresolvedCounts;
 use self::record::{RecordedOutcome, RowKey, StoredDocument};
 use self::split::SplitState;
-use self::update::WorkBudget;
+use self::work::WorkBudget;
 use crate::command::{Change, Command, CopiedRow, Outcome, Split, TtlSeconds};
 pub use crate::compat::state_machine::*;
 use crate::error::{Error, Reason, Result};
@@ -79,6 +81,24 @@ struct PendingRow {
     lease: Option<LeaseId>,
 }
 
+/// An entry remembers the metadata of stored documents from this size on. This affects which reads
+/// are charged, so changing it needs a new cluster version.
+const LARGE_DOCUMENT_BYTES: usize = 4 << 10;
+
+/// The metadata of a live document.
+#[derive(Clone, Copy)]
+struct DocumentInfo {
+    version: Version,
+    expires_at: Option<Timestamp>,
+    bytes: usize,
+}
+
+impl DocumentInfo {
+    const fn of(stored: StoredDocument<'_>, expires_at: Option<Timestamp>) -> Self {
+        Self { version: stored.version, expires_at, bytes: stored.content_bytes() }
+    }
+}
+
 /// What removes a document: an expiry time, the end of a lease, or neither. Never both.
 #[derive(Debug, Clone, Copy, Default)]
 struct Lifetime {
@@ -106,6 +126,9 @@ struct CommandBatch<'a> {
     head: ShardHeader,
     writing: ChangeLogWriter,
     work: WorkBudget,
+    /// The large documents that were read from `engine`, which returns even a version only by
+    /// reading the whole row.
+    large_documents: RefCell<HashMap<RowKey, DocumentInfo>>,
     /// True if the batch deletes all user keys and recorded request outcomes, so that reads must
     /// ignore `engine`.
     forgets: bool,
@@ -125,6 +148,7 @@ impl<'a> CommandBatch<'a> {
             head,
             writing: ChangeLogWriter::new(head.history),
             work: WorkBudget::default(),
+            large_documents: RefCell::default(),
             forgets: false,
         }
     }
@@ -396,11 +420,32 @@ impl<'a> CommandBatch<'a> {
 
     /// The version of a live key, and when it expires; `None` if it is absent.
     fn version_and_expiry(&self, key: &Key) -> Result<Option<(Version, Option<Timestamp>)>> {
+        Ok(self.info(key)?.map(|info| (info.version, info.expires_at)))
+    }
+
+    /// Returns the metadata of a live document, without copying its value.
+    fn info(&self, key: &Key) -> Result<Option<DocumentInfo>> {
         let row_key = record::document_key(key.as_bytes());
         if let Some(pending) = self.pending.get(&row_key) {
-            return Ok(self.live(pending).map(|row| (row.version, row.expires_at)));
+            return Ok(self.live(pending).map(|row| DocumentInfo {
+                version: row.version,
+                expires_at: row.expires_at,
+                bytes: row.value.as_ref().map_or(0, |value| value.bytes().len()),
+            }));
         }
-        self.in_engine(key, |stored, expires_at| (stored.version, expires_at))
+        if let Some(info) = self.large_document(key) {
+            return Ok(Some(info));
+        }
+
+        self.in_engine(key, DocumentInfo::of)
+    }
+
+    /// Returns the metadata of a large, live document that the batch has read and not changed.
+    fn large_document(&self, key: &Key) -> Option<DocumentInfo> {
+        let row_key = record::document_key(key.as_bytes());
+        let info = *self.large_documents.borrow().get(&row_key)?;
+        let is_changed = self.forgets || self.pending.contains_key(&row_key);
+        (!is_changed && self.is_live(info.expires_at)).then_some(info)
     }
 
     /// Reads a live document that no command of the batch has changed.
@@ -409,16 +454,25 @@ impl<'a> CommandBatch<'a> {
         key: &Key,
         read: impl Fn(StoredDocument<'_>, Option<Timestamp>) -> T,
     ) -> Result<Option<T>> {
-        if self.forgets {
+        if self.forgets || !self.work.admit_read() {
             return Ok(None);
         }
+
+        let row_key = record::document_key(key.as_bytes());
         let mut found = Ok(None);
-        self.engine.get_with(&record::document_key(key.as_bytes()), &mut |entry| {
-            if self.is_live(entry.expires_at) {
-                found = StoredDocument::decode(entry.value)
-                    .map(|stored| Some(read(stored, entry.expires_at)))
-                    .ok_or_else(|| malformed(key));
+        self.engine.get_with(&row_key, &mut |entry| {
+            if !self.is_live(entry.expires_at) {
+                return;
             }
+            found =
+                StoredDocument::decode(entry.value).ok_or_else(|| malformed(key)).map(|stored| {
+                    let info = DocumentInfo::of(stored, entry.expires_at);
+                    self.work.charge_read(info.bytes);
+                    if info.bytes >= LARGE_DOCUMENT_BYTES {
+                        self.large_documents.borrow_mut().insert(row_key.clone(), info);
+                    }
+                    Some(read(stored, entry.expires_at))
+                });
         })?;
         found
     }

@@ -144,7 +144,10 @@ impl CommandBatch<'_> {
                 (self.version_of(&condition.key)? != Version::ABSENT) == *exists
             }
             Predicate::Value(value) => {
-                self.current(&condition.key)?.is_some_and(|current| current.value == *value)
+                // Read a large document again only for an operand of the same size.
+                let known = self.large_document(&condition.key);
+                known.is_none_or(|info| info.bytes == value.bytes().len())
+                    && self.current(&condition.key)?.is_some_and(|current| current.value == *value)
             }
             Predicate::Field(_) | Predicate::Lease(_) if !self.work.admit() => false,
             Predicate::Field(test) => {
@@ -170,6 +173,12 @@ impl CommandBatch<'_> {
                 Ok(ValidatedOperation::Store { key, value, lifetime, kind: StoreKind::Put })
             }
             Operation::Delete { key } => Ok(ValidatedOperation::Delete(key)),
+            // A Prepare step continues after an error, so avoid reading what cannot be returned.
+            Operation::Get { key }
+                if self.large_document(key).is_some_and(|info| info.bytes as u64 > *room) =>
+            {
+                Err(OperationError::TooLarge)
+            }
             Operation::Get { key } => {
                 let found = self.found(key)?;
                 let bytes = found.found_bytes();
@@ -233,7 +242,8 @@ impl CommandBatch<'_> {
     pub(super) fn current(&self, key: &Key) -> Result<Option<LiveDocument>> {
         let row_key = record::document_key(key.as_bytes());
         if let Some(pending) = self.pending.get(&row_key) {
-            return Ok(self.live(pending).and_then(|row| {
+            return Ok(self.live(pending).filter(|_| self.work.admit_read()).and_then(|row| {
+                self.work.charge_read(row.value.as_ref().map_or(0, |value| value.bytes().len()));
                 let (version, expires_at, lease) = (row.version, row.expires_at, row.lease);
                 row.value.clone().map(|value| LiveDocument { value, version, expires_at, lease })
             }));

@@ -8,8 +8,6 @@
 //! backlog of expiries holds the clock back, an update may therefore keep an expiry time that lies
 //! before the entry's timestamp. The key then expires with the rest of the backlog.
 
-use std::cell::Cell;
-
 use kvstore_json::{Limits, PatchError};
 
 use super::txn::{LiveDocument, StoreKind, ValidatedOperation, add};
@@ -18,48 +16,6 @@ use crate::command::{LeaseError, OperationError, Update};
 use crate::error::Result;
 use crate::types::{Key, Value, Version};
 use crate::util::time::Timestamp;
-
-/// The bytes of documents that one log entry may process for updates, field conditions and lease
-/// conditions. Changing it needs a new cluster version.
-pub(super) const ENTRY_WORK_BYTES_MAX: usize = 32 << 20;
-
-/// Bounds the time and memory that small commands on large documents take in one log entry.
-///
-/// An operation may start while any budget is left, so that a single operation works on a document
-/// of any size. An operation that fails is charged too.
-#[derive(Default)]
-pub(super) struct WorkBudget {
-    used: Cell<usize>,
-    is_exceeded: Cell<bool>,
-}
-
-impl WorkBudget {
-    /// Returns true if another operation may start. Otherwise the caller may return any result,
-    /// because `apply_entry` discards the current command.
-    pub(super) fn admit(&self) -> bool {
-        self.is_exceeded.set(self.is_spent());
-        !self.is_exceeded()
-    }
-
-    /// True if nothing has been charged.
-    pub(super) fn is_unused(&self) -> bool {
-        self.used.get() == 0
-    }
-
-    /// True if no further operation may start.
-    pub(super) fn is_spent(&self) -> bool {
-        self.used.get() >= ENTRY_WORK_BYTES_MAX
-    }
-
-    /// True if an operation was not admitted.
-    pub(super) fn is_exceeded(&self) -> bool {
-        self.is_exceeded.get()
-    }
-
-    fn charge(&self, bytes: usize) {
-        self.used.set(self.used.get().saturating_add(bytes));
-    }
-}
 
 impl CommandBatch<'_> {
     /// Performs the reads of an update, and computes what it writes.
@@ -143,7 +99,7 @@ impl CommandBatch<'_> {
         Ok(ValidatedOperation::Store { key, value, lifetime, kind })
     }
 
-    /// As [`Self::current`], and charges the document to the entry's [`WorkBudget`].
+    /// As [`Self::current`], and charges the document to the entry's work budget.
     pub(super) fn current_charged(&self, key: &Key) -> Result<Option<LiveDocument>> {
         let current = self.current(key)?;
         self.work.charge(current.as_ref().map_or(0, |current| current.value.bytes().len()));

@@ -72,9 +72,8 @@ fn scanned_bytes_are_proportional_to_the_charge() {
         });
 
         let patches = ["add", "remove", "replace", "move", "copy", "test"].map(|name| {
-            let operation = format!(
-                r#"{{"op":"{name}","path":"{path}","from":"{path}/a","value":{operand}}}"#
-            );
+            let operation =
+                format!(r#"{{"op":"{name}","path":"{path}","from":"{path}/a","value":{operand}}}"#);
             Patch::json_patch(&format!("[{operation},{operation}]"))
         });
         for patch in patches.into_iter().chain([Patch::merge(&operand)]).flatten() {

@@ -17,6 +17,7 @@ use crate::peers::transport::Failure;
 use crate::raft::message::{ASKS_FOR_STAGES, Rejection, Reply, Request, rejection_for};
 use crate::raft::queued::{QueuedCommands, count_stages, keep_deletes, reject_if_disk_full};
 use crate::raft::replica::{AppendFailure, RETRY_PAUSE, Replica};
+use crate::raft::state::long_entries;
 use crate::raft::types::{GroupId, NodeName, Outcomes, spawn};
 use crate::telemetry::EntryTimings;
 use crate::telemetry::traces::TraceContext;
@@ -42,7 +43,7 @@ impl ShardRoute {
                 Err(error) => Reply::Refused(rejection_for(&error)),
             };
         }
-        let (asks_for_stages, commands) = match proposal.decode() {
+        let (asks_for_stages, commands) = match long_entries::decode(proposal) {
             Ok((stamp, commands)) => (stamp == ASKS_FOR_STAGES, commands),
             Err(error) => return Reply::Refused(Rejection::NotHere(error.to_string())),
         };

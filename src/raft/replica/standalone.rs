@@ -371,7 +371,8 @@ impl StandaloneWriter {
         if commands.is_empty() {
             return None;
         }
-        let proposal = Proposal::encode(stamp, commands.iter().flat_map(QueuedCommands::commands));
+        let all = commands.iter().flat_map(QueuedCommands::commands);
+        let proposal = Proposal::encode_with(stamp, staged.rules, all);
         let log_id = log_id(self.mode.leader, self.replica.log.end());
         let entry = Entry::new(log_id, EntryPayload::Normal(proposal));
         let bytes = entry_bytes(&entry);

@@ -59,7 +59,8 @@ impl Replica {
         commands: &[QueuedCommands],
     ) -> impl Future<Output = Result<(Outcomes, EntryTimings), AppendFailure>> + Send + use<> {
         let taken = Instant::now();
-        let proposal = Proposal::encode(stamp, commands.iter().flat_map(QueuedCommands::commands));
+        let all = commands.iter().flat_map(QueuedCommands::commands);
+        let proposal = Proposal::encode_with(stamp, self.state.rules(), all);
         let (responder, outcome) = Responder::new();
         let submitted = match self.raft() {
             Ok(raft) => raft.client_write_ff(proposal, Some(responder)).await.is_ok(),

@@ -21,14 +21,15 @@ use futures::{Stream, StreamExt as _};
 use openraft::EntryPayload;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 
+use super::super::blocking::has_threads;
 use super::super::encoding::entry_bytes;
 use super::super::types::{Entry, LogId, Outcomes, SnapshotMeta, StoredMembership, TypeConfig};
 use super::generation::Generation;
 use super::hash::check_ids;
 use super::lookahead::Lookahead;
 use super::snapshot::{Snapshot, SnapshotBuilder, SnapshotData};
-use super::{ReplicaState, rows, to_io};
-use crate::command::{Command, Outcome};
+use super::{ReplicaState, long_entries, rows, to_io};
+use crate::command::{Command, EntryRules, Outcome};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::state_machine::disk_cost::RewriteCost;
@@ -97,19 +98,33 @@ pub(crate) struct StagedBatch {
     /// The ids of the consistency checks among the commands.
     checks: Vec<u64>,
     pub(crate) rewrites: Vec<RewriteCost>,
+    /// The rules with which the effects were computed, which the entry must record.
+    pub(crate) rules: EntryRules,
 }
 
 impl StagedBatch {
-    fn with_outcomes(effect: EntryEffect, checks: Vec<u64>) -> (Self, Outcomes) {
+    fn with_outcomes(effect: EntryEffect, checks: Vec<u64>, rules: EntryRules) -> (Self, Outcomes) {
         let EntryEffect { batch, head, outcomes, rewrites } = effect;
-        (
-            Self { batch, head, commands: outcomes.len() as u64, checks, rewrites },
-            Outcomes(outcomes),
-        )
+        let commands = outcomes.len() as u64;
+        (Self { batch, head, commands, checks, rewrites, rules }, Outcomes(outcomes))
     }
 }
 
 impl ReplicaState {
+    /// Returns the rules for the entries that this replica proposes.
+    pub(crate) fn rules(&self) -> EntryRules {
+        if self.has_version_4_rules.load(Ordering::Relaxed) {
+            EntryRules::Version4
+        } else {
+            EntryRules::Version3
+        }
+    }
+
+    /// Sets whether every node can apply entries with [`EntryRules::Version4`].
+    pub(crate) fn set_version_4_rules(&self, is_supported: bool) {
+        self.has_version_4_rules.store(is_supported, Ordering::Relaxed);
+    }
+
     /// Applies all `entries`, passing each entry's outcomes to `answer`.
     pub(super) async fn apply<S, W>(
         &self,
@@ -126,6 +141,10 @@ impl ReplicaState {
                 let outcomes =
                     self.retry_while_disk_full("committed entries", || self.write(entry)).await;
                 answer(waits, outcomes.map_err(to_io)?);
+                // A long backlog of short entries must not delay heartbeats either.
+                if has_threads() {
+                    tokio::task::coop::consume_budget().await;
+                }
             }
             self.remove_retired();
         }
@@ -137,11 +156,12 @@ impl ReplicaState {
     pub(crate) fn write(&self, entry: &Entry) -> Result<Outcomes> {
         let generation = self.current.load_full();
         let (mut membership, mut checks) = (None, Vec::new());
+        let mut rules = EntryRules::Version3;
         let effect = match &entry.payload {
             EntryPayload::Blank => EntryEffect::empty(self.head()),
             EntryPayload::Normal(proposal) => {
                 let (stamp, mut commands) =
-                    proposal.decode().map_err(|error| self.malformed(entry, error))?;
+                    long_entries::decode(proposal).map_err(|error| self.malformed(entry, error))?;
                 if injected_bugs::is(Bug::NoDedup) {
                     for command in &mut commands {
                         command.request_id = None;
@@ -149,18 +169,27 @@ impl ReplicaState {
                 }
                 let stamp = injected_bugs::stamp(stamp);
                 checks = check_ids(&commands);
-                apply_entry(&*generation.engine, self.head(), stamp, commands.iter())?
+                rules = proposal.rules();
+                long_entries::apply(
+                    &*generation.engine,
+                    self.head(),
+                    stamp,
+                    rules,
+                    commands.iter(),
+                )?
             }
             EntryPayload::Membership(members) => {
                 membership = Some(StoredMembership::new(Some(entry.log_id), members.clone()));
                 EntryEffect::empty(self.head())
             }
         };
-        let (mut staged, outcomes) = StagedBatch::with_outcomes(effect, checks);
+        let (mut staged, outcomes) = StagedBatch::with_outcomes(effect, checks, rules);
         if let Some(membership) = &membership {
             rows::put_members(&mut staged.batch, membership);
         }
-        self.write_staged(&generation, &mut staged, entry_bytes(entry), entry.log_id)?;
+        long_entries::run(staged.batch.size_bytes(), || {
+            self.write_staged(&generation, &mut staged, entry_bytes(entry), entry.log_id)
+        })?;
         if let Some(membership) = membership {
             generation.progress.lock().applied.last_membership = membership;
         }
@@ -180,24 +209,26 @@ impl ReplicaState {
     ) -> (StagedBatch, Outcomes) {
         let generation = self.current.load();
         let before = self.head();
+        let rules = self.rules();
         while !groups.is_empty() {
             let all = groups.iter().flat_map(&commands);
-            let (position, error) = match apply_entry(&*generation.engine, before, stamp, all) {
-                // Reject an oversized command before it is appended, because it may not even fit
-                // into the Raft log.
-                Ok(effect) if effect.outcomes.first() == Some(&Outcome::TooLarge) => {
-                    (0, write_too_large())
-                }
-                Ok(effect) => {
-                    let checks = check_ids(groups.iter().flat_map(&commands));
-                    return StagedBatch::with_outcomes(effect, checks);
-                }
-                Err(ReadFailure { command: Some(position), error }) => (position, error),
-                Err(ReadFailure { command: None, error }) => {
-                    groups.drain(..).for_each(|group| refuse(group, error.clone()));
-                    break;
-                }
-            };
+            let (position, error) =
+                match apply_entry(&*generation.engine, before, stamp, rules, all) {
+                    // Reject an oversized command before it is appended, because it may not even fit
+                    // into the Raft log.
+                    Ok(effect) if effect.outcomes.first() == Some(&Outcome::TooLarge) => {
+                        (0, write_too_large())
+                    }
+                    Ok(effect) => {
+                        let checks = check_ids(groups.iter().flat_map(&commands));
+                        return StagedBatch::with_outcomes(effect, checks, rules);
+                    }
+                    Err(ReadFailure { command: Some(position), error }) => (position, error),
+                    Err(ReadFailure { command: None, error }) => {
+                        groups.drain(..).for_each(|group| refuse(group, error.clone()));
+                        break;
+                    }
+                };
             // Retry without the list of commands that contains the failed command.
             let mut end = 0;
             let has_command = |group: &T| {
@@ -210,7 +241,7 @@ impl ReplicaState {
                 .expect("the failed command is in one of the lists");
             refuse(groups.remove(group), error);
         }
-        StagedBatch::with_outcomes(EntryEffect::empty(before), Vec::new())
+        StagedBatch::with_outcomes(EntryEffect::empty(before), Vec::new(), rules)
     }
 
     /// Computes the effects that `commands` have after `previous`, which is not written yet. Returns
@@ -227,9 +258,10 @@ impl ReplicaState {
         }
         let generation = self.current.load();
         let reader = Lookahead::new(&*generation.engine, &previous.batch);
-        let effect = apply_entry(&reader, previous.head, stamp, commands.clone()).ok()?;
+        let rules = self.rules();
+        let effect = apply_entry(&reader, previous.head, stamp, rules, commands.clone()).ok()?;
         let fits = effect.outcomes.first() != Some(&Outcome::TooLarge);
-        fits.then(|| StagedBatch::with_outcomes(effect, check_ids(commands)))
+        fits.then(|| StagedBatch::with_outcomes(effect, check_ids(commands), rules))
     }
 
     /// Returns the rewrite costs that `commands` have as the next entry. A read error is left for
@@ -239,7 +271,8 @@ impl ReplicaState {
         stamp: Timestamp,
         commands: impl Iterator<Item = &'c Command> + Clone,
     ) -> Vec<RewriteCost> {
-        let effect = apply_entry(&*self.engine(), self.head(), stamp, commands);
+        let effect =
+            long_entries::apply(&*self.engine(), self.head(), stamp, self.rules(), commands);
         effect.map(|effect| effect.rewrites).unwrap_or_default()
     }
 

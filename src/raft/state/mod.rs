@@ -40,6 +40,7 @@ pub(crate) mod count;
 mod generation;
 mod hash;
 mod lock_flag;
+pub(crate) mod long_entries;
 mod lookahead;
 mod rows;
 mod snapshot;
@@ -121,6 +122,8 @@ pub struct ReplicaState {
     /// True if a split has closed the shard to writes and linearizable reads.
     closed: AtomicBool,
     locked: LockFlag,
+    /// True if new entries may use the rules of cluster version 4.
+    has_version_4_rules: AtomicBool,
     changes: ChangeTracker,
     views: Views,
     /// Kept here so that it survives a switch between standalone and replicated mode.
@@ -171,6 +174,7 @@ impl ReplicaState {
             writes: AtomicU64::new(0),
             closed: AtomicBool::new(closed),
             locked: LockFlag::new(locked),
+            has_version_4_rules: AtomicBool::new(false),
             changes: ChangeTracker::default(),
             views: Views::default(),
             clock: GroupClock::default(),

@@ -22,9 +22,15 @@ fn batch(engine: &dyn StorageEngine) -> WriteBatch {
     };
     let command = Command { change, request_id: None };
     let stamp = Timestamp::from_millis(1000);
-    apply_entry(engine, ShardHeader::default(), stamp, [&command].into_iter())
-        .expect("applies")
-        .batch
+    apply_entry(
+        engine,
+        ShardHeader::default(),
+        stamp,
+        crate::command::EntryRules::Version4,
+        [&command].into_iter(),
+    )
+    .expect("applies")
+    .batch
 }
 
 #[test]

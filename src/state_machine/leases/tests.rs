@@ -7,8 +7,8 @@ use super::super::{EventKind, ShardHeader, apply_entry, decode_events, read_chan
 use super::rows::{Timer, lease_count, lease_of, scan_timers};
 use super::*;
 use crate::command::{
-    Change, ChangeLogUpdate, Command, CommitDecision, Operation, Outcome, Prepare, Txn, TxnId,
-    TxnStep, TxnStepResult, Update,
+    Change, ChangeLogUpdate, Command, CommitDecision, EntryRules, Operation, Outcome, Prepare, Txn,
+    TxnId, TxnStep, TxnStepResult, Update,
 };
 use crate::storage::memory::MemoryEnvironment;
 use crate::storage::{Direction, Durability, Environment as _, KeyRange, StorageEngine};
@@ -35,7 +35,13 @@ impl Shard {
 
     fn apply(&self, command: impl Into<Command>) -> Outcome {
         let head = ShardHeader::read(&*self.engine).expect("reads");
-        let effect = apply_entry(&*self.engine, head, self.now, [command.into()].iter());
+        let effect = apply_entry(
+            &*self.engine,
+            head,
+            self.now,
+            EntryRules::Version4,
+            [command.into()].iter(),
+        );
         let mut effect = effect.expect("applies");
         self.engine.write(&effect.batch, Durability::None).expect("writes");
         effect.outcomes.remove(0)

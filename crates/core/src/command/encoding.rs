@@ -4,7 +4,7 @@
 //!
 //! | bytes | what |
 //! |---|---|
-//! | 0 | version, `1` |
+//! | 0 | version: `1`, or `2` if its transactions follow the rules of cluster version 4 |
 //! | 1..9 | stamp: the leader's time when it proposed, in milliseconds since 1970 |
 //! | varint | number of commands, at least 1 |
 //! | rest | the commands, one after the other |
@@ -59,6 +59,7 @@ use crate::util::coding::{Cursor, put_slice, put_varint};
 use crate::util::time::Timestamp;
 
 const VERSION: u8 = 1;
+const VERSION_WITH_RULES_4: u8 = 2;
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
@@ -111,6 +112,17 @@ const OUTCOME_LEASE: u8 = 16;
 #[error("cannot decode {0} bytes: invalid data or unsupported encoding version")]
 pub struct DecodeError(usize);
 
+/// The cluster version whose rules apply to the transactions and two-phase commit steps of a log
+/// entry. The entry records this, because replicas learn the cluster version at different times.
+/// The results of other commands must not depend on it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EntryRules {
+    /// Only updates, field conditions and lease conditions count against the work budget.
+    Version3,
+    /// Every document that a transaction reads counts against the work budget.
+    Version4,
+}
+
 /// The encoded commands of one log entry. Cheap to clone. Not validated until [`Self::decode`].
 #[derive(Clone, PartialEq, Eq)]
 pub struct Proposal(Bytes);
@@ -121,16 +133,41 @@ impl Proposal {
         stamp: Timestamp,
         commands: impl Iterator<Item = &'a Command> + Clone,
     ) -> Self {
+        Self::encode_with(stamp, EntryRules::Version3, commands)
+    }
+
+    /// As [`Self::encode`]. Records `rules` if they can affect the commands.
+    #[doc(hidden)]
+    pub fn encode_with<'a>(
+        stamp: Timestamp,
+        rules: EntryRules,
+        commands: impl Iterator<Item = &'a Command> + Clone,
+    ) -> Self {
+        let is_marked = rules == EntryRules::Version4
+            && commands
+                .clone()
+                .any(|command| matches!(command.change, Change::Txn(_) | Change::TxnStep(_)));
+
         let size: usize = commands.clone().map(|command| command.change.size_bytes() + 32).sum();
         let count = commands.clone().count();
         let mut buffer = Vec::with_capacity(16 + size);
-        buffer.push(VERSION);
+        buffer.push(if is_marked { VERSION_WITH_RULES_4 } else { VERSION });
         buffer.extend_from_slice(&stamp.as_millis().to_le_bytes());
         put_varint(&mut buffer, count as u64);
         for command in commands {
             put_command(&mut buffer, command);
         }
         Self(buffer.into())
+    }
+
+    /// Returns the rules with which the commands must be applied.
+    #[doc(hidden)]
+    pub fn rules(&self) -> EntryRules {
+        if self.0.first() == Some(&VERSION_WITH_RULES_4) {
+            EntryRules::Version4
+        } else {
+            EntryRules::Version3
+        }
     }
 
     /// Wraps the bytes of a proposal that was encoded elsewhere.
@@ -155,7 +192,7 @@ impl Proposal {
 
     fn read(&self) -> Option<(Timestamp, Vec<Command>)> {
         let mut cursor = Cursor::new(&self.0);
-        if cursor.u8()? != VERSION {
+        if !matches!(cursor.u8()?, VERSION | VERSION_WITH_RULES_4) {
             return None;
         }
         let stamp = Timestamp::from_millis(cursor.u64()?);

@@ -12,6 +12,8 @@ mod txn_step;
 mod txn_update;
 
 pub use self::change_log::ChangeLogUpdate;
+#[doc(hidden)]
+pub use self::encoding::EntryRules;
 pub use self::encoding::{DecodeError, Proposal, decode_outcomes, encode_outcomes};
 #[doc(hidden)]
 pub use self::lease::{
@@ -70,6 +72,20 @@ impl Command {
                 TxnStep::Finish { .. } | TxnStep::Settle { .. } | TxnStep::Forget { .. } => true,
             },
             _ => false,
+        }
+    }
+
+    /// Returns the transaction, or the part of a transaction, that the command evaluates.
+    #[doc(hidden)]
+    pub fn txn(&self) -> Option<&Txn> {
+        match &self.change {
+            Change::Txn(txn) => Some(txn),
+            Change::TxnStep(step) => match &**step {
+                TxnStep::Prepare(prepare) => Some(&prepare.part),
+                TxnStep::Commit(commit) => Some(&commit.part),
+                TxnStep::Finish { .. } | TxnStep::Settle { .. } | TxnStep::Forget { .. } => None,
+            },
+            _ => None,
         }
     }
 

@@ -154,7 +154,11 @@ fn equality_of_similar_documents_matches_the_reference() {
         for padding in [String::new(), " ".repeat(repeated.len())] {
             let single = |member: &Value| format!(r#"{{"a":{padding}{member}}}"#);
             assert!(holds(&repeated, Test::Equal, &single(&other)), "{repeated}");
-            assert_eq!(holds(&repeated, Test::Equal, &single(&value)), value == other, "{repeated}");
+            assert_eq!(
+                holds(&repeated, Test::Equal, &single(&value)),
+                value == other,
+                "{repeated}"
+            );
         }
     }
 }

@@ -15,6 +15,7 @@ use rand::{Rng as _, SeedableRng as _};
 use super::super::closed::batch_of;
 use super::commands::{COMMAND_KINDS, CommandKind, Generator, Workload};
 use super::*;
+use crate::command::EntryRules;
 use crate::injected_bugs::{self, Bug};
 use crate::raft::encoding::entry_bytes;
 
@@ -68,7 +69,9 @@ impl Log {
             // A new leader's clock may be behind.
             let stamp =
                 if generator.random.random_ratio(1, 20) { NOON } else { generator.now.as_millis() };
-            let proposal = Proposal::encode(Timestamp::from_millis(stamp), commands.iter());
+            let rules = [EntryRules::Version3, EntryRules::Version4][index % 2];
+            let proposal =
+                Proposal::encode_with(Timestamp::from_millis(stamp), rules, commands.iter());
             let entry = entry(index, EntryPayload::Normal(proposal));
             let applied = apply_now(&state, std::slice::from_ref(&entry))?.remove(0);
             generator.observe(&commands, &applied, &state);
@@ -151,6 +154,7 @@ impl Log {
         let state = open(&environment, &LogStub::new());
         let decode = |entry: &Entry| {
             let EntryPayload::Normal(proposal) = &entry.payload else { panic!("no commands") };
+            state.set_version_4_rules(proposal.rules() == EntryRules::Version4);
             proposal.decode().expect("a valid proposal")
         };
         let (mut ahead, mut count) = (None, 0);
@@ -183,6 +187,7 @@ impl Log {
         for (index, entry) in self.entries.iter().enumerate() {
             let EntryPayload::Normal(proposal) = &entry.payload else { unreachable!() };
             let (stamp, mut commands) = proposal.decode().expect("decodes");
+            standalone.set_version_4_rules(proposal.rules() == EntryRules::Version4);
             let refuse = |_, error| panic!("entry {index}: {error}");
             let (mut trial, outcomes) =
                 standalone.stage_commands(stamp, &mut commands, std::slice::from_ref, refuse);

@@ -40,7 +40,8 @@ impl Ledger {
         let charged = disk_bytes(command) + rewrites;
 
         let proposal = Proposal::encode(now, commands());
-        let effect = apply_entry(&*state.engine(), state.head(), now, commands()).expect("reads");
+        let effect = apply_entry(&*state.engine(), state.head(), now, state.rules(), commands())
+            .expect("reads");
         let written = (proposal.bytes().len() + effect.batch.size_bytes()) as u64;
 
         let kind = CommandKind::of(&command.change);

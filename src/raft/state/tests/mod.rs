@@ -15,6 +15,7 @@ mod restart;
 mod snapshots;
 mod update_formats;
 mod updates;
+mod work;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
