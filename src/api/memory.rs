@@ -128,6 +128,14 @@ impl CallMemory {
         response
     }
 
+    /// Charges a response that was built without a reservation, and returns `response`.
+    pub(super) fn hold<M: prost::Message>(&self, response: M) -> M {
+        if let Some(charges) = &self.0 {
+            *charges.response.lock() = Some(charges.account.force(response.encoded_len()));
+        }
+        response
+    }
+
     /// Takes the guard that counts the response against the memory budget, if there is one.
     pub(super) fn take_response(&self) -> Option<Charge> {
         self.0.as_ref()?.response.lock().take()

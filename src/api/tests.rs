@@ -2,6 +2,7 @@
 //! engine.
 
 mod closing;
+mod costs;
 mod delete_range;
 mod everything;
 mod queries;

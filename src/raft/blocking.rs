@@ -1,9 +1,9 @@
-//! Runs blocking disk I/O from async code.
+//! Runs blocking disk I/O and long computations from async code.
 //!
 //! openraft calls storage from async tasks, but storage is synchronous, so a disk read blocks the
 //! worker thread. The worker's other tasks must keep running, especially those that send
 //! heartbeats. tokio moves them to another thread ([`block_in_place`]), which costs a few
-//! microseconds, so use this for disk I/O only and not for in-memory work.
+//! microseconds, so use this only for work that can take much longer.
 //!
 //! Most engine reads and log appends never reach the disk, so their callers do not use [`blocking`].
 //! Instead, the storage layer calls it at the moment when it has to wait
@@ -16,13 +16,15 @@
 //! Used by the log and the state machine. Syncs do not block this way: they complete through
 //! callbacks (`log/`).
 
-use std::thread::sleep;
+use std::num::NonZero;
+use std::sync::LazyLock;
+use std::thread::{available_parallelism, sleep};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
-use tokio::task::{JoinError, block_in_place, spawn_blocking};
+use tokio::task::{JoinError, JoinSet, block_in_place, spawn_blocking};
 
 use crate::util::blocking::Scheduler;
 
@@ -38,6 +40,10 @@ const LOCK_WAIT_INLINE_MAX: Duration = Duration::from_micros(200);
 const OFFLOADS_MAX: usize = 128;
 
 static OFFLOADS: Semaphore = Semaphore::const_new(OFFLOADS_MAX);
+
+/// Limits concurrent [`compute`] calls to two for each core, because one may wait for the disk.
+static COMPUTATIONS: LazyLock<Semaphore> =
+    LazyLock::new(|| Semaphore::new(2 * available_parallelism().map_or(1, NonZero::get)));
 
 /// Installs a process-wide hook that makes the storage layer call [`blocking`] whenever it has to
 /// wait for the disk.
@@ -67,6 +73,30 @@ pub(crate) async fn offload<T: Send + 'static>(
         work()
     })
     .await
+}
+
+/// As [`offload`], for work that keeps a core busy. Calls wait in arrival order, because hundreds of
+/// busy threads would starve the threads that send heartbeats, and each needs scratch memory.
+pub(crate) async fn compute<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
+    #[cfg(test)]
+    if super::types::is_seeded() {
+        return Ok(work());
+    }
+
+    // Wait in a separate task. A stream is not polled while its client does not read, and must not
+    // hold a permit during that time. Dropping the set cancels the wait.
+    let mut task = JoinSet::new();
+    task.spawn(async {
+        let permit = COMPUTATIONS.acquire().await;
+        spawn_blocking(move || {
+            let _permit = permit;
+            work()
+        })
+        .await
+    });
+    task.join_next().await.expect("the set has a task")?
 }
 
 /// Blocks while `condition` is true, for at most `limit`. Called from work that runs in
@@ -99,6 +129,28 @@ mod tests {
         assert_eq!(blocking(|| 1), 1);
         let one = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         assert_eq!(one.block_on(async { blocking(|| 2) }), 2);
+    }
+
+    #[tokio::test]
+    async fn computations_are_limited_and_unpolled_calls_block_no_others() {
+        use std::sync::atomic::{AtomicUsize, Ordering};
+
+        static RUNNING: AtomicUsize = AtomicUsize::new(0);
+        let work = || {
+            let running = RUNNING.fetch_add(1, Ordering::SeqCst) + 1;
+            sleep(Duration::from_millis(5));
+            RUNNING.fetch_sub(1, Ordering::SeqCst);
+            running
+        };
+        let limit = 2 * available_parallelism().map_or(1, NonZero::get);
+        let mut calls: Vec<_> = (0..4 * limit).map(|_| Box::pin(compute(work))).collect();
+        for call in &mut calls {
+            assert!(futures::FutureExt::now_or_never(call).is_none());
+        }
+
+        for call in calls.into_iter().rev() {
+            assert!(call.await.expect("no panic") <= limit);
+        }
     }
 
     #[test]

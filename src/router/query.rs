@@ -125,6 +125,11 @@ impl Query {
         self.selection.as_deref()
     }
 
+    /// True if the query tests or projects documents.
+    pub(super) fn parses_documents(&self) -> bool {
+        self.selection().is_some_and(|it| !it.tests.is_empty() || !it.fields.is_empty())
+    }
+
     /// Returns the common prefix that the query reports in place of `key`, if any.
     pub(super) fn common_prefix<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
         self.selection()?.common_prefix(key)

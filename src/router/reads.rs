@@ -19,6 +19,7 @@ use super::shard_map::ShardMap;
 use super::txn::decisions_of;
 use super::typed_read::Read;
 use crate::error::{Error, Reason, Result};
+use crate::raft::blocking::{compute, offload};
 use crate::shard::leases::{LeaseQuery, LeaseReport};
 use crate::shard::{Freshness, ReadDocument, ReadHandle, Shard, key_text};
 use crate::storage::KeyRange;
@@ -393,8 +394,10 @@ impl Router {
         if request.is_short(handles.iter().map(|(_, handle)| handle.next_change())) {
             return self.read_now(request, handles);
         }
+        let parses =
+            matches!(&**request, ReadRequest::Page { query, .. } if query.parses_documents());
         let (router, request, handles) = (self.clone(), Arc::clone(request), handles.to_vec());
-        blocking(move || router.read_now(&request, &handles)).await
+        blocking(parses, move || router.read_now(&request, &handles)).await
     }
 
     /// Reads from the local storage engines, blocking the calling thread. Also returns the locks of
@@ -560,10 +563,13 @@ async fn prepared(
 }
 
 /// Runs `work`, which reads at most one page of results from storage, on the blocking thread pool.
+/// `parses` is true if the read tests or projects documents.
 pub(super) async fn blocking<T: Send + 'static>(
+    parses: bool,
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    crate::raft::blocking::offload(work).await.unwrap_or_else(|error| {
+    let result = if parses { Box::pin(compute(work)).await } else { offload(work).await };
+    result.unwrap_or_else(|error| {
         Err(Error::new(Reason::Internal, format!("a read failed: {error}")))
     })
 }

@@ -68,7 +68,9 @@ impl Selection {
     /// Returns how many bytes a projection can be larger than its document. The parts do not
     /// overlap, so only their names add to the size, and an escaped byte takes at most six.
     pub(crate) fn growth_bytes(&self) -> usize {
-        self.fields.iter().map(|field| 6 * (field.as_str().len() + 1)).sum()
+        let names = self.fields.iter().flat_map(|field| field.as_str().bytes());
+        let escaped = names.map(|byte| if matches!(byte, ..b' ' | b'"' | b'\\') { 6 } else { 1 });
+        escaped.sum::<usize>() + self.fields.len() * r#"{"":}"#.len()
     }
 
     /// Returns how often a document is parsed at most, but at least 1.

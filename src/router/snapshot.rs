@@ -476,7 +476,10 @@ impl Router {
                 let page = if merge::is_short(&query, limits) {
                     merge::page(&readers, &query, limits)
                 } else {
-                    blocking(move || merge::page(&readers, &query, limits)).await
+                    blocking(query.parses_documents(), move || {
+                        merge::page(&readers, &query, limits)
+                    })
+                    .await
                 };
                 answer.result = ReadResult::Page(page?);
             }

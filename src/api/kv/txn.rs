@@ -11,6 +11,7 @@ use crate::api::kv::RunningCall;
 use crate::api::kv::leases::lease_ref;
 use crate::api::kv::operation_errors::operation_error;
 use crate::api::kv::validate;
+use crate::api::memory::{COVERED_BYTES, ELEMENT_BYTES};
 use crate::api::{Api, call::Call};
 use crate::cluster::Feature;
 use crate::command::{Condition, Operation, OperationResult, Predicate, Txn, TxnOutcome, Update};
@@ -99,9 +100,33 @@ impl Api {
         }
         if txn.needs_version_3() {
             self.0.cluster.check_feature(Feature::Documents)?;
+            charge_parsed(txn, call)?;
         }
         Ok(self.router(granted))
     }
+}
+
+/// Adds parsed pointers and patches to the request's memory charge, because they can be 40 times
+/// as large as their text.
+fn charge_parsed(txn: &Txn, call: &Call) -> Result<()> {
+    let conditions = txn.conditions.iter().map(|condition| match &condition.test {
+        Predicate::Field(test) => test.pointer().memory_bytes(),
+        _ => 0,
+    });
+    let operations = txn.operations.iter().chain(&txn.otherwise).map(|operation| {
+        let Operation::Update { update, .. } = operation else { return 0 };
+        match &**update {
+            Update::Patch { patch, .. } => patch.memory_bytes(),
+            Update::Add { pointer: Some(pointer), .. } => pointer.memory_bytes(),
+            _ => 0,
+        }
+    });
+
+    let parsed: usize = conditions.chain(operations).sum();
+    if parsed <= COVERED_BYTES {
+        return Ok(());
+    }
+    call.memory.charge_request(txn.size_bytes() + txn.keys().count() * ELEMENT_BYTES + parsed)
 }
 
 /// The keys that a request reads or writes.

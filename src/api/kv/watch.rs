@@ -220,7 +220,7 @@ impl Api {
                 self.subscribe(filter, &format, start, call.caller, &call.memory).await?;
             loop {
                 let update = subscription.next(self, Some(until)).await?;
-                let mut parts = format.render(update).await?;
+                let mut parts = format.render(update, call.memory.account()).await?;
                 if parts.iter().any(|part| part.reset) {
                     let message = "the changes after the token are no longer retained, or the data was restored; get a new token, then read the keys again";
                     return Err(Error::new(Reason::TokenExpired, message));
@@ -233,7 +233,7 @@ impl Api {
                 let token = parts.back_mut().map(|last| std::mem::take(&mut last.token));
                 if let Some(token) = token.filter(|token| is_done && !token.is_empty()) {
                     let events = parts.into_iter().flat_map(|part| part.events);
-                    return Ok(PollResponse { events: events.collect(), token });
+                    return Ok(call.memory.hold(PollResponse { events: events.collect(), token }));
                 }
             }
         })
@@ -368,7 +368,8 @@ impl State {
             {
                 return Ok(shared);
             }
-            self.ready = self.format.render(update).await?;
+            let account = self.queued.as_ref().map(Charge::account);
+            self.ready = self.format.render(update, account).await?;
         }
     }
 }

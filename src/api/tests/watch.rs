@@ -10,7 +10,7 @@ use crate::proto::v1::{PollRequest, WatchRequest, WatchResponse};
 use crate::shard::ChangeLogLimits;
 
 /// Starts a node with change logs, and returns it with a token for the current position.
-async fn idle_node() -> (Bench, String) {
+pub(super) async fn idle_node() -> (Bench, String) {
     let bench = Bench::new(FakeCluster::new(SHARDS));
     let router = bench.api.router(allow(&Caller::OPEN, Permission::Known).expect("allowed"));
     let limits = ChangeLogLimits { time: Duration::from_mins(10), bytes: 1 << 20 };

@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::MESSAGE_BYTES;
+use crate::budget::Account;
 use crate::error::{Error, Reason, Result};
 use crate::proto::v1::{self, Event, EventKind, WatchResponse};
-use crate::raft::blocking::offload;
+use crate::raft::blocking::compute;
 use crate::router::{ReadItem, Selection, WatchMessage, WatchUpdate};
 use crate::state_machine::{Event as Change, EventKind as ChangeKind};
 
@@ -20,22 +21,52 @@ pub(super) struct EventFormat {
     pub(super) selection: Option<Arc<Selection>>,
 }
 
-impl EventFormat {
-    /// Returns the responses for `update`.
-    pub(super) async fn render(&self, update: WatchUpdate) -> Result<VecDeque<WatchResponse>> {
-        let parsed_bytes = match (&update, &self.selection) {
-            (WatchUpdate::Changes(batch), Some(selection)) => {
-                batch.bytes * selection.passes() + batch.events * selection.text_bytes()
-            }
-            _ => 0,
-        };
-        let message = update.into_message();
-        if parsed_bytes <= INLINE_BYTES_MAX {
-            return Ok(responses(message, self));
+/// Upper bounds for the cost of applying a selection to a batch of changes.
+#[derive(Default)]
+struct RenderCost {
+    parsed_bytes: usize,
+    /// The size of the changes and of the responses.
+    memory_bytes: usize,
+}
+
+impl RenderCost {
+    fn of(selection: &Selection, events: usize, bytes: usize) -> Self {
+        // A projection names only the parts that exist, and a part's pointer is at most twice as
+        // long as the document.
+        let growth = (events * selection.growth_bytes()).min(2 * bytes * selection.fields.len());
+        Self {
+            parsed_bytes: bytes * selection.passes() + events * selection.text_bytes(),
+            memory_bytes: 2 * bytes + growth + events * (size_of::<Change>() + size_of::<Event>()),
         }
+    }
+}
+
+impl EventFormat {
+    /// Returns the responses for `update`. The caller must charge them before it yields.
+    pub(super) async fn render(
+        &self,
+        update: WatchUpdate,
+        account: Option<&Arc<Account>>,
+    ) -> Result<VecDeque<WatchResponse>> {
+        let cost = match (&update, &self.selection) {
+            (WatchUpdate::Changes(batch), Some(selection)) => {
+                RenderCost::of(selection, batch.events, batch.bytes)
+            }
+            _ => RenderCost::default(),
+        };
+        if cost.parsed_bytes <= INLINE_BYTES_MAX {
+            return Ok(responses(update.into_message(), self));
+        }
+
+        // The watcher has just waited for free memory. Take that memory before yielding, or all
+        // watchers of a change would find the same memory free.
+        let charge = account.map(|account| account.force(cost.memory_bytes));
         let format = self.clone();
-        let rendered = Box::pin(offload(move || responses(message, &format))).await;
-        rendered.map_err(|error| Error::new(Reason::Internal, format!("a watch failed: {error}")))
+        let render = move || (responses(update.into_message(), &format), charge);
+        match Box::pin(compute(render)).await {
+            Ok((responses, _charge)) => Ok(responses),
+            Err(error) => Err(Error::new(Reason::Internal, format!("a watch failed: {error}"))),
+        }
     }
 
     /// Converts a change into an event.
@@ -100,4 +131,43 @@ fn size_bytes(event: &Event) -> usize {
 /// Converts a key of the initial snapshot into an event.
 fn stored(item: ReadItem) -> Event {
     Event { kind: EventKind::Put.into(), item: Some(item.into()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvstore_json::Pointer;
+    use rand::rngs::StdRng;
+    use rand::{Rng as _, SeedableRng as _};
+
+    use super::*;
+    use crate::budget::testing::{allocations, expensive_document, field_test, seeds};
+    use crate::types::{Key, Value, Version};
+
+    /// Ranges and counts evaluate a selection in the same way, and charge the same parsed bytes.
+    #[test]
+    fn every_kind_of_filter_is_charged_for_its_work() {
+        for seed in seeds(300) {
+            println!("KVSTORE_SIM_SEED={seed}");
+            let mut random = StdRng::seed_from_u64(seed);
+            let levels = random.random_range(0..=120);
+            let document = expensive_document(&mut random, levels);
+            let field = Pointer::parse(&"/a".repeat(random.random_range(0..=levels)));
+            let selection = Selection {
+                tests: vec![field_test(&mut random, levels); random.random_range(0..4)],
+                fields: field.into_iter().filter(|_| random.random()).collect(),
+                ..Selection::default()
+            };
+            let cost = RenderCost::of(&selection, 1, document.len());
+
+            let input_bytes = document.len();
+            let key = Key::new("k".to_owned()).expect("a key");
+            let kind = ChangeKind::Put { value: Value::Json(document.into()), lives_ms: None };
+            let change = Change { key, version: Version(1), kind };
+            let format = EventFormat { keys_only: false, selection: Some(Arc::new(selection)) };
+            let (event, allocated) = allocations(|| format.event(change));
+
+            assert!(allocated.bytes <= 6 * cost.parsed_bytes, "{allocated:?}");
+            assert!(input_bytes + size_bytes(&event) <= cost.memory_bytes);
+        }
+    }
 }
