@@ -130,7 +130,8 @@ impl Matcher<'_> {
         } else {
             self.array(&mut cursor, position)
         };
-        *at = cursor.skip_rest();
+        // The outermost value ends with the text.
+        *at = if start == 0 { self.text.len() } else { cursor.skip_rest() };
         next
     }
 
