@@ -228,6 +228,8 @@ def slow_and_full_disks(stage: Stage) -> None:
     shows("Alarms", bool, {"name": "slow_disk", "instance": slow.instance})
     shows("Fsync latency (p99)", lambda seconds: seconds > 0.1, {"instance": slow.instance})
     assert well.has("slow_disk") is False
+    well.raises("degraded", well.put)
+    assert 'kvstore_node_degraded{reason="slow_disk"} 1' in slow.ask("/actuator/prometheus")
     slow.delay_syncs(0)
     full.fill("ballast", shutil.disk_usage(full.disk).free - 25 * MIB)
     full.raises("disk_full")
@@ -236,6 +238,7 @@ def slow_and_full_disks(stage: Stage) -> None:
     (full.disk / "ballast").unlink()
     full.clears("disk_full")
     slow.clears("slow_disk", well.put)
+    well.clears("degraded", well.put)
 
 
 def stalled_follower(stage: Stage) -> None:

@@ -5,6 +5,7 @@
 //! Sampling runs on a blocking thread, because it queries the file system.
 
 mod leases;
+mod node_health;
 mod recorder;
 mod shards;
 mod skew;
@@ -78,6 +79,7 @@ impl Monitor {
     ) -> Self {
         let observer = storage.cluster.observer();
         expose_alarms(&observer, health, metrics);
+        node_health::expose(Arc::clone(&storage.cluster), metrics);
         Self {
             observer,
             cluster: Arc::clone(&storage.cluster),

@@ -20,18 +20,29 @@ pub(super) fn describe(
 ) -> usize {
     let statuses = node.status();
     let is_led = |status: &Status| status.leader.is_some();
-    let leaderless = statuses.iter().filter(|status| !is_led(status));
-    figures.leaderless = leaderless.map(|status| shard(status).to_string()).collect();
+    let degradation = |name: &NodeName| node.health_of(name)?.degradation;
+    let describe_degraded = |name: &NodeName| Some(format!("{name} ({})", degradation(name)?));
+    figures.degraded = state.members.keys().filter_map(describe_degraded).collect();
+
+    // A degraded node may have missed elections and its own removal from groups. It has a healthy
+    // majority of peers, which report the groups that really have no leader.
     let meta = node.replica(GroupId::META);
-    if meta.as_ref().is_some_and(|meta| !is_led(&meta.status())) {
-        figures.leaderless.push(META.to_owned());
+    if degradation(node.name()).is_none() {
+        figures.leaderless = leaderless(&statuses, node.name(), state);
+        if meta.as_ref().is_some_and(|meta| !is_led(&meta.status())) {
+            figures.leaderless.push(META.to_owned());
+        }
     }
-    figures.at_risk = at_risk(state, is_up);
+
+    let is_degraded = |name: &NodeName| degradation(name).is_some();
+    figures.at_risk = at_risk(state, is_up, &is_degraded);
     let voters = meta.map(|meta| meta.voters()).unwrap_or_default();
     let members = state.members.iter().filter(|(_, member)| voters.contains(&member.meta));
-    if is_at_risk(members.filter(|(name, _)| is_up(name)).count(), voters.len()) {
+    let up: Vec<_> = members.map(|(name, _)| name).filter(|name| is_up(name)).collect();
+    if is_at_risk(&up, voters.len(), &is_degraded) {
         figures.at_risk.push(META.to_owned());
     }
+
     figures.behind =
         statuses.iter().flat_map(|status| behind(status, node.name(), state, is_up)).collect();
     for (shard, diverged) in state.mismatches() {
@@ -58,18 +69,32 @@ fn shard(status: &Status) -> ShardId {
     ShardId(status.group.0)
 }
 
-/// True if a Raft group would lose its quorum after one more failure. `all` is the number of
-/// voters, and `up` is the number of running voters. A healthy group of two voters does not count
-/// as at risk, because it could never tolerate a failure.
-const fn is_at_risk(up: usize, all: usize) -> bool {
-    up < all && up == all / 2 + 1
+/// Returns the shards in which the node `own` votes and knows no leader. Other local replicas prove
+/// nothing, because a replica that is joining or was removed may get no heartbeats.
+fn leaderless(statuses: &[Status], own: &NodeName, state: &ClusterState) -> Vec<String> {
+    let shards = statuses.iter().filter(|status| status.leader.is_none()).map(shard);
+    let votes = |id: &ShardId| state.shard(*id).is_some_and(|shard| shard.votes_on(own));
+    shards.filter(votes).map(|id| id.to_string()).collect()
+}
+
+/// True if a Raft group has a quorum, but would lack a healthy one after one more failure. `all` is
+/// the number of voters, and `up` lists the running voters. A healthy group of two voters does not
+/// count as at risk, because it could never tolerate a failure.
+fn is_at_risk(up: &[&NodeName], all: usize, is_degraded: &dyn Fn(&NodeName) -> bool) -> bool {
+    let quorum = all / 2 + 1;
+    let healthy = up.iter().filter(|node| !is_degraded(node)).count();
+    healthy < all && healthy <= quorum && quorum <= up.len()
 }
 
 /// Returns the shards that would lose their quorum if one more node failed.
-fn at_risk(state: &ClusterState, is_up: &dyn Fn(&NodeName) -> bool) -> Vec<String> {
+fn at_risk(
+    state: &ClusterState,
+    is_up: &dyn Fn(&NodeName) -> bool,
+    is_degraded: &dyn Fn(&NodeName) -> bool,
+) -> Vec<String> {
     let shards = state.numbered().filter(|(_, shard)| {
         let up = shard.voters.values().filter(|node| is_up(node) && shard.votes_on(node));
-        is_at_risk(up.count(), shard.voters.len())
+        is_at_risk(&up.collect::<Vec<_>>(), shard.voters.len(), is_degraded)
     });
     shards.map(|(id, _)| id.to_string()).collect()
 }
@@ -116,7 +141,7 @@ mod tests {
     fn shard_is_at_risk_if_its_majority_has_no_spare_node() {
         let at_risk = |nodes, replicas, down: &[&str]| {
             let is_up = |node: &NodeName| !down.contains(&node.0.as_str());
-            at_risk(&founded(nodes, replicas), &is_up).len()
+            at_risk(&founded(nodes, replicas), &is_up, &|_| false).len()
         };
         assert_eq!(at_risk(1, 3, &[]), 0, "it never tolerated a failure");
         assert_eq!(at_risk(2, 2, &[]), 0, "it never tolerated a failure");
@@ -124,6 +149,24 @@ mod tests {
         assert_eq!(at_risk(3, 3, &["n2"]), 2);
         assert_eq!(at_risk(3, 3, &["n2", "n3"]), 0, "it has no leader, which is another alarm");
         assert_eq!((at_risk(5, 5, &["n2"]), at_risk(5, 5, &["n2", "n3"])), (0, 2));
+    }
+
+    #[test]
+    fn degraded_node_is_no_spare() {
+        let is_degraded = |node: &NodeName| node.0 == "n2";
+        assert_eq!(at_risk(&founded(3, 3), &|_| true, &is_degraded).len(), 2);
+        assert_eq!(at_risk(&founded(3, 3), &|node| node.0 != "n3", &is_degraded).len(), 2);
+        assert_eq!(at_risk(&founded(5, 5), &|_| true, &is_degraded).len(), 0);
+    }
+
+    #[test]
+    fn replica_that_a_drain_removed_reports_no_missing_leader() {
+        let mut state = founded(3, 3);
+        let own = NodeName::from("n2");
+        state.shards[0].voters.retain(|_, node| *node != own);
+
+        let statuses = [0, 1].map(|id| Status { group: GroupId(id), ..Status::default() });
+        assert_eq!(leaderless(&statuses, &own, &state), ["shard-1"]);
     }
 
     #[test]

@@ -45,6 +45,9 @@ pub struct AlarmInputs {
     pub leaderless: Vec<String>,
     /// Shards that would lose their quorum if one more node failed.
     pub at_risk: Vec<String>,
+    /// The members that are degraded, each with the reason.
+    #[doc(hidden)]
+    pub degraded: Vec<String>,
     /// Replicas that lag far behind their shard's log.
     pub behind: Vec<String>,
     /// Descriptions of corrupt files.
@@ -116,7 +119,7 @@ pub struct AlarmDefinition {
 
 /// All alarms.
 #[doc(hidden)]
-pub static TABLE: [AlarmDefinition; 20] = [
+pub static TABLE: [AlarmDefinition; 21] = [
     AlarmDefinition {
         name: "no_leader",
         description: "A shard has no leader.",
@@ -137,7 +140,15 @@ pub static TABLE: [AlarmDefinition; 20] = [
             let shards = list_names(&inputs.at_risk)?;
             Some(format!("one more node failure would stop reads and writes of {shards}"))
         },
-        remedy: "start the node that kvstore node list shows as down; if it is permanently lost, run kvstore node remove --force",
+        remedy: "start or repair the node that kvstore node list shows as down or degraded; if it is permanently lost, run kvstore node remove --force",
+    },
+    AlarmDefinition {
+        name: "degraded",
+        description: "A node is much slower than its peers, or only its disk is full. Every node raises this alarm, because the degraded node may be unable to.",
+        severity: Warn,
+        after: Duration::ZERO,
+        condition: |inputs, _| Some(format!("degraded: {}", list_names(&inputs.degraded)?)),
+        remedy: "check the disk and CPU of the degraded node; it gets its leaderships back after a stable period",
     },
     AlarmDefinition {
         name: "read_only",

@@ -67,6 +67,7 @@ fn alarm_cases() -> Vec<(&'static str, &'static str, AlarmInputs)> {
                 it.at_risk = some(&["shard-0", "shard-1", "shard-2", "shard-3", "shard-4"]);
             }),
         ),
+        ("degraded", "degraded: n2", healthy_except(|it| it.degraded = some(&["n2"]))),
         ("read_only", "read-only", healthy_except(|it| it.is_read_only = true)),
         ("disk_full", "100 MiB of disk space", healthy_except(|it| it.disk = disk(100))),
         (

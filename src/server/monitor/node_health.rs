@@ -1,0 +1,48 @@
+//! Exports this node's health report and cordon as metrics.
+
+use std::sync::Arc;
+
+use prometheus::core::Collector;
+use prometheus::{GaugeVec, IntGauge, IntGaugeVec, Opts};
+
+use crate::raft::health::Degradation;
+use crate::server::cluster::Cluster;
+use crate::telemetry::Metrics;
+
+pub(super) fn expose(cluster: Arc<Cluster>, metrics: &Metrics) {
+    let help = "1 while this node is degraded relative to its peers, otherwise 0, by reason";
+    let degraded = IntGaugeVec::new(Opts::new("kvstore_node_degraded", help), &["reason"]);
+    let degraded = register(metrics, degraded);
+
+    let help = "1 while this node is cordoned, otherwise 0";
+    let cordoned = register(metrics, IntGauge::new("kvstore_node_cordoned", help));
+
+    let help = "The delays that this node compares with its peers, by kind: sync, apply or scheduling; 0 on a standalone node";
+    let delays = GaugeVec::new(Opts::new("kvstore_node_delay_seconds", help), &["kind"]);
+    let delays = register(metrics, delays);
+
+    metrics.on_scrape(Box::new(move || {
+        let Some(node) = cluster.node() else { return };
+        let state = node.meta().state();
+        cordoned.set(state.is_some_and(|state| state.is_cordoned(node.name())).into());
+
+        let health = node.health_of(node.name()).unwrap_or_default();
+        for reason in Degradation::ALL {
+            let is_cause = health.degradation == Some(reason);
+            degraded.with_label_values(&[reason.name()]).set(is_cause.into());
+        }
+        for (kind, delay) in [
+            ("sync", health.sample.sync_latency),
+            ("apply", health.sample.apply_delay),
+            ("scheduling", health.sample.scheduling_delay),
+        ] {
+            delays.with_label_values(&[kind]).set(delay.as_secs_f64());
+        }
+    }));
+}
+
+fn register<C: Collector + Clone + 'static>(metrics: &Metrics, gauge: prometheus::Result<C>) -> C {
+    let gauge = gauge.expect("the metric name is valid");
+    metrics.register(Box::new(gauge.clone())).expect("the metric name is unique");
+    gauge
+}
