@@ -6,6 +6,22 @@ use std::path::Path;
 
 const FILES: [&str; 2] = ["kvstore/v1/kv.proto", "kvstore/admin/v1/admin.proto"];
 
+/// Admin messages that are `#[non_exhaustive]`, so that they can gain fields without breaking Rust
+/// programs. List every new message here.
+const EXTENSIBLE: [&str; 11] = [
+    "GetClusterHealthRequest",
+    "GetClusterHealthResponse",
+    "CordonNodeRequest",
+    "CordonNodeResponse",
+    "UncordonNodeRequest",
+    "UncordonNodeResponse",
+    "CancelSplitRequest",
+    "CancelSplitResponse",
+    "RevokeLeasesRequest",
+    "RevokeLeasesResponse",
+    "NodeHealth",
+];
+
 fn main() -> Result<(), Box<dyn Error>> {
     // `proto` is a directory in a package, and a symbolic link in the repository. A checkout on
     // Windows and the container build lack the link.
@@ -14,7 +30,10 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let mut compiler = protox::Compiler::new([directory])?;
     compiler.include_imports(true).include_source_info(true).open_files(FILES)?;
-    tonic_prost_build::configure()
+    let builder = EXTENSIBLE.iter().fold(tonic_prost_build::configure(), |builder, name| {
+        builder.message_attribute(format!(".kvstore.admin.v1.{name}"), "#[non_exhaustive]")
+    });
+    builder
         .build_server(cfg!(feature = "server"))
         .build_transport(cfg!(feature = "server"))
         .bytes(".")

@@ -11,8 +11,8 @@ use super::findings::Finding;
 use super::output::{Output, age, count, print_message, size, time, to_count, visible};
 use crate::net::{Client, Failure};
 use crate::proto::admin::{
-    CompactRequest, FlushRequest, ListSlowRequest, ListSlowResponse, SlowCall, StatusRequest,
-    StatusResponse, WriteStages,
+    CompactRequest, FlushRequest, GetClusterHealthRequest, GetClusterHealthResponse,
+    ListSlowRequest, ListSlowResponse, SlowCall, StatusRequest, StatusResponse, WriteStages,
 };
 use crate::proto::v1::{StatsRequest, StatsResponse};
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
@@ -92,6 +92,17 @@ impl InspectArgs {
     }
 }
 
+/// Returns the health of all members, which is empty if the node runs an older release.
+pub(super) async fn cluster_health(client: &Client) -> Result<GetClusterHealthResponse, Failure> {
+    match client.get_cluster_health(GetClusterHealthRequest::default()).await {
+        // An older release treats an unknown method as one that needs the admin permission.
+        Err(failure) if matches!(failure.code, Code::Unimplemented | Code::PermissionDenied) => {
+            Ok(GetClusterHealthResponse::default())
+        }
+        response => response,
+    }
+}
+
 /// `kvstore status`.
 #[derive(clap::Args)]
 pub(super) struct Status {
@@ -104,9 +115,12 @@ pub(super) struct Status {
 
 impl Status {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
-        let look = async |client: &Client| client.status(StatusRequest {}).await;
-        let show =
-            |output: &mut Output, status, json| show_status(output, status, json, self.counters);
+        let look = async |client: &Client| {
+            Ok((client.status(StatusRequest {}).await?, cluster_health(client).await?))
+        };
+        let show = |output: &mut Output, (status, health), json| {
+            show_status(output, status, &health, json, self.counters)
+        };
         self.look.each(output, look, show).await
     }
 }
@@ -230,9 +244,11 @@ fn slow_call(call: &SlowCall) -> Value {
 fn show_status(
     output: &mut Output,
     status: StatusResponse,
+    health: &GetClusterHealthResponse,
     json: bool,
     counters: bool,
 ) -> Result<()> {
+    let own = health.nodes.iter().find(|node| node.id == status.node).cloned().unwrap_or_default();
     let mut figures: Vec<(String, f64)> = status.engine_figures.into_iter().collect();
     figures.sort_by(|a, b| a.0.cmp(&b.0));
     let alarms: Vec<_> = status.alarms.into_iter().map(Finding::from).collect();
@@ -246,6 +262,9 @@ fn show_status(
             "ready": status.ready,
             "notReadyReason": status.not_ready_reason,
             "writable": status.writable,
+            "cordoned": own.cordoned,
+            "degradation": own.degradation,
+            "splitCancellation": health.split_cancellation,
             "shards": status.shards,
             "uptimeSeconds": status.uptime_seconds,
             "diskBytes": to_count(status.disk_bytes),
@@ -272,6 +291,12 @@ fn show_status(
         pair("on disk", size(to_count(status.disk_bytes))),
         pair("in memory", size(to_count(status.memory_bytes))),
     ];
+    if own.cordoned {
+        rows.push(pair("cordoned", "yes"));
+    }
+    if !health.split_cancellation.is_empty() {
+        rows.push(pair("split cancelled", &health.split_cancellation));
+    }
     rows.extend(status.damage.into_iter().map(|damage| pair("damage", damage)));
     if status.backup_seconds > 0.0 {
         let now = SystemClock.now().as_millis();

@@ -3,17 +3,17 @@
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use super::admin::{InspectArgs, mark_estimate, pair, row};
+use super::admin::{InspectArgs, cluster_health, mark_estimate, pair, row};
 use super::args::seconds;
 use super::error::Result;
 use super::output::{Output, age, size, to_count};
 use super::{check, recover, split};
 use crate::api::SPLITTING;
 use crate::proto::admin::{
-    AddNodeRequest, ClusterSettings, DrainNodeRequest, FinishUpgradeRequest,
+    AddNodeRequest, ClusterSettings, CordonNodeRequest, DrainNodeRequest, FinishUpgradeRequest,
     GetClusterSettingsRequest, ListNodesRequest, ListShardsRequest, MoveLeaderRequest, Node,
     RemoveNodeRequest, RenewNodeRequest, ReplaceNodeRequest, Shard, ShardChange,
-    UpdateClusterSettingsRequest,
+    UncordonNodeRequest, UpdateClusterSettingsRequest,
 };
 use crate::proto::v1::StatsRequest;
 
@@ -49,6 +49,23 @@ pub(super) enum NodeCommand {
     },
     /// Move all replicas off a node, but keep it as a member
     Drain {
+        /// Id of the node
+        id: String,
+        #[command(flatten)]
+        look: InspectArgs,
+    },
+    /// Move all leaders off a node for maintenance; its data stays
+    ///
+    /// The node keeps its replicas and serves requests, and is not replaced automatically however
+    /// long it is down. `kvstore node list` shows when its leaders have left.
+    Cordon {
+        /// Id of the node
+        id: String,
+        #[command(flatten)]
+        look: InspectArgs,
+    },
+    /// End a node's maintenance, so that it can lead again
+    Uncordon {
         /// Id of the node
         id: String,
         #[command(flatten)]
@@ -100,6 +117,22 @@ impl NodeCommand {
                 look.connection.client().drain_node(DrainNodeRequest { id: id.clone() }).await?;
                 look.form.done(output, &said, &json!({ "node": id }))
             }
+            Self::Cordon { id, look } => {
+                let mut request = CordonNodeRequest::default();
+                request.id.clone_from(&id);
+                look.connection.client().cordon_node(request).await?;
+
+                let text = format!("{id} is cordoned; its leaders are moving to other nodes");
+                look.form.done(output, &text, &json!({ "node": id, "cordoned": true }))
+            }
+            Self::Uncordon { id, look } => {
+                let mut request = UncordonNodeRequest::default();
+                request.id.clone_from(&id);
+                look.connection.client().uncordon_node(request).await?;
+
+                let text = format!("{id} is uncordoned");
+                look.form.done(output, &text, &json!({ "node": id, "cordoned": false }))
+            }
             Self::Replace { id, by, look } => {
                 let said = format!("{id} is being replaced by {by}");
                 let object = json!({ "node": id, "by": by });
@@ -116,14 +149,19 @@ impl NodeCommand {
 }
 
 async fn list_nodes(look: &InspectArgs, output: &mut Output) -> Result<()> {
-    let found = look.connection.client().list_nodes(ListNodesRequest {}).await?;
+    let client = look.connection.client();
+    let found = client.list_nodes(ListNodesRequest {}).await?;
     if look.form.is_json() {
+        let reports = cluster_health(&client).await?.nodes;
         let node = |node: Node| {
+            let health = reports.iter().find(|report| report.id == node.id);
             json!({
                 "id": node.id,
                 "address": node.address,
                 "state": node.state,
                 "detail": node.detail,
+                "cordoned": health.is_some_and(|health| health.cordoned),
+                "degradation": health.map_or("", |health| &health.degradation),
                 "replicas": node.replicas,
                 "leaders": node.leaders,
                 "moving": node.moving,
@@ -172,6 +210,9 @@ pub(super) enum ShardCommand {
     /// List shards with their leaders, replicas and ongoing moves
     List(InspectArgs),
     /// Transfer a shard's leadership to another node
+    ///
+    /// Leader balancing undoes the transfer after about 5 seconds. To keep leaders off a node, use
+    /// `kvstore node cordon`.
     MoveLeader {
         /// Shard number
         shard: u32,
@@ -315,8 +356,8 @@ pub(super) enum ClusterCommand {
     },
     /// Split the initial shard to spread the data over all nodes
     ///
-    /// A split cannot be undone. The cluster serves requests meanwhile. Waits until the split is
-    /// done; interrupting the command does not stop the split.
+    /// A completed split cannot be undone. The cluster serves requests meanwhile. Waits until the
+    /// split is done; interrupting the command does not stop the split, but --cancel does.
     Split(split::SplitArgs),
     /// Check replicas for consistency and replace faulty ones
     ///

@@ -8,12 +8,14 @@ mod modes;
 mod zones;
 
 use std::collections::BTreeSet;
+use std::sync::mpsc;
+use std::time::Duration;
 
 use futures::future::join_all;
 use serde_json::{Value, json};
 use tonic::Code;
 
-use super::admin::InspectArgs;
+use super::admin::{InspectArgs, cluster_health};
 use super::args::{ConfigArgs, Connection};
 use super::error::{Error, Result};
 use super::findings::Finding;
@@ -32,6 +34,9 @@ Exit codes: 0 no problems, 1 problems found.";
 
 /// Maximum tolerated clock skew in seconds. Token and certificate expiry depend on the clocks.
 const CLOCK_SKEW_MAX: f64 = 1.0;
+
+/// Timeout for the checks of this machine, whose disk may hang.
+const LOCAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `kvstore doctor`.
 #[derive(clap::Args)]
@@ -56,7 +61,7 @@ impl Doctor {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         let Self { look, config } = self;
         let (mut findings, answered) = check_cluster(&look.connection).await?;
-        findings.extend(local::check_machine(config));
+        findings.extend(check_machine(config));
         if look.form.is_json() {
             let findings: Vec<Value> = findings.iter().map(Finding::to_json).collect();
             output.json(&json!({ "nodes": answered, "findings": findings }))?;
@@ -70,6 +75,17 @@ impl Doctor {
         }
         if findings.is_empty() { Ok(()) } else { Err(Error::AlreadyReported) }
     }
+}
+
+/// Checks this machine on a detached thread, because a file system call cannot be cancelled.
+fn check_machine(config: ConfigArgs) -> Vec<Finding> {
+    let (sender, receiver) = mpsc::sync_channel(1);
+    std::thread::spawn(move || sender.send(local::check_machine(config)));
+
+    receiver.recv_timeout(LOCAL_TIMEOUT).unwrap_or_else(|_| {
+        let text = format!("the check of the data directory did not finish in {LOCAL_TIMEOUT:?}");
+        vec![Finding::warn("data_unreadable", &[], text, "check whether the disk hangs")]
+    })
 }
 
 /// Returns the nodes' alarms and the problems detected from this machine, along with the number of
@@ -94,6 +110,11 @@ async fn check_cluster(connection: &Connection) -> Result<(Vec<Finding>, usize)>
     let silent: BTreeSet<String> = observed.silent.iter().map(|node| node.id.clone()).collect();
     let answered = observed.nodes.len();
     let mut findings = of_nodes(observed);
+    for node in cluster_health(&client).await?.nodes.iter().filter(|node| node.cordoned) {
+        let text = "is cordoned, so it gives up its leaderships and is not replaced automatically";
+        let remedy = format!("after the maintenance, run kvstore node uncordon {}", node.id);
+        findings.push(Finding::warn("cordoned", &[&node.id], text.to_owned(), &remedy));
+    }
     if nodes.iter().any(|node| !node.zone.is_empty()) {
         let listed = client.list_shards(ListShardsRequest {}).await;
         if let Err(failure) = &listed {

@@ -6,8 +6,9 @@ use serde_json::{Value, json};
 
 use super::args::{Connection, OutputArgs, lease_id, ttl};
 use super::error::{Error, Result};
-use super::output::{Output, print_message, visible};
+use super::output::{Output, count, print_message, visible};
 use crate::net::Client;
+use crate::proto::admin::RevokeLeasesRequest;
 use crate::proto::v1::{
     GetLeaseRequest, GrantLeaseRequest, Lease, ListLeasesRequest, RenewLeasesRequest,
     RevokeLeaseRequest,
@@ -47,11 +48,18 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// End a lease and delete its keys
+    /// End a lease, or all leases of one owner, and delete their keys
     Revoke {
         /// The lease's id
-        #[arg(value_parser = lease_id)]
-        id: u64,
+        #[arg(value_parser = lease_id, required_unless_present = "owner")]
+        id: Option<u64>,
+        /// Revoke all leases of this user; needs the admin permission. An empty name selects the
+        /// leases that were granted without authentication
+        #[arg(long, value_name = "NAME", conflicts_with = "id")]
+        owner: Option<String>,
+        /// With --owner, only count the leases
+        #[arg(long, conflicts_with = "id")]
+        dry_run: bool,
         #[command(flatten)]
         form: OutputArgs,
         #[command(flatten)]
@@ -92,7 +100,17 @@ impl Command {
                 let lease = client.resume_lease(id).await?;
                 Err(lease.keep_alive().await.into())
             }
-            Self::Revoke { id, form, connection } => {
+            Self::Revoke { id: None, owner, dry_run, form, connection } => {
+                let mut request = RevokeLeasesRequest::default();
+                request.owner = owner;
+                request.dry_run = dry_run;
+                let leases = revoke_all(&connection.client(), request).await?;
+
+                let verb = if dry_run { "would revoke" } else { "revoked" };
+                let text = format!("{verb} {}", count(leases, "lease", "leases"));
+                form.done(output, &text, &json!({ "leases": leases, "dryRun": dry_run }))
+            }
+            Self::Revoke { id: Some(id), form, connection, .. } => {
                 let revoked =
                     connection.client().revoke_lease(RevokeLeaseRequest { id }).await?.revoked;
                 if form.is_json() {
@@ -105,6 +123,19 @@ impl Command {
             }
             Self::List { form, connection } => list(&connection.client(), &form, output).await,
         }
+    }
+}
+
+/// Sends `request` for every page of leases, and returns the total count.
+async fn revoke_all(client: &Client, mut request: RevokeLeasesRequest) -> Result<u64> {
+    let mut leases = 0;
+    loop {
+        let page = client.revoke_leases(request.clone()).await?;
+        leases += page.leases;
+        if page.next_page_token.is_empty() {
+            return Ok(leases);
+        }
+        request.page_token = page.next_page_token;
     }
 }
 

@@ -7,14 +7,16 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::admin::InspectArgs;
+use super::admin::{InspectArgs, cluster_health};
 use super::error::{Error, Result};
 use super::output::{Output, to_count};
 use crate::api::SPLITTING;
 use crate::backup::key_group_rule;
 use crate::cluster::{KeyGroups, ShardLayout};
 use crate::net::Client;
-use crate::proto::admin::{ListShardsRequest, SplitClusterRequest, SplitClusterResponse};
+use crate::proto::admin::{
+    CancelSplitRequest, ListShardsRequest, SplitClusterRequest, SplitClusterResponse,
+};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -40,6 +42,9 @@ pub(super) struct SplitArgs {
     /// Do not ask for confirmation
     #[arg(long, short, conflicts_with = "dry_run")]
     yes: bool,
+    /// Cancel a running split and erase its copies. The cluster then splits only on request
+    #[arg(long, conflicts_with_all = ["shards", "key_group_segments", "key_group_delimiter", "dry_run", "yes"])]
+    cancel: bool,
     #[command(flatten)]
     look: InspectArgs,
 }
@@ -52,6 +57,12 @@ fn delimiter(text: &str) -> Result<char, &'static str> {
 impl SplitArgs {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         let (client, form) = (self.look.connection.client(), &self.look.form);
+        if self.cancel {
+            let cancelled = client.cancel_split(CancelSplitRequest::default()).await?.cancelled;
+            let text = if cancelled { "the split is cancelled" } else { "no split is running" };
+            return form.done(output, text, &json!({ "cancelled": cancelled }));
+        }
+
         let delimiter = self.key_group_delimiter.unwrap_or('/');
         let key_groups = self
             .key_group_segments
@@ -116,7 +127,7 @@ fn confirm(layout: ShardLayout) -> Result<()> {
     Err(Error::Failed("the split was not started".to_owned()))
 }
 
-/// Reports the progress on standard error until the split is complete.
+/// Reports the progress on standard error until the split is complete or cancelled.
 async fn follow(client: &Client) -> Result<()> {
     let mut reported = Instant::now();
     loop {
@@ -129,6 +140,12 @@ async fn follow(client: &Client) -> Result<()> {
             return Ok(());
         }
         let change = listed.shards.first().and_then(|shard| shard.change.as_ref());
+        if change.is_none() {
+            let reason = cluster_health(client).await?.split_cancellation;
+            if !reason.is_empty() {
+                return Err(Error::Failed(format!("the split was cancelled: {reason}")));
+            }
+        }
         if let Some(change) = change.filter(|change| change.step == SPLITTING)
             && reported.elapsed() >= REPORT_INTERVAL
         {

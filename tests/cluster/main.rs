@@ -22,6 +22,7 @@ mod backups;
 mod check;
 mod client;
 mod cluster;
+mod cordon;
 mod corruption;
 mod counts;
 #[cfg(target_os = "linux")]

@@ -65,12 +65,15 @@ async fn layout_of_a_manual_split_survives_backup_and_recovery() {
     let split = "cluster split --shards 3 --key-group-segments 1";
     cluster.kvstore_until_ok(&words(&format!("{split} --dry-run"))).await;
     cluster.is_refused(&words(split), "add --yes").await;
+    let cancelled = cluster.kvstore(&words("cluster split --cancel")).await;
+    assert_eq!(cancelled.expect("idempotent").trim(), "no split is running");
     cluster.is_refused(&words("cluster split --shards 9 --yes"), "must be 2 to 8").await;
     cluster.all_settle().await;
     cluster.kvstore_until_ok(&words(&format!("{split} --yes"))).await;
     cluster.shards = 3;
     cluster.all_settle().await;
     cluster.is_refused(&words("cluster split --shards 4 --yes"), "already fixed").await;
+    cluster.is_refused(&words("cluster split --cancel"), "FAILED_PRECONDITION").await;
     assert_intact(&cluster, &versions).await;
 
     let backups = cluster.nodes[0].path("saved");

@@ -123,6 +123,24 @@ async fn lease_is_granted_inspected_and_revoked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leases_are_revoked_by_owner() {
+    let node = TestNode::start().await;
+    let run = |line: &str| cli(&node, line);
+    let id = run("lease grant 1h").done();
+    run(&format!("put a 1 --lease {}", id.trim())).done();
+    run("lease grant 1h").done();
+
+    assert_eq!(run("lease revoke").code, 2);
+    assert_eq!(run("lease revoke 7 --dry-run").code, 2);
+    assert_eq!(run("lease revoke --owner ada").done(), "revoked 0 leases\n");
+    assert_eq!(run("lease revoke --owner= --dry-run").done(), "would revoke 2 leases\n");
+    assert_eq!(run("count").done(), "1\n");
+
+    assert_eq!(run("lease revoke --owner=").done(), "revoked 2 leases\n");
+    assert_eq!(run("lease revoke --owner= -o json").json()["leases"], 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn import_never_makes_a_leased_key_permanent() {
     let node = TestNode::start().await;
     let run = |line: &str| cli(&node, line);

@@ -12,8 +12,8 @@ use crate::access::Document;
 use crate::cluster::{BackupPlan, Feature, TransitionError};
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::{
-    ClusterSettings, GetCheckResponse, ListNodesResponse, Shard, SplitClusterRequest,
-    SplitClusterResponse, StartCheckResponse, UpdateClusterSettingsRequest,
+    ClusterSettings, GetCheckResponse, GetClusterHealthResponse, ListNodesResponse, Shard,
+    SplitClusterRequest, SplitClusterResponse, StartCheckResponse, UpdateClusterSettingsRequest,
 };
 use crate::proto::v1::GetRingResponse;
 use crate::raft::types::NodeName;
@@ -21,6 +21,9 @@ use crate::types::ShardId;
 
 /// The error message of a [`ClusterAdmin`] that does not implement consistency checks.
 const NO_CHECKS: &str = "this server does not support consistency checks";
+
+/// The error message of a [`ClusterAdmin`] that does not implement cordons.
+const NO_CORDONS: &str = "this server does not support cordons";
 
 /// A requested cluster change. The future resolves once the change is committed, and the cluster
 /// then carries it out in the background.
@@ -142,6 +145,30 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     #[doc(hidden)]
     fn split(&self, _request: SplitClusterRequest) -> ClusterFuture<SplitClusterResponse> {
         refused("this server does not support splits")
+    }
+
+    /// Cancels a running split. Returns false if none is running.
+    #[doc(hidden)]
+    fn cancel_split(&self) -> ClusterFuture<bool> {
+        refused("this server does not support splits")
+    }
+
+    /// Returns this node's view of the health of all members.
+    #[doc(hidden)]
+    fn cluster_health(&self) -> GetClusterHealthResponse {
+        GetClusterHealthResponse::default()
+    }
+
+    /// Puts `node` into maintenance mode.
+    #[doc(hidden)]
+    fn cordon(&self, _node: NodeName) -> ClusterFuture<()> {
+        refused(NO_CORDONS)
+    }
+
+    /// Ends the maintenance mode of `node`.
+    #[doc(hidden)]
+    fn uncordon(&self, _node: NodeName) -> ClusterFuture<()> {
+        refused(NO_CORDONS)
     }
 
     /// Estimates how many keys a running split has copied.

@@ -16,7 +16,7 @@ use crate::access::Document;
 use crate::api::admin::cluster::{
     ClusterAdmin, ClusterFuture, UserChangeResult, UserMutation, refused,
 };
-use crate::api::admin::split;
+use crate::api::admin::{maintenance, split};
 use crate::api::middleware::admin_call::change_committed;
 use crate::cluster::{
     BackupPlan, ClusterState, Feature, NodeLifecycle, ReplicaChange, RetentionPolicy, Shard,
@@ -30,6 +30,7 @@ use crate::proto::admin::{
 };
 use crate::proto::v1::{GetRingResponse, KeyGroups, RingNode, RingShard};
 use crate::raft::Status;
+use crate::raft::health::Degradation;
 use crate::raft::types::{GroupId, NodeName};
 use crate::types::ShardId;
 
@@ -84,6 +85,15 @@ impl Member {
         *node == self.own || (self.reaches)(node) && !(self.is_wiped)(node)
     }
 
+    fn degradation(&self, name: &NodeName) -> Option<Degradation> {
+        self.node.get()?.health_of(name)?.degradation
+    }
+
+    fn meta_voters(&self) -> Vec<u64> {
+        let meta = self.node.get().and_then(|node| node.replica(GroupId::META));
+        meta.map(|replica| replica.voters()).unwrap_or_default()
+    }
+
     /// Proposes `transition` to the cluster.
     fn propose(&self, transition: Transition) -> ClusterFuture<()> {
         match self.node() {
@@ -95,20 +105,36 @@ impl Member {
         }
     }
 
-    /// Returns the leader of a shard as far as this node knows, or else the preferred leader.
-    fn leader(state: &ClusterState, shard: ShardId, seen: Option<&Status>) -> Option<NodeName> {
-        let known = seen.and_then(|status| status.leader.clone());
-        known.or_else(|| state.preferred_leader(shard).cloned())
+    /// Returns the node that should lead a shard: the first planned voter that is neither cordoned
+    /// nor degraded.
+    fn expected_leader(&self, state: &ClusterState, id: ShardId) -> Option<NodeName> {
+        let shard = state.shard(id)?;
+        let voters = state.planned(id).iter().filter(|node| shard.votes_on(node));
+        voters
+            .min_by_key(|node| (self.degradation(node).is_some(), state.is_cordoned(node)))
+            .cloned()
     }
 
-    /// Returns the current leader of a shard according to the local replica, or the preferred
-    /// leader if there is no local replica.
-    fn current_leader(
+    /// Returns the leader of a shard as far as this node knows, or else the expected leader.
+    fn leader(
+        &self,
         state: &ClusterState,
         shard: ShardId,
         seen: Option<&Status>,
     ) -> Option<NodeName> {
-        seen.map_or_else(|| state.preferred_leader(shard).cloned(), |status| status.leader.clone())
+        let known = seen.and_then(|status| status.leader.clone());
+        known.or_else(|| self.expected_leader(state, shard))
+    }
+
+    /// Returns the current leader of a shard according to the local replica, or the expected
+    /// leader if there is no local replica.
+    fn current_leader(
+        &self,
+        state: &ClusterState,
+        shard: ShardId,
+        seen: Option<&Status>,
+    ) -> Option<NodeName> {
+        seen.map_or_else(|| self.expected_leader(state, shard), |status| status.leader.clone())
     }
 
     /// Describes how an outage of the named node affects the cluster.
@@ -154,7 +180,7 @@ impl Member {
         let indexes: BTreeMap<&NodeName, u32> =
             state.members.keys().filter_map(|name| Some((name, index(name)?))).collect();
         let placement = |(number, (id, shard)): (u32, (ShardId, &Shard))| {
-            let leader = Self::leader(&state, id, seen.get(&id.0));
+            let leader = self.leader(&state, id, seen.get(&id.0));
             RingShard {
                 shard: number,
                 leader: leader.and_then(|name| indexes.get(&name).copied()),
@@ -218,6 +244,13 @@ impl Member {
                 ("lost", format!("{moving} replicas are being rebuilt on other nodes"))
             }
         };
+        let details = [
+            state.is_cordoned(name).then(|| "cordoned".to_owned()),
+            self.degradation(name).map(|reason| format!("degraded: {reason}")),
+            Some(detail).filter(|detail| !detail.is_empty()),
+        ];
+        let detail = details.into_iter().flatten().collect::<Vec<_>>().join("; ");
+
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         admin::Node {
             id: name.0.clone(),
@@ -260,10 +293,9 @@ impl ClusterAdmin for Member {
     fn nodes(&self) -> ListNodesResponse {
         let Ok(state) = self.state() else { return ListNodesResponse::default() };
         let seen = self.replica_statuses();
-        let leader = |(id, _): (ShardId, &Shard)| Self::current_leader(&state, id, seen.get(&id.0));
+        let leader = |(id, _): (ShardId, &Shard)| self.current_leader(&state, id, seen.get(&id.0));
         let leaders: Vec<_> = state.serving().map(leader).collect();
-        let meta = self.node.get().and_then(|node| node.replica(GroupId::META));
-        let meta_voters = meta.map(|replica| replica.voters()).unwrap_or_default();
+        let meta_voters = self.meta_voters();
         let nodes = state.members.keys();
         ListNodesResponse {
             nodes: nodes.map(|name| self.describe(name, &state, &leaders, &meta_voters)).collect(),
@@ -291,7 +323,8 @@ impl ClusterAdmin for Member {
             replicas.extend(shard.learners.clone());
             admin::Shard {
                 id: number,
-                leader: Self::current_leader(&state, id, status)
+                leader: self
+                    .current_leader(&state, id, status)
                     .map(|node| node.0)
                     .unwrap_or_default(),
                 replicas: names(&replicas),
@@ -326,6 +359,17 @@ impl ClusterAdmin for Member {
             let names = list(state.members.keys());
             return refused(format!("there is no node {to}; the members are {names}"));
         }
+        if state.is_cordoned(&to) {
+            return refused(format!(
+                "node {to} is cordoned; to let it lead, run: kvstore node uncordon {to}"
+            ));
+        }
+        if let Some(reason) = self.degradation(&to) {
+            return refused(format!(
+                "node {to} is degraded, because {reason}; choose another node"
+            ));
+        }
+
         let id = state.serving().nth(shard.0 as usize).map(|(id, _)| GroupId(id.0));
         let Some(route) = id.and_then(|id| node.route(id)).cloned() else {
             let count = state.serving().count();
@@ -474,6 +518,29 @@ impl ClusterAdmin for Member {
             split::start(&node, request, &reached).await
         }
         .boxed()
+    }
+
+    fn cancel_split(&self) -> ClusterFuture<bool> {
+        let node = self.node().cloned();
+        async move { node?.cancel_split().await }.boxed()
+    }
+
+    fn cluster_health(&self) -> admin::GetClusterHealthResponse {
+        match (self.node(), self.state()) {
+            (Ok(node), Ok(state)) => {
+                maintenance::cluster_health(node, &state, |name| self.is_up(name))
+            }
+            _ => admin::GetClusterHealthResponse::default(),
+        }
+    }
+
+    fn cordon(&self, name: NodeName) -> ClusterFuture<()> {
+        let meta_voters = self.meta_voters();
+        self.propose(Box::new(move |state| state.cordon(&name, &meta_voters)))
+    }
+
+    fn uncordon(&self, name: NodeName) -> ClusterFuture<()> {
+        self.propose(Box::new(move |state| state.uncordon(&name)))
     }
 
     fn split_keys_copied(&self) -> Option<u64> {

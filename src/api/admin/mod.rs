@@ -9,7 +9,9 @@
 //! * `cluster`: the [`ClusterAdmin`] trait, through which all cluster operations go.
 //! * `member`: the implementation of that trait for a node.
 //! * `backups`: cluster-wide backup and restore.
+//! * `disk_reads`: keeps a hung disk from blocking status requests.
 //! * `inspect`: the metrics history, and the details of other nodes.
+//! * `maintenance`: the maintenance service.
 //! * `observe`: alarms and metrics collected from all nodes.
 //! * `preconditions`: conditional changes of users and roles.
 //! * `slow`: the slow request log.
@@ -20,7 +22,9 @@ mod authorize;
 pub(super) mod backups;
 mod changes;
 pub(super) mod cluster;
+mod disk_reads;
 pub(super) mod inspect;
+mod maintenance;
 pub(super) mod member;
 pub(super) mod observe;
 mod preconditions;
@@ -137,33 +141,65 @@ impl AdminApi {
         result.map(Response::new).map_err(|error| status::to_tonic(&error))
     }
 
+    /// Returns this node's status. If the disk hangs, omits the parts that depend on it.
     #[expect(clippy::cast_precision_loss, reason = "the API documents precision up to 2^53")]
-    fn describe(&self, granted: Grant) -> StatusResponse {
-        let environment = &self.api.0.node.environment;
-        let figures = environment.status();
-        let not_ready_reason = self.operations.health.why_not_ready();
+    async fn describe(&self, granted: Grant) -> Result<StatusResponse> {
+        self.api.check_serving()?;
+        let Operations { health, observer, .. } = &*self.operations;
+        let admin = self.clone();
+        let storage = observer.inspector().disk_reads.run(health, move || admin.describe_storage());
+        let storage = storage.await?;
+
+        let not_ready_reason = match (health.why_not_ready(), &storage) {
+            (reason, Some(_)) => reason,
+            (reason, None) => Some(format!(
+                "{}; storage details are missing, because the disk does not respond",
+                reason.as_deref().unwrap_or("the node is recovering")
+            )),
+        };
         let backups = self.cluster().backups().unwrap_or_default();
-        StatusResponse {
+        Ok(StatusResponse {
             node: self.node_id().to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            engine: environment.kind().to_owned(),
+            engine: self.api.0.node.environment.kind().to_owned(),
             ready: not_ready_reason.is_none(),
             not_ready_reason: not_ready_reason.unwrap_or_default(),
-            writable: figures.writable && self.operations.health.overall().status == Up,
             shards: self.api.router(granted).shard_count(),
             uptime_seconds: self.api.uptime().as_secs_f64(),
-            disk_bytes: self.api.0.node.disk_bytes() as f64,
-            memory_bytes: figures.memory_bytes as f64,
-            engine_figures: figures
-                .figures
-                .into_iter()
-                .map(|(name, value)| (name.to_owned(), value))
-                .collect(),
-            damage: self.cluster().damage(),
             backup_seconds: backups.made_ms as f64 / 1_000.0,
             backup_trouble: backups.trouble.unwrap_or_default(),
-            alarms: self.operations.observer.alarms(),
+            alarms: observer.alarms(),
             now_ms: SystemClock.now().as_millis(),
+            ..storage.unwrap_or_default()
+        })
+    }
+
+    /// Lists the members. This node only guesses the leaders of remote shards. During a cordon it
+    /// queries them, because operators wait for the cordoned node's count to reach zero.
+    async fn nodes(&self, granted: Grant) -> ListNodesResponse {
+        let mut listing = self.cluster().nodes();
+        if self.cluster().cluster_health().nodes.iter().any(|node| node.cordoned)
+            && let Ok(ListShardsResponse { shards }) = self.shards(granted).await
+        {
+            for node in &mut listing.nodes {
+                node.leaders = shards.iter().map(|shard| u32::from(shard.leader == node.id)).sum();
+            }
+        }
+        listing
+    }
+
+    /// Returns the fields of the status that may have to wait for the disk.
+    #[expect(clippy::cast_precision_loss, reason = "the API documents precision up to 2^53")]
+    fn describe_storage(&self) -> StatusResponse {
+        let status = self.api.0.node.environment.status();
+        let statistics = status.figures.into_iter();
+        StatusResponse {
+            writable: status.writable && self.operations.health.overall().status == Up,
+            disk_bytes: self.api.0.node.disk_bytes() as f64,
+            memory_bytes: status.memory_bytes as f64,
+            engine_figures: statistics.map(|(name, value)| (name.to_owned(), value)).collect(),
+            damage: self.cluster().damage(),
+            ..StatusResponse::default()
         }
     }
 
@@ -243,7 +279,7 @@ impl AdminService for AdminApi {
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
         let granted = self.granted(&request, Observe)?;
-        self.blocking(|admin| Ok(admin.describe(granted))).await
+        answer(self.describe(granted).await)
     }
 
     async fn observe(
@@ -290,8 +326,8 @@ impl AdminService for AdminApi {
         &self,
         request: Request<ListNodesRequest>,
     ) -> Result<Response<ListNodesResponse>, Status> {
-        self.check(&request, Observe)?;
-        Ok(Response::new(self.cluster().nodes()))
+        let granted = self.granted(&request, Observe)?;
+        Ok(Response::new(self.nodes(granted).await))
     }
 
     async fn add_node(

@@ -22,14 +22,16 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use super::routes::SMALL_REQUEST_BYTES;
 use crate::api::{AdminApi, Api};
 use crate::proto::admin::admin_service_server::AdminServiceServer;
+use crate::proto::admin::maintenance_service_server::MaintenanceServiceServer;
 use crate::proto::v1::kv_service_server::KvServiceServer;
 use crate::telemetry::{self, Health};
 
 /// The service names that can be checked.
-const NAMES: [&str; 4] = [
+const NAMES: [&str; 5] = [
     "",
     KvServiceServer::<Api>::NAME,
     AdminServiceServer::<AdminApi>::NAME,
+    MaintenanceServiceServer::<AdminApi>::NAME,
     HealthServer::<HealthService>::NAME,
 ];
 

@@ -23,6 +23,7 @@ use crate::api::middleware::epoch::EpochService;
 use crate::api::{AdminApi, Api, status};
 use crate::proto::DESCRIPTORS;
 use crate::proto::admin::admin_service_server::AdminServiceServer;
+use crate::proto::admin::maintenance_service_server::MaintenanceServiceServer;
 use crate::proto::v1::kv_service_server::KvServiceServer;
 
 /// Allowance for a page's encoding overhead beyond its keys and values: tags, lengths and item
@@ -45,6 +46,10 @@ pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
         .accept_compressed(CompressionEncoding::Gzip)
         .accept_compressed(CompressionEncoding::Zstd);
     let health = HealthService::server(admin.health(), api.0.stopping.clone());
+    let maintenance = MaintenanceServiceServer::new(admin.clone())
+        .max_decoding_message_size(max)
+        .accept_compressed(CompressionEncoding::Gzip)
+        .accept_compressed(CompressionEncoding::Zstd);
     let admin = AdminServiceServer::new(admin)
         .max_decoding_message_size(max)
         .accept_compressed(CompressionEncoding::Gzip)
@@ -62,6 +67,7 @@ pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
     routes
         .add_service(EpochService { inner: bounds(max).around(kv), api: api.clone() })
         .add_service(bounds(max).around(admin))
+        .add_service(bounds(max).around(maintenance))
         .add_service(small.around(health))
         .add_service(small.around(v1.max_decoding_message_size(SMALL_REQUEST_BYTES)))
         .add_service(small.around(v1alpha.max_decoding_message_size(SMALL_REQUEST_BYTES)));

@@ -112,14 +112,7 @@ impl Api {
         self.observed(Op::ListLeases, Subject::of(""), async {
             let router = self.lease_router(allow(&call.caller, Permission::Known)?)?;
             let limit = validate::page_limits(request.limit, &self.0.limits)?.items;
-            let from = match request.page_token.as_str() {
-                "" => LeaseId::MIN,
-                token => token.parse().map_err(|_| {
-                    let message =
-                        "page_token is not from a lease listing; restart from the first page";
-                    Error::new(Reason::InvalidPageToken, message)
-                })?,
-            };
+            let from = validate::lease_page_token(&request.page_token)?;
             call.memory.reserve_response(limit * LISTED_BYTES, call.deadline).await?;
             let user = lease_user(&call.caller);
             let leases = router.list_leases(from, &user, limit + 1, call.deadline).await?;

@@ -231,6 +231,17 @@ pub(in crate::api) fn lease_id(id: u64) -> Result<LeaseId> {
     })
 }
 
+/// Returns the id at which a page of leases starts.
+pub(in crate::api) fn lease_page_token(token: &str) -> Result<LeaseId> {
+    if token.is_empty() {
+        return Ok(LeaseId::MIN);
+    }
+    token.parse().map_err(|_| {
+        let message = "page_token is not from a lease listing; restart from the first page";
+        Error::new(Reason::InvalidPageToken, message)
+    })
+}
+
 pub(in crate::api) fn ttl(seconds: Option<u32>) -> Result<Option<TtlSeconds>> {
     seconds
         .map(|seconds| {

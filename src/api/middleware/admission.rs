@@ -29,6 +29,7 @@ use super::slow_body::DeadlineBody;
 use crate::access::Caller;
 use crate::api::call::ClientDeadline;
 use crate::api::memory::{CALL_BYTES, COVERED_BYTES, CallMemory};
+use crate::api::middleware::audit::admin_method;
 use crate::api::rest::paths;
 use crate::api::{rest, status};
 use crate::budget::{Budget, Charge, ClientId, Share};
@@ -183,7 +184,7 @@ impl Class {
                 _ => Self::Counted,
             });
         }
-        Some(match path.strip_prefix("/kvstore.admin.v1.AdminService/") {
+        Some(match admin_method(path) {
             // These methods use the clients' memory budget instead of the admin budget, because
             // they are open to every user or transfer too much data.
             Some(

@@ -22,8 +22,9 @@ use crate::access::{ANONYMOUS, Caller, KEY_HASH};
 use crate::api::rest::paths;
 use crate::error::{Error, Kind, Reason};
 
-/// The path prefix of the admin service's gRPC methods.
-pub(super) const ADMIN_SERVICE: &str = "/kvstore.admin.v1.AdminService/";
+/// The path prefixes of the administrative gRPC services, whose method names are distinct.
+const ADMIN_SERVICES: [&str; 2] =
+    ["/kvstore.admin.v1.AdminService/", "/kvstore.admin.v1.MaintenanceService/"];
 
 /// The logged result of a successful call.
 pub(super) const OK: &str = "Ok";
@@ -127,9 +128,14 @@ pub(in crate::api) fn method(uri: &Uri) -> String {
     path.chars().take(TEXT_MAX).collect()
 }
 
+/// Returns the method name if `path` belongs to an administrative gRPC service.
+pub(super) fn admin_method(path: &str) -> Option<&str> {
+    ADMIN_SERVICES.into_iter().find_map(|service| path.strip_prefix(service))
+}
+
 /// Returns the RPC name of an admin call, or `None` for a path outside the admin API.
 fn action(method: &Method, path: &str) -> Option<String> {
-    if let Some(name) = path.strip_prefix(ADMIN_SERVICE) {
+    if let Some(name) = admin_method(path) {
         return Some(name.chars().take(TEXT_MAX).collect());
     }
     let kind = paths::is_for_admins(path).then(|| path.split('/').nth(4))?;

@@ -38,7 +38,7 @@ use tower::{Layer, Service};
 use crate::access::{Access, CallPermit, Caller, Connection, Permission, allow};
 use crate::api::middleware::admin_call::{AdminCall, AdminFuture};
 use crate::api::middleware::admission::{SESSION, refused};
-use crate::api::middleware::audit::{ADMIN_SERVICE, Audit, AuditedCall, denial_of, refused_key};
+use crate::api::middleware::audit::{Audit, AuditedCall, admin_method, denial_of, refused_key};
 use crate::api::middleware::client::ClientConnection;
 use crate::api::rest::console;
 use crate::api::rest::paths;
@@ -73,11 +73,13 @@ impl RequiredRole {
                 _ => Self::Admin,
             };
         }
-        if let Some(method) = path.strip_prefix(ADMIN_SERVICE) {
+        if let Some(method) = admin_method(path) {
             return match method {
                 "Echo" | "EchoStream" | "WhoAmI" => Self::Known,
                 "Status" | "Observe" | "ListNodes" | "ListShards" | "GetClusterSettings"
-                | "GetCheck" | "GetMetricsHistory" | "InspectNode" => Self::Observe,
+                | "GetCheck" | "GetMetricsHistory" | "InspectNode" | "GetClusterHealth" => {
+                    Self::Observe
+                }
                 _ => Self::Admin,
             };
         }
@@ -208,7 +210,7 @@ where
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
         let Some(connection) = request.extensions().get::<Arc<Connection>>() else {
             let path = request.uri().path();
-            let is_of_admin_api = path.starts_with(ADMIN_SERVICE) || paths::is_for_admins(path);
+            let is_of_admin_api = admin_method(path).is_some() || paths::is_for_admins(path);
             if is_of_admin_api && RequiredRole::of(path) == RequiredRole::Admin {
                 let mut asked = AuditedCall::new(open_address(&request), &request);
                 asked.set_admin_only(request.method());

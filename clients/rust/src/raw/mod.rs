@@ -67,24 +67,28 @@ pub use self::watch::Watch;
 #[doc(hidden)]
 pub use crate::endpoint::connect;
 use crate::proto::admin::admin_service_client::AdminServiceClient;
+use crate::proto::admin::maintenance_service_client::MaintenanceServiceClient;
 use crate::proto::admin::{
     AddNodeRequest, AddNodeResponse, AddTokenRequest, AddTokenResponse, BackupSchedule,
     BeginBackupRequest, BeginBackupResponse, BeginRestoreRequest, BeginRestoreResponse,
-    CompactRequest, CompactResponse, CreateBackupRequest, CreateBackupResponse, DeleteRoleRequest,
+    CancelSplitRequest, CancelSplitResponse, CompactRequest, CompactResponse, CordonNodeRequest,
+    CordonNodeResponse, CreateBackupRequest, CreateBackupResponse, DeleteRoleRequest,
     DeleteRoleResponse, DeleteTokenRequest, DeleteTokenResponse, DeleteUserRequest,
     DeleteUserResponse, DrainNodeRequest, DrainNodeResponse, EndBackupRequest, EndBackupResponse,
     EndRestoreRequest, EndRestoreResponse, FinishUpgradeRequest, FinishUpgradeResponse,
     FlushRequest, FlushResponse, GetAccessRequest, GetAccessResponse, GetCheckRequest,
-    GetCheckResponse, GetClusterSettingsRequest, GetClusterSettingsResponse, GetConfigRequest,
-    GetConfigResponse, ListNodesRequest, ListNodesResponse, ListShardsRequest, ListShardsResponse,
-    ListSlowRequest, ListSlowResponse, LoadRequestIdsRequest, LoadRequestIdsResponse,
-    LoadRowsRequest, LoadRowsResponse, MoveLeaderRequest, MoveLeaderResponse, ObserveRequest,
-    ObserveResponse, ReadBackupRequest, RemoveNodeRequest, RemoveNodeResponse, RenewNodeRequest,
-    RenewNodeResponse, ReplaceNodeRequest, ReplaceNodeResponse, RestoreMetadataRequest,
-    RestoreMetadataResponse, SetRoleRequest, SetRoleResponse, SetUserRequest, SetUserResponse,
+    GetCheckResponse, GetClusterHealthRequest, GetClusterHealthResponse, GetClusterSettingsRequest,
+    GetClusterSettingsResponse, GetConfigRequest, GetConfigResponse, ListNodesRequest,
+    ListNodesResponse, ListShardsRequest, ListShardsResponse, ListSlowRequest, ListSlowResponse,
+    LoadRequestIdsRequest, LoadRequestIdsResponse, LoadRowsRequest, LoadRowsResponse,
+    MoveLeaderRequest, MoveLeaderResponse, ObserveRequest, ObserveResponse, ReadBackupRequest,
+    RemoveNodeRequest, RemoveNodeResponse, RenewNodeRequest, RenewNodeResponse, ReplaceNodeRequest,
+    ReplaceNodeResponse, RestoreMetadataRequest, RestoreMetadataResponse, RevokeLeasesRequest,
+    RevokeLeasesResponse, SetRoleRequest, SetRoleResponse, SetUserRequest, SetUserResponse,
     SplitClusterRequest, SplitClusterResponse, StartCheckRequest, StartCheckResponse,
-    StatusRequest, StatusResponse, UpdateClusterSettingsRequest, UpdateClusterSettingsResponse,
-    VerifyBackupFileRequest, VerifyBackupFileResponse, WhoAmIRequest, WhoAmIResponse,
+    StatusRequest, StatusResponse, UncordonNodeRequest, UncordonNodeResponse,
+    UpdateClusterSettingsRequest, UpdateClusterSettingsResponse, VerifyBackupFileRequest,
+    VerifyBackupFileResponse, WhoAmIRequest, WhoAmIResponse,
 };
 use crate::proto::v1::kv_service_client::KvServiceClient;
 use crate::proto::v1::{
@@ -350,6 +354,16 @@ impl Client {
         restore_metadata: admin(RestoreMetadataRequest) -> RestoreMetadataResponse, slow_write;
         /// Creates a local backup on the node. Has no deadline.
         create_backup: admin(CreateBackupRequest) -> CreateBackupResponse, unbounded;
+        /// Returns the health of all members, as the responding node knows it.
+        get_cluster_health: maintenance(GetClusterHealthRequest) -> GetClusterHealthResponse, read;
+        /// Puts a node into maintenance mode. Idempotent.
+        cordon_node: maintenance(CordonNodeRequest) -> CordonNodeResponse, write;
+        /// Ends a node's maintenance mode. Idempotent.
+        uncordon_node: maintenance(UncordonNodeRequest) -> UncordonNodeResponse, write;
+        /// Cancels a running split.
+        cancel_split: maintenance(CancelSplitRequest) -> CancelSplitResponse, mutation;
+        /// Revokes one page of an owner's leases. Idempotent.
+        revoke_leases: maintenance(RevokeLeasesRequest) -> RevokeLeasesResponse, slow_write;
     }
 }
 
@@ -359,6 +373,10 @@ pub(crate) fn kv(channel: Channel) -> KvServiceClient<Channel> {
 
 fn admin(channel: Channel) -> AdminServiceClient<Channel> {
     AdminServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
+}
+
+fn maintenance(channel: Channel) -> MaintenanceServiceClient<Channel> {
+    MaintenanceServiceClient::new(channel)
 }
 
 /// Generates a request id: a random UUID.

@@ -12,6 +12,7 @@ use tokio::sync::Semaphore;
 use super::CALLS_MAX;
 use super::history::MetricsHistory;
 use crate::access::{Caller, Permission, allow};
+use crate::api::admin::disk_reads::DiskReads;
 use crate::api::{AdminApi, Api, Inner, Operations};
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::{GetNodeConfigResponse, InspectNodeResponse};
@@ -30,9 +31,7 @@ pub(in crate::api::admin) struct Inspector {
     pub(in crate::api::admin) history: MetricsHistory,
     /// Limits concurrent client calls.
     pub(super) calls: Semaphore,
-    /// Limits the threads that status queries occupy, because a stalled disk blocks those threads
-    /// long after the peer has timed out.
-    status_threads: Semaphore,
+    pub(in crate::api::admin) disk_reads: DiskReads,
     /// The admin service. Weak, to break the reference cycle Node -> handler -> service -> Node.
     service: OnceLock<(Weak<Inner>, Weak<Operations>)>,
 }
@@ -42,7 +41,7 @@ impl Default for Inspector {
         Self {
             history: MetricsHistory::default(),
             calls: Semaphore::new(CALLS_MAX),
-            status_threads: Semaphore::new(CALLS_MAX),
+            disk_reads: DiskReads::default(),
             service: OnceLock::new(),
         }
     }
@@ -78,11 +77,24 @@ impl AdminApi {
     /// Returns this node's encoded result of `query`.
     pub(super) async fn serve_query(self, query: Query) -> Result<Bytes> {
         let received = SystemClock.steady();
+        let status = match query {
+            Query::Status(_) => {
+                Some(self.describe(allow(&Caller::OPEN, Permission::Observe)?).await?)
+            }
+            _ => None,
+        };
+
         blocking(move || {
             let Operations { observer, config, .. } = &*self.operations;
             Ok(Bytes::from(match query {
                 Query::History(query) => observer.history().read(&query, received).encode_to_vec(),
-                Query::Status(_) => self.inspect_locally()?.encode_to_vec(),
+                Query::Status(_) => InspectNodeResponse {
+                    status,
+                    figures: Some(observer.node_metrics()),
+                    operations: observer.history().operations(),
+                    process_memory_bytes: resident_memory_bytes(),
+                }
+                .encode_to_vec(),
                 Query::Config(_) => {
                     GetNodeConfigResponse { values: config.clone() }.encode_to_vec()
                 }
@@ -91,24 +103,10 @@ impl AdminApi {
         })
         .await
     }
-
-    fn inspect_locally(&self) -> Result<InspectNodeResponse> {
-        self.api.check_serving()?;
-        let observer = &self.operations.observer;
-        let _permit = observer.inspector().status_threads.try_acquire().map_err(|_| {
-            Error::new(Reason::Overloaded, "too many status requests are waiting for the disk")
-        })?;
-        Ok(InspectNodeResponse {
-            status: Some(self.describe(allow(&Caller::OPEN, Permission::Observe)?)),
-            figures: Some(observer.node_metrics()),
-            operations: observer.history().operations(),
-            process_memory_bytes: resident_memory_bytes(),
-        })
-    }
 }
 
 /// Runs `work` on a blocking thread, where it delays neither requests nor Raft messages.
-pub(super) async fn blocking<T: Send + 'static>(
+pub(in crate::api::admin) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     let result = tokio::task::spawn_blocking(work).await;

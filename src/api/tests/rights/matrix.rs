@@ -19,7 +19,7 @@ const KNOWN: &str = "PROWA";
 const WRITERS: &str = "PWA";
 
 /// The callers allowed to use each gRPC method. Key operations use a key in the prefix.
-pub(super) const METHODS: [(&str, &str); 76] = [
+pub(super) const METHODS: [(&str, &str); 81] = [
     ("/kvstore.v1.KvService/Get", "RA"),
     ("/kvstore.v1.KvService/BatchGet", "RA"),
     ("/kvstore.v1.KvService/Range", "RA"),
@@ -88,6 +88,11 @@ pub(super) const METHODS: [(&str, &str); 76] = [
     ("/kvstore.admin.v1.AdminService/DeleteUser", "A"),
     ("/kvstore.admin.v1.AdminService/AddToken", "A"),
     ("/kvstore.admin.v1.AdminService/DeleteToken", "A"),
+    ("/kvstore.admin.v1.MaintenanceService/GetClusterHealth", "OA"),
+    ("/kvstore.admin.v1.MaintenanceService/CordonNode", "A"),
+    ("/kvstore.admin.v1.MaintenanceService/UncordonNode", "A"),
+    ("/kvstore.admin.v1.MaintenanceService/CancelSplit", "A"),
+    ("/kvstore.admin.v1.MaintenanceService/RevokeLeases", "A"),
     ("/kvstore.raft.v1.RaftService/Handshake", ""),
     ("/kvstore.raft.v1.RaftService/Exchange", ""),
     ("/kvstore.raft.v1.RaftService/SendFiles", ""),

@@ -103,7 +103,8 @@ async fn admin_call_is_rejected_if_its_body_arrives_after_the_revocation() {
         node.bench.cluster.access.follow(Some(&users));
     };
     let methods = METHODS.iter().map(|(method, _)| *method);
-    for method in methods.filter(|it| it.starts_with(ADMIN_SERVICE) && !it.ends_with("Stream")) {
+    for method in methods.filter(|it| it.starts_with("/kvstore.admin.") && !it.ends_with("Stream"))
+    {
         for content_type in ["application/grpc", "application/grpc-web+proto"] {
             reset();
             let refusal = node.finish_late(grpc(method, content_type, &[])).await;

@@ -9,6 +9,7 @@ mod bank;
 mod batches;
 mod causality;
 mod consistency;
+mod cordons;
 mod counts;
 mod delete_range;
 mod expiry;
@@ -102,6 +103,7 @@ pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
         Box::new(counts::Counts),
         Box::new(backups::Backups::default()),
         Box::new(consistency::ConsistencyChecks),
+        Box::new(cordons::Cordons { clients }),
         Box::new(metadata::Metadata { clients }),
         Box::new(backup_files::BackupFiles { clients }),
         Box::new(full_disk::FullDisk::new(clients)),

@@ -191,6 +191,10 @@ type AdminServiceClient interface {
 	// Returns the client's identity and permissions.
 	WhoAmI(ctx context.Context, in *WhoAmIRequest, opts ...grpc.CallOption) (*WhoAmIResponse, error)
 	// Lists roles, users and tokens. The response contains no secrets.
+	//
+	// SetRole, DeleteRole, SetUser and DeleteUser accept a precondition as a header: `if-match` with
+	// the entry's `changed.at_ms` in quotes, or `if-none-match: *` if the entry must not exist. They
+	// fail with reason VERSION_MISMATCH if it does not hold. Release 0.3.0 ignores these headers.
 	GetAccess(ctx context.Context, in *GetAccessRequest, opts ...grpc.CallOption) (*GetAccessResponse, error)
 	// Creates a role or replaces its permissions. The change takes effect immediately on all nodes,
 	// including on open streams.
@@ -810,6 +814,10 @@ type AdminServiceServer interface {
 	// Returns the client's identity and permissions.
 	WhoAmI(context.Context, *WhoAmIRequest) (*WhoAmIResponse, error)
 	// Lists roles, users and tokens. The response contains no secrets.
+	//
+	// SetRole, DeleteRole, SetUser and DeleteUser accept a precondition as a header: `if-match` with
+	// the entry's `changed.at_ms` in quotes, or `if-none-match: *` if the entry must not exist. They
+	// fail with reason VERSION_MISMATCH if it does not hold. Release 0.3.0 ignores these headers.
 	GetAccess(context.Context, *GetAccessRequest) (*GetAccessResponse, error)
 	// Creates a role or replaces its permissions. The change takes effect immediately on all nodes,
 	// including on open streams.
@@ -2001,5 +2009,283 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 			ClientStreams: true,
 		},
 	},
+	Metadata: "kvstore/admin/v1/admin.proto",
+}
+
+const (
+	MaintenanceService_GetClusterHealth_FullMethodName = "/kvstore.admin.v1.MaintenanceService/GetClusterHealth"
+	MaintenanceService_CordonNode_FullMethodName       = "/kvstore.admin.v1.MaintenanceService/CordonNode"
+	MaintenanceService_UncordonNode_FullMethodName     = "/kvstore.admin.v1.MaintenanceService/UncordonNode"
+	MaintenanceService_CancelSplit_FullMethodName      = "/kvstore.admin.v1.MaintenanceService/CancelSplit"
+	MaintenanceService_RevokeLeases_FullMethodName     = "/kvstore.admin.v1.MaintenanceService/RevokeLeases"
+)
+
+// MaintenanceServiceClient is the client API for MaintenanceService service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service.
+type MaintenanceServiceClient interface {
+	// Returns the health of all members, as the responding node knows it. Needs neither a quorum nor
+	// a working disk.
+	GetClusterHealth(ctx context.Context, in *GetClusterHealthRequest, opts ...grpc.CallOption) (*GetClusterHealthResponse, error)
+	// Puts a node into maintenance mode: it gives up its leaderships, keeps its replicas, and is not
+	// replaced automatically while it is down. Returns once the decision is committed. Idempotent.
+	// FAILED_PRECONDITION if no other node could lead one of its groups, and below cluster version 4.
+	CordonNode(ctx context.Context, in *CordonNodeRequest, opts ...grpc.CallOption) (*CordonNodeResponse, error)
+	// Ends a node's maintenance mode. If the node is down, its replacement timer restarts. Idempotent.
+	UncordonNode(ctx context.Context, in *UncordonNodeRequest, opts ...grpc.CallOption) (*UncordonNodeResponse, error)
+	// Cancels a running split and erases its copies. The cluster then splits only on SplitCluster.
+	// FAILED_PRECONDITION if the split is complete, and below cluster version 4.
+	CancelSplit(ctx context.Context, in *CancelSplitRequest, opts ...grpc.CallOption) (*CancelSplitResponse, error)
+	// Revokes the leases of one owner, which deletes their keys. One call examines at most 1,000
+	// leases, so repeat it with `next_page_token`. Not atomic, and safe to retry.
+	RevokeLeases(ctx context.Context, in *RevokeLeasesRequest, opts ...grpc.CallOption) (*RevokeLeasesResponse, error)
+}
+
+type maintenanceServiceClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewMaintenanceServiceClient(cc grpc.ClientConnInterface) MaintenanceServiceClient {
+	return &maintenanceServiceClient{cc}
+}
+
+func (c *maintenanceServiceClient) GetClusterHealth(ctx context.Context, in *GetClusterHealthRequest, opts ...grpc.CallOption) (*GetClusterHealthResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetClusterHealthResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_GetClusterHealth_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *maintenanceServiceClient) CordonNode(ctx context.Context, in *CordonNodeRequest, opts ...grpc.CallOption) (*CordonNodeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CordonNodeResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_CordonNode_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *maintenanceServiceClient) UncordonNode(ctx context.Context, in *UncordonNodeRequest, opts ...grpc.CallOption) (*UncordonNodeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UncordonNodeResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_UncordonNode_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *maintenanceServiceClient) CancelSplit(ctx context.Context, in *CancelSplitRequest, opts ...grpc.CallOption) (*CancelSplitResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CancelSplitResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_CancelSplit_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *maintenanceServiceClient) RevokeLeases(ctx context.Context, in *RevokeLeasesRequest, opts ...grpc.CallOption) (*RevokeLeasesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RevokeLeasesResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_RevokeLeases_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// MaintenanceServiceServer is the server API for MaintenanceService service.
+// All implementations must embed UnimplementedMaintenanceServiceServer
+// for forward compatibility.
+//
+// Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service.
+type MaintenanceServiceServer interface {
+	// Returns the health of all members, as the responding node knows it. Needs neither a quorum nor
+	// a working disk.
+	GetClusterHealth(context.Context, *GetClusterHealthRequest) (*GetClusterHealthResponse, error)
+	// Puts a node into maintenance mode: it gives up its leaderships, keeps its replicas, and is not
+	// replaced automatically while it is down. Returns once the decision is committed. Idempotent.
+	// FAILED_PRECONDITION if no other node could lead one of its groups, and below cluster version 4.
+	CordonNode(context.Context, *CordonNodeRequest) (*CordonNodeResponse, error)
+	// Ends a node's maintenance mode. If the node is down, its replacement timer restarts. Idempotent.
+	UncordonNode(context.Context, *UncordonNodeRequest) (*UncordonNodeResponse, error)
+	// Cancels a running split and erases its copies. The cluster then splits only on SplitCluster.
+	// FAILED_PRECONDITION if the split is complete, and below cluster version 4.
+	CancelSplit(context.Context, *CancelSplitRequest) (*CancelSplitResponse, error)
+	// Revokes the leases of one owner, which deletes their keys. One call examines at most 1,000
+	// leases, so repeat it with `next_page_token`. Not atomic, and safe to retry.
+	RevokeLeases(context.Context, *RevokeLeasesRequest) (*RevokeLeasesResponse, error)
+	mustEmbedUnimplementedMaintenanceServiceServer()
+}
+
+// UnimplementedMaintenanceServiceServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedMaintenanceServiceServer struct{}
+
+func (UnimplementedMaintenanceServiceServer) GetClusterHealth(context.Context, *GetClusterHealthRequest) (*GetClusterHealthResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method GetClusterHealth not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) CordonNode(context.Context, *CordonNodeRequest) (*CordonNodeResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method CordonNode not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) UncordonNode(context.Context, *UncordonNodeRequest) (*UncordonNodeResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method UncordonNode not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) CancelSplit(context.Context, *CancelSplitRequest) (*CancelSplitResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method CancelSplit not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) RevokeLeases(context.Context, *RevokeLeasesRequest) (*RevokeLeasesResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method RevokeLeases not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) mustEmbedUnimplementedMaintenanceServiceServer() {}
+func (UnimplementedMaintenanceServiceServer) testEmbeddedByValue()                            {}
+
+// UnsafeMaintenanceServiceServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to MaintenanceServiceServer will
+// result in compilation errors.
+type UnsafeMaintenanceServiceServer interface {
+	mustEmbedUnimplementedMaintenanceServiceServer()
+}
+
+func RegisterMaintenanceServiceServer(s grpc.ServiceRegistrar, srv MaintenanceServiceServer) {
+	// If the following call pancis, it indicates UnimplementedMaintenanceServiceServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&MaintenanceService_ServiceDesc, srv)
+}
+
+func _MaintenanceService_GetClusterHealth_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetClusterHealthRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).GetClusterHealth(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_GetClusterHealth_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).GetClusterHealth(ctx, req.(*GetClusterHealthRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _MaintenanceService_CordonNode_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CordonNodeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).CordonNode(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_CordonNode_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).CordonNode(ctx, req.(*CordonNodeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _MaintenanceService_UncordonNode_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UncordonNodeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).UncordonNode(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_UncordonNode_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).UncordonNode(ctx, req.(*UncordonNodeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _MaintenanceService_CancelSplit_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CancelSplitRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).CancelSplit(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_CancelSplit_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).CancelSplit(ctx, req.(*CancelSplitRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _MaintenanceService_RevokeLeases_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RevokeLeasesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).RevokeLeases(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_RevokeLeases_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).RevokeLeases(ctx, req.(*RevokeLeasesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// MaintenanceService_ServiceDesc is the grpc.ServiceDesc for MaintenanceService service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var MaintenanceService_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "kvstore.admin.v1.MaintenanceService",
+	HandlerType: (*MaintenanceServiceServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "GetClusterHealth",
+			Handler:    _MaintenanceService_GetClusterHealth_Handler,
+		},
+		{
+			MethodName: "CordonNode",
+			Handler:    _MaintenanceService_CordonNode_Handler,
+		},
+		{
+			MethodName: "UncordonNode",
+			Handler:    _MaintenanceService_UncordonNode_Handler,
+		},
+		{
+			MethodName: "CancelSplit",
+			Handler:    _MaintenanceService_CancelSplit_Handler,
+		},
+		{
+			MethodName: "RevokeLeases",
+			Handler:    _MaintenanceService_RevokeLeases_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
 	Metadata: "kvstore/admin/v1/admin.proto",
 }

@@ -146,8 +146,8 @@ class Alarm(google.protobuf.message.Message):
     name: builtins.str
     """A stable identifier: no_leader, at_risk, read_only, disk_full, disk_filling, slow_disk, behind,
     damaged, backup_failed, backup_late, mixed_versions, clocks_apart, certificate_ended,
-    certificate_ends, few_files, no_secret, diverged, inconsistent or shard_skew. Later releases
-    may add more.
+    certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded or
+    many_leases. Later releases may add more.
     """
     severity: builtins.str
     """"page" (act now) or "warn" (act within days)."""
@@ -2985,7 +2985,9 @@ class Change(google.protobuf.message.Message):
     by: builtins.str
     """The user who made the change."""
     at_ms: builtins.int
-    """The time of the change, in milliseconds since the Unix epoch."""
+    """The time of the change, in milliseconds since the Unix epoch. Every change of a user or role
+    increases it, so it is also the entry's revision.
+    """
     def __init__(
         self,
         *,
@@ -3455,3 +3457,242 @@ class DeleteTokenResponse(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["deleted", b"deleted", "pending", b"pending"]) -> None: ...
 
 global___DeleteTokenResponse = DeleteTokenResponse
+
+@typing.final
+class GetClusterHealthRequest(google.protobuf.message.Message):
+    """Requests the health of all members."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___GetClusterHealthRequest = GetClusterHealthRequest
+
+@typing.final
+class GetClusterHealthResponse(google.protobuf.message.Message):
+    """The health of all members."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NODES_FIELD_NUMBER: builtins.int
+    SPLIT_CANCELLATION_FIELD_NUMBER: builtins.int
+    split_cancellation: builtins.str
+    """A human-readable reason why the last split was cancelled. Empty once another split has begun."""
+    @property
+    def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NodeHealth]:
+        """The members, ordered by id. Empty until the responding node has joined its cluster."""
+
+    def __init__(
+        self,
+        *,
+        nodes: collections.abc.Iterable[global___NodeHealth] | None = ...,
+        split_cancellation: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["nodes", b"nodes", "split_cancellation", b"split_cancellation"]) -> None: ...
+
+global___GetClusterHealthResponse = GetClusterHealthResponse
+
+@typing.final
+class NodeHealth(google.protobuf.message.Message):
+    """The health of one node. The measurements are absent for a node that is down or standalone, and
+    below cluster version 4.
+    """
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    REACHABLE_FIELD_NUMBER: builtins.int
+    CORDONED_FIELD_NUMBER: builtins.int
+    DEGRADATION_FIELD_NUMBER: builtins.int
+    DEGRADATION_TEXT_FIELD_NUMBER: builtins.int
+    SYNC_SECONDS_FIELD_NUMBER: builtins.int
+    APPLY_DELAY_SECONDS_FIELD_NUMBER: builtins.int
+    SCHEDULING_DELAY_SECONDS_FIELD_NUMBER: builtins.int
+    DISK_FULL_FIELD_NUMBER: builtins.int
+    id: builtins.str
+    """The node's id."""
+    reachable: builtins.bool
+    """Whether the responding node can reach the node."""
+    cordoned: builtins.bool
+    """Whether the node is in maintenance mode."""
+    degradation: builtins.str
+    """Why the node is degraded relative to its peers: disk_full, stalling, slow_disk or slow_apply.
+    Later releases may add more. Empty if the node is not degraded.
+    """
+    degradation_text: builtins.str
+    """The same reason as a human-readable clause, such as "its disk is full"."""
+    sync_seconds: builtins.float
+    """The latency of a write-ahead log sync, in seconds."""
+    apply_delay_seconds: builtins.float
+    """How long a committed entry has been waiting to be applied, in seconds."""
+    scheduling_delay_seconds: builtins.float
+    """How late the operating system wakes the process, in seconds."""
+    disk_full: builtins.bool
+    """Whether the node reports that it has no space for puts."""
+    def __init__(
+        self,
+        *,
+        id: builtins.str = ...,
+        reachable: builtins.bool = ...,
+        cordoned: builtins.bool = ...,
+        degradation: builtins.str = ...,
+        degradation_text: builtins.str = ...,
+        sync_seconds: builtins.float | None = ...,
+        apply_delay_seconds: builtins.float | None = ...,
+        scheduling_delay_seconds: builtins.float | None = ...,
+        disk_full: builtins.bool = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds", "_scheduling_delay_seconds", b"_scheduling_delay_seconds", "_sync_seconds", b"_sync_seconds", "apply_delay_seconds", b"apply_delay_seconds", "scheduling_delay_seconds", b"scheduling_delay_seconds", "sync_seconds", b"sync_seconds"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds", "_scheduling_delay_seconds", b"_scheduling_delay_seconds", "_sync_seconds", b"_sync_seconds", "apply_delay_seconds", b"apply_delay_seconds", "cordoned", b"cordoned", "degradation", b"degradation", "degradation_text", b"degradation_text", "disk_full", b"disk_full", "id", b"id", "reachable", b"reachable", "scheduling_delay_seconds", b"scheduling_delay_seconds", "sync_seconds", b"sync_seconds"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds"]) -> typing.Literal["apply_delay_seconds"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_scheduling_delay_seconds", b"_scheduling_delay_seconds"]) -> typing.Literal["scheduling_delay_seconds"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_sync_seconds", b"_sync_seconds"]) -> typing.Literal["sync_seconds"] | None: ...
+
+global___NodeHealth = NodeHealth
+
+@typing.final
+class CordonNodeRequest(google.protobuf.message.Message):
+    """Identifies a node to cordon."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    id: builtins.str
+    """The node's id."""
+    def __init__(
+        self,
+        *,
+        id: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["id", b"id"]) -> None: ...
+
+global___CordonNodeRequest = CordonNodeRequest
+
+@typing.final
+class CordonNodeResponse(google.protobuf.message.Message):
+    """The node is cordoned, and is transferring its leaderships."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___CordonNodeResponse = CordonNodeResponse
+
+@typing.final
+class UncordonNodeRequest(google.protobuf.message.Message):
+    """Identifies a node to uncordon."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    id: builtins.str
+    """The node's id."""
+    def __init__(
+        self,
+        *,
+        id: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["id", b"id"]) -> None: ...
+
+global___UncordonNodeRequest = UncordonNodeRequest
+
+@typing.final
+class UncordonNodeResponse(google.protobuf.message.Message):
+    """The node is not cordoned."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___UncordonNodeResponse = UncordonNodeResponse
+
+@typing.final
+class CancelSplitRequest(google.protobuf.message.Message):
+    """Cancels the running split."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___CancelSplitRequest = CancelSplitRequest
+
+@typing.final
+class CancelSplitResponse(google.protobuf.message.Message):
+    """The cluster is unsplit, and no split is running."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    CANCELLED_FIELD_NUMBER: builtins.int
+    cancelled: builtins.bool
+    """False if no split was running."""
+    def __init__(
+        self,
+        *,
+        cancelled: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["cancelled", b"cancelled"]) -> None: ...
+
+global___CancelSplitResponse = CancelSplitResponse
+
+@typing.final
+class RevokeLeasesRequest(google.protobuf.message.Message):
+    """Selects the leases to revoke."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    OWNER_FIELD_NUMBER: builtins.int
+    DRY_RUN_FIELD_NUMBER: builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    owner: builtins.str
+    """The owner's name, as in ListLeases. Required. The empty name selects the leases that were
+    granted without authentication.
+    """
+    dry_run: builtins.bool
+    """If true, the leases are only counted."""
+    page_token: builtins.str
+    """The `next_page_token` of the previous call. Empty for the first call."""
+    def __init__(
+        self,
+        *,
+        owner: builtins.str | None = ...,
+        dry_run: builtins.bool = ...,
+        page_token: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_owner", b"_owner", "owner", b"owner"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_owner", b"_owner", "dry_run", b"dry_run", "owner", b"owner", "page_token", b"page_token"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_owner", b"_owner"]) -> typing.Literal["owner"] | None: ...
+
+global___RevokeLeasesRequest = RevokeLeasesRequest
+
+@typing.final
+class RevokeLeasesResponse(google.protobuf.message.Message):
+    """The result of a bulk revocation."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    LEASES_FIELD_NUMBER: builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    leases: builtins.int
+    """The number of leases that this call revoked or, in a dry run, would revoke."""
+    next_page_token: builtins.str
+    """The token for the next call. Empty once all leases have been examined."""
+    def __init__(
+        self,
+        *,
+        leases: builtins.int = ...,
+        next_page_token: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["leases", b"leases", "next_page_token", b"next_page_token"]) -> None: ...
+
+global___RevokeLeasesResponse = RevokeLeasesResponse

@@ -563,6 +563,10 @@ class AdminServiceServicer(object):
 
     def GetAccess(self, request, context):
         """Lists roles, users and tokens. The response contains no secrets.
+
+        SetRole, DeleteRole, SetUser and DeleteUser accept a precondition as a header: `if-match` with
+        the entry's `changed.at_ms` in quotes, or `if-none-match: *` if the entry must not exist. They
+        fail with reason VERSION_MISMATCH if it does not hold. Release 0.3.0 ignores these headers.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1635,5 +1639,211 @@ class AdminService(object):
         return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.AdminService/DeleteToken',
             kvstore_dot_admin_dot_v1_dot_admin__pb2.DeleteTokenRequest.SerializeToString,
             kvstore_dot_admin_dot_v1_dot_admin__pb2.DeleteTokenResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+
+class MaintenanceServiceStub(object):
+    """Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service.
+    """
+
+    def __init__(self, channel):
+        """Constructor.
+
+        Args:
+            channel: A grpc.Channel.
+        """
+        self.GetClusterHealth = channel.unary_unary(
+                '/kvstore.admin.v1.MaintenanceService/GetClusterHealth',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetClusterHealthRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetClusterHealthResponse.FromString,
+                )
+        self.CordonNode = channel.unary_unary(
+                '/kvstore.admin.v1.MaintenanceService/CordonNode',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.CordonNodeRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.CordonNodeResponse.FromString,
+                )
+        self.UncordonNode = channel.unary_unary(
+                '/kvstore.admin.v1.MaintenanceService/UncordonNode',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.UncordonNodeRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.UncordonNodeResponse.FromString,
+                )
+        self.CancelSplit = channel.unary_unary(
+                '/kvstore.admin.v1.MaintenanceService/CancelSplit',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.CancelSplitRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.CancelSplitResponse.FromString,
+                )
+        self.RevokeLeases = channel.unary_unary(
+                '/kvstore.admin.v1.MaintenanceService/RevokeLeases',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.RevokeLeasesRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.RevokeLeasesResponse.FromString,
+                )
+
+
+class MaintenanceServiceServicer(object):
+    """Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service.
+    """
+
+    def GetClusterHealth(self, request, context):
+        """Returns the health of all members, as the responding node knows it. Needs neither a quorum nor
+        a working disk.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CordonNode(self, request, context):
+        """Puts a node into maintenance mode: it gives up its leaderships, keeps its replicas, and is not
+        replaced automatically while it is down. Returns once the decision is committed. Idempotent.
+        FAILED_PRECONDITION if no other node could lead one of its groups, and below cluster version 4.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UncordonNode(self, request, context):
+        """Ends a node's maintenance mode. If the node is down, its replacement timer restarts. Idempotent.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CancelSplit(self, request, context):
+        """Cancels a running split and erases its copies. The cluster then splits only on SplitCluster.
+        FAILED_PRECONDITION if the split is complete, and below cluster version 4.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RevokeLeases(self, request, context):
+        """Revokes the leases of one owner, which deletes their keys. One call examines at most 1,000
+        leases, so repeat it with `next_page_token`. Not atomic, and safe to retry.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+
+def add_MaintenanceServiceServicer_to_server(servicer, server):
+    rpc_method_handlers = {
+            'GetClusterHealth': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetClusterHealth,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetClusterHealthRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetClusterHealthResponse.SerializeToString,
+            ),
+            'CordonNode': grpc.unary_unary_rpc_method_handler(
+                    servicer.CordonNode,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.CordonNodeRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.CordonNodeResponse.SerializeToString,
+            ),
+            'UncordonNode': grpc.unary_unary_rpc_method_handler(
+                    servicer.UncordonNode,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.UncordonNodeRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.UncordonNodeResponse.SerializeToString,
+            ),
+            'CancelSplit': grpc.unary_unary_rpc_method_handler(
+                    servicer.CancelSplit,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.CancelSplitRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.CancelSplitResponse.SerializeToString,
+            ),
+            'RevokeLeases': grpc.unary_unary_rpc_method_handler(
+                    servicer.RevokeLeases,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.RevokeLeasesRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.RevokeLeasesResponse.SerializeToString,
+            ),
+    }
+    generic_handler = grpc.method_handlers_generic_handler(
+            'kvstore.admin.v1.MaintenanceService', rpc_method_handlers)
+    server.add_generic_rpc_handlers((generic_handler,))
+
+
+ # This class is part of an EXPERIMENTAL API.
+class MaintenanceService(object):
+    """Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service.
+    """
+
+    @staticmethod
+    def GetClusterHealth(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.MaintenanceService/GetClusterHealth',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.GetClusterHealthRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.GetClusterHealthResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def CordonNode(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.MaintenanceService/CordonNode',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.CordonNodeRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.CordonNodeResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def UncordonNode(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.MaintenanceService/UncordonNode',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.UncordonNodeRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.UncordonNodeResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def CancelSplit(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.MaintenanceService/CancelSplit',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.CancelSplitRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.CancelSplitResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def RevokeLeases(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.MaintenanceService/RevokeLeases',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.RevokeLeasesRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.RevokeLeasesResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

@@ -320,7 +320,12 @@ class AdminServiceStub:
         kvstore.admin.v1.admin_pb2.GetAccessRequest,
         kvstore.admin.v1.admin_pb2.GetAccessResponse,
     ]
-    """Lists roles, users and tokens. The response contains no secrets."""
+    """Lists roles, users and tokens. The response contains no secrets.
+
+    SetRole, DeleteRole, SetUser and DeleteUser accept a precondition as a header: `if-match` with
+    the entry's `changed.at_ms` in quotes, or `if-none-match: *` if the entry must not exist. They
+    fail with reason VERSION_MISMATCH if it does not hold. Release 0.3.0 ignores these headers.
+    """
 
     SetRole: grpc.UnaryUnaryMultiCallable[
         kvstore.admin.v1.admin_pb2.SetRoleRequest,
@@ -664,7 +669,12 @@ class AdminServiceAsyncStub:
         kvstore.admin.v1.admin_pb2.GetAccessRequest,
         kvstore.admin.v1.admin_pb2.GetAccessResponse,
     ]
-    """Lists roles, users and tokens. The response contains no secrets."""
+    """Lists roles, users and tokens. The response contains no secrets.
+
+    SetRole, DeleteRole, SetUser and DeleteUser accept a precondition as a header: `if-match` with
+    the entry's `changed.at_ms` in quotes, or `if-none-match: *` if the entry must not exist. They
+    fail with reason VERSION_MISMATCH if it does not hold. Release 0.3.0 ignores these headers.
+    """
 
     SetRole: grpc.aio.UnaryUnaryMultiCallable[
         kvstore.admin.v1.admin_pb2.SetRoleRequest,
@@ -1088,7 +1098,12 @@ class AdminServiceServicer(metaclass=abc.ABCMeta):
         request: kvstore.admin.v1.admin_pb2.GetAccessRequest,
         context: _ServicerContext,
     ) -> typing.Union[kvstore.admin.v1.admin_pb2.GetAccessResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.GetAccessResponse]]:
-        """Lists roles, users and tokens. The response contains no secrets."""
+        """Lists roles, users and tokens. The response contains no secrets.
+
+        SetRole, DeleteRole, SetUser and DeleteUser accept a precondition as a header: `if-match` with
+        the entry's `changed.at_ms` in quotes, or `if-none-match: *` if the entry must not exist. They
+        fail with reason VERSION_MISMATCH if it does not hold. Release 0.3.0 ignores these headers.
+        """
 
     @abc.abstractmethod
     def SetRole(
@@ -1143,3 +1158,142 @@ class AdminServiceServicer(metaclass=abc.ABCMeta):
         """Revokes a token."""
 
 def add_AdminServiceServicer_to_server(servicer: AdminServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+
+class MaintenanceServiceStub:
+    """Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service."""
+
+    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
+    GetClusterHealth: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.GetClusterHealthRequest,
+        kvstore.admin.v1.admin_pb2.GetClusterHealthResponse,
+    ]
+    """Returns the health of all members, as the responding node knows it. Needs neither a quorum nor
+    a working disk.
+    """
+
+    CordonNode: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.CordonNodeRequest,
+        kvstore.admin.v1.admin_pb2.CordonNodeResponse,
+    ]
+    """Puts a node into maintenance mode: it gives up its leaderships, keeps its replicas, and is not
+    replaced automatically while it is down. Returns once the decision is committed. Idempotent.
+    FAILED_PRECONDITION if no other node could lead one of its groups, and below cluster version 4.
+    """
+
+    UncordonNode: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.UncordonNodeRequest,
+        kvstore.admin.v1.admin_pb2.UncordonNodeResponse,
+    ]
+    """Ends a node's maintenance mode. If the node is down, its replacement timer restarts. Idempotent."""
+
+    CancelSplit: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.CancelSplitRequest,
+        kvstore.admin.v1.admin_pb2.CancelSplitResponse,
+    ]
+    """Cancels a running split and erases its copies. The cluster then splits only on SplitCluster.
+    FAILED_PRECONDITION if the split is complete, and below cluster version 4.
+    """
+
+    RevokeLeases: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.RevokeLeasesRequest,
+        kvstore.admin.v1.admin_pb2.RevokeLeasesResponse,
+    ]
+    """Revokes the leases of one owner, which deletes their keys. One call examines at most 1,000
+    leases, so repeat it with `next_page_token`. Not atomic, and safe to retry.
+    """
+
+class MaintenanceServiceAsyncStub:
+    """Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service."""
+
+    GetClusterHealth: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.GetClusterHealthRequest,
+        kvstore.admin.v1.admin_pb2.GetClusterHealthResponse,
+    ]
+    """Returns the health of all members, as the responding node knows it. Needs neither a quorum nor
+    a working disk.
+    """
+
+    CordonNode: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.CordonNodeRequest,
+        kvstore.admin.v1.admin_pb2.CordonNodeResponse,
+    ]
+    """Puts a node into maintenance mode: it gives up its leaderships, keeps its replicas, and is not
+    replaced automatically while it is down. Returns once the decision is committed. Idempotent.
+    FAILED_PRECONDITION if no other node could lead one of its groups, and below cluster version 4.
+    """
+
+    UncordonNode: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.UncordonNodeRequest,
+        kvstore.admin.v1.admin_pb2.UncordonNodeResponse,
+    ]
+    """Ends a node's maintenance mode. If the node is down, its replacement timer restarts. Idempotent."""
+
+    CancelSplit: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.CancelSplitRequest,
+        kvstore.admin.v1.admin_pb2.CancelSplitResponse,
+    ]
+    """Cancels a running split and erases its copies. The cluster then splits only on SplitCluster.
+    FAILED_PRECONDITION if the split is complete, and below cluster version 4.
+    """
+
+    RevokeLeases: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.RevokeLeasesRequest,
+        kvstore.admin.v1.admin_pb2.RevokeLeasesResponse,
+    ]
+    """Revokes the leases of one owner, which deletes their keys. One call examines at most 1,000
+    leases, so repeat it with `next_page_token`. Not atomic, and safe to retry.
+    """
+
+class MaintenanceServiceServicer(metaclass=abc.ABCMeta):
+    """Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service."""
+
+    @abc.abstractmethod
+    def GetClusterHealth(
+        self,
+        request: kvstore.admin.v1.admin_pb2.GetClusterHealthRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.GetClusterHealthResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.GetClusterHealthResponse]]:
+        """Returns the health of all members, as the responding node knows it. Needs neither a quorum nor
+        a working disk.
+        """
+
+    @abc.abstractmethod
+    def CordonNode(
+        self,
+        request: kvstore.admin.v1.admin_pb2.CordonNodeRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.CordonNodeResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.CordonNodeResponse]]:
+        """Puts a node into maintenance mode: it gives up its leaderships, keeps its replicas, and is not
+        replaced automatically while it is down. Returns once the decision is committed. Idempotent.
+        FAILED_PRECONDITION if no other node could lead one of its groups, and below cluster version 4.
+        """
+
+    @abc.abstractmethod
+    def UncordonNode(
+        self,
+        request: kvstore.admin.v1.admin_pb2.UncordonNodeRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.UncordonNodeResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.UncordonNodeResponse]]:
+        """Ends a node's maintenance mode. If the node is down, its replacement timer restarts. Idempotent."""
+
+    @abc.abstractmethod
+    def CancelSplit(
+        self,
+        request: kvstore.admin.v1.admin_pb2.CancelSplitRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.CancelSplitResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.CancelSplitResponse]]:
+        """Cancels a running split and erases its copies. The cluster then splits only on SplitCluster.
+        FAILED_PRECONDITION if the split is complete, and below cluster version 4.
+        """
+
+    @abc.abstractmethod
+    def RevokeLeases(
+        self,
+        request: kvstore.admin.v1.admin_pb2.RevokeLeasesRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.RevokeLeasesResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.RevokeLeasesResponse]]:
+        """Revokes the leases of one owner, which deletes their keys. One call examines at most 1,000
+        leases, so repeat it with `next_page_token`. Not atomic, and safe to retry.
+        """
+
+def add_MaintenanceServiceServicer_to_server(servicer: MaintenanceServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
