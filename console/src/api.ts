@@ -6,7 +6,7 @@ import { createGrpcWebTransport } from "@connectrpc/connect-web";
 import { KvService } from "../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { Client, KvError } from "../../clients/typescript/src/browser.js";
 import { failureOf } from "../../clients/typescript/src/errors.js";
-import { AdminService } from "../gen/kvstore/admin/v1/admin_pb.js";
+import { AdminService, MaintenanceService } from "../gen/kvstore/admin/v1/admin_pb.js";
 import { sendToken } from "./credential.js";
 
 export type { Entry, Stats } from "../../clients/typescript/src/browser.js";
@@ -22,6 +22,9 @@ export const kv = new Client({ connect: () => ({ transport }) });
 
 /** The client for admin calls. It does not retry. */
 export const admin = createClient(AdminService, transport);
+
+/** The client for node health and cordons. It does not retry. */
+export const maintenance = createClient(MaintenanceService, transport);
 
 /** The generated stubs behind `kv`, for single pages and streams. They do not retry. */
 export const kvService = createClient(KvService, transport);

@@ -2,7 +2,7 @@
 
 import { useRef } from "preact/hooks";
 
-import { admin, type KvError } from "./api.js";
+import { admin, errorOf, type KvError, maintenance } from "./api.js";
 import { usePolled } from "./load.js";
 import { type Cluster, judge, type Verdict } from "./verdict.js";
 
@@ -35,17 +35,30 @@ type Snapshot = Omit<View, "failure" | "again">;
 
 async function fetchCluster(signal: AbortSignal): Promise<Cluster> {
   const limit = { timeoutMs: TIMEOUT_MS, signal };
-  const [status, { nodes }, { shards }, settings] = await Promise.all([
+  const [status, { nodes }, { shards }, health, settings] = await Promise.all([
     admin.status({}, limit),
     admin.listNodes({}, limit),
     admin.listShards({}, limit),
+    maintenance.getClusterHealth({}, limit).catch((thrown: unknown) => {
+      // During an upgrade, a load balancer may send the call to a node of an older release.
+      if (!["UNIMPLEMENTED", "PERMISSION_DENIED"].includes(errorOf(thrown).code)) {
+        throw thrown;
+      }
+      return undefined;
+    }),
     // A standalone node may have no cluster settings.
     admin.getClusterSettings({}, limit).then(
       (answer) => answer.settings,
       () => undefined,
     ),
   ]);
-  return { status, nodes, shards, settings };
+
+  const reports = new Map(health?.nodes.map((report) => [report.id, report]));
+  const members = nodes.map((node) => {
+    const { reachable = true, cordoned = false, degradationText = "" } = reports.get(node.id) ?? {};
+    return { ...node, reachable, cordoned, degradationText };
+  });
+  return { status, nodes: members, shards, settings };
 }
 
 function updated(last: Snapshot, cluster: Cluster): Snapshot {

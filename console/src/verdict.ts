@@ -4,14 +4,18 @@ import type {
   Alarm,
   ClusterSettings,
   Node,
+  NodeHealth,
   Shard,
   StatusResponse,
 } from "../gen/kvstore/admin/v1/admin_pb.js";
 import { count, listed, several, span } from "./text.js";
 
+/** A node and, if it is known, its health. */
+export type Member = Node & Partial<Pick<NodeHealth, "reachable" | "cordoned" | "degradationText">>;
+
 /** The combined responses of one poll of the node. */
 export interface Cluster {
-  readonly nodes: readonly Node[];
+  readonly nodes: readonly Member[];
   readonly shards: readonly Shard[];
   /** The node that answered. */
   readonly status: StatusResponse;
@@ -36,8 +40,17 @@ export interface Verdict {
   readonly problems: readonly Problem[];
 }
 
-export function isAway({ state }: Node): boolean {
-  return state === "down" || state === "lost";
+export function isAway({ state, reachable }: Member): boolean {
+  return state === "down" || state === "lost" || reachable === false;
+}
+
+export function isDegraded(node: Member): boolean {
+  return Boolean(node.degradationText) && !isAway(node);
+}
+
+/** True if a quorum cannot rely on the node. */
+function isImpaired(node: Member): boolean {
+  return isAway(node) || isDegraded(node);
 }
 
 /** Returns why a shard is unavailable, or an empty string if it is available. */
@@ -55,10 +68,10 @@ export function obstacle(
 
 /** Returns how many more nodes can fail before some documents become unavailable. */
 export function spare({ nodes, shards }: Cluster): number {
-  const away = new Set(nodes.filter(isAway).map(({ id }) => id));
+  const impaired = new Set(nodes.filter(isImpaired).map(({ id }) => id));
   const left = shards.map(({ voters }) => {
     const majority = Math.floor(voters.length / 2) + 1;
-    return voters.filter((id) => !away.has(id)).length - majority;
+    return voters.filter((id) => !impaired.has(id)).length - majority;
   });
   return Math.max(0, Math.min(...left));
 }
@@ -72,13 +85,18 @@ function outlook(cluster: Cluster): string {
     return "This is the only node. While it is down, nothing can be read or written.";
   }
   const more = spare(cluster);
-  return more === 0
-    ? "If one more node fails, documents will become unavailable."
+  if (more === 0) {
+    const effect = nodes.some(isDegraded) ? "may become slow or" : "will become";
+    return `If one more node fails, documents ${effect} unavailable.`;
+  }
+  return nodes.some(isImpaired)
+    ? `${several(more, "more node")} can fail without loss of availability.`
     : `${more === 1 ? "Any one node" : `Any ${count(more)} nodes`} can fail without loss of availability.`;
 }
 
-function awayProblem(node: Node, { nodes, settings }: Cluster): Problem {
+function awayProblem(node: Member, { nodes, settings }: Cluster): Problem {
   const replaced = node.state === "lost" ? "Its replicas are being rebuilt on other nodes." : "";
+  const cordoned = node.cordoned ? "It is cordoned, so it is not replaced automatically." : "";
   const after = settings?.replaceAfterSeconds ?? 0;
   const spares =
     nodes.filter((other) => !isAway(other)).length >= (settings?.replicationFactor ?? Infinity);
@@ -89,7 +107,16 @@ function awayProblem(node: Node, { nodes, settings }: Cluster): Problem {
   return {
     id: `away ${node.id}`,
     what: `${node.id} is not responding.`,
-    todo: `Restart it (its address was ${node.address}). ${replaced || soon}`.trim(),
+    todo: `Restart it (its address was ${node.address}). ${replaced || cordoned || soon}`.trim(),
+  };
+}
+
+function degradedProblem({ id, degradationText }: Member): Problem {
+  return {
+    id: `degraded ${id}`,
+    what: `${id} is degraded, because ${degradationText}.`,
+    todo: "Check its disk and CPU. It gets its leaderships back after a stable period.",
+    node: id,
   };
 }
 
@@ -135,18 +162,34 @@ function nodeProblem({ ready, writable, node, notReadyReason }: StatusResponse):
 export function judge(cluster: Cluster): Verdict {
   const { nodes, status } = cluster;
   const away = nodes.filter(isAway);
-  const out = [...shardProblem("no majority", cluster), ...shardProblem("no leader", cluster)];
+  const degraded = nodes.filter(isDegraded);
+  const impairments = [
+    ...away.map((node) => awayProblem(node, cluster)),
+    ...degraded.map(degradedProblem),
+  ];
+  const noMajority = shardProblem("no majority", cluster);
+  // A degraded node may not have applied recent changes, so its view of the shards is unreliable.
+  if (noMajority.length === 0 && degraded.some(({ id }) => id === status.node)) {
+    return {
+      state: "weak",
+      sentence: `${status.node}, which serves this console, is degraded.`,
+      outlook: "Its view of the cluster may be outdated. Open the console of another node.",
+      problems: impairments,
+    };
+  }
+
+  const out = [...noMajority, ...shardProblem("no leader", cluster)];
   const broken = out.length > 0 ? out : nodeProblem(status);
   return {
-    state: broken.length > 0 ? "broken" : away.length > 0 ? "weak" : "well",
+    state: broken.length > 0 ? "broken" : impairments.length > 0 ? "weak" : "well",
     sentence: sentence(cluster, away),
     outlook: broken.length > 0 ? "" : outlook(cluster),
-    problems: [...broken, ...away.map((node) => awayProblem(node, cluster))],
+    problems: [...broken, ...impairments],
   };
 }
 
 /** Alarms that the verdict already covers, and detects sooner. */
-const COVERED_ALARMS = new Set(["no_leader", "at_risk"]);
+export const COVERED_ALARMS = new Set(["no_leader", "at_risk", "degraded"]);
 
 /** Formats an alarm as a problem with its remedy. */
 export function alarmProblem({ name, text, remedy, nodes }: Alarm): Problem {
@@ -170,6 +213,7 @@ export function withAlarms(verdict: Verdict, alarms: readonly Alarm[]): Verdict 
     ...verdict,
     state: isWell ? "weak" : verdict.state,
     sentence: isWell ? problems[0].what : verdict.sentence,
+    outlook: isWell ? "" : verdict.outlook,
     problems: [...verdict.problems, ...problems],
   };
 }
@@ -191,6 +235,7 @@ export function withSlowNodes(verdict: Verdict, slow: ReadonlyMap<string, string
     ...verdict,
     state: isWell ? "weak" : verdict.state,
     sentence: isWell ? `All nodes are up, but ${which} slow.` : verdict.sentence,
+    outlook: isWell ? "" : verdict.outlook,
     problems: [...verdict.problems, ...problems],
   };
 }
@@ -210,6 +255,10 @@ function sentence({ nodes, shards, status }: Cluster, away: readonly Node[]): st
     const names = listed(away.map(({ id }) => id));
     const are = away.length === 1 ? "is" : "are";
     return `All documents can be read and written, but ${names} ${are} down.`;
+  }
+  const degraded = nodes.filter(isDegraded).map(({ id }) => id);
+  if (degraded.length > 0) {
+    return `All nodes are up, but ${listed(degraded)} ${degraded.length === 1 ? "is" : "are"} degraded.`;
   }
   const all = nodes.length === 1 ? "The node is" : `All ${several(nodes.length, "node")} are`;
   return `Healthy. ${all} up.`;

@@ -103,6 +103,27 @@ test("Create does not replace a user or role, even one that the page has not lis
     assert.deepEqual((await roleNamed("late"))?.read, ["a/"]);
   }));
 
+test("a save does not undo a change made between its read and its write", async () => {
+  await admin.setRole({ name: "raced", read: ["kept/", "revoked/"] });
+  await cluster.visit("#/access?tab=roles", async (page) => {
+    await page.route(
+      "**/SetRole",
+      async (route) => {
+        await admin.setRole({ name: "raced", read: ["kept/"] });
+        await route.continue();
+      },
+      { times: 1 },
+    );
+    await button(page, "Edit raced").click();
+    await field(page, "Write prefix 1").fill("mine/");
+    await finish(page, "Save");
+
+    const role = await roleNamed("raced");
+    assert.deepEqual([role?.read, role?.write], [["kept/"], ["mine/"]]);
+  });
+  await admin.deleteRole({ name: "raced" });
+});
+
 test("an edit keeps concurrent changes, and does not recreate a deleted user", async () => {
   await admin.setRole({ name: "shared", read: ["line\nbreak/", "old/"] });
   await admin.setUser({ name: "bob", roles: { names: ["reader"] }, inFlight: 7 });

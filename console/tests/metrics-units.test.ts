@@ -16,7 +16,7 @@ import { COMPARED_PANELS, linesOf } from "../src/metrics/panels.js";
 import { firstShown, isolated, lateStarters, latest } from "../src/metrics/series.js";
 import { tickLabels, ticks, type Unit } from "../src/metrics/units.js";
 import { evidenceOf, outliersOf, slowResponders } from "../src/overview/outliers.js";
-import { type Cluster, judge, withAlarms, withSlowNodes } from "../src/verdict.js";
+import { type Cluster, judge, type Member, withAlarms, withSlowNodes } from "../src/verdict.js";
 import { historyOf, POINTS, type Profile } from "./support/history.js";
 
 /** A cluster of three nodes and two shards, in which the given nodes are down. */
@@ -56,6 +56,30 @@ test("the verdict says what is wrong", () => {
   }
   assert.equal(judge(cluster([])).outlook, "Any one node can fail without loss of availability.");
   assert.match(judge(cluster(["n2"])).outlook, /one more node fails/);
+});
+
+test("the verdict does not count on a node that is degraded, slow, or down while draining", () => {
+  const judged = (id: string, change: Partial<Member>, leader = "n1") => {
+    const base = cluster([], leader);
+    return judge({
+      ...base,
+      nodes: base.nodes.map((it) => (it.id === id ? { ...it, ...change } : it)),
+    });
+  };
+  const full = { degradationText: "its disk is full" };
+
+  const { state, sentence, outlook, problems } = judged("n2", full);
+  assert.deepEqual([state, sentence], ["weak", "All nodes are up, but n2 is degraded."]);
+  assert.match(outlook, /one more node fails/);
+  assert.equal(problems[0]?.what, "n2 is degraded, because its disk is full.");
+
+  assert.equal(judged("n1", full, "").sentence, "n1, which serves this console, is degraded.");
+  assert.match(
+    judged("n2", { state: "draining", reachable: false }).outlook,
+    /one more node fails/,
+  );
+  assert.equal(withSlowNodes(judge(cluster([])), new Map([["n2", "slow"]])).outlook, "");
+  assert.equal(judged("n2", { cordoned: true }).state, "well");
 });
 
 test("an urgent alarm comes first, unless something is broken", () => {

@@ -58,7 +58,8 @@ test("a slowed node is named with its values", async (context) => {
   }
   await cluster.visit("", async (page) => {
     page.setDefaultTimeout(90_000);
-    await page.getByRole("heading", { name: `but ${slowed.id} is slow` }).waitFor();
+    await page.getByRole("heading", { name: `but ${slowed.id} is degraded` }).waitFor();
+    await page.getByText("If one more node fails").waitFor();
     await page
       .getByText(new RegExp(`${slowed.id} is slow.* is \\d.*, compared with \\d`))
       .waitFor();
@@ -116,6 +117,7 @@ test("slow calls and charts cover all nodes, or the selected node", () =>
 test("a killed node is on the overview within 5 s", () =>
   cluster.visit("", async (page) => {
     await page.getByText("3 of 3").waitFor();
+    await page.getByText("n1 is degraded").waitFor({ state: "detached", timeout: 90_000 });
     await cluster.node("n2").kill();
     await page.getByText("n2 is not responding").waitFor({ timeout: 5_000 });
     // The remaining nodes elect a new leader.

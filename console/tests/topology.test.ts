@@ -54,7 +54,7 @@ test("an observer selects a shard by keyboard, and sees no actions", () =>
           .waitFor();
       }
       assert.equal(await page.locator(".replica[aria-pressed=true]").count(), 3);
-      assert.equal(await page.getByRole("button", { name: /Drain|Check|Move/ }).count(), 0);
+      assert.equal(await page.getByRole("button", { name: /Cordon|Drain|Check|Move/ }).count(), 0);
       await page.goto(`${cluster.url}#/node?id=n4&tab=settings`);
       await page.getByRole("heading", { name: "Operations" }).waitFor();
       assert.equal(await page.getByRole("link", { name: /Settings|Slowest/ }).count(), 0);
@@ -164,6 +164,25 @@ test("a leader moves, and returns as the dialog says", async () => {
       page.getByRole("dialog").getByRole("button", { name: "Move leader" }).click(),
     ]);
     await eventually(async () => (await leader()) === original);
+  });
+});
+
+test("a cordon moves a node's leaders but not its replicas", async () => {
+  await eventually(settled);
+  const id = (await listShards())[0]?.leader ?? "";
+  const replicas = (await replicasOn(id)).length;
+  await cluster.visit("#/cluster", async (page) => {
+    await button(page, `Cordon ${id}`).click();
+    await assertAccessible(page, "cordon");
+    await button(page, "Cordon").click();
+    await card(page, id).getByText("up, cordoned").waitFor();
+    await eventually(async () => (await listShards()).every(({ leader }) => leader !== id));
+    assert.equal((await replicasOn(id)).length, replicas);
+
+    await button(page, `Uncordon ${id}`).click();
+    await button(page, "Uncordon").click();
+    await button(page, `Cordon ${id}`).waitFor();
+    await eventually(settled);
   });
 });
 

@@ -1,13 +1,16 @@
-// Saves users and roles. SetUser and SetRole are unconditional upserts, so each save first reads the
-// current entry. That detects changes made while the form was open, but is not atomic.
+// Saves users and roles. Each save merges the form's edits into the current entry, and writes the
+// result on the condition that the entry has not changed since it was read.
 
 import { Code, ConnectError } from "@connectrpc/connect";
 
-import { admin } from "../api.js";
+import type { Change } from "../../gen/kvstore/admin/v1/admin_pb.js";
+import { admin, errorOf } from "../api.js";
 import { type RoleFields, roleUpdate, type UserFields, userUpdate } from "./model.js";
 
 /** A node waits up to three seconds for the other nodes to confirm a change. */
 export const CALL = { timeoutMs: 15_000 };
+
+const ATTEMPTS_MAX = 3;
 
 export const BLANK_ROLE: RoleFields = { name: "", read: [], write: [], observe: false };
 export const BLANK_USER: UserFields = {
@@ -28,21 +31,45 @@ function lookUp<T extends { name: string }>(entries: T[], name: string, expected
   return entry;
 }
 
+/** Returns the options of a call that fails if `entry` has changed or, without one, if it exists. */
+function ifUnchanged(entry: { changed?: Change | undefined } | undefined) {
+  const headers = entry ? { "if-match": `"${entry.changed?.atMs}"` } : { "if-none-match": "*" };
+  return { ...CALL, headers };
+}
+
+/** Repeats a read-modify-write cycle whose precondition failed. */
+async function withRetries<T>(save: () => Promise<T>): Promise<T> {
+  for (let attempt = 1; ; attempt++) {
+    try {
+      return await save();
+    } catch (thrown) {
+      if (errorOf(thrown).reason !== "VERSION_MISMATCH" || attempt === ATTEMPTS_MAX) {
+        throw thrown;
+      }
+    }
+  }
+}
+
 /** Creates a role if there is no `base`, and otherwise applies the edits made to `base`. */
-export async function saveRole(base: RoleFields | undefined, edited: RoleFields) {
-  const { roles } = await admin.getAccess({}, CALL);
-  const current = lookUp(roles, edited.name, base !== undefined);
-  return admin.setRole(roleUpdate(base ?? BLANK_ROLE, edited, current ?? BLANK_ROLE), CALL);
+export function saveRole(base: RoleFields | undefined, edited: RoleFields) {
+  return withRetries(async () => {
+    const { roles } = await admin.getAccess({}, CALL);
+    const current = lookUp(roles, edited.name, base !== undefined);
+    const update = roleUpdate(base ?? BLANK_ROLE, edited, current ?? BLANK_ROLE);
+    return admin.setRole(update, ifUnchanged(current));
+  });
 }
 
 /** Like `saveRole`, for a user. */
-export async function saveUser(
+export function saveUser(
   base: UserFields | undefined,
   edited: UserFields,
   flags: { disabled?: boolean; newCertificates?: boolean },
 ) {
-  const { users } = await admin.getAccess({}, CALL);
-  const current = lookUp(users, edited.name, base !== undefined);
-  const update = userUpdate(base ?? BLANK_USER, edited, current ?? BLANK_USER);
-  return admin.setUser({ ...update, ...flags }, CALL);
+  return withRetries(async () => {
+    const { users } = await admin.getAccess({}, CALL);
+    const current = lookUp(users, edited.name, base !== undefined);
+    const update = userUpdate(base ?? BLANK_USER, edited, current ?? BLANK_USER);
+    return admin.setUser({ ...update, ...flags }, ifUnchanged(current));
+  });
 }

@@ -7,7 +7,7 @@ import type { Since, View } from "../cluster.js";
 import { address } from "../route.js";
 import { clock } from "../text.js";
 import { Heading, Icon, Notice } from "../ui/index.js";
-import { alarmProblem, type Verdict } from "../verdict.js";
+import { alarmProblem, COVERED_ALARMS, type Verdict } from "../verdict.js";
 
 const LOOKS = {
   well: { tone: "good", icon: CircleCheck },
@@ -44,7 +44,9 @@ function sinceText(since: Since | undefined): string {
 }
 
 export function Warnings({ alarms }: { alarms: readonly Alarm[] }) {
-  const warnings = alarms.filter(({ severity }) => severity !== "page").map(alarmProblem);
+  const warnings = alarms
+    .filter(({ name, severity }) => severity !== "page" && !COVERED_ALARMS.has(name))
+    .map(alarmProblem);
   if (warnings.length === 0) {
     return null;
   }

@@ -6,7 +6,7 @@ import type { Shard } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { admin } from "../api.js";
 import { CliHint, ConfirmDialog, Field, Notice, toast } from "../ui/index.js";
 import { CALL, type ClusterProps } from "./parts.js";
-import { leaderCandidates, preferredLeader } from "./placement.js";
+import { canLead, leaderCandidates, preferredLeader } from "./placement.js";
 
 export function MoveLeader({
   shard,
@@ -18,6 +18,8 @@ export function MoveLeader({
   const [candidates] = useState(() => leaderCandidates(shard, cluster.nodes));
   const [node, setNode] = useState(candidates[0]?.id ?? "");
   const preferred = preferredLeader(shard);
+  const returns =
+    preferred !== node && cluster.nodes.some((it) => it.id === preferred && canLead(it));
   const move = async (): Promise<void> => {
     await admin.moveLeader({ shard: shard.id, node }, CALL);
     toast(`Moved the leader of shard #${shard.id} to ${node}`);
@@ -40,10 +42,10 @@ export function MoveLeader({
           ))}
         </select>
       </Field>
-      {preferred !== undefined && preferred !== node && (
+      {returns && (
         <Notice tone="warn">
           The move is temporary. After about 5 seconds, leader balancing returns the leadership to{" "}
-          {preferred} if that node is up to date. To keep leaders off a node, drain it.
+          {preferred} if that node is up to date. To keep leaders off a node, cordon it.
         </Notice>
       )}
       <CliHint command={`shard move-leader ${shard.id}`} argument={node} />

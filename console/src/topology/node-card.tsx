@@ -8,6 +8,7 @@ import { bytes, several } from "../text.js";
 import { Badge, Meter, NodeLink, NodeState } from "../ui/index.js";
 import { isAway } from "../verdict.js";
 import { NodeReplicas } from "./chips.js";
+import { CordonButton } from "./cordon.js";
 import { DrainButton } from "./drain.js";
 import type { ClusterProps } from "./parts.js";
 import { type Replica, summaryOf } from "./placement.js";
@@ -57,6 +58,7 @@ export function NodeCard({ observed, replicas, selected, onSelect, ...props }: N
             {several(alarms.length, "alarm")}
           </Badge>
         )}
+        <CordonButton {...props} small />
         <DrainButton {...props} small />
       </div>
       {detailOf(node) && <p class={down ? "small bad" : "small warn"}>{detailOf(node)}</p>}

@@ -20,6 +20,7 @@ import {
   Tabs,
 } from "../ui/index.js";
 import { isAway } from "../verdict.js";
+import { CordonButton } from "./cordon.js";
 import { DrainButton } from "./drain.js";
 import { detailOf } from "./node-card.js";
 import { Alarms, Membership, NodeStats } from "./node-status.js";
@@ -75,6 +76,7 @@ export const NodePage = clusterPage("Node", (props) => {
                   </option>
                 ))}
               </select>
+              <CordonButton key={`cordon ${id}`} {...props} node={node} />
               <DrainButton key={id} {...props} node={node} />
             </>
           )

@@ -2,7 +2,7 @@
 
 import type { Node, Shard } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { several } from "../text.js";
-import { type Cluster, isAway, obstacle } from "../verdict.js";
+import { type Cluster, isAway, isDegraded, type Member, obstacle } from "../verdict.js";
 
 export interface Replica {
   readonly shard: number;
@@ -80,12 +80,16 @@ export function preferredLeader({ target, voters }: Shard): string | undefined {
   return target.find((id) => voters.includes(id));
 }
 
+export function canLead(node: Member): boolean {
+  return !isAway(node) && !isDegraded(node) && !node.cordoned;
+}
+
 /** Returns the nodes that can take over a shard's leadership. */
 export function leaderCandidates(shard: Shard, nodes: readonly Node[]): Node[] {
   return obstacle(shard, nodes) !== ""
     ? []
     : nodes.filter(
-        (node) => shard.voters.includes(node.id) && node.id !== shard.leader && !isAway(node),
+        (node) => shard.voters.includes(node.id) && node.id !== shard.leader && canLead(node),
       );
 }
 

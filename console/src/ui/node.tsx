@@ -1,13 +1,12 @@
-import type { Node } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { address } from "../route.js";
-import { Badge, type Tone } from "./values.js";
+import { isAway, isDegraded, type Member } from "../verdict.js";
+import { Badge } from "./values.js";
 
-const TONES: Record<string, Tone> = { up: "good", down: "bad", lost: "bad" };
-
-export function NodeState({ node }: { node: Pick<Node, "state"> }) {
+export function NodeState({ node }: { node: Member }) {
+  const state = node.state === "up" && isDegraded(node) ? "degraded" : node.state;
   return (
-    <Badge dot tone={TONES[node.state] ?? "warn"}>
-      {node.state}
+    <Badge dot tone={isAway(node) ? "bad" : state === "up" && !node.cordoned ? "good" : "warn"}>
+      {node.cordoned ? `${state}, cordoned` : state}
     </Badge>
   );
 }
