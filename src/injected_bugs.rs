@@ -127,6 +127,10 @@ pub(crate) enum Bug {
     DroppedRequestIds,
     /// A leader removes a voter although no majority of the remaining voters is responding.
     RemovalWithoutQuorum,
+    /// A corrupt replica is retired although no other replica is verified to be intact.
+    UnverifiedSource,
+    /// A degraded node keeps serving clients, and its peers keep sending it reads and other work.
+    DegradedNodeInUse,
     /// A renewal is acknowledged, but does not move the lease's deadline.
     IgnoredRenewal,
     /// A split or a restore copies leased keys without their member rows, so the keys outlive their

@@ -15,11 +15,14 @@
 //! cluster then adds a new replica on this node. Nothing is moved or removed until the id is
 //! retired, so an operator can still restore a file manually.
 //!
-//! Replacement needs a quorum of the other replicas. If the corrupt replica is the only one,
-//! requests for its shard fail with CORRUPTION, and all other shards are still served.
+//! Replacement needs a quorum of the other replicas, one of which is verified to be intact
+//! (`repair`). If the corrupt replica is the only one, requests for its shard fail with CORRUPTION,
+//! and all other shards are still served.
 //!
 //! Used by `node/replicas` (when opening replicas, and in each reconciliation round),
 //! `server/cluster` (before startup) and `node/check`.
+
+mod repair;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -31,9 +34,8 @@ use tokio::time::Instant;
 
 use super::Node;
 use super::replica_table::ReplicaTable;
-use crate::cluster::ClusterState;
 use crate::error::{Error, Reason, Result};
-use crate::raft::blocking::blocking;
+use crate::raft::Replica;
 use crate::raft::log::LogStore;
 use crate::raft::state::ReplicaState;
 use crate::raft::types::{GroupId, ReplicaId};
@@ -62,7 +64,7 @@ pub(super) struct CorruptReplica {
     what: String,
     /// True if the replica keeps running despite the corruption.
     runs: bool,
-    /// Why the cluster rejected the request to replace the replica.
+    /// Why the replica has not been replaced yet.
     refused: Option<String>,
     /// For the meta group: the time at which the node exits to get a new replica.
     restart_at: Option<Instant>,
@@ -180,7 +182,7 @@ impl Node {
     }
 
     /// Marks a replica for replacement because a consistency check has found it faulty. The next
-    /// round of [`Self::replace_corrupt_replicas`] starts the replacement. Fails if the replica is
+    /// round of [`Self::repair_corrupt_replicas`] starts the replacement. Fails if the replica is
     /// not on this node.
     pub(super) fn condemn(
         &self,
@@ -217,19 +219,10 @@ impl Node {
         self.corrupt_replicas.lock().get(&id).is_some_and(|damage| damage.replica == replica)
     }
 
-    /// Durably marks this node's replica of the meta group as lost, if a consistency check has
-    /// found it faulty. The node cannot run without that group, so it exits, and on its next start
-    /// asks the other nodes for a new replica.
-    fn give_up_condemned_meta(&self) -> Result<()> {
-        let id = GroupId::META;
-        if self.corrupt_replicas.lock().get(&id).is_none_or(|damage| damage.restart_at.is_some()) {
-            return Ok(());
-        }
-        blocking(|| self.table.lock().lose([id])).map_err(super::replicas::disk)?;
-        if let Some(damage) = self.corrupt_replicas.lock().get_mut(&id) {
-            damage.restart_at = Some(Instant::now() + RESTART_DELAY);
-        }
-        Ok(())
+    /// Returns true if a read, a backup or a scrub has found corruption in a running replica.
+    pub(super) fn has_known_corruption(&self, replica: &Replica) -> bool {
+        self.is_corrupt(replica.group(), replica.id())
+            || self.scrub_findings().iter().any(|(group, _)| *group == replica.group())
     }
 
     /// Returns why the node must restart to replace its replica of the meta group, if it must.
@@ -281,62 +274,16 @@ impl Node {
         all
     }
 
-    /// Asks the cluster to replace this node's corrupt replicas.
-    pub(super) async fn replace_corrupt_replicas(&self, state: &ClusterState) -> Result<()> {
-        self.record_runtime_corruption();
-        self.give_up_condemned_meta()?;
-        if state.members.len() == 1 {
-            return Ok(());
-        }
-        let damages = self.corrupt_replicas.lock().clone();
-        for (id, damage) in damages {
-            let shard = ShardId(id.0);
-            if state.replica_on(shard, self.name()) != Some(damage.replica)
-                || damage.runs && !self.peers_form_quorum(state, shard)
-            {
-                continue;
-            }
-            if let Some(replica) = self.replica(id).filter(|_| damage.refused.is_none()) {
-                // Transfer leadership first, so that clients do not have to wait for an election.
-                replica.step_down().await;
-            }
-            match self.meta.change(|state| state.renew_replica(shard, damage.replica)).await {
-                Ok(()) => {
-                    tracing::info!("{shard}: the cluster will create a new replica on this node");
-                }
-                Err(error) if error.reason() == Reason::FailedPrecondition => {
-                    let refused = format!("{}: {RESTORE}", error.message());
-                    if damage.refused.as_ref() != Some(&refused) {
-                        tracing::error!("{shard} cannot be replaced: {refused}");
-                    }
-                    if let Some(damage) = self.corrupt_replicas.lock().get_mut(&id) {
-                        damage.refused = Some(refused);
-                    }
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
-    }
-
     /// Records the corruption that the engines of running replicas have detected.
-    fn record_runtime_corruption(&self) {
-        for replica in self.replicas() {
+    pub(super) fn record_runtime_corruption(&self) {
+        for replica in self.replicas.load().values() {
             let Some(error) = replica.state().engine().damage() else { continue };
             let damage = CorruptReplica::new(replica.id(), error.to_string(), true);
             let id = replica.group();
             self.corrupt_replicas.lock().entry(id).or_insert_with(|| {
-                tracing::error!("{}: the local replica is corrupt: {}", ShardId(id.0), damage.what);
+                tracing::error!("{id}: the local replica is corrupt: {}", damage.what);
                 damage
             });
         }
-    }
-
-    /// Returns true if the shard's voters on other reachable nodes form a quorum.
-    fn peers_form_quorum(&self, state: &ClusterState, shard: ShardId) -> bool {
-        let Some(shard) = state.shard(shard) else { return false };
-        let others = shard.voters.values().filter(|node| *node != self.name());
-        let up = others.filter(|node| self.settings.transport.reaches(node)).count();
-        2 * up > shard.voters.len()
     }
 }

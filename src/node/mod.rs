@@ -297,6 +297,7 @@ impl Node {
             run(Box::pin(Arc::clone(self).send_coalesced_heartbeats())),
             run(Box::pin(controller::move_replicas(Arc::clone(self)))),
             run(Box::pin(controller::reconcile_cluster(Arc::clone(self)))),
+            run(Box::pin(Arc::clone(self).repair_corrupt_replicas())),
             run(Box::pin(controller::split(Arc::clone(self)))),
             run(Box::pin(Arc::clone(self).run_check_jobs())),
         ]
@@ -397,9 +398,10 @@ impl Node {
         let why = |replica: &Arc<Replica>| match replica.state().engine().damage() {
             None => replica.failure(),
             // Request a restart, because at startup the node replaces a corrupt replica of the meta
-            // group with a new replica from its peers.
+            // group with a new replica from its peers. A replica that still votes first waits for an
+            // intact source (`corruption/repair.rs`).
             Some(damage) if replica.group() == GroupId::META && !replica.is_alone() => {
-                Some(damage.to_string())
+                replica.failure().map(|_| damage.to_string())
             }
             // Do not ask for a restart, because it would hit the same corruption again.
             Some(_) => None,

@@ -205,7 +205,8 @@ impl Node {
                 }
             }
         }
-        self.replace_corrupt_replicas(&state).await
+        self.record_runtime_corruption();
+        Ok(())
     }
 
     async fn make(&self, id: GroupId, replica: ReplicaId) -> Result<()> {

@@ -62,14 +62,34 @@ impl Node {
         report
     }
 
-    /// Returns a shard's voters, or all replicas of the meta group. A shard's learners are left out
-    /// because they exist only while they catch up.
+    /// Checks the group's voters on other nodes, without recording the outcome or replacing any
+    /// replica. A voter is intact if its status is `Ok`.
+    pub(in crate::node) async fn verify_other_voters(
+        &self,
+        state: &ClusterState,
+        group: GroupId,
+    ) -> Result<Vec<ReplicaReport>> {
+        let mut report = GroupReport::new(group, None);
+        report.replicas = self.replicas_in(state, group)?;
+        report.replicas.retain(|replica| replica.is_voter && replica.node != *self.name());
+
+        self.collect_results(CheckId { id: new_id(), group }, &mut report.replicas).await;
+        report.compare();
+        Ok(report.replicas)
+    }
+
     async fn replicas_to_check(&self, group: GroupId) -> Result<Vec<ReplicaReport>> {
         let limit = self.settings.election_timeout * REQUEST_TIMEOUTS;
         let state = timeout(limit, self.meta.confirmed())
             .await
             .map_err(|_| Error::new(Reason::NoQuorum, "timed out reading the cluster's state"))??;
-        require_feature(&state)?;
+        self.replicas_in(&state, group)
+    }
+
+    /// Returns a shard's voters, or all replicas of the meta group. A shard's learners are left out
+    /// because they exist only while they catch up.
+    fn replicas_in(&self, state: &ClusterState, group: GroupId) -> Result<Vec<ReplicaReport>> {
+        require_feature(state)?;
         let missing = || Error::new(Reason::FailedPrecondition, format!("{group} does not exist"));
         let mut replicas = Vec::new();
         if group == GroupId::META {
@@ -164,6 +184,7 @@ impl Node {
                 Err(format!("the check's Raft entry was not committed: {}", error.message()))
             }
         };
+        replica.is_running = result.is_ok();
         set_result(replica, result);
         // Ignore errors, because the replica also drops the job when the job's lease expires.
         let _ = self.send(check, replica, Action::Release(true)).await;

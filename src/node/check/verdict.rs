@@ -50,7 +50,7 @@ pub(crate) enum ReplicaStatus {
 }
 
 impl ReplicaStatus {
-    const fn as_str(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Ok => "ok",
             Self::Unavailable => "unavailable",
@@ -75,6 +75,8 @@ pub(crate) struct ReplicaReport {
     pub(crate) verified_bytes: Option<u64>,
     /// True if the replica's node has accepted the request to replace it.
     pub(crate) is_replacing: bool,
+    /// True if the replica has applied the check's log entry, and so takes part in quorums.
+    pub(crate) is_running: bool,
 }
 
 impl ReplicaReport {
@@ -88,6 +90,7 @@ impl ReplicaReport {
             digest: None,
             verified_bytes: None,
             is_replacing: false,
+            is_running: false,
         }
     }
 

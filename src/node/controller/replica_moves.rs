@@ -10,7 +10,6 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::{ClusterState, ReplicaChange, Replicas, Shard};
 use crate::error::Result;
 use crate::node::Node;
-use crate::node::meta::Meta;
 use crate::raft::replica::{Replica, Step, TargetMembership};
 use crate::raft::types::{ReplicaId, StoredMembership};
 use crate::types::ShardId;
@@ -31,7 +30,7 @@ pub(crate) async fn move_replicas(node: Arc<Node>) {
             let due: Vec<_> = led.filter(|replica| is_due(replica, &state)).collect();
             busy = !due.is_empty();
             // The groups advance concurrently, although their cluster state updates are serialized.
-            let steps = due.iter().map(|replica| advance_change(node.meta(), replica));
+            let steps = due.iter().map(|replica| advance_change(&node, replica));
             for (replica, outcome) in due.iter().zip(join_all(steps).await) {
                 if let Err(error) = outcome {
                     tracing::debug!(group = %replica.group(), %error, "membership change failed; will retry");
@@ -64,12 +63,17 @@ fn index_of(membership: &StoredMembership) -> u64 {
 }
 
 /// Performs one step of a shard's membership change, then reports the committed membership.
-async fn advance_change(meta: &Meta, replica: &Replica) -> Result<()> {
+async fn advance_change(node: &Node, replica: &Replica) -> Result<()> {
+    let meta = node.meta();
     // Use a linearizable read, because a stale state could restart a completed change.
     let state = meta.confirmed().await?;
     let id = ShardId(replica.group().0);
     let Some(shard) = state.shard(id) else { return Ok(()) };
     let Some(goal) = goal(replica, shard) else { return replica.end_joint().await };
+    if may_drop_last_intact_copy(node, replica, shard, &goal) {
+        return Ok(());
+    }
+
     let reached = replica.step_towards(&goal).await? == Step::Reached;
     let Some(membership) = replica.committed_membership().filter(|_| reached) else {
         return Ok(());
@@ -84,6 +88,25 @@ async fn advance_change(meta: &Meta, replica: &Replica) -> Result<()> {
         .await?;
     }
     Ok(())
+}
+
+/// Returns true if a corrupt leader would remove another live replica without creating a new one, as
+/// after a decrease of the replication factor. The removal waits until the leader is repaired.
+fn may_drop_last_intact_copy(
+    node: &Node,
+    leader: &Replica,
+    shard: &Shard,
+    goal: &TargetMembership,
+) -> bool {
+    let Some(ReplicaChange { add: None, remove: Some(removed), cancelled: false }) = &shard.change
+    else {
+        return false;
+    };
+
+    *removed != leader.id()
+        && !shard.void.contains(removed)
+        && node.has_known_corruption(leader)
+        && goal.nodes.get(removed).is_some_and(|host| node.settings().transport.reaches(host))
 }
 
 /// Returns the membership that the group should have after the change, or `None` while a membership

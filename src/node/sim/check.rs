@@ -18,6 +18,7 @@ use super::network::NodeIndex;
 use super::run::simulate;
 use super::scenarios::{GROUP, PATIENCE, put, shape, wait};
 use crate::cluster::NodeName;
+use crate::injected_bugs::{self, Bug};
 use crate::node::check::{GroupReport, ReplicaStatus, Verdict};
 use crate::node::{Node, lost_meta};
 use crate::raft::types::{GroupId, ReplicaId};
@@ -76,11 +77,17 @@ fn alter(cluster: &Cluster, index: NodeIndex, group: GroupId) {
 
 /// Flips a bit in the first data block of every SSTable of the node's only shard.
 fn corrupt(cluster: &Cluster, index: NodeIndex) {
-    let engine = node(cluster, index).replica(GROUP).expect("a replica").state().engine();
+    corrupt_group(cluster, index, GROUP);
+}
+
+fn corrupt_group(cluster: &Cluster, index: NodeIndex, group: GroupId) {
+    let engine = node(cluster, index).replica(group).expect("a replica").state().engine();
     engine.flush().expect("it is flushed");
     engine.compact(crate::storage::KeyRange::ALL).expect("it is compacted");
     // The first engine belongs to the meta group.
-    let (fs, directory) = (cluster.fs(index), Path::new(ENGINES).join("engine-2"));
+    let name = if group == GroupId::META { "engine-1" } else { "engine-2" };
+    let directory = Path::new(ENGINES).join(name);
+    let fs = cluster.fs(index);
     let files = fs.list(&directory).expect("it exists").into_iter().map(|it| directory.join(it));
     let tables: Vec<PathBuf> =
         files.filter(|path| path.extension().is_some_and(|it| it == "sst")).collect();
@@ -196,6 +203,106 @@ fn corrupt_replica_is_replaced() {
         assert_all_consistent(&cluster, 0).await;
         let damage = node(&cluster, victim).damage();
         assert!(damage.iter().all(|line| line.contains("was set aside")), "{damage:?}");
+        cluster.end().await;
+    });
+}
+
+/// Corrupts the shard on the nodes `victims` and runs a check. Returns the nodes that still have
+/// their replica a minute later, and the verdict of a second check.
+fn survivors_of_corruption(seed: u64, victims: &[NodeIndex]) -> (Vec<NodeIndex>, Verdict) {
+    simulate(seed, async || {
+        let cluster = founded(Shape { large_memtables: true, ..shape() }, seed).await;
+        // Fill the log until it is purged, so that a new replica needs a snapshot.
+        for number in 0..50 {
+            let change = access::put("filler", number, 1_000, None);
+            cluster.propose(0, GROUP, change, None, PATIENCE).await.expect("it is applied");
+        }
+        sleep(PATIENCE).await;
+        let id_on = |index| node(&cluster, index).replica(GROUP).map(|replica| replica.id());
+        let before = [0, 1, 2].map(id_on);
+
+        for victim in victims {
+            corrupt(&cluster, *victim);
+        }
+        assert_eq!(node(&cluster, 0).check_group(GROUP).await.verdict, Verdict::Corrupt);
+        sleep(Duration::from_mins(1)).await;
+
+        let survivors = (0..3).filter(|index| id_on(*index) == before[*index]).collect();
+        let verdict = node(&cluster, 0).check_group(GROUP).await.verdict;
+        cluster.end().await;
+        (survivors, verdict)
+    })
+}
+
+#[test]
+fn two_corrupt_replicas_are_rebuilt_from_the_intact_one() {
+    for seed in super::seeds::selected(3, &[]) {
+        println!("KVSTORE_SIM_SEED={seed}");
+        let intact = usize::try_from(seed % 3).expect("it is small");
+        let victims = [(intact + 1) % 3, (intact + 2) % 3];
+
+        assert_eq!(survivors_of_corruption(seed, &victims), (vec![intact], Verdict::Consistent));
+    }
+}
+
+#[test]
+fn no_replica_is_retired_without_an_intact_source() {
+    let keeps_all = || survivors_of_corruption(1, &[0, 1, 2]).0 == [0, 1, 2];
+
+    assert!(keeps_all());
+    assert!(!injected_bugs::with(Bug::UnverifiedSource, keeps_all));
+}
+
+#[test]
+fn corrupt_replica_is_kept_if_the_others_have_undetected_corruption() {
+    for_seeds(1, async |seed| {
+        let cluster = founded(Shape { large_memtables: true, ..shape() }, seed).await;
+        let before = replica_ids(&cluster, GROUP);
+        (0..3).for_each(|index| corrupt(&cluster, index));
+
+        let replica = cluster.running(1).expect("up").replica(GROUP).id();
+        node(&cluster, 1).record_corruption(GROUP, replica, "a failed read".to_owned());
+        let is_explained = || node(&cluster, 1).damage()[0].contains("known to be intact");
+        wait("the status explains why the replica stays", is_explained).await;
+
+        assert_eq!(replica_ids(&cluster, GROUP), before);
+        cluster.end().await;
+    });
+}
+
+#[test]
+fn two_corrupt_meta_replicas_are_not_given_up_together() {
+    for_seeds(1, async |seed| {
+        let cluster = founded(Shape { large_memtables: true, ..shape() }, seed).await;
+        corrupt_group(&cluster, 0, GroupId::META);
+        corrupt_group(&cluster, 1, GroupId::META);
+        assert_eq!(node(&cluster, 2).check_group(GroupId::META).await.verdict, Verdict::Corrupt);
+        sleep(PATIENCE * 2).await;
+
+        let exits = [0, 1, 2].map(|index| node(&cluster, index).failure().is_some());
+        let id = |index| cluster.running(index).expect("up").replica(GroupId::META).id();
+        assert_eq!(exits, [id(0) < id(1), id(1) < id(0), false], "only the lower id leaves");
+        cluster.end().await;
+    });
+}
+
+#[test]
+fn lower_replication_factor_keeps_the_only_intact_replica() {
+    for_seeds(1, async |seed| {
+        let shape = Shape { replication_factor: 2, large_memtables: true, ..shape() };
+        let cluster = founded(shape, seed).await;
+        let before = replica_ids(&cluster, GROUP);
+        corrupt(&cluster, cluster.leader(GROUP).expect("a leader"));
+        assert_eq!(node(&cluster, 0).check_group(GROUP).await.verdict, Verdict::Corrupt);
+
+        let meta = Arc::clone(node(&cluster, 0).meta());
+        let lowered = meta.change(|state| {
+            state.set(crate::cluster::Settings { replication_factor: 1, ..state.settings.clone() })
+        });
+        lowered.await.expect("the setting is valid");
+        sleep(PATIENCE).await;
+
+        assert_eq!(replica_ids(&cluster, GROUP), before);
         cluster.end().await;
     });
 }
