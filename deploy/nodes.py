@@ -17,6 +17,8 @@ ANSWER_SECONDS = 10
 # connections. Or it answers the first request of a connection and goes away at the second, as a
 # node does that closes an idle connection at the wrong moment.
 ANSWERS, GOES_AWAY, REFUSES, LOSES_RACES = "answers", "goes away", "refuses", "loses races"
+# A degraded node is not ready, and rejects all other requests.
+DEGRADED = "degraded"
 
 
 class Node:
@@ -78,12 +80,13 @@ class Node:
                         self.close_connection = True
                         return
                 self.answered += 1
-                self.send_response(200)
+                rejection = 502 if "kvstore-passive-health" in self.headers else 503
+                self.send_response(rejection if node.manner == DEGRADED else 200)
                 self.send_header("Content-Length", "2")
                 self.end_headers()
                 self.wfile.write(b"ok")
 
-            do_GET = do_PUT = do_DELETE = do_POST = answer
+            do_GET = do_PUT = do_DELETE = do_POST = do_PATCH = answer
 
             def log_message(self, *_) -> None:
                 pass

@@ -13,7 +13,7 @@ import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).parents[1]))
 
-from nodes import ANSWER_SECONDS, ANSWERS, GOES_AWAY, REFUSES, START_SECONDS, Node, ask, ask_together, free_ports, listens, reason
+from nodes import ANSWER_SECONDS, ANSWERS, DEGRADED, GOES_AWAY, REFUSES, START_SECONDS, Node, ask, ask_together, free_ports, listens, reason
 
 CONFIGURATION = pathlib.Path(__file__).with_name("haproxy.cfg")
 # Rounds enough for every node to be first in turn.
@@ -92,6 +92,13 @@ def a_node_that_is_down_costs_no_request() -> None:
                     assert answer == (200, b"ok"), (method, answer)
 
 
+def a_degraded_node_gets_no_requests() -> None:
+    with Front(DEGRADED, ANSWERS, ANSWERS) as front:
+        deadline = time.monotonic() + START_SECONDS
+        while ask_together(front.http, 15) != [(200, b"ok")] * 15:
+            assert time.monotonic() < deadline, "the degraded node still gets requests"
+
+
 def a_write_that_a_node_has_seen_is_not_repeated() -> None:
     for method in ("PUT", "DELETE", "POST"):
         with Front(GOES_AWAY, GOES_AWAY, GOES_AWAY) as front:
@@ -116,6 +123,7 @@ def main() -> None:
     checks = [
         requests_reach_every_node_as_they_were_sent,
         a_node_that_is_down_costs_no_request,
+        a_degraded_node_gets_no_requests,
         a_write_that_a_node_has_seen_is_not_repeated,
         a_call_that_a_node_has_seen_is_not_repeated,
         without_nodes_nothing_was_applied,

@@ -15,7 +15,7 @@ import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).parents[1]))
 
-from nodes import ANSWER_SECONDS, ANSWERS, GOES_AWAY, LOSES_RACES, REFUSES, START_SECONDS, Node, ask, ask_together, free_ports, listens, reason
+from nodes import ANSWER_SECONDS, ANSWERS, DEGRADED, GOES_AWAY, LOSES_RACES, REFUSES, START_SECONDS, Node, ask, ask_together, free_ports, listens, reason
 
 CONFIGURATION = pathlib.Path(__file__).with_name("nginx.conf")
 KEYS = pathlib.Path(__file__).parents[2] / "crates/config/src/table/serving.rs"
@@ -104,6 +104,17 @@ def a_node_that_is_down_costs_no_request():
             assert all(body == b"body" for method, _, body in front.seen() if method != "GET")
 
 
+def a_degraded_node_costs_no_request() -> None:
+    for method in ("PUT", "DELETE", "POST", "PATCH", "GET"):
+        with Front(DEGRADED, ANSWERS, ANSWERS) as front:
+            body = b"" if method == "GET" else b"body"
+            for _ in range(REQUESTS):
+                assert front.ask(method, body=body or None) == (200, b"ok"), method
+            degraded, *healthy = front.nodes
+            assert 0 < len(degraded.seen) < REQUESTS // 3, (method, degraded.seen)
+            assert [seen for node in healthy for _, _, seen in node.seen] == [body] * REQUESTS, method
+
+
 def a_write_that_a_node_has_seen_is_not_repeated():
     for method in ("PUT", "DELETE", "POST"):
         with Front(GOES_AWAY, GOES_AWAY, GOES_AWAY) as front:
@@ -157,6 +168,7 @@ def main():
     checks = [
         requests_reach_every_node_as_they_were_sent,
         a_node_that_is_down_costs_no_request,
+        a_degraded_node_costs_no_request,
         a_write_that_a_node_has_seen_is_not_repeated,
         a_call_that_a_node_has_seen_is_not_repeated,
         a_read_goes_on_to_a_node_that_answers,

@@ -8,6 +8,7 @@
 //! * `admin`: the admin service.
 //! * `actuator`: health, build information and metrics.
 //! * `memory`, `elements` and `decompress`: the memory that a call may use.
+//! * `traffic_gate`: rejects key/value calls while the node is degraded.
 //! * `middleware`: tracing, authentication and admission control, which run before all handlers.
 //!
 //! Each operation calls [`allow`](crate::access::allow), and can access the router only with the
@@ -34,6 +35,7 @@ mod rest;
 mod status;
 #[cfg(test)]
 mod tests;
+mod traffic_gate;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -59,6 +61,7 @@ pub use self::middleware::draining::ConnectionDraining;
 pub use self::middleware::trace::TraceLayer;
 pub(crate) use self::rest::schema::{parse_txn, timestamp_hint};
 pub(crate) use self::status::codes;
+pub(crate) use self::traffic_gate::TrafficGate;
 use crate::access::{Access, Caller, Grant, Protected};
 use crate::budget::Budget;
 pub use crate::compat::api::*;
@@ -107,6 +110,7 @@ struct Inner {
     audit: Arc<Audit>,
     cluster: Arc<dyn ClusterAdmin>,
     serving: AtomicBool,
+    traffic: Arc<TrafficGate>,
     stopping: CancellationToken,
     /// Limits concurrent Watch and Poll calls.
     watchers: Arc<Budget>,
@@ -137,6 +141,7 @@ impl Api {
             audit,
             cluster,
             serving,
+            traffic: TrafficGate::new(&stopping),
             stopping,
             watchers,
             watch_cache: kv::watch::WatchCache::default(),
@@ -187,7 +192,8 @@ impl Api {
         self.0.node.started.elapsed()
     }
 
-    fn check_serving(&self) -> Result<()> {
+    /// Fails if the node is about to close its storage. For calls that a degraded node serves too.
+    fn check_running(&self) -> Result<()> {
         if self.0.serving.load(Ordering::Acquire) {
             return Ok(());
         }

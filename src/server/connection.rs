@@ -8,10 +8,13 @@
 //!   and sessions end gracefully.
 //! * A connection is closed if its client stops reading while memory is short (`backlog`), or if its
 //!   user has too many connections.
+//! * When the node becomes degraded, it closes the connections of gRPC clients after
+//!   [`DEGRADED_GRACE`]. Later connections are drained at their first rejection (`failover`).
 //! * At shutdown, running calls may finish. A connection without calls is closed after
 //!   [`DRAIN_TIMEOUT`].
 
 mod backlog;
+mod failover;
 mod linger;
 mod resets;
 #[cfg(test)]
@@ -32,6 +35,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use pin_project_lite::pin_project;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::Notify;
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
@@ -39,11 +43,12 @@ use tower::Service;
 use tower::util::{Oneshot, ServiceExt as _};
 
 pub(super) use self::backlog::Backlog;
+use self::failover::Failover;
 use self::linger::Linger;
 use self::resets::Resets;
 use crate::access::Connection;
-use crate::api::{self, ClientConnection, ConnectionDraining};
-use crate::config::Http2;
+use crate::api::{self, ClientConnection, ConnectionDraining, TrafficGate};
+use crate::config::{Config, Http2};
 
 /// Timeout for the first bytes of a connection. For HTTP/2, this covers the whole preface.
 pub(super) const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,6 +58,13 @@ const HEAD_MAX: Duration = Duration::from_secs(10);
 
 /// Shutdown grace period for connections without running calls.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long running key/value calls may take once the node is degraded. They may be waiting for a
+/// hung disk, and closing their connection lets the client retry elsewhere before its deadline.
+const DEGRADED_GRACE: Duration = Duration::from_secs(1);
+
+/// The path prefix of key/value calls over gRPC.
+const KV_CALLS: &str = "/kvstore.v1.KvService/";
 
 /// How often a draining connection is rechecked during shutdown.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -96,9 +108,14 @@ pub(super) struct Protocol {
     pub(super) http1: bool,
     pub(super) idle_timeout: Duration,
     pub(super) http2: Http2,
+    pub(super) traffic: Arc<TrafficGate>,
 }
 
 impl Protocol {
+    pub(super) fn new(http1: bool, config: &Config, traffic: Arc<TrafficGate>) -> Self {
+        Self { http1, idle_timeout: config.http1.idle_timeout, http2: config.http2.clone(), traffic }
+    }
+
     /// Returns the number of stream resets allowed per second on one connection.
     fn resets(&self) -> usize {
         let (least, most) = RESET_STREAMS;
@@ -165,6 +182,7 @@ where
         client: Arc::clone(&client),
         caller,
         state: Arc::clone(&state),
+        traffic: Arc::clone(&protocol.traffic),
         keep_alive: HeaderValue::from_str(&idle).expect("digits are legal in a header"),
     };
     let builder = protocol.builder(&state);
@@ -175,6 +193,8 @@ where
     let mut stopped = pin!(stopping.cancelled());
     let mut look = pin!(sleep(FIRST_BYTES_TIMEOUT));
     let mut rejected = pin!(client.rejected());
+    let mut degraded = pin!(state.interrupted_by(&protocol.traffic, stopping));
+    let mut failover = pin!(state.failover.notified());
     let mut check = pin!(sleep(backlog::CHECK_INTERVAL));
     let mut stage = Stage::Silent;
     loop {
@@ -199,6 +219,16 @@ where
                 stage = Stage::Old;
                 connection.as_mut().graceful_shutdown();
                 look.as_mut().reset(Instant::now() + DRAIN_TIMEOUT);
+            }
+            () = &mut degraded, if !matches!(stage, Stage::Degraded | Stage::Leaving) => {
+                stage = Stage::Degraded;
+                connection.as_mut().graceful_shutdown();
+                look.as_mut().reset(Instant::now() + DEGRADED_GRACE);
+            }
+            () = &mut failover, if matches!(stage, Stage::Silent | Stage::Young) => {
+                stage = Stage::Old;
+                connection.as_mut().graceful_shutdown();
+                look.as_mut().reset(Instant::now() + protocol.http2.connection_age_grace);
             }
             () = &mut check => {
                 if backlog.check(state.sent.load(Ordering::Relaxed)) {
@@ -225,7 +255,7 @@ where
                         }
                         protocol.http2.connection_age_grace
                     }
-                    Stage::Old => return End::Closed,
+                    Stage::Old | Stage::Degraded => return End::Closed,
                     // HTTP/1.1 connections time out on their own: see `Head`.
                     Stage::Leaving if state.is_http1() || state.calls() > 0 => DRAIN_POLL_INTERVAL,
                     Stage::Leaving => return End::GivenUp,
@@ -246,9 +276,11 @@ enum Stage {
     /// Waiting for the first bytes.
     Silent,
     Young,
-    /// The connection is being closed, because it reached its maximum age or its user has too many
-    /// connections.
+    /// The connection is being closed, because it reached its maximum age, its user has too many
+    /// connections, or the degraded node has rejected a call.
     Old,
+    /// The node has become degraded while key/value calls may have been running.
+    Degraded,
     /// The node is shutting down.
     Leaving,
 }
@@ -269,9 +301,26 @@ struct State {
     /// Cancelled when the connection reaches its maximum age.
     old: CancellationToken,
     leaving: AtomicBool,
+    /// True once the connection has carried a key/value call over gRPC.
+    has_kv_calls: AtomicBool,
+    /// Notified when the client should reconnect, because the degraded node has rejected a call.
+    failover: Notify,
 }
 
 impl State {
+    /// Completes when the node becomes degraded after the connection has carried a key/value call.
+    async fn interrupted_by(&self, traffic: &TrafficGate, stopping: &CancellationToken) {
+        loop {
+            traffic.next_closing().cancelled_owned().await;
+            if stopping.is_cancelled() {
+                return std::future::pending().await;
+            }
+            if self.has_kv_calls.load(Ordering::Relaxed) {
+                return;
+            }
+        }
+    }
+
     fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
@@ -386,6 +435,7 @@ struct ConnectionService<S> {
     client: Arc<ClientConnection>,
     caller: Option<Arc<Connection>>,
     state: Arc<State>,
+    traffic: Arc<TrafficGate>,
     keep_alive: HeaderValue,
 }
 
@@ -394,7 +444,7 @@ where
     S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible> + Clone,
 {
     type Response = Response<Body>;
-    type Error = Infallible;
+    type Error = io::Error;
     type Future = Answer<Oneshot<S, Request<Incoming>>>;
 
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
@@ -405,6 +455,12 @@ where
         if request.uri().path() == api::SESSION {
             request.extensions_mut().insert(ConnectionDraining(self.state.old.clone()));
         }
+        if request.version() == Version::HTTP_2 && request.uri().path().starts_with(KV_CALLS) {
+            self.state.has_kv_calls.store(true, Ordering::Relaxed);
+        }
+        let failover =
+            self.traffic.is_closed().then(|| Failover::of(&request, &self.state)).flatten();
+
         let is_awaited = request.headers().contains_key(header::EXPECT);
         let stays = (request.version() < Version::HTTP_2).then(|| {
             let is_old = self.state.old.is_cancelled();
@@ -412,7 +468,13 @@ where
         });
         let has_body = stays.is_some() && !request.body().is_end_stream();
         let with_body = has_body.then(|| Arc::clone(&self.state));
-        Answer { inner: self.inner.clone().oneshot(request), is_awaited, with_body, stays }
+        Answer {
+            inner: self.inner.clone().oneshot(request),
+            is_awaited,
+            with_body,
+            stays,
+            failover,
+        }
     }
 }
 
@@ -428,6 +490,7 @@ pin_project! {
         // The `Keep-Alive` header value for an HTTP/1.1 response. `Some(None)` means that the
         // connection has reached its maximum age and must close. `None` for HTTP/2.
         stays: Option<Option<HeaderValue>>,
+        failover: Option<Failover>,
     }
 }
 
@@ -435,12 +498,16 @@ impl<F> Future for Answer<F>
 where
     F: Future<Output = Result<Response<Body>, Infallible>>,
 {
-    type Output = F::Output;
+    type Output = io::Result<Response<Body>>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
-        let mut answer = ready!(this.inner.poll(context));
-        if let (Ok(answer), Some(stays)) = (&mut answer, this.stays.take()) {
+        let Ok(mut answer) = ready!(this.inner.poll(context));
+        if let Some(failover) = this.failover.take() {
+            failover.apply(&mut answer)?;
+        }
+
+        if let Some(stays) = this.stays.take() {
             // If an `Expect` request is rejected, the client never sends its body and hyper closes
             // the connection. gRPC-Web reports such a rejection in the `grpc-status` header.
             let is_success =
@@ -449,7 +516,7 @@ where
             // Send `Connection: close`, so that the client does not reuse the connection.
             let is_cut_short = this.with_body.as_ref().is_some_and(|state| {
                 state.has_unread_body.store(!is_success, Ordering::Relaxed);
-                is_early_rejection(answer)
+                is_early_rejection(&answer)
             });
             let is_refused = *this.is_awaited && !is_success || is_cut_short;
             let headers = answer.headers_mut();
@@ -459,7 +526,7 @@ where
                 None => _ = headers.insert(header::CONNECTION, HeaderValue::from_static("close")),
             }
         }
-        Poll::Ready(answer)
+        Poll::Ready(Ok(answer))
     }
 }
 

@@ -222,11 +222,7 @@ impl Server {
             },
         };
         let (http_address, grpc_address) = (http.address, grpc.as_ref().map(|grpc| grpc.address));
-        let protocol = |http1| Protocol {
-            http1,
-            idle_timeout: config.http1.idle_timeout,
-            http2: config.http2.clone(),
-        };
+        let protocol = |http1| Protocol::new(http1, &config, api.traffic_gate());
         let gate = Stack::new(api.gate(), traced.clone());
         let web = move |arrived: &AcceptedStream| traced.layer(web.connection(arrived.on_loopback));
         let mut ports = vec![http.serve(web, protocol(true), &shared)];
@@ -234,6 +230,7 @@ impl Server {
         ports.extend(grpc.map(|grpc| grpc.serve(routes, protocol(false), &shared)));
         let mut tasks = storage.start_tasks(&config, &stopping);
         tasks.push(tokio::spawn(monitor.run(stopping.clone())));
+        tasks.push(tokio::spawn(api.clone().follow_node_health()));
         tasks.extend(tls.map(|tls| tokio::spawn(tls.watch(stopping.clone()))));
         let joining = tokio::spawn(Arc::clone(&storage.cluster).join(grpc_port));
         let is_alone = storage.cluster.is_standalone();

@@ -84,6 +84,12 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     /// from it.
     fn remove(&self, node: NodeName, force: bool) -> ClusterFuture<()>;
 
+    /// Returns why this node is degraded, if it is.
+    #[doc(hidden)]
+    fn degradation(&self) -> Option<String> {
+        None
+    }
+
     /// Describes this node's corrupt files.
     fn damage(&self) -> Vec<String> {
         Vec::new()

@@ -133,7 +133,7 @@ impl AdminApi {
     ) -> Result<Response<T>, Status> {
         let admin = self.clone();
         let done = tokio::task::spawn_blocking(move || {
-            admin.api.check_serving()?;
+            admin.api.check_running()?;
             work(&admin)
         });
         let result =
@@ -556,6 +556,7 @@ impl AdminService for AdminApi {
         let (StartBackupRequest {}, caller) = split_caller(request);
         let done = async {
             self.begin_cluster_change(&caller, CLUSTER, "").await?;
+            self.api.check_serving()?;
             self.cluster().check_feature(Feature::BackupJobs)?;
             let authorize = || self.api.authorize(&caller, Admin).map(drop);
             let response = self.operations.agent.start_job(authorize).await?;
@@ -619,6 +620,7 @@ impl AdminService for AdminApi {
         let done = async {
             self.begin(&caller, CLUSTER, &format!("fingerprint {}", request.fingerprint))
                 .map(drop)?;
+            self.api.check_serving()?;
             self.cluster().check_feature(Feature::Restores)?;
             backups::begin_restore(&self.operations.agent, request).await
         };

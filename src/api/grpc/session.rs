@@ -12,8 +12,8 @@
 //! * Operations on the same key keep their order (`ordering`). An operation that must wait blocks
 //!   all later operations.
 //! * When the client half-closes the stream, the session completes the operations in flight and
-//!   ends. When the node stops, the session stops reading, completes the operations in flight, and
-//!   ends with UNAVAILABLE.
+//!   ends. When the node stops or becomes degraded, the session stops reading, completes the
+//!   operations in flight, and ends with UNAVAILABLE.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -100,7 +100,7 @@ impl Session {
         asked: Option<AuditedCall>,
         requests: RequestStream<SessionRequest>,
     ) -> Self {
-        let stopping = Box::pin(api.0.stopping.clone().cancelled_owned());
+        let stopping = Box::pin(api.0.traffic.next_closing().cancelled_owned());
         let open = api.0.metrics.held.stream("grpc");
         Self {
             memory,
@@ -126,17 +126,20 @@ impl Session {
             && self.bytes_in_flight < limits.session_bytes
     }
 
-    /// Returns true the first time the session sees that the node is stopping, and registers the
-    /// waker until then. This takes a lock, so it is called only before the session waits or
+    /// Returns true the first time the session sees that the node is stopping or degraded, and
+    /// registers the waker until then.
+    ///
+    /// This takes a lock, so it is called only before the session waits or
     /// yields, which happens at least once every [`RESPONSES_PER_YIELD`] responses.
     fn stops_now(&mut self, context: &mut Context<'_>) -> bool {
-        if self.end.is_some() || self.stopping.as_mut().poll(context).is_pending() {
+        let traffic = &self.api.0.traffic;
+        if self.end.is_some()
+            || !traffic.is_closed() && self.stopping.as_mut().poll(context).is_pending()
+        {
             return false;
         }
-        let error = Error::new(
-            Reason::NotServing,
-            "the node is stopping; operations without a response were not started",
-        );
+
+        let error = traffic.rejection("operations without a response were not started");
         self.end = Some(EndReason::Failed(status::to_tonic(&error)));
         true
     }

@@ -432,7 +432,7 @@ impl Api {
 
     /// Returns this node's view of which node leads each shard.
     pub(super) fn ring(&self, caller: &Caller) -> Result<GetRingResponse> {
-        self.check_serving()?;
+        self.check_running()?;
         allow(caller, Permission::Known).map(drop)?;
         Ok(GetRingResponse::clone(&self.0.cluster.ring()))
     }

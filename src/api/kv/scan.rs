@@ -128,11 +128,8 @@ impl State {
     async fn read(&mut self) -> Result<()> {
         (self.ready, self.page) = (VecDeque::new(), None);
         let Some(mut query) = self.query.take().filter(|_| self.left > 0) else { return Ok(()) };
-        if self.api.0.stopping.is_cancelled() {
-            return Err(Error::new(
-                Reason::NotServing,
-                "the node is stopping; continue the scan at another node",
-            ));
+        if self.api.0.stopping.is_cancelled() || self.api.0.traffic.is_closed() {
+            return Err(self.api.0.traffic.rejection("continue the scan at another node"));
         }
         let deadline = self.deadline.unwrap_or_else(|| Instant::now() + STEP_DEADLINE);
         if Instant::now() >= deadline {

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use futures::future::{Either, select};
 use futures::{Stream, StreamExt as _, stream};
 use tokio::time::{Instant, Sleep, sleep};
-use tokio_util::sync::WaitForCancellationFutureOwned;
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 pub(in crate::api) use self::cache::WatchCache;
 use self::events::EventFormat;
@@ -102,6 +102,8 @@ struct Subscription {
     watcher: Watcher,
     caller: Caller,
     filter: Arc<Filter>,
+    /// Cancelled when the node stops or becomes degraded.
+    ending: CancellationToken,
     stopped: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Fires when the next permission check is due. Without authentication there is no timer,
     /// because no permission can be revoked.
@@ -117,7 +119,7 @@ struct State {
     ready: VecDeque<WatchResponse>,
     /// Counts the responses in `ready` against the client's memory budget.
     queued: Option<Charge>,
-    /// True if the stream ends after the responses in `ready`, because the node is stopping.
+    /// True if the stream ends after the responses in `ready`.
     is_ending: bool,
 }
 
@@ -229,7 +231,7 @@ impl Api {
                 let is_done = start == Start::Now
                     || parts.iter().any(|part| !part.events.is_empty())
                     || Instant::now() >= until
-                    || self.0.stopping.is_cancelled();
+                    || subscription.ending.is_cancelled();
                 let token = parts.back_mut().map(|last| std::mem::take(&mut last.token));
                 if let Some(token) = token.filter(|token| is_done && !token.is_empty()) {
                     let events = parts.into_iter().flat_map(|part| part.events);
@@ -264,8 +266,9 @@ impl Api {
         memory: &CallMemory,
     ) -> Result<Subscription> {
         let router = self.router(allowed(&caller, &filter)?);
-        if self.0.stopping.is_cancelled() {
-            return Err(stopping());
+        let ending = self.0.traffic.next_closing();
+        if ending.is_cancelled() || self.0.traffic.is_closed() {
+            return Err(ended(self));
         }
         self.0.cluster.check_feature(Feature::Watch)?;
         let client = memory.account().map_or(&ClientId::IN_PROCESS, |account| account.client());
@@ -283,7 +286,8 @@ impl Api {
         let watcher = router.watch(Arc::clone(&filter), format.keys_only, start, deadline).await?;
         Ok(Subscription {
             watcher: watcher.selecting(format.selection.clone()),
-            stopped: Box::pin(self.0.stopping.clone().cancelled_owned()),
+            stopped: Box::pin(ending.clone().cancelled_owned()),
+            ending,
             recheck: caller.name().map(|_| Box::pin(sleep(PERMISSION_RECHECK_INTERVAL))),
             caller,
             filter,
@@ -294,16 +298,16 @@ impl Api {
 
 impl Subscription {
     /// Waits for the next update. Fails if the caller loses its permission in the meantime.
-    /// If the node is stopping, returns the current token, because the change log may no longer
+    /// If the watch is ending, returns the current token, because the change log may no longer
     /// reach back to the previous token of a quiet watch.
     async fn next(&mut self, api: &Api, until: Option<Instant>) -> Result<WatchUpdate> {
-        let Self { watcher, caller, filter, stopped, recheck, .. } = self;
+        let Self { watcher, caller, filter, ending, stopped, recheck, .. } = self;
         let router = api.router(allowed(caller, filter)?);
         let mut reauthorize = || -> Result<()> {
             api.renew(caller)?;
             allowed(caller, filter).map(drop)
         };
-        let received = if api.0.stopping.is_cancelled() {
+        let received = if ending.is_cancelled() {
             None
         } else {
             let update = pin!(watcher.next_update(router, until));
@@ -325,7 +329,7 @@ impl Subscription {
             reauthorize()?;
         }
         let Some(update) = received.transpose()? else {
-            let token = watcher.current_token(router).ok_or_else(stopping)?;
+            let token = watcher.current_token(router).ok_or_else(|| ended(api))?;
             return Ok(WatchUpdate::Message(WatchMessage {
                 token: Some(token),
                 ..WatchMessage::default()
@@ -352,14 +356,14 @@ impl State {
                 return Ok(T::from_response(response));
             }
             if self.is_ending {
-                return Err(stopping());
+                return Err(ended(&self.api));
             }
             if self.until.is_some_and(|until| Instant::now() >= until) {
                 let message = "the deadline of the watch has passed; resume from the last token";
                 return Err(Error::new(Reason::DeadlineExceeded, message));
             }
             let update = self.subscription.next(&self.api, self.until).await?;
-            self.is_ending = self.api.0.stopping.is_cancelled();
+            self.is_ending = self.subscription.ending.is_cancelled();
             // Shared responses have complete, unfiltered values.
             if let WatchUpdate::Changes(batch) = &update
                 && self.format.selection.is_none()
@@ -400,7 +404,6 @@ fn allowed(caller: &Caller, filter: &Filter) -> Result<Grant> {
     allow(caller, Permission::Known)
 }
 
-fn stopping() -> Error {
-    let message = "the node is stopping; resume from the last token at another node";
-    Error::new(Reason::NotServing, message)
+fn ended(api: &Api) -> Error {
+    api.0.traffic.rejection("resume from the last token at another node")
 }

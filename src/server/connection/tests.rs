@@ -14,6 +14,7 @@ struct Client {
     stream: DuplexStream,
     serving: JoinHandle<(End, Duration)>,
     stopping: CancellationToken,
+    traffic: Arc<TrafficGate>,
 }
 
 impl Client {
@@ -24,13 +25,19 @@ impl Client {
             connection_age_grace: Duration::from_mins(1),
             ..Http2::default()
         };
-        let protocol = Protocol { http1, idle_timeout: IDLE, http2 };
-        let service = tower::service_fn(move |_: Request<Incoming>| async move {
+        let stopping = CancellationToken::new();
+        let traffic = TrafficGate::new(&stopping);
+        let protocol = Protocol { http1, idle_timeout: IDLE, http2, traffic: Arc::clone(&traffic) };
+        let service = tower::service_fn(move |request: Request<Incoming>| async move {
             sleep(work).await;
-            Ok(Response::new(Body::empty()))
+            let response = match request.uri().query() {
+                Some("503") => Response::builder().status(503),
+                Some("unavailable") => Response::builder().header(GRPC_STATUS, "14"),
+                _ => Response::builder(),
+            };
+            Ok(response.body(Body::empty()).expect("a valid response"))
         });
         let (stream, other) = duplex(1 << 16);
-        let stopping = CancellationToken::new();
         let stopped = stopping.clone();
         let serving = tokio::spawn(async move {
             let begun = Instant::now();
@@ -48,7 +55,7 @@ impl Client {
                 serve(other, Some(Arc::new(caller)), backlog, service, &protocol, &stopped).await;
             (end, begun.elapsed())
         });
-        Self { stream, serving, stopping }
+        Self { stream, serving, stopping, traffic }
     }
 
     async fn send(&mut self, text: &str) {
@@ -57,7 +64,11 @@ impl Client {
 
     /// Sends one request and returns the response headers.
     async fn ask(&mut self) -> String {
-        self.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+        self.ask_for("/", "host: a").await
+    }
+
+    async fn ask_for(&mut self, target: &str, header: &str) -> String {
+        self.send(&format!("GET {target} HTTP/1.1\r\n{header}\r\n\r\n")).await;
         let mut answer = Vec::new();
         while !answer.ends_with(b"\r\n\r\n") {
             answer.push(self.stream.read_u8().await.expect("an answer"));
@@ -149,4 +160,58 @@ async fn shutdown_waits_for_running_calls_but_not_for_slow_clients() {
     sleep(Duration::from_secs(5)).await;
     client.stopping.cancel();
     assert_eq!(client.end().await, (End::GivenUp, 8));
+}
+
+#[tokio::test(start_paused = true)]
+async fn degraded_node_closes_an_http1_connection_after_a_rejection() {
+    for (header, status) in [("host: a", "503"), ("kvstore-passive-health: 1", "502")] {
+        let mut client = Client::new(true, Duration::ZERO);
+        let healthy = client.ask_for("/?503", header).await;
+        assert!(healthy.starts_with("http/1.1 503") && !healthy.contains("close"), "{healthy}");
+
+        client.traffic.set(Some("its disk is full".to_owned()));
+        assert!(!client.ask_for("/", header).await.contains("close"));
+        let rejected = client.ask_for("/?503", header).await;
+        assert!(rejected.starts_with(&format!("http/1.1 {status}")), "{rejected}");
+        assert_eq!(client.end().await, (End::Closed, 0));
+    }
+}
+
+/// Makes an HTTP/2 call that takes 4 s, at a node that is degraded `from_start` or after 1 s. Returns
+/// whether the call got a response, and whether the connection stayed open.
+async fn call_at_degraded_node(target: &str, header: &str, from_start: bool) -> (bool, bool) {
+    let Client { stream, serving, traffic, .. } = Client::new(false, Duration::from_secs(4));
+    let degrade = || traffic.set(Some("its disk hangs".to_owned()));
+    if from_start {
+        degrade();
+    }
+
+    let executor = hyper_util::rt::TokioExecutor::new();
+    let handshake = hyper::client::conn::http2::handshake(executor, TokioIo::new(stream));
+    let (mut sender, connection) = handshake.await.expect("it connects");
+    tokio::spawn(connection);
+    let request = Request::post(format!("http://node{target}")).header(header, "1");
+    let response = sender.send_request(request.body(Body::empty()).expect("a valid request"));
+
+    sleep(Duration::from_secs(1)).await;
+    degrade();
+    let has_response = response.await.is_ok();
+    sleep(Duration::from_secs(5)).await;
+    (has_response, !serving.is_finished())
+}
+
+#[tokio::test(start_paused = true)]
+async fn degraded_node_closes_only_the_http2_connections_that_should_fail_over() {
+    let cases = [
+        ("/kvstore.v1.KvService/Put", "other", false, (false, false)),
+        ("/kvstore.v1.KvService/Put?unavailable", "other", true, (true, false)),
+        ("/kvstore.v1.KvService/Put?unavailable", "kvstore-passive-health", true, (false, false)),
+        ("/kvstore.admin.v1.AdminService/Status", "other", false, (true, true)),
+        ("/kvstore.admin.v1.AdminService/Status", "kvstore-passive-health", true, (true, true)),
+        ("/kvstore.raft.v1.RaftService/Join?unavailable", "other", true, (true, true)),
+    ];
+    for (target, header, from_start, expected) in cases {
+        let outcome = call_at_degraded_node(target, header, from_start).await;
+        assert_eq!(outcome, expected, "{target} with {header}");
+    }
 }

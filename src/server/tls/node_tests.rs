@@ -111,7 +111,8 @@ impl Node {
         let listener = Listener::bind("gRPC", ([127, 0, 0, 1], 0).into()).await.expect("a port");
         let endpoint = listener.address.to_string().parse().expect("an address");
         let http2 = Config::default().http2;
-        let protocol = Protocol { http1: false, idle_timeout: TIMEOUT, http2 };
+        let traffic = crate::api::TrafficGate::new(&CancellationToken::new());
+        let protocol = Protocol { http1: false, idle_timeout: TIMEOUT, http2, traffic };
         listener.serve(
             grpc_service(&Identity::new(), Routes::default(), service, &in_flight),
             protocol,

@@ -135,6 +135,7 @@ impl Deployment {
         let (limits, operate) = (RequestLimits::default(), Arc::clone(&member));
         let api =
             Api::new(router.clone(), limits, Arc::default(), facts, operate, stopping.clone());
+        spawn(api.clone().follow_node_health());
         let operations = Operations {
             health: Arc::new(Health::new()),
             config: Vec::new(),
