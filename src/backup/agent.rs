@@ -206,6 +206,23 @@ impl Agent {
 
     /// Sends a request to `node`, which may be this node.
     pub(super) async fn ask(&self, node: &NodeName, question: BackupRequest) -> Result<Bytes> {
+        let route = self.node()?.meta().route();
+        // A node that is degraded already was chosen as the last resort.
+        if !matches!(question, BackupRequest::Take { .. }) || route.avoids(node) {
+            return self.send(node, question).await;
+        }
+
+        // A checkpoint has a long timeout, all of which a hung disk would use up.
+        tokio::select! {
+            biased;
+            response = self.send(node, question) => response,
+            () = route.until_avoided(node) => {
+                Err(Error::new(Reason::NotServing, format!("{node} has become degraded")))
+            }
+        }
+    }
+
+    async fn send(&self, node: &NodeName, question: BackupRequest) -> Result<Bytes> {
         let here = self.node()?;
         if node == here.name() {
             return self.answer_here(question).await;

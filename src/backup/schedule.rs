@@ -3,7 +3,7 @@
 //! The schedule, the running job and the last failure are in the replicated cluster state. The meta
 //! group's leader starts a job when a backup is due, and `job` starts one on request. A job stays
 //! on its node during elections. The node runs the job again after a restart, and the leader takes
-//! the job over if the node is unreachable. Two attempts may then overlap briefly and create one
+//! the job over if the node is unreachable or degraded. Two attempts may then overlap and create one
 //! extra backup, which is safe (`claim`).
 //!
 //! Below cluster version 3 there are no jobs, and the leader runs scheduled backups directly.
@@ -38,7 +38,7 @@ const RETRY_AFTER: Duration = Duration::from_mins(5);
 /// scheduled prune is not enough, because another cluster's backup may overlap every one of them.
 const PRUNE_RETRY_AFTER: Duration = Duration::from_secs(45);
 
-/// How long the node of a job must be unreachable before the leader takes the job over.
+/// How long the node of a job must be unreachable or degraded before the leader takes over.
 const TAKE_OVER_AFTER: Duration = Duration::from_secs(10);
 
 /// The background task that runs this node's backups.
@@ -132,7 +132,8 @@ impl Scheduler {
             return if may_start { meta.change(start).await } else { Ok(None) };
         };
         if job.node != *name {
-            if !meta.is_led_here() || self.agent.progress_of(job).await.is_ok() {
+            let is_degraded = meta.route().avoids(&job.node) && !meta.route().avoids(name);
+            if !meta.is_led_here() || !is_degraded && self.agent.progress_of(job).await.is_ok() {
                 return Ok(None);
             }
             let since =
@@ -141,7 +142,7 @@ impl Scheduler {
             if since.elapsed() < TAKE_OVER_AFTER {
                 return Ok(None);
             }
-            tracing::warn!(node = %job.node, "taking over the backup of an unreachable node");
+            tracing::warn!(node = %job.node, "taking over the backup of an unreachable or degraded node");
         }
         meta.change(|state| Ok(state.claim_backup(job, name))).await
     }

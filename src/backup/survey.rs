@@ -24,7 +24,8 @@ pub(super) struct ReplicaReport {
 /// The replicas on the members that responded.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
-    /// Each node's reports. The local node comes first, because it is the cheapest to read from.
+    /// Each node's reports. The local node comes first, because it is the cheapest to read from,
+    /// and degraded nodes come last.
     reports: Vec<(NodeName, Vec<ReplicaReport>)>,
     /// The nodes that are up, but run release 0.2.0, which cannot report its replicas.
     outdated: Vec<NodeName>,
@@ -59,7 +60,8 @@ impl Agent {
     /// Queries all members for their replicas. Omits the members that do not respond in time.
     pub(super) async fn survey(&self) -> Result<Survey> {
         let (local, mut members) = (self.node()?.name(), self.members());
-        members.sort_by_key(|node| node != local);
+        let route = self.node()?.meta().route();
+        members.sort_by_cached_key(|node| (route.avoids(node), node != local));
         let requests = members
             .iter()
             .map(|node| self.ask_for::<Vec<ReplicaReport>>(node, BackupRequest::Replicas));

@@ -68,7 +68,7 @@ impl TargetSettings {
 }
 
 impl Agent {
-    /// Checks that every running node can write scheduled backups to the same target. Below cluster
+    /// Checks that every healthy node can write scheduled backups to the same target. Below cluster
     /// version 3, checks only this node.
     ///
     /// # Errors
@@ -79,9 +79,10 @@ impl Agent {
         let mut nodes = vec![local.name().clone()];
         if local.allows(Feature::BackupChecks) {
             nodes = self.survey().await?.nodes().cloned().collect();
+            nodes.retain(|node| node == local.name() || !local.meta().route().avoids(node));
         }
         for node in self.members().iter().filter(|node| !nodes.contains(node)) {
-            tracing::warn!(%node, "cannot check a node's backup target, because the node is down or the cluster is not upgraded");
+            tracing::warn!(%node, "cannot check a node's backup target, because the node is down or degraded, or the cluster is not upgraded");
         }
         self.probe_at(local.name(), id, ProbeStep::Mark).await?;
         let checks =

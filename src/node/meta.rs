@@ -204,6 +204,11 @@ impl Meta {
     ) -> Result<T> {
         let deadline = Instant::now() + self.change_timeout;
         let (value, replaced) = self.change_document(transition, deadline).await?;
+
+        // A degraded node may never apply the change, so it responds before the client's deadline.
+        let degraded = self.route.node_settings().filter(|it| self.route.avoids(&it.node));
+        let deadline =
+            degraded.map_or(deadline, |it| deadline.min(Instant::now() + it.election_timeout));
         if let Some(version) = replaced
             && timeout_at(deadline, self.changed(version.0)).await.is_err()
         {

@@ -37,6 +37,9 @@ const FOLLOWED_WITHIN: Duration = Duration::from_secs(3);
 /// How long to wait for a peer to report whether its release supports user accounts.
 const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
+/// How long to wait for a degraded peer, which serves no key/value calls and may lag without limit.
+const DEGRADED_WITHIN: Duration = Duration::from_millis(100);
+
 /// Interval for polling the version of the local users document.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -180,6 +183,7 @@ impl Node {
         let up = others.filter(|node| self.settings.transport.reaches(node));
         join_all(up.map(async |node| {
             let question = question(version);
+            let limit = if self.meta.route().avoids(node) { DEGRADED_WITHIN } else { limit };
             let said = match self.meta.route().ask(node, question.clone(), limit) {
                 Err(_) => PeerAcknowledgement::Nothing,
                 Ok(asked) => match asked.await {

@@ -53,7 +53,9 @@ impl CoverCache {
             state.valid_until = Some(now + REFRESH_INTERVAL);
             state.avoided_until.retain(|_, until| *until > now);
             let hosts_of = |shard: &Shard| {
-                let is_usable = |node: &&NodeName| !state.avoided_until.contains_key(*node);
+                let is_usable = |node: &&NodeName| {
+                    !state.avoided_until.contains_key(*node) && !shard.route().avoids(node)
+                };
                 shard.route().replicas().values().filter(is_usable).cloned().collect()
             };
             let hosts: Vec<BTreeSet<_>> = shards.iter().map(hosts_of).collect();

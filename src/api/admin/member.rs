@@ -342,6 +342,10 @@ impl ClusterAdmin for Member {
         (0..).zip(state.serving()).map(shard).collect()
     }
 
+    fn degradation(&self) -> Option<String> {
+        Some(self.node.get()?.degradation()?.to_string())
+    }
+
     fn damage(&self) -> Vec<String> {
         self.node().map(|node| node.damage()).unwrap_or_default()
     }

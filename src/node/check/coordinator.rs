@@ -147,6 +147,13 @@ impl Node {
         to: &ReplicaReport,
         action: Action,
     ) -> Result<Outcome, String> {
+        if matches!(action, Action::Prepare(_) | Action::Poll(_))
+            && self.meta.route().avoids(&to.node)
+        {
+            // The replica may never finish, and reading all of its data would slow it down further.
+            return Ok(Outcome::Error("the node is degraded".to_owned()));
+        }
+
         let (id, group, replica) = (check.id, check.group.0, to.replica);
         self.call_check(&to.node, CheckRequest { id, group, replica, action: Some(action) }).await
     }

@@ -165,9 +165,13 @@ async fn reconcile_once(
         tracing::info!("upgraded to cluster version {version}, which all nodes support");
     }
 
+    // A degraded node may never catch up, so it neither starts to vote nor takes part in a split.
+    let mut healthy = reached.clone();
+    healthy.retain(|name| !node.meta().route().avoids(name));
+
     let gone = watch.silent_for(election_timeout * GONE_TIMEOUTS);
     let (policy, epoch) = (node.split_policy(), state.placement.epoch);
-    let is_split_due = watch.split.is_due(policy, state, &reached)
+    let is_split_due = watch.split.is_due(policy, state, &healthy)
         && watch.split_space.is_open(node, state, &reached).await;
     let plan = |state: &mut ClusterState| {
         // The grace period is void if the members have changed since this pass read the state.
@@ -182,7 +186,7 @@ async fn reconcile_once(
 
     let Some(membership) = replica.committed_membership() else { return replica.end_joint().await };
     let members = membership.membership();
-    let voters = state.meta_voters_given(&members.voter_ids().collect(), &reached);
+    let voters = state.meta_voters_given(&members.voter_ids().collect(), &healthy);
     let mut nodes = state.meta_replicas();
     for node in watch.parting(state, &reached, election_timeout * PARTING_TIMEOUTS) {
         nodes.extend(state.members.get(&node).map(|member| (member.meta, node)));

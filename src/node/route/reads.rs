@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::{ActiveRoute, ShardRoute};
 use crate::error::Result;
+use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::Failure;
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::replica::{Leader, ReadScheduler, Replica, Settings};
@@ -18,6 +19,9 @@ use crate::telemetry::traces::{TraceContext, current};
 /// How long the first attempt of a forwarded read waits for a response, in election timeouts. A
 /// partitioned leader is replaced within two election timeouts.
 const ASK_TIMEOUTS: u32 = 2;
+
+/// How often a long wait for a node checks whether the node has become degraded.
+const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl ShardRoute {
     /// Gives the shards of a node a common read scheduler, before any replica starts.
@@ -67,7 +71,8 @@ impl ShardRoute {
     }
 
     /// Returns the other nodes that host the shard, in the order in which to try them. The leader
-    /// comes first, if known. The rest are rotated by shard id to spread the load.
+    /// comes first, if known, and degraded nodes come last. The rest are rotated by shard id to spread
+    /// the load.
     ///
     /// # Errors
     ///
@@ -87,7 +92,26 @@ impl ShardRoute {
             holders.retain(|node| *node != leader);
             holders.insert(0, leader);
         }
+        holders.sort_by_cached_key(|node| self.avoids(node));
         Ok(holders)
+    }
+
+    /// Returns true if `node`, which may be this node, is degraded, and should therefore get only
+    /// the work that no other node can do.
+    pub(crate) fn avoids(&self, node: &NodeName) -> bool {
+        let is_degraded = if self.node_settings().is_some_and(|settings| settings.node == *node) {
+            self.health.get().is_some_and(|table| table.degradation().is_some())
+        } else {
+            self.is_peer_degraded(node)
+        };
+        is_degraded && !injected_bugs::is(Bug::DegradedNodeInUse)
+    }
+
+    /// Waits until [`Self::avoids`] is true for `node`.
+    pub(crate) async fn until_avoided(&self, node: &NodeName) {
+        while !self.avoids(node) {
+            tokio::time::sleep(HEALTH_POLL_INTERVAL).await;
+        }
     }
 
     /// Records that `node` does not serve the shard. `hint` is the leader that it named, if any.

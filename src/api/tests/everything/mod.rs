@@ -13,6 +13,7 @@
 //! | `deployment` | a simulated cluster (`node/sim`) with the API on each node |
 //! | `lifecycle`, `split` | the operator's phases, and the faults |
 //! | `run` | one run from start to verdict |
+//! | `degraded_node` | separate scenarios in which clients and peers avoid a degraded node |
 //! | `injected_bugs` | shows that the checks find known bugs |
 //!
 //! `node/sim/seeds` lists the environment variables. For example:
@@ -22,6 +23,7 @@
 //! ```
 
 mod client;
+mod degraded_node;
 mod deployment;
 mod injected_bugs;
 mod lifecycle;
