@@ -136,3 +136,22 @@ async fn new_features_are_enabled_after_the_last_node_is_upgraded() {
     assert_eq!(cluster.nodes[0].ended().await.code(), Some(4), "no restart helps");
     assert!(cluster.nodes[0].has_logged(&format!("belongs to a cluster with version {NEWEST}")));
 }
+
+/// Key groups give a new cluster version 3 before its members have reported their releases.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn new_cluster_with_key_groups_reaches_the_newest_version() {
+    let _turn = TURN.lock().await;
+    let setup = Setup::of(3).with(&[("KVSTORE_HASHRING_KEYGROUPSEGMENTS", "1")]);
+    let cluster = Cluster::start(&setup).await;
+
+    wait_for_version(&cluster, NEWEST).await;
+}
+
+async fn wait_for_version(cluster: &Cluster, expected: u64) {
+    let deadline = std::time::Instant::now() + crate::WAIT_TIMEOUT;
+    while version(cluster).await != expected {
+        assert!(std::time::Instant::now() < deadline, "the cluster version is not {expected}");
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    }
+}

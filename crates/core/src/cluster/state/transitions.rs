@@ -25,6 +25,7 @@ impl ClusterState {
     /// rejoin; the node's binary does not support the cluster version; or the cluster is full.
     pub fn admit(&mut self, newcomer: JoiningNode) -> Result<(), TransitionError> {
         self.check_release(&newcomer)?;
+        let is_new_cluster = self.awaits_releases();
         let known = self.members.get(&newcomer.name);
         if newcomer.returns && known.is_none() {
             return refuse(format!(
@@ -57,7 +58,9 @@ impl ClusterState {
                 old.life = NodeLifecycle::Leaving;
             }
         }
-        self.decide_version();
+        if is_new_cluster {
+            self.decide_version();
+        }
         self.update_placement();
         Ok(())
     }

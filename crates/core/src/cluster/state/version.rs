@@ -67,9 +67,19 @@ impl ClusterState {
         Ok(next)
     }
 
+    /// True if the cluster is new and still waits for an initial member to report its release. A
+    /// cluster that bootstraps with a custom layout has the layout's minimum version until then.
+    pub(super) fn awaits_releases(&self) -> bool {
+        self.version == UNDECIDED || (self.custom_layout().is_some() && !self.knows_all_releases())
+    }
+
+    fn knows_all_releases(&self) -> bool {
+        self.members.values().all(|node| node.program.is_some())
+    }
+
     /// Decides a new cluster's version once all initial members have reported their releases.
     pub(super) fn decide_version(&mut self) {
-        if self.version == UNDECIDED && self.members.values().all(|node| node.program.is_some()) {
+        if self.knows_all_releases() {
             self.version = self.next_version();
         }
     }
