@@ -118,7 +118,7 @@ async fn schedule_is_rejected_if_the_nodes_do_not_share_the_target() {
     assert_eq!(cluster.nodes.iter().flat_map(|node| entries(&node.path("target"))).count(), 0);
 }
 
-/// Nodes of the last release do not report which shards they lead.
+/// Below cluster version 3, a backup cannot rely on nodes to report which shards they lead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn backup_is_consistent_during_a_rolling_upgrade_of_five_nodes() {

@@ -16,7 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::cluster::{Cluster, Setup};
 use crate::renewal::{QUICK, renew};
 use crate::scenario::TURN;
-use crate::upgrade::{earlier, swap_binary};
+use crate::upgrade::{earlier, release_0_2, swap_binary};
 use crate::watch_mirror::read;
 use crate::{WAIT_TIMEOUT, rounds};
 
@@ -175,14 +175,15 @@ async fn destroyed_cluster_is_restored_into_clusters_of_other_sizes() {
     assert_eq!(counts[0], counts[1]);
 }
 
-/// Restores into nodes of the previous release, which can neither load request ids nor pick a
+/// Restores into nodes of an earlier release. Release 0.2.0 can neither load request ids nor pick a
 /// starting version above all earlier versions. The restore must warn if request ids are lost, and
 /// must still not reuse a version.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn restore_into_the_last_release_warns_and_reuses_no_version() {
     let _turn = TURN.lock().await;
-    let setup = Setup { program: earlier().program, ..Setup::of(1) };
+    let program = release_0_2().unwrap_or_else(|| earlier().program);
+    let setup = Setup { program, ..Setup::of(1) };
     let directory = tempfile::tempdir().expect("a temporary directory");
     let place = directory.path().to_str().expect("text");
     let add = ["txn", "--add", "hits=1", "--request-id", "once"];

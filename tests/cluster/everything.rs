@@ -46,7 +46,7 @@ async fn lifecycle(scene: &mut Scene<'_>, mixed: &MixedLoad) -> Result<(), Void>
     cluster.join().await;
     cluster.all_settle().await;
     inspect::assert_only_local(cluster).await;
-    upgrade_to_newest(cluster, mixed).await;
+    upgrade_to_newest(cluster, mixed, 2).await;
     inspect::assert_every_node_is_inspectable(cluster).await;
 
     // Adding a fourth node triggers the split of shard 0. That shard loses its leader just as its

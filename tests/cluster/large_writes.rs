@@ -62,13 +62,14 @@ pub(crate) async fn answered<T>(
     }
 }
 
-/// If `KVSTORE_TEST_EARLIER` is set, the large request is first sent to nodes of the previous
-/// release, and makes those nodes exit. The current binary then has to replay their logs.
+/// If `KVSTORE_TEST_RELEASE_0_2` is set, the large request is first sent to nodes of release
+/// 0.2.0, and makes those nodes exit. The current binary then has to replay their logs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn transaction_that_would_write_too_much_is_rejected() {
     let _turn = TURN.lock().await;
-    let (setup, earlier) = (Setup::of(3).shards(2), upgrade::earlier().program);
+    let setup = Setup::of(3).shards(2);
+    let earlier = upgrade::release_0_2().unwrap_or_else(|| setup.program.clone());
     let mut cluster = Cluster::start(&Setup { program: earlier.clone(), ..setup.clone() }).await;
     let keys: Vec<_> = keys_in(1).take(VALUES).collect();
     let client = connect(&cluster).await;

@@ -8,7 +8,7 @@ use kvstore::proto::v1::{
 
 use crate::cluster::{Cluster, Setup};
 use crate::scenario::TURN;
-use crate::upgrade::{VERSION_MAX, earlier_at};
+use crate::upgrade::{VERSION_MAX, earlier, release_0_2};
 use crate::watch_mirror::read;
 
 const TTL: u32 = 3_600;
@@ -62,7 +62,8 @@ async fn restore_never_makes_leased_keys_permanent() {
         assert_eq!(stored_keys(&target).await, ["detached"]);
     }
 
-    for program in [Setup::of(1).program, earlier_at("2").program] {
+    let older = release_0_2().unwrap_or_else(|| earlier().program);
+    for program in [Setup::of(1).program, older.clone()] {
         let target =
             Cluster::start(&Setup { program, ..Setup::of(1).with(&[(VERSION_MAX, "2")]) }).await;
         let error = target.kvstore(&restore).await.expect_err("the cluster has no leases");
@@ -76,10 +77,10 @@ async fn restore_never_makes_leased_keys_permanent() {
         );
         assert_eq!(stored_keys(&target).await, ["detached"]);
 
-        if let Some(earlier) = std::env::var_os("KVSTORE_TEST_EARLIER") {
+        if older != Setup::of(1).program {
             let current = target.command(&restore);
             let variables = current.get_envs().filter_map(|(name, value)| Some((name, value?)));
-            let output = Command::new(earlier).args(current.get_args()).envs(variables).output();
+            let output = Command::new(&older).args(current.get_args()).envs(variables).output();
             let error = String::from_utf8(output.expect("the binary runs").stderr).expect("text");
             assert!(error.contains("version 3"), "{error}");
         }

@@ -1,15 +1,18 @@
-//! A workload of batches, transactions, retries, range deletes, TTLs, snapshots and a watch, which
-//! runs alongside the single-key workload of `scenario`. The simulation in `api::tests::everything`
-//! checks the same guarantees in more depth.
+//! A workload of batches, transactions, retries, range deletes, TTLs, snapshots and a watch, and from
+//! cluster version 3 of patches and leases. It runs alongside the single-key workload of `scenario`.
+//! The simulation in `api::tests::everything` checks the same guarantees in more depth.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures::future::{join, join_all};
+use kvstore::cluster::Feature;
 use kvstore::net::{Client, Failure};
 use kvstore::proto::v1::{
-    BatchPutRequest, Consistency, DeleteRangeRequest, RangeRequest, TxnRequest, TxnResponse, item,
+    BatchPutRequest, Consistency, DeleteRangeRequest, GetLeaseRequest, GetRingRequest,
+    GrantLeaseRequest, PatchRequest, RangeRequest, RenewLeasesRequest, RevokeLeaseRequest,
+    TxnRequest, TxnResponse, item, patch_request,
 };
 use serde_json::json;
 use tokio::sync::watch;
@@ -29,6 +32,9 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// slow machine.
 const BROKEN: &str = "a promise is broken";
 
+/// The number of leases that are kept until the load stops, and so live through the whole scenario.
+const KEPT_LEASES: usize = 4;
+
 type Values = BTreeMap<String, String>;
 
 /// The acknowledged writes of one round.
@@ -40,6 +46,12 @@ struct Round {
     response: TxnResponse,
 }
 
+/// A live lease and its keys, in key order.
+struct Lease {
+    id: u64,
+    keys: Vec<String>,
+}
+
 /// Runs the mixed workload and tracks the state that the store must have.
 pub(crate) struct MixedLoad {
     nodes: watch::Receiver<Vec<Reach>>,
@@ -49,6 +61,7 @@ pub(crate) struct MixedLoad {
     finals: RefCell<BTreeMap<String, Option<String>>>,
     /// Keys that have a TTL and that no snapshot read has found expired yet.
     expiring: RefCell<Vec<String>>,
+    leases: RefCell<Vec<Lease>>,
     stops: Cell<bool>,
 }
 
@@ -98,6 +111,7 @@ impl MixedLoad {
             rounds: RefCell::default(),
             finals: RefCell::default(),
             expiring: RefCell::default(),
+            leases: RefCell::default(),
             stops: Cell::new(false),
         }
     }
@@ -119,6 +133,12 @@ impl MixedLoad {
         };
         let (_, result) = join(join_all(clients), Box::pin(scenario)).await;
         let client = self.client(0);
+        let leases = self.leases.take();
+        assert!(!leases.is_empty(), "the load never reached the cluster version for leases");
+        for lease in leases {
+            self.check_and_revoke(&client, lease).await;
+        }
+
         assert_mirrors_equal(&client, PREFIX, vec![watcher]).await;
         self.verify(&client).await;
         println!("{} rounds of the mixed load", self.started.get());
@@ -127,10 +147,13 @@ impl MixedLoad {
 
     /// Waits until a few more rounds have completed.
     pub(crate) async fn wait_for_progress(&self) {
-        let (wanted, deadline) = (self.started.get() + CLIENTS, Instant::now() + 2 * WAIT_TIMEOUT);
-        while self.rounds.borrow().len() < wanted {
-            assert!(Instant::now() < deadline, "the mixed load makes no progress");
-            tokio::time::sleep(PAUSE).await;
+        let completed = self.rounds.borrow().len();
+        for wanted in completed + 1..=self.started.get() + CLIENTS {
+            let deadline = Instant::now() + 2 * WAIT_TIMEOUT;
+            while self.rounds.borrow().len() < wanted {
+                assert!(Instant::now() < deadline, "the mixed load makes no progress");
+                tokio::time::sleep(PAUSE).await;
+            }
         }
     }
 
@@ -181,10 +204,70 @@ impl MixedLoad {
         store(&expiring).await;
         self.expiring.borrow_mut().extend(expiring.entries.into_keys());
 
+        let ring = until_ok(async || client.get_ring(GetRingRequest {}).await).await;
+        if ring.cluster_version >= Feature::Leases.since() {
+            Box::pin(join(self.patch(client, number), self.lease(client, number))).await;
+        }
+
         self.rounds.borrow_mut().push(Round { batch: old, transfer, response });
         let earlier = rand::random_range(0..self.rounds.borrow().len());
         self.retry(client, earlier).await;
         self.check_snapshot(client).await;
+    }
+
+    /// Creates a document with a merge patch, and appends to it with a JSON Patch that is sent twice.
+    async fn patch(&self, client: &Client, round: usize) {
+        let key = format!("{PREFIX}patch/{round}");
+        let create = patch_request::Patch::Merge(json!({"list": []}).to_string());
+        let operations = json!([{"op": "add", "path": "/list/-", "value": round}]);
+        let append = patch_request::Patch::JsonPatch(operations.to_string());
+
+        for (name, patch) in [("create", create), ("append", append.clone()), ("append", append)] {
+            let request = PatchRequest {
+                key: key.clone(),
+                patch: Some(patch),
+                request_id: Some(format!("{name}-{round}")),
+                create: true,
+                if_version: None,
+            };
+            until_ok(async || client.patch(request.clone()).await).await;
+        }
+
+        self.finals.borrow_mut().insert(key, Some(json!({"list": [round]}).to_string()));
+    }
+
+    /// Grants a lease and attaches keys to it in a transaction. Revokes it unless it is to be kept.
+    async fn lease(&self, client: &Client, round: usize) {
+        let grant = GrantLeaseRequest { ttl: 3_600, request_id: Some(format!("grant-{round}")) };
+        let id = until_ok(async || client.grant_lease(grant.clone()).await).await.id;
+
+        let keys: Vec<_> = (0..2).map(|key| format!("{PREFIX}lease/{round}/{key}")).collect();
+        let put =
+            |key: &String| json!({"put": {"key": key, "value": "1", "lease": id.to_string()}});
+        let operations: Vec<_> = keys.iter().map(put).collect();
+        let attach =
+            request(json!({"operations": operations, "requestId": format!("attach-{round}")}));
+        until_ok(async || client.txn(attach.clone()).await).await;
+
+        let lease = Lease { id, keys };
+        if self.leases.borrow().len() < KEPT_LEASES {
+            self.leases.borrow_mut().push(lease);
+        } else {
+            self.check_and_revoke(client, lease).await;
+        }
+
+        let ids = self.leases.borrow().iter().map(|lease| lease.id).collect();
+        let renew = RenewLeasesRequest { ids };
+        let ended = until_ok(async || client.renew_leases(renew.clone()).await).await.ended;
+        assert!(ended.is_empty(), "{BROKEN}: leases {ended:?} ended early");
+    }
+
+    async fn check_and_revoke(&self, client: &Client, Lease { id, keys }: Lease) {
+        let stored = until_ok(async || client.get_lease(GetLeaseRequest { id, keys: true }).await);
+        assert_eq!(stored.await.keys, keys, "{BROKEN}: lease {id} has other keys");
+
+        until_ok(async || client.revoke_lease(RevokeLeaseRequest { id }).await).await;
+        self.finals.borrow_mut().extend(keys.into_iter().map(|key| (key, None)));
     }
 
     /// Sends the writes of an earlier round again, which must change nothing.

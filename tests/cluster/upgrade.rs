@@ -1,10 +1,10 @@
 //! Tests rolling upgrades and rollbacks of a cluster.
 //!
 //! `KVSTORE_TEST_EARLIER` names the binary of the previous release, which supports cluster version
-//! 2; `scripts/earlier-program` builds it. Without the variable, the current binary stands in with
+//! 3; `scripts/earlier-program` builds it. Without the variable, the current binary stands in with
 //! a limit on its cluster version.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
@@ -13,12 +13,15 @@ use crate::members::assert_no_repeated_operation_failed;
 use crate::mixed::MixedLoad;
 use crate::process::PROGRAM;
 use crate::scenario::{OPERATIONS_BETWEEN, Scene, TURN, run};
-use crate::version_gates;
+use crate::{Void, version_gates};
 
 pub(crate) const VERSION_MAX: &str = "KVSTORE_CLUSTER_VERSIONMAX";
 
 /// The newest cluster version of the current binary.
 const NEWEST: u64 = 4;
+
+/// The newest cluster version of the previous release, as a value of [`VERSION_MAX`].
+const PREVIOUS: &str = "3";
 
 /// Three nodes with the older binary, at cluster version 1.
 pub(crate) fn earlier() -> Setup {
@@ -31,25 +34,36 @@ pub(crate) fn earlier_at(version: &'static str) -> Setup {
     Setup { program: program.into(), ..Setup::of(3).with(&[(VERSION_MAX, version)]) }
 }
 
+/// Returns the binary of release 0.2.0 if `KVSTORE_TEST_RELEASE_0_2` names it, as in `scripts/soak`.
+pub(crate) fn release_0_2() -> Option<PathBuf> {
+    std::env::var_os("KVSTORE_TEST_RELEASE_0_2").map(PathBuf::from)
+}
+
 /// Restarts a node with the current binary, or with `older` if given.
 pub(crate) async fn swap_binary(cluster: &mut Cluster, node: usize, older: Option<&Path>) {
     assert_eq!(cluster.stop_node(node).await.code(), Some(0));
     cluster.nodes[node].program = older.unwrap_or(Path::new(PROGRAM)).into();
-    cluster.nodes[node].set(VERSION_MAX, if older.is_some() { "1" } else { "0" });
+    cluster.nodes[node].set(VERSION_MAX, if older.is_some() { PREVIOUS } else { "0" });
     cluster.start_node(node);
     cluster.ready().await;
 }
 
-/// Upgrades a cluster of version 2 node by node under load, and then raises its version.
-pub(crate) async fn upgrade_to_newest(cluster: &mut Cluster, mixed: &MixedLoad) {
+/// Upgrades a cluster of version `from` node by node under load, and then raises its version.
+pub(crate) async fn upgrade_to_newest(cluster: &mut Cluster, mixed: &MixedLoad, from: u64) {
+    wait_for_version(cluster, from).await;
     for node in 0..cluster.nodes.len() {
         mixed.wait_for_progress().await;
-        assert_eq!(version(cluster).await, 2);
+        assert_eq!(version(cluster).await, from);
         swap_binary(cluster, node, None).await;
         if node == 0 {
-            version_gates::assert_rejected(cluster).await;
+            if from < 3 {
+                version_gates::assert_rejected(cluster).await;
+            } else {
+                version_gates::assert_accepted(cluster).await;
+            }
         }
     }
+
     mixed.wait_for_progress().await;
     // Retry, because a node reports its new version to the cluster shortly after it becomes ready.
     cluster.kvstore_until_ok(&["cluster", "upgrade", "--now"]).await;
@@ -62,11 +76,15 @@ pub(crate) async fn upgrade_to_newest(cluster: &mut Cluster, mixed: &MixedLoad) 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn previous_release_upgrades_under_mixed_load() {
+    let from = PREVIOUS.parse().expect("a number");
     let mut is_done = false;
-    let shared = run("rolling upgrade", earlier_at("2"), async |scene: &mut Scene<'_>| {
+    let shared = run("rolling upgrade", earlier_at(PREVIOUS), async |scene: &mut Scene<'_>| {
         if !std::mem::replace(&mut is_done, true) {
             let mixed = MixedLoad::new(scene.cluster);
-            Box::pin(mixed.during(upgrade_to_newest(scene.cluster, &mixed))).await;
+            Box::pin(mixed.during(upgrade_to_newest(scene.cluster, &mixed, from))).await;
+
+            // The two releases must have applied every entry with the same result.
+            scene.cluster.done(&["cluster", "check"]).await;
         }
         Ok(())
     });
@@ -76,16 +94,27 @@ async fn previous_release_upgrades_under_mixed_load() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn upgrade_and_rollback_under_load_are_linearizable() {
-    let setup = earlier();
+    let setup = earlier_at(PREVIOUS);
     let older = setup.program.clone();
-    let shared = run("there and back", setup, async |scene: &mut Scene<'_>| {
-        for program in [None, Some(older.as_path())] {
-            for node in 0..3 {
-                swap_binary(scene.cluster, node, program).await;
-                scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
-            }
+    let mut is_done = false;
+    let shared = run("upgrade and rollback", setup, async |scene: &mut Scene<'_>| {
+        if std::mem::replace(&mut is_done, true) {
+            return Ok(());
         }
-        Ok(())
+
+        let mixed = MixedLoad::new(scene.cluster);
+        Box::pin(mixed.during(async {
+            mixed.wait_for_progress().await;
+            for program in [None, Some(older.as_path())] {
+                for node in 0..3 {
+                    swap_binary(scene.cluster, node, program).await;
+                    scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
+                    mixed.wait_for_progress().await;
+                }
+            }
+            Ok::<(), Void>(())
+        }))
+        .await
     });
     assert_no_repeated_operation_failed(&shared.await);
 }
@@ -131,7 +160,8 @@ async fn new_features_are_enabled_after_the_last_node_is_upgraded() {
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
     cluster.stop_node(0).await;
-    cluster.nodes[0].set(VERSION_MAX, "1");
+    cluster.nodes[0].program = earlier().program;
+    cluster.nodes[0].set(VERSION_MAX, PREVIOUS);
     cluster.nodes[0].start();
     assert_eq!(cluster.nodes[0].ended().await.code(), Some(4), "no restart helps");
     assert!(cluster.nodes[0].has_logged(&format!("belongs to a cluster with version {NEWEST}")));
