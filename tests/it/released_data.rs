@@ -22,7 +22,7 @@ use crate::node::WAIT_TIMEOUT;
 use crate::ports::free_port;
 
 /// The releases whose data directories are kept as fixtures, identified by commit hash.
-pub(crate) const RELEASES: [&str; 2] = ["b71431e", "1ecc62f"];
+pub(crate) const RELEASES: [&str; 3] = ["b71431e", "1ecc62f", "882a3aa1"];
 
 /// The shard count of the fixtures, which cannot change after a directory is created.
 const SHARDS: &str = "kvstore.hash-ring.shards=2";
