@@ -65,6 +65,7 @@ pub(crate) async fn upgrade_to_newest(cluster: &mut Cluster, mixed: &MixedLoad, 
     }
 
     mixed.wait_for_progress().await;
+    version_gates::assert_cordon_rejected(cluster).await;
     // Retry, because a node reports its new version to the cluster shortly after it becomes ready.
     cluster.kvstore_until_ok(&["cluster", "upgrade", "--now"]).await;
     cluster.set_for_new_nodes(VERSION_MAX, "0");

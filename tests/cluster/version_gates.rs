@@ -1,4 +1,5 @@
-//! Sends every call and field that needs cluster version 3, for the rolling upgrade test.
+//! Sends every call and field that needs cluster version 3, and a call that needs version 4, for the
+//! rolling upgrade tests.
 
 use kvstore::proto::v1::condition::Test;
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
@@ -139,4 +140,18 @@ pub(crate) async fn assert_rejected(cluster: &Cluster) {
 pub(crate) async fn assert_accepted(cluster: &Cluster) {
     assert_all(cluster, Result::is_ok).await;
     inspect::assert_all_nodes(cluster).await;
+}
+
+/// Asserts that a cluster below version 4 rejects a cordon, which a rolled-back node would ignore.
+pub(crate) async fn assert_cordon_rejected(cluster: &Cluster) {
+    let cordon = ["node", "cordon", cluster.nodes[0].name.as_str()];
+    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
+    loop {
+        let error = cluster.kvstore(&cordon).await.expect_err("the cluster version is too low");
+        if error.contains("version 4") {
+            return;
+        }
+        assert!(std::time::Instant::now() < deadline, "{error}");
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    }
 }
