@@ -29,6 +29,10 @@ pub(crate) enum Bug {
     RawClock,
     /// A leader counts downtime by its own wall clock, without asking the other voters.
     DowntimeWithoutQuorum,
+    /// The correction of a wall clock that was behind counts as downtime.
+    CorrectionIsDowntime,
+    /// A replica's guess of the time counts although the group has chosen another time since.
+    OutdatedGuess,
     /// The leader serves reads without confirming its leadership with a quorum.
     UnconfirmedRead,
     /// A leader's read index omits entries that the leader has reported to followers as committed,

@@ -92,8 +92,8 @@ use self::replica_table::ReplicaTable;
 pub use self::replica_table::{FILE as TABLE, held};
 use self::replicas::Bootstrap;
 pub use self::route::ShardRoute;
-use self::saved_clocks::ClockFile;
 pub(crate) use self::saved_clocks::Downtime;
+use self::saved_clocks::SavedClocks;
 pub(crate) use self::shared_barrier::{Admission, GATE, PAUSE_MAX, pause_writes};
 pub use self::takeover::{is_empty, take_over};
 pub use self::write_barrier::{WriteBarrier, hold};
@@ -195,7 +195,7 @@ pub struct Node {
     health: Arc<HealthTable>,
     split_policy: OnceLock<SplitPolicy>,
     /// The shard clocks as they were last written to disk.
-    saved_clocks: Mutex<ClockFile>,
+    saved_clocks: Mutex<SavedClocks>,
     downtime: Downtime,
     /// The data directory.
     directory: PathBuf,
@@ -236,7 +236,7 @@ impl Node {
                 options.access,
                 patience,
             )),
-            saved_clocks: Mutex::new(ClockFile::read(&settings, &directory)),
+            saved_clocks: Mutex::new(SavedClocks::load(&settings, &directory)),
             downtime,
             settings,
             routes,

@@ -128,7 +128,8 @@ impl Node {
         let environment = Arc::clone(&self.environment);
         let state = blocking(|| ReplicaState::open(environment, id, Arc::new(log.clone())))?;
         if id != GroupId::META {
-            blocking(|| self.restore_clock(&state));
+            let log_term = log.last_log_id().map_or(0, |last| last.leader_id.term);
+            blocking(|| self.restore_clock(&state, log_term));
             state.set_version_4_rules(self.supports(Capability::MeteredConditions));
         }
         let (settings, mode) = (self.settings.clone(), self.start_mode(id, replica_id));

@@ -5,10 +5,19 @@
 //! rewritten when an offset changes, for example because the wall clock was set, which keeps that
 //! jump from counting as downtime later.
 //!
+//! Counting too much downtime loses keys, while counting too little only extends their TTLs. A
+//! restarted replica therefore makes no guess at all in two cases:
+//!
+//! * The wall clock was behind by an unknown amount, and may have been corrected (`setback.rs`).
+//! * Its log has entries of a later term than the file, whose leader may have chosen another time.
+//!
 //! # On-disk format
 //!
-//! `clocks.json` (`util/fs/sealed`) is a [`ClockFile`], with times in milliseconds since 1970. Older
-//! releases ignore it. Without it, a node has no opinion on how long it was down.
+//! `clocks.json` (`util/fs/sealed`) is a [`ClockFile`], with times in milliseconds since 1970. Without
+//! it, a node has no opinion on how long it was down. Release 0.3.0 neither writes nor reads the
+//! optional fields, and older releases ignore the file.
+
+mod setback;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,11 +29,13 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use uuid::Uuid;
 
+use self::setback::{SKEW_MAX, Setback, SetbackTracker};
 use super::Node;
 use crate::cluster::Feature;
+use crate::injected_bugs::{self, Bug};
 use crate::raft::Settings;
 use crate::raft::blocking::blocking;
-use crate::raft::clock::{ClockReading, STANDALONE_TOLERANCE};
+use crate::raft::clock::{ClockReading, SLEW_DIVISOR, STANDALONE_TOLERANCE};
 use crate::raft::state::ReplicaState;
 use crate::util::fs::{read_sealed, write_sealed};
 use crate::util::time::Timestamp;
@@ -46,8 +57,18 @@ pub(crate) enum Downtime {
     Ignored,
 }
 
+/// The file as it was last written, and the state from which the next version is computed.
+pub(super) struct SavedClocks {
+    file: ClockFile,
+    tracker: SetbackTracker,
+    /// The expected wall clock time in the file that the node started with.
+    previous_wall: Timestamp,
+    /// The accurate shard times in that file. Each is removed once the shard's time is known again.
+    previous_times: BTreeMap<u32, Timestamp>,
+}
+
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct ClockFile {
+struct ClockFile {
     version: u32,
     cluster: Uuid,
     /// True if the cluster version allows [`Feature::ClockSync`]. Saved here because shards may
@@ -55,6 +76,8 @@ pub(super) struct ClockFile {
     peers_can_sync: bool,
     /// The wall clock's time when `shards` were read.
     wall: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    setback: Option<Setback>,
     shards: BTreeMap<u32, SavedClock>,
 }
 
@@ -64,11 +87,59 @@ struct SavedClock {
     stamp: u64,
     time: u64,
     guess: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sync: Option<SyncState>,
+}
+
+/// The synchronization from which a [`SavedClock`] derives.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct SyncState {
+    epoch: u64,
+    /// The last Raft term in which the replica was certain of the time.
+    term: u64,
+    is_certain: bool,
+}
+
+impl SavedClocks {
+    pub(super) fn load(settings: &Settings, directory: &Path) -> Self {
+        let file = ClockFile::read(settings, directory);
+        let previous_wall = file.expected_wall();
+        let tracker =
+            SetbackTracker::new(settings.clock.now(), settings.clock.steady(), previous_wall);
+
+        let accurate = file.shards.iter().filter(|(_, it)| it.sync.is_some_and(|it| it.is_certain));
+        let previous_times =
+            accurate.map(|(shard, it)| (*shard, Timestamp::from_millis(it.guess))).collect();
+        Self { file, tracker, previous_wall, previous_times }
+    }
+
+    /// Converts the `reading` of `shard`, taken in `term` at the monotonic time `at`, for the file.
+    fn record(&mut self, shard: u32, reading: ClockReading, term: u64, at: Duration) -> SavedClock {
+        let ClockReading { stamp, time, guess, is_certain, epoch } = reading;
+        // The shard's progress reveals a wall clock that is behind, but not behind the saved time.
+        if let Some(&previous) = self.previous_times.get(&shard) {
+            let passed = time.saturating_since(previous);
+            let passed = passed.saturating_sub(passed / SLEW_DIVISOR);
+            self.tracker.observe(at, self.previous_wall.saturating_add(passed));
+        }
+        if is_certain {
+            self.previous_times.remove(&shard);
+        }
+
+        let saved = self.file.shards.get(&shard).and_then(|saved| saved.sync);
+        let term = if is_certain { term } else { saved.unwrap_or_default().term };
+        SavedClock {
+            stamp: stamp.as_millis(),
+            time: time.as_millis(),
+            guess: guess.as_millis(),
+            sync: Some(SyncState { epoch, term, is_certain }),
+        }
+    }
 }
 
 impl ClockFile {
     /// Reads the file in `directory`. An unreadable file, or that of another cluster, counts as empty.
-    pub(super) fn read(settings: &Settings, directory: &Path) -> Self {
+    fn read(settings: &Settings, directory: &Path) -> Self {
         let read = || -> io::Result<Self> {
             let text = read_sealed(&*settings.fs, directory, FILE, FILE_BYTES_MAX)?;
             let Some(text) = text else { return Ok(Self::default()) };
@@ -84,32 +155,74 @@ impl ClockFile {
         })
     }
 
-    /// True if both files have the same shards, with offsets that differ by at most `tolerance`.
-    fn is_close_to(&self, other: &Self, tolerance: Duration) -> bool {
-        let is_close = |(own, others): (&SavedClock, &SavedClock)| {
-            let offset = i128::from(own.guess) - i128::from(self.wall);
-            offset.abs_diff(i128::from(others.guess) - i128::from(other.wall))
-                <= tolerance.as_millis()
+    /// Returns the wall clock's setback when the file was written. For a file that does not record
+    /// it, the only evidence is a shard whose time is ahead of the wall clock.
+    fn setback(&self) -> Setback {
+        if injected_bugs::is(Bug::CorrectionIsDowntime) {
+            return Setback::default();
+        }
+        self.setback.unwrap_or_else(|| {
+            let latest = self.shards.values().map(|saved| saved.time).max().unwrap_or(0);
+            Setback { millis: latest.saturating_sub(self.wall), is_lower_bound: false }
+        })
+    }
+
+    /// Returns the time that the wall clock should have shown when the file was written.
+    fn expected_wall(&self) -> Timestamp {
+        Timestamp::from_millis(self.wall).saturating_add(self.setback().duration())
+    }
+
+    /// Guesses the time of a shard when the wall clock shows `wall`. `log_term` is the term of the
+    /// last entry in the replica's log.
+    fn guess(&self, saved: &SavedClock, wall: Timestamp, log_term: u64) -> Option<Timestamp> {
+        let is_outdated = saved.sync.is_some_and(|sync| sync.term < log_term)
+            && !injected_bugs::is(Bug::OutdatedGuess);
+        if is_outdated || self.setback().is_lower_bound {
+            return None;
+        }
+
+        // The downtime may be negative, which undoes a guess by a wall clock that was ahead.
+        let downtime = i128::from(wall.as_millis()) - i128::from(self.expected_wall().as_millis());
+        u64::try_from(i128::from(saved.guess) + downtime).ok().map(Timestamp::from_millis)
+    }
+
+    /// True if this file need not replace the `saved` file. Offsets may differ by `tolerance`.
+    fn is_close_to(&self, saved: &Self, tolerance: Duration) -> bool {
+        let is_close = |(new, old): (&SavedClock, &SavedClock)| {
+            let offset = i128::from(new.guess) - i128::from(self.wall);
+            let change = offset.abs_diff(i128::from(old.guess) - i128::from(saved.wall));
+            // A busy follower is often uncertain for a moment, which is not worth a write.
+            let is_synced_again = new.sync != old.sync && new.sync.is_some_and(|it| it.is_certain);
+            change <= tolerance.as_millis() && !is_synced_again
         };
-        self.peers_can_sync == other.peers_can_sync
-            && self.shards.keys().eq(other.shards.keys())
-            && self.shards.values().zip(other.shards.values()).all(is_close)
+        self.peers_can_sync == saved.peers_can_sync
+            && self.setback().is_lower_bound == saved.setback().is_lower_bound
+            && self.setback().duration().abs_diff(saved.setback().duration()) <= tolerance
+            && self.shards.keys().eq(saved.shards.keys())
+            && self.shards.values().zip(saved.shards.values()).all(is_close)
     }
 }
 
 impl Node {
-    /// Initializes the clock of a shard's replica that is about to start.
-    pub(super) fn restore_clock(&self, state: &ReplicaState) {
-        let (file, machine) = (self.saved_clocks.lock(), &self.settings.clock);
-        let downtime = machine.now().saturating_since(Timestamp::from_millis(file.wall));
+    /// Initializes the clock of a shard's replica that is about to start. `log_term` is the term of
+    /// the last entry in its log.
+    pub(super) fn restore_clock(&self, state: &ReplicaState, log_term: u64) {
+        let machine = &self.settings.clock;
+        let file = &mut self.saved_clocks.lock().file;
+        if let Some(saved) = file.shards.get_mut(&state.group().0) {
+            // A file of release 0.3.0 has no terms, and is assumed to be current.
+            saved.sync.get_or_insert(SyncState { epoch: 0, term: log_term, is_certain: false });
+        }
+
         let saved = file.shards.get(&state.group().0).map(|saved| ClockReading {
             stamp: Timestamp::from_millis(saved.stamp),
             time: Timestamp::from_millis(saved.time),
-            guess: match self.downtime {
-                Downtime::Counted => Timestamp::from_millis(saved.guess).saturating_add(downtime),
-                Downtime::Ignored => Timestamp::BEGINNING,
-            },
+            guess: file
+                .guess(saved, machine.now(), log_term)
+                .filter(|_| self.downtime == Downtime::Counted)
+                .unwrap_or(Timestamp::BEGINNING),
             is_certain: false,
+            epoch: saved.sync.unwrap_or_default().epoch,
         });
         state.clock().recover(machine.steady(), saved, self.settings.election_timeout / 2);
         state.clock().set_peers_can_sync(file.peers_can_sync || self.allows(Feature::ClockSync));
@@ -117,8 +230,20 @@ impl Node {
 
     /// Keeps the file current until the node stops.
     pub(super) async fn keep_clocks_saved(self: Arc<Self>) {
+        let mut was_behind = false;
         loop {
             let is_saved = self.save_clocks(false);
+
+            let setback = self.saved_clocks.lock().file.setback().duration();
+            let is_behind = setback > SKEW_MAX;
+            if is_behind && !was_behind && self.downtime == Downtime::Counted {
+                tracing::warn!(
+                    seconds = setback.as_secs(),
+                    "the wall clock is behind a time that this node has already seen, so downtime may not count toward TTLs; correct the clock, or if it is correct, stop the node and delete {FILE} and {FILE}.copy"
+                );
+            }
+            was_behind = is_behind;
+
             // If the runtime was dropped during the write, end here, because a timer would panic.
             tokio::task::yield_now().await;
             sleep(if is_saved { POLL_INTERVAL } else { RETRY_INTERVAL }).await;
@@ -129,31 +254,45 @@ impl Node {
     pub(crate) fn save_clocks(&self, is_stopping: bool) -> bool {
         let (machine, replicas) = (&self.settings.clock, self.replicas());
         let peers_can_sync =
-            self.allows(Feature::ClockSync) || self.saved_clocks.lock().peers_can_sync;
+            self.allows(Feature::ClockSync) || self.saved_clocks.lock().file.peers_can_sync;
+
         let mut shards = BTreeMap::new();
         for replica in &replicas {
             let (clock, now) = (replica.state().clock(), replica.now());
             clock.set_peers_can_sync(peers_can_sync);
             if now != Timestamp::BEGINNING {
-                let ClockReading { stamp, time, guess, .. } = clock.read(machine.steady(), None);
-                let [stamp, time, guess] = [stamp, time, guess.max(now)].map(Timestamp::as_millis);
-                shards.insert(replica.group().0, SavedClock { stamp, time, guess });
+                let term = replica.vote_term();
+                let at = machine.steady();
+                let mut reading = clock.read(at, None);
+                reading.guess = reading.guess.max(now);
+                let shard = replica.group().0;
+                shards.insert(shard, self.saved_clocks.lock().record(shard, reading, term, at));
             }
         }
-        let (cluster, wall) = (self.settings.cluster, machine.now().as_millis());
-        let current = ClockFile { version: VERSION, cluster, peers_can_sync, wall, shards };
+
+        let at = machine.steady();
+        let wall = machine.now();
+        let current = ClockFile {
+            version: VERSION,
+            cluster: self.settings.cluster,
+            peers_can_sync,
+            wall: wall.as_millis(),
+            setback: Some(self.saved_clocks.lock().tracker.measure(at, wall)),
+            shards,
+        };
+
         // A follower's estimate varies by up to one heartbeat interval, which is at most this long.
         let tolerance = match replicas.first() {
             Some(replica) if replica.is_alone() => STANDALONE_TOLERANCE,
             _ => self.settings.election_timeout / 3,
         };
-        if !is_stopping && current.is_close_to(&self.saved_clocks.lock(), tolerance) {
+        if !is_stopping && current.is_close_to(&self.saved_clocks.lock().file, tolerance) {
             return true;
         }
         let written = blocking(|| -> io::Result<()> {
             let mut saved = self.saved_clocks.lock();
             write_sealed(&*self.settings.fs, &self.directory, FILE, serde_json::to_vec(&current)?)?;
-            *saved = current;
+            saved.file = current;
             Ok(())
         });
         if let Err(error) = &written {

@@ -27,6 +27,10 @@
 //! A new leader may choose an earlier time than a replica has guessed. If a later leader used that
 //! guess, the keys written in between would expire early. A leader's request therefore **fences** the
 //! guess, which is void once the group has a later timestamp than the leader had applied.
+//!
+//! A replica that is down cannot be fenced. If a leader chooses a time that no quorum of guesses is
+//! close to, it therefore starts a new **epoch**, which replicas save with their clocks. Later leaders
+//! ignore the guesses of older epochs.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,7 +47,7 @@ const PERSIST_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Slew rate: if the wall clock is ahead, the group's clock runs faster by 1/`SLEW_DIVISOR`. That
 /// is enough to compensate for drift between monotonic clocks.
-const SLEW_DIVISOR: u32 = 1_000;
+pub(crate) const SLEW_DIVISOR: u32 = 1_000;
 
 /// How far a standalone node's offset from its wall clock may move before it is saved again, and
 /// therefore the possible error of that node's guess.
@@ -84,6 +88,7 @@ struct State {
     guess: Option<ObservedStamp>,
     /// The guess is void once the group has a later timestamp than this.
     fence: Option<Timestamp>,
+    epoch: u64,
     /// The last term in which this replica determined the group's time as leader.
     led_term: Option<u64>,
     own: Option<LastProposedStamp>,
@@ -100,6 +105,8 @@ pub(crate) struct ClockReading {
     pub(crate) guess: Timestamp,
     /// True if `time` is accurate, and not just a lower bound.
     pub(crate) is_certain: bool,
+    /// The epoch to which `guess` belongs.
+    pub(crate) epoch: u64,
 }
 
 /// The last timestamp that this replica issued as leader.
@@ -139,9 +146,9 @@ impl ObservedStamp {
 impl GroupClock {
     /// Starts from the reading that was `saved` before a restart, with an uncertain estimate.
     pub(crate) fn recover(&self, at: Duration, saved: Option<ClockReading>, tolerance: Duration) {
-        let ClockReading { stamp, time, guess, .. } = saved.unwrap_or_default();
+        let ClockReading { stamp, time, guess, epoch, .. } = saved.unwrap_or_default();
         let (group, guess) = (ObservedStamp { time, at }, Some(ObservedStamp { time: guess, at }));
-        *self.state.lock() = State { stamp, group, guess, ..State::default() };
+        *self.state.lock() = State { stamp, group, guess, epoch, ..State::default() };
         self.is_uncertain.store(true, Ordering::Release);
         self.tolerance.get_or_init(|| tolerance);
     }
@@ -187,20 +194,17 @@ impl GroupClock {
             time: state.group.extrapolate(at),
             guess: if is_void { Timestamp::BEGINNING } else { guess },
             is_certain: state.guess.is_none(),
+            epoch: state.epoch,
         }
     }
 
-    /// Makes the estimate certain: the group's time is `time`, and its latest timestamp is `stamp`.
-    /// A leader passes its term.
-    pub(super) fn set(
-        &self,
-        at: Duration,
-        stamp: Timestamp,
-        time: Timestamp,
-        led_term: Option<u64>,
-    ) {
+    /// Makes the estimate certain, with the timestamp, time and epoch of `reading`. A leader passes
+    /// its term.
+    pub(super) fn set(&self, at: Duration, reading: ClockReading, led_term: Option<u64>) {
         let mut state = self.state.lock();
-        *state = State { stamp, group: ObservedStamp { time, at }, led_term, ..State::default() };
+        let group = ObservedStamp { time: reading.time, at };
+        let epoch = state.epoch.max(reading.epoch);
+        *state = State { stamp: reading.stamp, group, epoch, led_term, ..State::default() };
         self.is_uncertain.store(false, Ordering::Release);
     }
 
@@ -354,7 +358,8 @@ mod tests {
     fn late_timestamp_leaves_a_guess_that_only_one_leader_can_use() {
         let (mut world, time) = (World::default(), Timestamp::from_millis);
         world.clock.recover(world.at, None, Duration::from_millis(500));
-        world.clock.set(world.at, time(NOON), time(NOON), None);
+        let noon = ClockReading { stamp: time(NOON), time: time(NOON), ..ClockReading::default() };
+        world.clock.set(world.at, noon, None);
         world.at = Duration::from_secs(1);
         world.now(NOON + 900, None);
         assert!(!world.clock.is_uncertain());

@@ -4,9 +4,34 @@ use super::*;
 use crate::node::sim::{Cluster, Shape, shape, simulate};
 use crate::util::fs::{read_file, replace_twice};
 
-/// A file in format version 1. Do not edit it, because later releases must read these bytes.
+/// A file of release 0.3.0. Do not edit it, because later releases must read these bytes.
 const TEXT: &str = r#"{"version":1,"cluster":"00000000-0000-0000-0000-000000000007","peers_can_sync":true,"wall":1800000000000,"shards":{"2":{"stamp":100,"time":200,"guess":300},"16":{"stamp":400,"time":500,"guess":18446744073709551615}}}"#;
 const SEAL: &str = "\n06ebaddf\n";
+
+/// A file with the optional fields. Do not edit it either.
+const EXTENDED_TEXT: &str = r#"{"version":1,"cluster":"00000000-0000-0000-0000-000000000007","peers_can_sync":true,"wall":50000,"setback":{"millis":9000,"is_lower_bound":false},"shards":{"2":{"stamp":100,"time":200,"guess":300,"sync":{"epoch":4,"term":6,"is_certain":true}}}}"#;
+
+/// Returns the guess for shard 2 of the file `text`.
+fn guess(text: &str, wall: u64, log_term: u64) -> Option<u64> {
+    let file: ClockFile = serde_json::from_str(text).expect("a valid file");
+    file.guess(&file.shards[&2], Timestamp::from_millis(wall), log_term).map(Timestamp::as_millis)
+}
+
+#[test]
+fn optional_fields_round_trip_and_limit_the_guess() {
+    let file: ClockFile = serde_json::from_str(EXTENDED_TEXT).expect("a valid file");
+    assert_eq!(serde_json::to_string(&file).expect("serializable"), EXTENDED_TEXT);
+
+    assert_eq!(guess(EXTENDED_TEXT, 60_000, 6), Some(1_300));
+    assert_eq!(guess(EXTENDED_TEXT, 60_000, 7), None, "a later term");
+    assert_eq!(guess(&EXTENDED_TEXT.replace("false", "true"), 60_000, 6), None, "a lower bound");
+}
+
+#[test]
+fn file_without_optional_fields_counts_downtime_but_no_correction() {
+    assert_eq!(guess(TEXT, 1_800_000_001_000, 9), Some(1_300));
+    assert_eq!(guess(&TEXT.replace("1800000000000", "1"), 1_500, 9), Some(1_300));
+}
 
 /// Runs `test` with the settings of a node in the fixture's cluster, and an unused directory.
 fn with_node(test: impl FnOnce(&Settings, &Path)) {

@@ -401,6 +401,10 @@ impl Cluster {
         Arc::clone(&self.members.lock()[node].clock)
     }
 
+    pub(crate) fn counts_downtime(&self) -> bool {
+        *self.downtime.lock() == Downtime::Counted
+    }
+
     /// Makes the nodes that start from now on ignore their downtime.
     pub(crate) fn ignore_downtime(&self) {
         *self.downtime.lock() = Downtime::Ignored;

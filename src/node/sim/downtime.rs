@@ -17,6 +17,9 @@ use crate::storage::StorageEngine;
 const HOUR_MS: i64 = 3_600_000;
 const TTL_SECONDS: u32 = 100;
 
+/// Long enough for every node to save its clocks.
+const SAVED: Duration = Duration::from_secs(2);
+
 /// A cluster that has stored the key `long` with a TTL of [`TTL_SECONDS`].
 struct Scenario {
     cluster: Arc<Cluster>,
@@ -74,6 +77,40 @@ impl Scenario {
     async fn extension(&self, node: usize) -> f64 {
         let left = self.ttl(node, "long").await.unwrap_or_default();
         (self.stored.elapsed() + left).as_secs_f64() - f64::from(TTL_SECONDS)
+    }
+
+    /// Stores the key `long` again, waits for `pause`, and restarts `nodes` with correct clocks while
+    /// the other nodes stay down. Asserts that the key's TTL is not shortened.
+    async fn assert_survives_correction(&self, pause: Duration, nodes: &[usize]) {
+        // Wait for a leader.
+        self.ttl(0, "long").await;
+        let scenario = Self { cluster: Arc::clone(&self.cluster), stored: Instant::now() };
+        scenario.write(access::put_for("long", 2, TTL_SECONDS)).await;
+        sleep(pause).await;
+
+        self.crash_all();
+        self.restart(nodes, &self.all_clocks(0)).await;
+        let extension = scenario.extension(nodes[0]).await;
+        assert!(extension > -0.1, "shortened by {} s", -extension);
+    }
+
+    /// Asserts that a restart of all nodes with correct clocks counts as downtime.
+    async fn assert_downtime_counts(&self) {
+        sleep(SAVED).await;
+        let scenario = Self { cluster: Arc::clone(&self.cluster), stored: Instant::now() };
+        scenario.write(access::put_for("long", 3, TTL_SECONDS)).await;
+        scenario.restart(&self.cluster.present(), &[]).await;
+        scenario.assert_on_time().await;
+    }
+
+    fn crash_all(&self) {
+        for node in self.cluster.present() {
+            self.cluster.crash(node, false);
+        }
+    }
+
+    fn all_clocks(&self, offset_ms: i64) -> Vec<(usize, i64)> {
+        self.cluster.present().into_iter().map(|node| (node, offset_ms)).collect()
     }
 
     async fn assert_on_time(&self) {
@@ -172,6 +209,100 @@ fn downtime_is_not_counted_if_disabled_or_below_cluster_version_3() {
             assert!((9.9..15.0).contains(&extension), "extended by {extension} s");
         });
     }
+}
+
+#[test]
+#[ignore = "long"]
+fn correcting_clocks_that_were_behind_at_startup_is_not_downtime() {
+    // The smaller setback leaves the clock later than the time in `clocks.json`.
+    for (founders, setbacks_ms) in
+        [(1, &[HOUR_MS][..]), (1, &[20_000]), (3, &[9 * HOUR_MS, HOUR_MS])]
+    {
+        on_each_seed(&Shape { founders, ..shape() }, async |scenario| {
+            let nodes = scenario.cluster.present();
+            scenario.write(Change::Tick).await;
+            for setback_ms in setbacks_ms {
+                scenario.restart(&nodes, &scenario.all_clocks(-setback_ms)).await;
+                assert!(scenario.extension(0).await > 0.0);
+                sleep(SAVED).await;
+            }
+            scenario.assert_survives_correction(SAVED, &nodes).await;
+            scenario.assert_downtime_counts().await;
+        });
+    }
+}
+
+#[test]
+#[should_panic(expected = "shortened by")]
+fn correction_that_counts_as_downtime_is_detected() {
+    injected_bugs::with(
+        Bug::CorrectionIsDowntime,
+        correcting_clocks_that_were_behind_at_startup_is_not_downtime,
+    );
+}
+
+#[test]
+fn downtime_counts_exactly_after_a_running_clock_was_set_and_corrected() {
+    for offsets_ms in [&[-HOUR_MS][..], &[HOUR_MS, 0]] {
+        on_each_seed(&Shape { founders: 1, ..shape() }, async |scenario| {
+            for &offset_ms in offsets_ms {
+                scenario.cluster.clock(0).turn(offset_ms);
+                sleep(SAVED).await;
+            }
+            scenario.restart(&[0], &[(0, 0)]).await;
+            scenario.assert_on_time().await;
+        });
+    }
+}
+
+#[test]
+fn fast_clocks_that_never_had_a_quorum_leave_no_trace() {
+    on_each_seed(&shape(), async |scenario| {
+        for node in [0, 1] {
+            scenario.crash_all();
+            scenario.restart(&[node], &[(node, HOUR_MS)]).await;
+            sleep(SAVED).await;
+        }
+        scenario.restart(&[0, 1, 2], &scenario.all_clocks(0)).await;
+        scenario.assert_on_time().await;
+    });
+}
+
+/// The clock of node 0 stands still during an outage, and node 2 stays down after it.
+#[test]
+#[ignore = "long"]
+fn downtime_that_was_not_counted_is_not_counted_at_a_later_restart() {
+    for (pause, nodes) in [(SAVED, &[0, 1, 2][..]), (SAVED, &[0, 2]), (Duration::ZERO, &[0, 1, 2])]
+    {
+        on_each_seed(&shape(), async |scenario| {
+            scenario.crash_all();
+            scenario.restart(&[0, 1], &[(0, -10_000)]).await;
+            scenario.assert_survives_correction(pause, nodes).await;
+            scenario.assert_downtime_counts().await;
+        });
+    }
+}
+
+#[test]
+#[should_panic(expected = "shortened by")]
+fn outdated_guess_is_detected() {
+    injected_bugs::with(
+        Bug::OutdatedGuess,
+        downtime_that_was_not_counted_is_not_counted_at_a_later_restart,
+    );
+}
+
+#[test]
+fn replica_that_missed_a_restart_with_correct_clocks_still_confirms_downtime() {
+    on_each_seed(&shape(), async |scenario| {
+        for nodes in [[0, 1], [0, 2]] {
+            scenario.crash_all();
+            scenario.restart(&nodes, &[]).await;
+            let extension = scenario.extension(0).await;
+            assert!((-0.1..2.0).contains(&extension), "extended by {extension} s");
+            sleep(SAVED).await;
+        }
+    });
 }
 
 #[test]

@@ -6,7 +6,8 @@
 //! 1. It applies an entry of its own term, and with it the timestamps of all earlier leaders.
 //! 2. If its estimate is uncertain, it requests a [`ClockReading`] from each voter. A voter that is
 //!    certain supplies the time. Otherwise the leader takes the latest time that the guesses of a
-//!    quorum have reached, so a minority of wrong wall clocks cannot expire a key early.
+//!    quorum have reached, so a minority of wrong wall clocks cannot expire a key early. Only
+//!    guesses of the latest epoch count.
 //! 3. It expires the keys that are due at that time.
 //!
 //! An uncertain follower takes the time from its leader. Below cluster version 3, replicas cannot
@@ -16,7 +17,8 @@
 //!
 //! The request is a `Request::Ask` that is addressed to a replica: the byte [`KIND`], then the
 //! applied timestamp of a new leader, or 0 from a follower. The response has the fields of
-//! [`ClockReading`] in order. All numbers are varints.
+//! [`ClockReading`] in order. All numbers are varints. Release 0.3.0 ignores the epoch, and omits
+//! it, which means epoch 0.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -130,7 +132,7 @@ impl Replica {
         } else {
             own
         };
-        clock.set(self.settings.clock.steady(), reading.stamp, reading.time, None);
+        clock.set(self.settings.clock.steady(), reading, None);
         Some(())
     }
 
@@ -145,14 +147,17 @@ impl Replica {
             still_leads()?;
         }
         let stamp = self.state.with_engine(Reader::clock);
-        let (own, mut at) = (self.read_clock(Some(stamp)), self.settings.clock.steady());
-        let mut time = own.time;
-        if !own.is_certain && stamp != Timestamp::BEGINNING {
-            time = self.agree_on_time(own).await?.max(self.now());
+        let mut reading = self.read_clock(Some(stamp));
+        let mut at = self.settings.clock.steady();
+        if !reading.is_certain && stamp != Timestamp::BEGINNING {
+            reading = self.agree_on_time(reading, leader.term).await?;
+            reading.time = reading.time.max(self.now());
             at = self.settings.clock.steady();
         }
         still_leads()?;
-        self.state.clock().set(at, stamp, time, Some(leader.term));
+        self.state.clock().set(at, ClockReading { stamp, ..reading }, Some(leader.term));
+
+        let time = reading.time;
         while self.next_expiry().is_some_and(|expiry| expiry <= time)
             && self.state.with_engine(Reader::clock) < time
         {
@@ -163,42 +168,61 @@ impl Replica {
         Some(())
     }
 
-    /// Returns the group's time, given this leader's uncertain reading. Returns `None` if no quorum
-    /// responds.
-    async fn agree_on_time(&self, own: ClockReading) -> Option<Timestamp> {
+    /// Returns a reading with the group's time and epoch, given the uncertain reading of this leader
+    /// of `term`. Returns `None` if no quorum responds.
+    async fn agree_on_time(&self, own: ClockReading, term: u64) -> Option<ClockReading> {
         let members = self.with_server(|metrics| Arc::clone(&metrics.membership_config));
         let (members, clock) = (members.membership(), self.state.clock());
         let others = self.other_voters(members);
         if others.is_empty() || injected_bugs::is(Bug::DowntimeWithoutQuorum) {
-            return Some(self.count_downtime(own.time, own.guess));
+            return Some(ClockReading { time: self.count_downtime(own.time, own.guess), ..own });
         }
         if !clock.peers_can_sync() {
             if own.guess.saturating_since(own.time) >= LOGGED_MIN && self.next_expiry().is_some() {
                 tracing::warn!(group = %self.group, "downtime does not count toward TTLs below cluster version 3; run `kvstore cluster upgrade`");
             }
-            return Some(own.time);
+            return Some(own);
         }
+
         let mut responses = FuturesUnordered::new();
         for (voter, node) in others {
             responses
                 .push(async move { (voter, self.request_reading(voter, &node, own.stamp).await) });
         }
-        let (mut known, mut guesses) = (own.time, BTreeMap::from([(self.id, own.guess)]));
+        let mut known = own.time;
+        let mut readings = BTreeMap::from([(self.id, own)]);
         let mut wait = self.settings.election_timeout;
         while let Ok(Some((voter, reading))) = timeout(wait, responses.next()).await {
             let Some(reading) = reading else { continue };
             if reading.stamp == own.stamp {
                 if reading.is_certain {
-                    return Some(reading.time);
+                    return Some(reading);
                 }
                 known = known.max(reading.time);
             }
-            guesses.insert(voter, reading.guess);
-            if reached_by_quorum(members, &guesses).is_some() {
+            readings.insert(voter, reading);
+            if is_majority(members, &readings.keys().copied().collect()) {
                 wait = STRAGGLER_WAIT;
             }
         }
-        Some(self.count_downtime(known, reached_by_quorum(members, &guesses)?))
+
+        let mut epoch = readings.values().map(|reading| reading.epoch).max()?;
+        let guesses = guesses_of_epoch(&readings, epoch);
+        let time = self.count_downtime(known, reached_by_quorum(members, &guesses)?);
+
+        let is_close = |guess: Timestamp| {
+            Duration::from_millis(guess.as_millis().abs_diff(time.as_millis()))
+                <= self.settings.election_timeout
+        };
+        if !holds_for_quorum(members, &guesses, is_close) {
+            // The term keeps two leaders from starting the same epoch.
+            epoch = term.max(epoch.saturating_add(1));
+            let uncounted = readings.values().map(|it| it.guess).max()?.saturating_since(time);
+            if uncounted >= LOGGED_MIN && self.next_expiry().is_some() {
+                tracing::warn!(group = %self.group, seconds = uncounted.as_secs(), "downtime that no quorum of replicas confirms does not count toward TTLs; check the nodes' clocks");
+            }
+        }
+        Some(ClockReading { time, epoch, ..own })
     }
 
     /// Returns the later of the time that is `known` to have passed and the `guess` less its possible
@@ -227,6 +251,11 @@ impl Replica {
         self.propose(self.now(), &[tick]).await.await.ok().map(drop)
     }
 
+    /// Returns the latest term that this replica knows.
+    pub(crate) fn vote_term(&self) -> u64 {
+        self.with_server(|metrics| metrics.vote.leader_id.term)
+    }
+
     fn read_clock(&self, fence: Option<Timestamp>) -> ClockReading {
         // Observe the latest applied timestamp first.
         self.now();
@@ -248,7 +277,9 @@ impl Replica {
         let mut cursor = Cursor::new(&response);
         let mut next = || cursor.varint().map(Timestamp::from_millis);
         let (stamp, time, guess) = (next()?, next()?, next()?);
-        Some(ClockReading { stamp, time, guess, is_certain: cursor.varint()? == 1 })
+        let is_certain = cursor.varint()? == 1;
+        let epoch = if cursor.is_empty() { 0 } else { cursor.varint()? };
+        Some(ClockReading { stamp, time, guess, is_certain, epoch })
     }
 
     /// Responds to a request for a clock reading. Returns `None` if the request is malformed.
@@ -260,6 +291,7 @@ impl Replica {
             put_varint(&mut response, time.as_millis());
         }
         put_varint(&mut response, reading.is_certain.into());
+        put_varint(&mut response, reading.epoch);
         Some(response.into())
     }
 }
@@ -269,9 +301,28 @@ fn reached_by_quorum(
     members: &Membership,
     guesses: &BTreeMap<ReplicaId, Timestamp>,
 ) -> Option<Timestamp> {
-    let has_quorum = |time: &Timestamp| {
-        let reached = guesses.iter().filter(|(_, guess)| *guess >= time);
-        is_majority(members, &reached.map(|(voter, _)| *voter).collect())
-    };
+    let has_quorum = |time: &Timestamp| holds_for_quorum(members, guesses, |guess| guess >= *time);
     guesses.values().copied().filter(has_quorum).max()
+}
+
+/// True if the `guesses` of a quorum pass `test`.
+fn holds_for_quorum(
+    members: &Membership,
+    guesses: &BTreeMap<ReplicaId, Timestamp>,
+    test: impl Fn(Timestamp) -> bool,
+) -> bool {
+    let passed = guesses.iter().filter(|(_, guess)| test(**guess));
+    is_majority(members, &passed.map(|(voter, _)| *voter).collect())
+}
+
+/// Returns each voter's guess, or [`Timestamp::BEGINNING`] if the guess is not of `epoch`.
+fn guesses_of_epoch(
+    readings: &BTreeMap<ReplicaId, ClockReading>,
+    epoch: u64,
+) -> BTreeMap<ReplicaId, Timestamp> {
+    let guesses = readings.iter().map(|(voter, reading)| {
+        let is_current = reading.epoch == epoch || injected_bugs::is(Bug::OutdatedGuess);
+        (*voter, if is_current { reading.guess } else { Timestamp::BEGINNING })
+    });
+    guesses.collect()
 }

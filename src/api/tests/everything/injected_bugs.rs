@@ -83,6 +83,20 @@ fn locked_key_that_expires_in_a_snapshot_is_found() {
 
 #[test]
 #[ignore = "long"]
+fn clock_correction_that_counts_as_downtime_is_found() {
+    let run = |seed| run_with(seed, Full, Vec::new);
+    assert_found_by(Bug::CorrectionIsDowntime, run, 0, &["expire early"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn outdated_guess_of_the_time_is_found() {
+    let run = |seed| run_with(seed, Full, Vec::new);
+    assert_found_by(Bug::OutdatedGuess, run, 0, &["expire early"]);
+}
+
+#[test]
+#[ignore = "long"]
 fn version_reuse_after_a_restore_is_found() {
     assert_found(Bug::FixedVersionGap, UntilSplit, 1, &["of register/", "got version"]);
 }

@@ -79,6 +79,9 @@ impl<'a> Operator<'a> {
         let position = if is_late { self.world.random(3..=6) } else { 2 };
         phases.insert(position, Upgrade);
         phases.insert(self.world.random(position.max(3) + 1..=phases.len()), GrayFailure);
+
+        // Runs with random clock jumps do not count downtime, so only the others can miscount it.
+        let wrong_clocks_after = self.cluster.counts_downtime().then(|| self.world.pick(&phases));
         for phase in phases {
             self.world.phase.set(phase.name());
             tracing::info!("{}", phase.name());
@@ -101,6 +104,9 @@ impl<'a> Operator<'a> {
             }
             eventually(|| self.cluster.check_converged()).await?;
             self.world.count(phase.name());
+            if wrong_clocks_after == Some(phase) {
+                Box::pin(self.restart_with_wrong_clocks()).await?;
+            }
             if phase == Split {
                 if extent == Extent::UntilSplit {
                     break;

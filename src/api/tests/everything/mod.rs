@@ -11,7 +11,7 @@
 //! | `world` | state that all workloads share: randomness, coverage and the common checks |
 //! | `client` | sends requests to random nodes, and retries them |
 //! | `deployment` | a simulated cluster (`node/sim`) with the API on each node |
-//! | `lifecycle`, `split` | the operator's phases, and the faults |
+//! | `lifecycle`, `split`, `wrong_clocks` | the operator's phases, and the faults |
 //! | `run` | one run from start to verdict |
 //! | `degraded_node` | separate scenarios in which clients and peers avoid a degraded node |
 //! | `injected_bugs` | shows that the checks find known bugs |
@@ -32,6 +32,7 @@ mod run;
 mod split;
 mod workloads;
 mod world;
+mod wrong_clocks;
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -153,6 +154,12 @@ fn documents_work_under_faults() {
 #[ignore = "long"]
 fn reads_respect_causality_under_faults() {
     run_subset("everything::reads_respect", &[], workloads::of_causality);
+}
+
+#[test]
+#[ignore = "long"]
+fn keys_do_not_expire_early_under_faults() {
+    run_subset("everything::keys_do_not_expire", &[], workloads::of_expiry);
 }
 
 /// Two runs of a seed have the same messages, responses and states at every millisecond.

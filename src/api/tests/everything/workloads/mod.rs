@@ -126,6 +126,11 @@ pub(super) fn of_causality() -> Vec<Box<dyn Workload>> {
     vec![Box::new(causality::Causality::new())]
 }
 
+/// Like [`of_leases`], for expiry.
+pub(super) fn of_expiry() -> Vec<Box<dyn Workload>> {
+    vec![Box::new(expiry::Expiry::default())]
+}
+
 /// Like [`of_leases`], for TTL updates, patches and queries.
 pub(super) fn of_documents() -> Vec<Box<dyn Workload>> {
     vec![
