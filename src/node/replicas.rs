@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Node;
 use crate::access::Document;
-use crate::cluster::{Capability, ClusterState, Feature, Replicas};
+use crate::cluster::{ClusterState, Feature, Replicas};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::blocking::blocking;
@@ -130,7 +130,7 @@ impl Node {
         if id != GroupId::META {
             let log_term = log.last_log_id().map_or(0, |last| last.leader_id.term);
             blocking(|| self.restore_clock(&state, log_term));
-            state.set_version_4_rules(self.supports(Capability::MeteredConditions));
+            state.set_version_4_rules(self.has_version_4_rules());
         }
         let (settings, mode) = (self.settings.clone(), self.start_mode(id, replica_id));
         let replica = Replica::start(id, replica_id, log, state, settings, mode).await?;
@@ -182,7 +182,7 @@ impl Node {
             route.barrier().set_mixed(!state.allows(Feature::SharedBarriers));
             route.set_token_checksums(state.allows(Feature::TokenChecksums));
             if let Some(replica) = self.replica(id) {
-                replica.state().set_version_4_rules(state.supports(Capability::MeteredConditions));
+                replica.state().set_version_4_rules(self.has_version_4_rules());
             }
             let (held, wanted) = (self.table.lock().replica(id), state.replica_on(shard, own));
             match (held, wanted) {

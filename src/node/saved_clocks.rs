@@ -25,13 +25,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use uuid::Uuid;
 
 use self::setback::{SKEW_MAX, Setback, SetbackTracker};
 use super::Node;
-use crate::cluster::Feature;
+use crate::cluster::{Capability, Feature};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::Settings;
 use crate::raft::blocking::blocking;
@@ -60,6 +61,8 @@ pub(crate) enum Downtime {
 /// The file as it was last written, and the state from which the next version is computed.
 pub(super) struct SavedClocks {
     file: ClockFile,
+    /// Serializes writes. It is a separate lock, so that a slow disk does not block readers of `file`.
+    writer: Arc<Mutex<()>>,
     tracker: SetbackTracker,
     /// The expected wall clock time in the file that the node started with.
     previous_wall: Timestamp,
@@ -74,6 +77,10 @@ struct ClockFile {
     /// True if the cluster version allows [`Feature::ClockSync`]. Saved here because shards may
     /// elect their leaders before the node has loaded the cluster state.
     peers_can_sync: bool,
+    /// Likewise for the entry rules of cluster version 4, under which a participant discards the
+    /// write intents that expired during the downtime.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_version_4_rules: bool,
     /// The wall clock's time when `shards` were read.
     wall: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -110,7 +117,7 @@ impl SavedClocks {
         let accurate = file.shards.iter().filter(|(_, it)| it.sync.is_some_and(|it| it.is_certain));
         let previous_times =
             accurate.map(|(shard, it)| (*shard, Timestamp::from_millis(it.guess))).collect();
-        Self { file, tracker, previous_wall, previous_times }
+        Self { file, writer: Arc::default(), tracker, previous_wall, previous_times }
     }
 
     /// Converts the `reading` of `shard`, taken in `term` at the monotonic time `at`, for the file.
@@ -196,6 +203,7 @@ impl ClockFile {
             change <= tolerance.as_millis() && !is_synced_again
         };
         self.peers_can_sync == saved.peers_can_sync
+            && self.has_version_4_rules == saved.has_version_4_rules
             && self.setback().is_lower_bound == saved.setback().is_lower_bound
             && self.setback().duration().abs_diff(saved.setback().duration()) <= tolerance
             && self.shards.keys().eq(saved.shards.keys())
@@ -226,6 +234,13 @@ impl Node {
         });
         state.clock().recover(machine.steady(), saved, self.settings.election_timeout / 2);
         state.clock().set_peers_can_sync(file.peers_can_sync || self.allows(Feature::ClockSync));
+    }
+
+    /// True if new entries may use the rules of cluster version 4, even before a restarted node has
+    /// loaded the cluster state.
+    pub(super) fn has_version_4_rules(&self) -> bool {
+        self.supports(Capability::MeteredConditions)
+            || self.saved_clocks.lock().file.has_version_4_rules
     }
 
     /// Keeps the file current until the node stops.
@@ -276,6 +291,7 @@ impl Node {
             version: VERSION,
             cluster: self.settings.cluster,
             peers_can_sync,
+            has_version_4_rules: self.has_version_4_rules(),
             wall: wall.as_millis(),
             setback: Some(self.saved_clocks.lock().tracker.measure(at, wall)),
             shards,
@@ -289,10 +305,12 @@ impl Node {
         if !is_stopping && current.is_close_to(&self.saved_clocks.lock().file, tolerance) {
             return true;
         }
+
+        let writer = Arc::clone(&self.saved_clocks.lock().writer);
         let written = blocking(|| -> io::Result<()> {
-            let mut saved = self.saved_clocks.lock();
+            let _writing = writer.lock();
             write_sealed(&*self.settings.fs, &self.directory, FILE, serde_json::to_vec(&current)?)?;
-            saved.file = current;
+            self.saved_clocks.lock().file = current;
             Ok(())
         });
         if let Err(error) = &written {

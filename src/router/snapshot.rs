@@ -461,7 +461,9 @@ impl Router {
                 answer.result = ReadResult::Decisions(told.collect::<Result<_>>()?);
             }
             Step::Decide(committed) => {
-                views.iter().try_for_each(|(_, view)| decide(view, committed))?;
+                for (shard, view) in &views {
+                    decide(self.shard_of_id(*shard)?, view, committed)?;
+                }
             }
             Step::Page { query, limits } => {
                 // A snapshot of a key group finds the locks in its range with a one-item page.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::{ReadDocument, ReadHandle, Shard, ShardReader, Source, seconds_left};
-use crate::command::{PrepareNumber, TxnId};
+use crate::command::{EntryRules, PrepareNumber, TxnId};
 use crate::error::{Error, Reason, Result};
 use crate::raft::state::views::{PinnedMemory, View};
 use crate::state_machine::ChangeLogBounds;
@@ -87,13 +87,13 @@ impl Shard {
     }
 }
 
-/// Resolves the write intents in `view`. `committed` lists the transactions that their primary
-/// shards have committed, and whether their conditions held.
+/// Resolves the write intents in a `view` of `shard`. `committed` lists the transactions that their
+/// primary shards have committed, and whether their conditions held.
 ///
 /// # Errors
 ///
 /// Engine read errors.
-pub(crate) fn decide(view: &View, committed: &[(TxnId, bool)]) -> Result<()> {
+pub(crate) fn decide(shard: &Shard, view: &View, committed: &[(TxnId, bool)]) -> Result<()> {
     let mut fates = BTreeMap::new();
     let mut rows = view.reader().scan(locked_rows(), Direction::Forward)?;
     while let Some(EntryRef { key, value, .. }) = rows.next()? {
@@ -103,6 +103,17 @@ pub(crate) fn decide(view: &View, committed: &[(TxnId, bool)]) -> Result<()> {
         })?;
     }
     drop(rows);
+
+    // Hide an expired intent only if the shard will never store it, or the key would reappear.
+    if shard.replica()?.state().rules() == EntryRules::Version4 {
+        let clock = view.reader().clock();
+        for fate in fates.values_mut() {
+            if matches!(fate, ResolvedIntent::Stored { expires_at: Some(at), .. } if *at <= clock) {
+                *fate = ResolvedIntent::Removed;
+            }
+        }
+    }
+
     view.decide(fates);
     Ok(())
 }
@@ -137,8 +148,6 @@ impl ShardReader {
             let ResolvedIntent::Stored { value, version, expires_at, lease } = fate else {
                 continue;
             };
-            // Include values whose TTL has already elapsed. This matches the live shard, which
-            // stores such a value briefly when it applies the commit decision.
             if !range.contains(key.as_bytes()) {
                 continue;
             }

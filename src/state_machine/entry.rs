@@ -82,6 +82,7 @@ pub(crate) fn apply_entry<'c>(
     let mut over_budget: Option<(usize, Outcome)> = None;
     'pass: loop {
         let mut applying = CommandBatch::new(engine, head);
+        applying.rules = rules;
         applying.begin(stamp).map_err(|error| ReadFailure { command: None, error })?;
         let mut outcomes = Vec::with_capacity(commands.size_hint().0);
         let mut rewrites = Vec::new();

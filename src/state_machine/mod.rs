@@ -43,7 +43,7 @@ use self::locks::UnresolvedCounts;
 use self::record::{RecordedOutcome, RowKey, StoredDocument};
 use self::split::SplitState;
 use self::work::WorkBudget;
-use crate::command::{Change, Command, CopiedRow, Outcome, Split, TtlSeconds};
+use crate::command::{Change, Command, CopiedRow, EntryRules, Outcome, Split, TtlSeconds};
 pub use crate::compat::state_machine::*;
 use crate::error::{Error, Reason, Result};
 use crate::storage::{Reader, WriteBatch};
@@ -126,6 +126,7 @@ struct CommandBatch<'a> {
     head: ShardHeader,
     writing: ChangeLogWriter,
     work: WorkBudget,
+    rules: EntryRules,
     /// The large documents that were read from `engine`, which returns even a version only by
     /// reading the whole row.
     large_documents: RefCell<HashMap<RowKey, DocumentInfo>>,
@@ -148,6 +149,7 @@ impl<'a> CommandBatch<'a> {
             head,
             writing: ChangeLogWriter::new(head.history),
             work: WorkBudget::default(),
+            rules: EntryRules::Version3,
             large_documents: RefCell::default(),
             forgets: false,
         }
@@ -195,6 +197,9 @@ impl<'a> CommandBatch<'a> {
         if let Some(earlier) = self.recorded_outcome(id)? {
             if !earlier.is_of(&command.change) {
                 return Ok(Outcome::RequestIdReused);
+            }
+            if self.is_reread_locked(&command.change, &earlier.outcome)? {
+                return Ok(Outcome::Locked);
             }
             return Ok(match (&command.change, earlier.outcome) {
                 (Change::Txn(txn), Outcome::Txn(outcome)) => self

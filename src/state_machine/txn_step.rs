@@ -24,8 +24,8 @@ use super::record::{RecordedOutcome, RowKey};
 use super::txn::{LiveDocument, ValidatedOperation};
 use super::{CommandBatch, Lifetime, RowOverlay, record};
 use crate::command::{
-    Change, Command, Commit, CommitDecision, OperationResult, Outcome, Prepare, PrepareNumber,
-    PrepareNumbers, TxnId, TxnOutcome, TxnStep, TxnStepResult,
+    Change, Command, Commit, CommitDecision, EntryRules, OperationResult, Outcome, Prepare,
+    PrepareNumber, PrepareNumbers, TxnId, TxnOutcome, TxnStep, TxnStepResult,
 };
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
@@ -63,6 +63,15 @@ impl CommandBatch<'_> {
             }
         }
         Ok(false)
+    }
+
+    /// Returns true if the retry of a transaction with the `recorded` outcome must wait for a lock.
+    /// A retry repeats the gets, and a locked document may be older than a committed transaction.
+    pub(super) fn is_reread_locked(&self, change: &Change, recorded: &Outcome) -> Result<bool> {
+        let Outcome::Txn(outcome) = recorded else { return Ok(false) };
+        let TxnOutcome::Done { results, .. } = &**outcome else { return Ok(false) };
+        let has_gets = results.iter().any(OperationResult::is_get);
+        Ok(self.rules == EntryRules::Version4 && has_gets && self.is_locked(change)?)
     }
 
     /// Returns true if a cross-shard transaction has locked `key`.
@@ -175,14 +184,24 @@ impl CommandBatch<'_> {
     /// Applies a write intent of a committed transaction, whose prepare number is `vote`.
     fn apply_intent(&mut self, write: &Write, vote: PrepareNumber) -> Result<()> {
         let &Write { ref key, version, expires_at, lease, ref value } = write;
-        // The TTL may already have elapsed. Keep the value for 1 ms, so that watchers see the put
-        // before the expiry.
+        // Only a touch has a version from before the prepare step.
+        let is_touch = version.0 < vote;
+
+        // The TTL may already have elapsed, for example during downtime. Watchers still see the put.
+        if self.rules == EntryRules::Version4 && !self.is_live(expires_at) {
+            if let Some(value) = value.as_ref().filter(|_| !is_touch) {
+                self.note_stored(key, value, version, Lifetime::until(expires_at));
+            }
+            self.expire_now(key, version);
+            return Ok(());
+        }
+
+        // Earlier cluster versions keep such a value until the shard's clock advances.
         let soon = self.clock.saturating_add(Duration::from_millis(1));
         let expires_at = expires_at.map(|at| at.max(soon));
         match value {
             None => self.delete_as(key, version),
-            // Only a touch has a version from before the prepare step.
-            Some(value) if version.0 < vote => self.set_expiry(key, value, version, expires_at),
+            Some(value) if is_touch => self.set_expiry(key, value, version, expires_at),
             Some(value) => self.store_as(key, value, Lifetime { expires_at, lease }, version),
         }
         // A decided write cannot fail. If the lease has ended meanwhile, attaching the key makes
@@ -219,6 +238,9 @@ impl CommandBatch<'_> {
             }
             if !earlier.is_of(&command.change) {
                 return Ok(Outcome::RequestIdReused);
+            }
+            if self.is_reread_locked(&command.change, &earlier.outcome)? {
+                return Ok(Outcome::Locked);
             }
             return Ok(match earlier.outcome {
                 Outcome::Txn(outcome) => self.repeat_commit(commit, false, *outcome)?,
@@ -362,12 +384,17 @@ impl CommandBatch<'_> {
         if at > self.clock {
             self.set_expiry(key, &value, version, Some(at));
         } else {
-            let row_key = record::document_key(key.as_bytes());
-            self.batch.delete(&[&row_key]);
-            self.pending.insert(row_key, RowOverlay { row: None });
-            self.note_expired(key, version);
+            self.expire_now(key, version);
         }
         Ok(())
+    }
+
+    /// Removes the document under `key`, and reports to watchers that `version` has expired.
+    fn expire_now(&mut self, key: &Key, version: Version) {
+        let row_key = record::document_key(key.as_bytes());
+        self.batch.delete(&[&row_key]);
+        self.pending.insert(row_key, RowOverlay { row: None });
+        self.note_expired(key, version);
     }
 
     /// Reads a two-phase commit or lease row, including the effects of earlier commands in the batch.

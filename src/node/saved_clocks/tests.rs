@@ -9,7 +9,7 @@ const TEXT: &str = r#"{"version":1,"cluster":"00000000-0000-0000-0000-0000000000
 const SEAL: &str = "\n06ebaddf\n";
 
 /// A file with the optional fields. Do not edit it either.
-const EXTENDED_TEXT: &str = r#"{"version":1,"cluster":"00000000-0000-0000-0000-000000000007","peers_can_sync":true,"wall":50000,"setback":{"millis":9000,"is_lower_bound":false},"shards":{"2":{"stamp":100,"time":200,"guess":300,"sync":{"epoch":4,"term":6,"is_certain":true}}}}"#;
+const EXTENDED_TEXT: &str = r#"{"version":1,"cluster":"00000000-0000-0000-0000-000000000007","peers_can_sync":true,"has_version_4_rules":true,"wall":50000,"setback":{"millis":9000,"is_lower_bound":false},"shards":{"2":{"stamp":100,"time":200,"guess":300,"sync":{"epoch":4,"term":6,"is_certain":true}}}}"#;
 
 /// Returns the guess for shard 2 of the file `text`.
 fn guess(text: &str, wall: u64, log_term: u64) -> Option<u64> {

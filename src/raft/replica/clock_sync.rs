@@ -158,7 +158,9 @@ impl Replica {
         self.state.clock().set(at, ClockReading { stamp, ..reading }, Some(leader.term));
 
         let time = reading.time;
-        while self.next_expiry().is_some_and(|expiry| expiry <= time)
+        // Write intents may have expired during the downtime too, but are not in the expiry index.
+        let has_old_intents = !reading.is_certain && self.state.has_locks();
+        while (has_old_intents || self.next_expiry().is_some_and(|expiry| expiry <= time))
             && self.state.with_engine(Reader::clock) < time
         {
             timeout(self.settings.patience(), self.propose_tick()).await.ok()??;

@@ -100,7 +100,7 @@ impl Nodes {
         nodes
     }
 
-    fn listen(&self, node: NodeIndex) {
+    pub(super) fn listen(&self, node: NodeIndex) {
         let answerer = RemoteReadServer::new(self.router(node));
         let interceptor = Interceptor { node, answerer, board: Arc::clone(&self.board) };
         self.cluster.running(node).expect("up").node.answer_with(Arc::new(interceptor));

@@ -2,11 +2,11 @@
 
 use super::*;
 use crate::command::{
-    ChangeLogUpdate, Commit, CommitDecision, Condition, Operation, OperationError, OperationResult,
-    ParticipantResults, Predicate, Prepare, PrepareNumber, PreparedResult, Txn, TxnId, TxnOutcome,
-    TxnStep, TxnStepResult,
+    ChangeLogUpdate, Commit, CommitDecision, Condition, EntryRules, Operation, OperationError,
+    OperationResult, ParticipantResults, Predicate, Prepare, PrepareNumber, PreparedResult, Txn,
+    TxnId, TxnOutcome, TxnStep, TxnStepResult,
 };
-use crate::state_machine::{EventKind, decode_events};
+use crate::state_machine::{EventKind, ShardHeader, apply_entry, decode_events};
 
 const ID: TxnId = TxnId(7);
 const HOME: ShardId = ShardId(0);
@@ -210,6 +210,51 @@ fn locked_key_expires_when_it_is_free_again() {
             changes.rows.iter().flat_map(|row| decode_events(row).expect("events")).collect();
         assert_eq!(events.len(), 1, "{events:?}");
         assert_eq!(events[0].kind == EventKind::Expired, !is_written);
+    }
+}
+
+#[test]
+fn expired_intent_is_never_readable_from_version_4_but_reaches_watchers() {
+    for is_version_4 in [false, true] {
+        let bench = Bench::new();
+        bench.read_handle().0.state().set_version_4_rules(is_version_4);
+        bench
+            .run(Change::History(ChangeLogUpdate { is_whole: true, ..ChangeLogUpdate::default() }));
+        bench.put("a", "1");
+        let next = bench.read_handle().next_change();
+
+        let put = Operation::Put { key: key("a"), value: json("2"), ttl: Some(seconds(5)) };
+        let (vote, ..) = bench.prepare(ID, txn(vec![], vec![put], vec![]));
+        bench.clock.advance(Duration::from_secs(6));
+        bench.run(finish(ID, Some(decided(true, vote))));
+        assert_eq!(bench.text("a").is_none(), is_version_4);
+
+        bench.clock.advance(Duration::from_secs(1));
+        bench.run(Change::Tick);
+        let changes = bench.read_handle().changes(next, 1 << 20).expect("reads").expect("kept");
+        let events = changes.rows.iter().flat_map(|row| decode_events(row).expect("events"));
+        let put = EventKind::Put { value: json("2"), lives_ms: Some(1) };
+        assert_eq!(events.map(|event| event.kind).collect::<Vec<_>>(), [put, EventKind::Expired]);
+    }
+}
+
+#[test]
+fn retried_transaction_does_not_read_a_locked_key_from_version_4() {
+    let single_shard = Change::Txn(Box::new(txn(vec![], vec![get("a")], vec![])));
+    let cross_shard = |id| step(TxnStep::Commit(commit(TxnId(id), "a", "1"))).change;
+    for (first, retry) in [(single_shard.clone(), single_shard), (cross_shard(1), cross_shard(2))] {
+        let part = txn(vec![], vec![put_text("a", "2")], vec![]);
+        let prepare = Prepare { id: ID, age: 1, home: HOME, not_after: NOT_AFTER, part };
+        // The leader's wait queue cannot see a lock that is taken in the same entry.
+        let entry = [with_id("id", first), step(TxnStep::Prepare(prepare)), with_id("id", retry)];
+
+        let bench = Bench::new();
+        let engine = bench.shard().engine().expect("a replica");
+        for rules in [EntryRules::Version3, EntryRules::Version4] {
+            let head = ShardHeader::read(&*engine).expect("reads");
+            let effect = apply_entry(&*engine, head, NOON, rules, entry.iter()).expect("applies");
+            assert_eq!(effect.outcomes[2] == Outcome::Locked, rules == EntryRules::Version4);
+        }
     }
 }
 
