@@ -173,6 +173,12 @@ impl Receiver for Inbound {
         {
             return reply(Reply::Told(self.0.respond_to_report(from, report)));
         }
+        if let Request::Ask(payload) = &request
+            && payload[..] == *super::space_recovery::SIZE_REQUEST
+            && envelope.cluster == self.0.settings.cluster
+        {
+            return reply(Reply::Told(self.0.respond_with_size(envelope.group)));
+        }
         if let Request::Ask(question) = request {
             return match self.0.request_handler.get() {
                 Some(answers) if envelope.cluster == self.0.settings.cluster => {

@@ -15,7 +15,6 @@ use tokio::time::Instant;
 use super::Node;
 use crate::cluster::ClusterState;
 use crate::raft::Replica;
-use crate::raft::health::NodeHealth;
 use crate::raft::types::{GroupId, NodeName, next_heartbeat, spawn};
 use crate::types::ShardId;
 
@@ -32,7 +31,9 @@ const MOVE_AFTER: Duration = Duration::from_secs(5);
 enum Fitness {
     Fit,
     Cordoned,
-    Unhealthy,
+    Slow,
+    /// The node is full or down, so it can accept no puts at all.
+    Unable,
 }
 
 impl Node {
@@ -97,26 +98,18 @@ impl Node {
     }
 
     fn fitness(&self, state: &ClusterState, node: &NodeName) -> Fitness {
-        // A report shows a full disk for a moment longer, which is no reason to evacuate.
-        let is_full = |health: NodeHealth| {
-            health.sample.is_disk_full && (node != self.name() || self.settings.room.is_full())
-        };
-        // The direct comparison matters while too few nodes are up for any to count as degraded.
-        let is_unhealthy = self.health.own().is_some_and(|own| {
-            self.health_of(node).is_none_or(|health| {
-                health.degradation.is_some()
-                    || is_full(health)
-                    || health.sample.is_worse_than(&own.sample)
-            })
-        });
+        let if_healthy = if state.is_cordoned(node) { Fitness::Cordoned } else { Fitness::Fit };
+        let Some(own) = self.health.own() else { return if_healthy };
+        let Some(health) = self.health_of(node) else { return Fitness::Unable };
 
-        if is_unhealthy {
-            Fitness::Unhealthy
-        } else if state.is_cordoned(node) {
-            Fitness::Cordoned
-        } else {
-            Fitness::Fit
+        // A report shows a full disk for a moment longer, which is no reason to evacuate.
+        if health.sample.is_disk_full && (node != self.name() || self.settings.room.is_full()) {
+            return Fitness::Unable;
         }
+
+        // The direct comparison matters while too few nodes are up for any to count as degraded.
+        let is_slow = health.degradation.is_some() || health.sample.is_worse_than(&own.sample);
+        if is_slow { Fitness::Slow } else { if_healthy }
     }
 
     /// Returns the best voter that is fitter than this node. Ties follow the order of the shard's

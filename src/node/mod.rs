@@ -13,7 +13,7 @@
 //! | inbound peer messages | `inbound` |
 //! | heartbeats for quiesced groups | `coalesced_heartbeats` |
 //! | log compaction | `log_retention` |
-//! | reacting to a nearly full disk | `disk_pressure` |
+//! | reacting to a nearly full disk | `disk_pressure`, `space_recovery` |
 //! | detecting that this node is degraded | `health/` |
 //! | balancing and evacuating leaders | `leader_placement` |
 //! | keeping peer connections open | `maintenance` |
@@ -60,6 +60,7 @@ mod shared_barrier;
 mod shutdown;
 #[cfg(test)]
 pub(crate) mod sim;
+mod space_recovery;
 mod standalone;
 mod takeover;
 #[cfg(test)]
@@ -289,6 +290,7 @@ impl Node {
             run(Box::pin(Arc::clone(self).reconcile_replicas())),
             run(Box::pin(Arc::clone(self).compact_logs())),
             run(Box::pin(Arc::clone(self).relieve_disk_pressure())),
+            run(Box::pin(Arc::clone(self).recover_blocked_replicas())),
             run(Box::pin(Arc::clone(self).keep_clocks_saved())),
             run(Box::pin(Arc::clone(self).monitor_health())),
             run(Box::pin(Arc::clone(self).evacuate_leaders())),

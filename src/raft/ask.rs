@@ -13,4 +13,5 @@ pub(crate) enum AskKind {
     Clock = 16,
     DiskFull = 17,
     Health = 18,
+    ReplicaSize = 19,
 }

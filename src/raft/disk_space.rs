@@ -145,8 +145,8 @@ impl DiskSpace {
         self.last_pressure() == DiskPressure::Full || !self.take_space(0, self.free_min)
     }
 
-    /// Returns true if the storage engines still accept writes.
-    pub(crate) fn can_apply(&self) -> bool {
+    /// Returns true if there is space for small log entries that the cluster cannot do without.
+    pub(crate) fn has_log_space(&self) -> bool {
         self.take_space(0, self.free_min / 16)
     }
 
@@ -162,15 +162,17 @@ impl DiskSpace {
         self.take_space(bytes, self.free_min / 2)
     }
 
+    /// Returns true if the reserve would be free after the free space changes by `gain` bytes.
+    pub(crate) fn restores_reserve(&self, gain: i128) -> bool {
+        i128::from(self.free_bytes()) + gain >= i128::from(self.free_min)
+    }
+
     /// Deducts `bytes` from the cached free space, unless less than `floor` would remain. Unknown
     /// free space counts as unlimited.
     fn take_space(&self, bytes: u64, floor: u64) -> bool {
         let mut sample = self.last_sample.lock();
         sample.take_if(|(at, _)| at.elapsed() >= CACHE_TTL);
-        let (_, free) = sample.get_or_insert_with(|| {
-            let free = self.fs.space(&self.directory).map_or(u64::MAX, |space| space.available);
-            (Instant::now(), free)
-        });
+        let (_, free) = sample.get_or_insert_with(|| (Instant::now(), self.free_bytes()));
 
         let left = free.checked_sub(bytes).filter(|left| *left >= floor);
         *free = left.unwrap_or(*free);

@@ -101,7 +101,7 @@ impl Meters {
             return;
         }
         // The space that remains in the log of an exhausted disk is needed for votes.
-        let has_space = node.settings.room.can_apply();
+        let has_space = node.settings.room.has_log_space();
         let Some(meta) = node.replica(GroupId::META).filter(|_| has_space) else { return };
 
         self.last_probe = Some((Instant::now(), entries));

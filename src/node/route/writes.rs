@@ -262,7 +262,7 @@ impl ActiveRoute {
         commands: Vec<QueuedCommands>,
     ) -> Vec<QueuedCommands> {
         let disk = &self.settings.room;
-        if leader.group() == GroupId::META && disk.can_apply() {
+        if leader.group() == GroupId::META && disk.has_log_space() {
             // The meta group may use the reserve, so that operators can deal with the full nodes.
             return commands;
         }

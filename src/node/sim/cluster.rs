@@ -475,6 +475,7 @@ impl Cluster {
         options.pacer.l0_hard = options.pacer.l0_stop;
         options.pacer.l0_soft = options.pacer.l0_stop - 1;
         options.pacer.sealed_stop = 2;
+        options.disk_reserve_bytes = options.disk_reserve_bytes.min(self.disk_free_min() / 4);
         if self.shape.large_memtables {
             options.memtable_bytes = 1 << 20;
             options.memtables_bytes_max = 8 << 20;

@@ -1,7 +1,10 @@
 //! Scenarios for the size of an idle Raft log, and for a follower with a full disk.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
 use tokio::time::sleep;
 
 use super::access;
@@ -11,6 +14,8 @@ use super::scenarios::{GROUP, PATIENCE, led_by_first, put, shape, wait};
 use crate::command::{Change, Outcome};
 use crate::error::Reason;
 use crate::node::LogLimits;
+use crate::storage::KeyRange;
+use crate::types::Value;
 
 /// The log stays below every threshold that applies under load, so only its age shrinks it.
 #[test]
@@ -35,6 +40,49 @@ fn idle_log_shrinks_after_a_grace_period() {
             cluster.end().await;
         });
     }
+}
+
+/// The follower has space neither for the puts that precede the deletes, nor for a snapshot beside
+/// its old data.
+#[test]
+fn follower_with_a_small_disk_falls_behind_and_is_rebuilt_after_deletes() {
+    simulate(1, async || {
+        let cluster = Cluster::new(shape(), 1);
+        cluster.disk_free_min.store(800_000, Ordering::SeqCst);
+        cluster.fs(2).set_capacity(2_400_000);
+        cluster.start_all().await.expect("empty disks that work");
+        let small = cluster.running(2).expect("up");
+        let original = small.replica(GROUP).id();
+        let key = |number: u32| access::key(&format!("{number:03}"));
+
+        let mut random = StdRng::seed_from_u64(1);
+        for key in (0..120).map(key) {
+            let mut bytes = vec![0_u8; 20_000];
+            random.fill(&mut bytes[..]);
+            let put =
+                Change::Put { key, value: Value::Raw(bytes.into()), ttl: None, if_version: None };
+            cluster.propose(0, GROUP, put, None, PATIENCE).await.expect("a quorum has space");
+            sleep(Duration::from_millis(100)).await;
+        }
+        sleep(Duration::from_secs(15)).await;
+        assert!(small.replica(GROUP).is_blocked_by_space());
+        assert_eq!(small.replica(GROUP).id(), original, "the current data would not fit either");
+
+        for key in (40..120).map(key) {
+            let delete = Change::Delete { key, if_version: None };
+            cluster.propose(0, GROUP, delete, None, PATIENCE).await.expect("deleted");
+        }
+        let leader = cluster.running(0).expect("up").replica(GROUP);
+        leader.state().engine().compact(KeyRange::ALL).expect("compacted");
+        sleep(Duration::from_secs(30)).await;
+
+        wait("the follower is healthy", || small.node.degradation().is_none()).await;
+        assert_eq!(cluster.check_converged(), Ok(()));
+        assert_ne!(small.replica(GROUP).id(), original);
+        assert_eq!(small.replica(GROUP).state().applied(), leader.state().applied());
+        assert_eq!(small.node.failure(), None);
+        cluster.end().await;
+    });
 }
 
 #[test]

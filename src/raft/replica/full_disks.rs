@@ -93,7 +93,7 @@ impl Replica {
                 || request.entries.iter().all(adds_no_data)
                 || blocks_group()
         };
-        let is_admitted = disk.can_apply() && is_essential();
+        let is_admitted = disk.has_log_space() && is_essential();
         if !is_admitted {
             self.note_rejected_data();
         }
@@ -104,7 +104,7 @@ impl Replica {
     pub(crate) fn admit_snapshot(&self, bytes: u64) -> bool {
         let disk = &self.settings.room;
         let is_admitted =
-            disk.fits_snapshot(bytes) || self.group == GroupId::META && disk.can_apply();
+            disk.fits_snapshot(bytes) || self.group == GroupId::META && disk.has_log_space();
         if !is_admitted {
             self.note_rejected_data();
         }

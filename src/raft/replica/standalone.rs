@@ -304,7 +304,7 @@ impl StandaloneWriter {
         let taken = Instant::now();
         let disk = &self.replica.settings.room;
         // The meta group may use the reserve, so that operators can still change users and settings.
-        let uses_reserve = self.group() == GroupId::META && disk.can_apply();
+        let uses_reserve = self.group() == GroupId::META && disk.has_log_space();
         let mut commands =
             if uses_reserve { commands } else { reject_if_disk_full(disk, commands) };
         if commands.is_empty() {
