@@ -144,7 +144,7 @@ impl AdminApi {
     /// Returns this node's status. If the disk hangs, omits the parts that depend on it.
     #[expect(clippy::cast_precision_loss, reason = "the API documents precision up to 2^53")]
     async fn describe(&self, granted: Grant) -> Result<StatusResponse> {
-        self.api.check_serving()?;
+        self.api.check_running()?;
         let Operations { health, observer, .. } = &*self.operations;
         let admin = self.clone();
         let storage = observer.inspector().disk_reads.run(health, move || admin.describe_storage());
