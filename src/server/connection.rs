@@ -113,7 +113,12 @@ pub(super) struct Protocol {
 
 impl Protocol {
     pub(super) fn new(http1: bool, config: &Config, traffic: Arc<TrafficGate>) -> Self {
-        Self { http1, idle_timeout: config.http1.idle_timeout, http2: config.http2.clone(), traffic }
+        Self {
+            http1,
+            idle_timeout: config.http1.idle_timeout,
+            http2: config.http2.clone(),
+            traffic,
+        }
     }
 
     /// Returns the number of stream resets allowed per second on one connection.

@@ -12,6 +12,7 @@ use crate::access::{Caller, Role};
 use crate::api::Api;
 use crate::api::call::Call;
 use crate::error::{Reason, Result};
+use crate::injected_bugs::{self, Bug};
 use crate::node::check::Verdict;
 use crate::node::sim::{GrayFault, NodeIndex, PATIENCE, Shape, seeds, shape, simulate, wait};
 use crate::proto::admin::ListNodesRequest;
@@ -214,4 +215,20 @@ fn degraded_node_can_be_removed() {
         })
         .await;
     });
+}
+
+#[test]
+#[ignore = "long"]
+fn scenarios_fail_if_a_degraded_node_stays_in_use() {
+    let scenarios: [fn(); 3] = [
+        degraded_node_turns_clients_away_until_it_recovers,
+        forwarded_reads_and_watches_avoid_a_degraded_node,
+        user_changes_and_checks_do_not_wait_for_a_degraded_node,
+    ];
+    let fails = |scenario: fn()| {
+        let run = move || injected_bugs::with(Bug::DegradedNodeInUse, scenario);
+        std::thread::spawn(run).join().is_err()
+    };
+
+    assert_eq!(scenarios.map(fails), [true; 3]);
 }
