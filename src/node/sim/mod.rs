@@ -15,6 +15,7 @@ mod corruption;
 mod disk_cost;
 mod disk_space;
 mod downtime;
+mod entry_rules;
 mod gray_faults;
 mod invariants;
 mod metadata;

@@ -1,0 +1,28 @@
+//! Tests that leaders use the rules of cluster version 4 only if every node can apply them.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::cluster::{Cluster, Shape};
+use super::run::simulate;
+use super::scenarios::{GROUP, shape, wait};
+use crate::command::EntryRules;
+
+#[test]
+fn entry_rules_follow_the_cluster_version() {
+    for (version_max, expected) in [(Some(3), EntryRules::Version3), (None, EntryRules::Version4)] {
+        simulate(1, async || {
+            let cluster = Cluster::new(Shape { version_max, ..shape() }, 1);
+            cluster.start_all().await.expect("empty disks that work");
+            wait("a leader is elected", || cluster.leader(GROUP).is_some()).await;
+            sleep(Duration::from_secs(10)).await;
+
+            for node in cluster.holders(GROUP) {
+                let replica = cluster.running(node).expect("up").replica(GROUP);
+                assert_eq!(replica.state().rules(), expected);
+            }
+            cluster.end().await;
+        });
+    }
+}
