@@ -68,6 +68,19 @@ async fn filtered_watches_copy_a_change_only_within_the_budget() {
 }
 
 #[tokio::test]
+async fn watch_survives_a_long_wait_for_memory() {
+    let (bench, _) = idle_node().await;
+    let budget = Budget::new("memory", "bytes", 8 * MIB);
+    let watch = bench.api.watch(WatchRequest::default(), call_within(&budget)).await;
+    let mut watch = watch.expect("it starts").boxed();
+
+    let others = budget.account(&ClientId::IN_PROCESS).force(8 * MIB);
+    assert!(tokio::time::timeout(Duration::from_mins(1), watch.next()).await.is_err());
+    drop(others);
+    watch.next().await.expect("a message").expect("a token");
+}
+
+#[tokio::test]
 async fn poll_response_is_charged_until_the_transport_takes_it() {
     let (bench, token) = idle_node().await;
     resume();

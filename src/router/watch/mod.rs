@@ -76,6 +76,10 @@ const TOKEN_EVERY: Duration = Duration::from_secs(30);
 /// Timeout of an initial-scan or catch-up read.
 const READ_WITHIN: Duration = Duration::from_secs(30);
 
+/// How long a watch without a deadline waits for memory. The wait is long, because all filtered
+/// watchers of a large change take turns, and a watch that failed would only resume and wait again.
+const MEMORY_WITHIN: Duration = Duration::from_mins(10);
+
 /// Poll interval while waiting for a shard's change log to start.
 const BEGIN_POLL: Duration = Duration::from_millis(100);
 
@@ -231,7 +235,7 @@ impl Watcher {
                 // watchers, each of which may copy the change. The reservation is dropped
                 // immediately, because the transport counts the copy against the memory budget
                 // itself.
-                let deadline = until.unwrap_or_else(|| Instant::now() + READ_WITHIN);
+                let deadline = until.unwrap_or_else(|| Instant::now() + MEMORY_WITHIN);
                 drop(Box::pin(account.reserve(MESSAGE_BYTES, deadline)).await?);
             }
             self.is_reading = true;
