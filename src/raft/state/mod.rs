@@ -124,6 +124,8 @@ pub struct ReplicaState {
     locked: LockFlag,
     /// True if new entries may use the rules of cluster version 4.
     has_version_4_rules: AtomicBool,
+    /// True if the last snapshot failed for lack of disk space.
+    snapshot_lacks_space: AtomicBool,
     changes: ChangeTracker,
     views: Views,
     /// Kept here so that it survives a switch between standalone and replicated mode.
@@ -175,6 +177,7 @@ impl ReplicaState {
             closed: AtomicBool::new(closed),
             locked: LockFlag::new(locked),
             has_version_4_rules: AtomicBool::new(false),
+            snapshot_lacks_space: AtomicBool::new(false),
             changes: ChangeTracker::default(),
             views: Views::default(),
             clock: GroupClock::default(),

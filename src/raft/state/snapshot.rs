@@ -106,13 +106,16 @@ impl SnapshotBuilder {
         let mut progress = self.generation.progress.lock();
         match flushed {
             Ok(()) => {
+                self.state.snapshot_lacks_space.store(false, Ordering::Relaxed);
                 progress.note_flushed(self.meta.clone(), self.applied_bytes);
                 Ok(self.meta.clone())
             }
             // A full disk does not stop the group. The previous snapshot stays current, so the log
             // is not purged.
             Err(error) if error.reason() == Reason::DiskFull => {
-                tracing::warn!(group = %self.state.group, %error, "no disk space for a snapshot");
+                if !self.state.snapshot_lacks_space.swap(true, Ordering::Relaxed) {
+                    tracing::warn!(group = %self.state.group, %error, "no disk space for a snapshot");
+                }
                 Ok(progress.flushed.clone())
             }
             Err(error) => Err(error),
