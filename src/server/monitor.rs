@@ -4,6 +4,7 @@
 //!
 //! Sampling runs on a blocking thread, because it queries the file system.
 
+mod leaderless;
 mod leases;
 mod node_health;
 mod recorder;
@@ -20,6 +21,7 @@ use prometheus::{IntGaugeVec, Opts};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
+use self::leaderless::LeaderlessGroups;
 use self::leases::LeaseSampler;
 use self::recorder::{Recorder, follower_lags};
 use self::skew::SkewDetector;
@@ -61,6 +63,7 @@ pub(super) struct Monitor {
     is_open: bool,
     alarms: Alarms,
     trend: Trend,
+    leaderless: LeaderlessGroups,
     skew: SkewDetector,
     leases: LeaseSampler,
     recorder: Recorder,
@@ -93,6 +96,7 @@ impl Monitor {
                 && config.cluster.secret.is_empty(),
             alarms: Alarms::default(),
             trend: Trend::default(),
+            leaderless: LeaderlessGroups::default(),
             skew: SkewDetector::new(storage.router.clone()),
             leases: LeaseSampler::new(storage.router.clone()),
             recorder: Recorder::default(),
@@ -216,6 +220,7 @@ impl Monitor {
         };
         let is_up = |name: &NodeName| self.cluster.is_up(name);
         let leads = shards::describe(&mut figures, node, &state, &is_up);
+        self.leaderless.retain_persistent(&mut figures.leaderless, now);
         (figures, leads)
     }
 }
