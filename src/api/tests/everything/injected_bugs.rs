@@ -5,7 +5,7 @@
 //! run the test with `KVSTORE_SIM_SEEDS=20` and `--nocapture`: it lists every seed that finds the
 //! bug.
 
-use super::lifecycle::Extent::{self, Full, UntilSplit};
+use super::lifecycle::Extent::{self, Full, UntilSplit, WrongClocks};
 use super::run::{Report, run, run_with};
 use super::workloads;
 use crate::injected_bugs::{self, Bug};
@@ -84,14 +84,14 @@ fn locked_key_that_expires_in_a_snapshot_is_found() {
 #[test]
 #[ignore = "long"]
 fn clock_correction_that_counts_as_downtime_is_found() {
-    let run = |seed| run_with(seed, Full, Vec::new);
+    let run = |seed| run_with(seed, WrongClocks, Vec::new);
     assert_found_by(Bug::CorrectionIsDowntime, run, 0, &["expire early"]);
 }
 
 #[test]
 #[ignore = "long"]
 fn outdated_guess_of_the_time_is_found() {
-    let run = |seed| run_with(seed, Full, Vec::new);
+    let run = |seed| run_with(seed, WrongClocks, Vec::new);
     assert_found_by(Bug::OutdatedGuess, run, 0, &["expire early"]);
 }
 

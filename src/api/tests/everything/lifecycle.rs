@@ -20,6 +20,8 @@ pub(super) enum Extent {
     Full,
     /// The run ends after the shard split, which makes searching for bugs in splits much faster.
     UntilSplit,
+    /// Like `UntilSplit`, but all nodes restart with wrong clocks after every phase.
+    WrongClocks,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,9 +60,10 @@ pub(super) struct Operator<'a> {
 }
 
 impl<'a> Operator<'a> {
-    pub(super) fn new(client: &'a Client<'a>) -> Self {
+    pub(super) fn new(client: &'a Client<'a>, extent: Extent) -> Self {
         let (world, cluster) = (client.world, &client.deployment.cluster);
-        let clock_ms = world.pick(&[0, 2_000, 60_000]);
+        let clock_ms =
+            if extent == Extent::WrongClocks { 0 } else { world.pick(&[0, 2_000, 60_000]) };
         let appetite =
             Appetite { disks: true, network: true, members: false, wipes: false, clock_ms };
         let mut nemesis =
@@ -104,11 +107,11 @@ impl<'a> Operator<'a> {
             }
             eventually(|| self.cluster.check_converged()).await?;
             self.world.count(phase.name());
-            if wrong_clocks_after == Some(phase) {
+            if wrong_clocks_after == Some(phase) || extent == Extent::WrongClocks {
                 Box::pin(self.restart_with_wrong_clocks()).await?;
             }
             if phase == Split {
-                if extent == Extent::UntilSplit {
+                if extent != Extent::Full {
                     break;
                 }
                 // Slow the clients down, because cross-shard writes take several times as much CPU

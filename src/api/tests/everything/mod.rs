@@ -125,9 +125,18 @@ fn all_features_work_together_under_faults() {
 
 /// Runs only the workloads that `select` returns.
 fn run_subset(test: &str, regressions: &[u64], select: fn() -> Vec<Box<dyn Workload>>) {
+    run_subset_in(Extent::Full, test, regressions, select);
+}
+
+fn run_subset_in(
+    extent: Extent,
+    test: &str,
+    regressions: &[u64],
+    select: fn() -> Vec<Box<dyn Workload>>,
+) {
     let failed = Mutex::new(Vec::new());
     run_all(test, selected(1, regressions), |seed| {
-        if let Some(violation) = run_with(seed, Extent::Full, select).violation {
+        if let Some(violation) = run_with(seed, extent, select).violation {
             println!("seed {seed}: {violation}\nreplay with {}", replay_command(test, seed));
             failed.lock().push(seed);
         }
@@ -159,7 +168,7 @@ fn reads_respect_causality_under_faults() {
 #[test]
 #[ignore = "long"]
 fn keys_do_not_expire_early_under_faults() {
-    run_subset("everything::keys_do_not_expire", &[], workloads::of_expiry);
+    run_subset_in(Extent::WrongClocks, "everything::keys_do_not_expire", &[], workloads::of_expiry);
 }
 
 /// Two runs of a seed have the same messages, responses and states at every millisecond.

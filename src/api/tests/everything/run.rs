@@ -142,7 +142,7 @@ async fn monitor(world: &World, invariants: &RefCell<Invariants>) {
 async fn exercise(client: &Client<'_>, invariants: &RefCell<Invariants>, extent: Extent) -> Check {
     let world = client.world;
     let operate = async {
-        Operator::new(client).run(extent).await?;
+        Operator::new(client, extent).run(extent).await?;
         world.phase.set("final checks");
         eventually(|| check_coverage(client)).await?;
         world.stopping.cancel();

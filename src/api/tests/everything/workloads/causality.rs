@@ -56,6 +56,7 @@ pub(super) struct Causality {
     /// The prefix of the key group that has all twins and copies.
     group: String,
     chains: [Chain; CHAINS],
+    think_ms: u64,
 }
 
 /// Returns a name that starts with `stem` and hashes to `slice`.
@@ -126,7 +127,7 @@ impl Chain {
 }
 
 impl Causality {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(think_ms: u64) -> Self {
         let group = name_in(SLICES - 1, "cause/group") + "/";
         let chains = std::array::from_fn(|chain| {
             let prefix = format!("{group}{chain}/");
@@ -138,7 +139,7 @@ impl Causality {
                 prefix,
             }
         });
-        Self { group, chains }
+        Self { group, chains, think_ms }
     }
 
     fn check(&self, found: &Documents) -> Check {
@@ -255,7 +256,7 @@ impl Causality {
 
 impl Workload for Causality {
     fn profile(&self) -> Profile {
-        Profile { clients: 1, think_ms: 2_000, required: &["causality: batch get"] }
+        Profile { clients: 1, think_ms: self.think_ms, required: &["causality: batch get"] }
     }
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {

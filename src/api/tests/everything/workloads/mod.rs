@@ -87,7 +87,7 @@ pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
         Box::new(registers::Registers),
         Box::new(lists::ListAppend::default()),
         Box::new(bank::Bank),
-        Box::new(causality::Causality::new()),
+        Box::new(causality::Causality::new(2_000)),
         Box::new(batches::Batches::default()),
         Box::new(retries::Retries::default()),
         Box::new(delete_range::DeleteRange),
@@ -123,7 +123,7 @@ pub(super) fn of_leases() -> Vec<Box<dyn Workload>> {
 
 /// Like [`of_leases`], for point-in-time reads.
 pub(super) fn of_causality() -> Vec<Box<dyn Workload>> {
-    vec![Box::new(causality::Causality::new())]
+    vec![Box::new(causality::Causality::new(200))]
 }
 
 /// Like [`of_leases`], for expiry.
