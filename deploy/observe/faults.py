@@ -448,8 +448,9 @@ def leaked_leases(stage: Stage) -> None:
 STORIES = [
     *(killed_nodes, slow_and_full_disks, stalled_follower, filling_disk, failed_disk, flipped_bit, bad_memory),
     *(blocked_backups, unfinished_upgrade, wrong_clock, old_certificate, few_files, open_address, large_key_group),
-    leaked_leases,
 ]
+#: Stories that need minutes of CPU in a debug build, by their alarm. They run only when named.
+LONG_STORIES = {"many_leases": leaked_leases}
 
 
 def tell(story: Callable[[Stage], None], stage: Stage) -> bool:
@@ -474,17 +475,18 @@ def main() -> None:
         os.execvpe("unshare", unshare, {"PATH": os.environ["PATH"], "IN_NAMESPACES": "1"})
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     program, names = os.path.abspath(sys.argv[1]), sys.argv[2:]
-    known = {story.__name__: story for story in STORIES}
+    known = {story.__name__: story for story in [*STORIES, *LONG_STORIES.values()]}
+    selected = names or [story.__name__ for story in STORIES]
     if set(names) - known.keys():
         sys.exit(f"the stories are: {', '.join(known)}")
     with tempfile.TemporaryDirectory() as directory, ThreadPoolExecutor(len(STORIES)) as pool:
         library = Path(directory, "faults.so")
         subprocess.run(["cc", "-Wall", "-Werror", "-shared", "-fPIC", "-o", library, HERE / "faults.c", "-ldl"], check=True)
-        passed = list(pool.map(lambda name: tell(known[name], Stage(program, library, name)), names or known))
+        passed = list(pool.map(lambda name: tell(known[name], Stage(program, library, name)), selected))
         with Stage(program, library, "names") as stage:
             alarms = set(re.findall(r'kvstore_alarms\{name="(\w+)"', stage.one().ask("/actuator/prometheus")))
     assert all(passed), "a story has failed"
-    assert names or alarms == TRIED, f"no story has {alarms - TRIED}"
+    assert names or alarms == TRIED | LONG_STORIES.keys(), f"no story has {alarms - TRIED - LONG_STORIES.keys()}"
     print(f"{len(TRIED)} of {len(alarms)} alarms were raised and cleared")
 
 
