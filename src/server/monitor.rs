@@ -36,7 +36,7 @@ use crate::config::Config;
 use crate::net::tls::NodeSecurity;
 use crate::proto::raft::MetricsSample;
 use crate::storage::Environment;
-use crate::telemetry::alarms::{AlarmInputs, ScheduledBackups, Trend};
+use crate::telemetry::alarms::{AlarmInputs, ExtendedInputs, ScheduledBackups, Trend};
 use crate::telemetry::{
     Alarms, ComponentHealth, Counts, Handles, Health, Metrics, Observation, RecentRates, Status,
     resident_memory_bytes,
@@ -148,7 +148,7 @@ impl Monitor {
         let space = |data: &PathBuf| RealFileSystem.space(data).ok();
         let disk = self.data.as_ref().and_then(space);
         let (figures, leads) = self.alarm_inputs(pace, disk, now);
-        let alarms = self.alarms.look(&figures, now);
+        let alarms = self.alarms.evaluate(&figures, now);
         self.observer.note(Observation { alarms, pace, disk, leads });
         self.record_history(&syncs, disk);
     }
@@ -188,7 +188,7 @@ impl Monitor {
         pace: RecentRates,
         disk: Option<Space>,
         now: Instant,
-    ) -> (AlarmInputs, usize) {
+    ) -> (ExtendedInputs, usize) {
         let reserve = self.disk_reserve;
         let backups = self.cluster.backups().map(|backups| ScheduledBackups {
             every: Duration::from_secs(backups.every_seconds.into()),
@@ -197,7 +197,7 @@ impl Monitor {
         });
         let certificates = self.security.as_ref().map(|it| it.current().overdue(SystemClock.now()));
         let offsets = self.cluster.clock_offsets().into_iter();
-        let mut figures = AlarmInputs {
+        let mut figures = ExtendedInputs::from(AlarmInputs {
             now: SystemClock.now(),
             is_read_only: self.is_read_only(),
             disk,
@@ -210,9 +210,10 @@ impl Monitor {
             handles: Handles::now(),
             is_open: self.is_open,
             skew: self.skew.sample(now),
-            leases: self.leases.sample(now),
             ..AlarmInputs::default()
-        };
+        });
+        figures.leases = self.leases.sample(now);
+
         let Some(node) = self.cluster.node() else { return (figures, 0) };
         figures.damaged = node.damage();
         let Some(state) = node.meta().state().filter(|state| !state.has_gone(node.name())) else {

@@ -7,13 +7,13 @@ use crate::node::Node;
 use crate::raft::Status;
 use crate::raft::types::GroupId;
 use crate::server::readiness::{APPLY_LAG_MAX, META, lag};
-use crate::telemetry::alarms::AlarmInputs;
+use crate::telemetry::alarms::ExtendedInputs;
 use crate::types::ShardId;
 
 /// Adds the shard and cluster status known to `node` to `figures`. Returns the number of shards
 /// that the node leads.
 pub(super) fn describe(
-    figures: &mut AlarmInputs,
+    figures: &mut ExtendedInputs,
     node: &Node,
     state: &ClusterState,
     is_up: &dyn Fn(&NodeName) -> bool,

@@ -17,7 +17,7 @@ mod tests;
 use std::time::{Duration, Instant};
 
 #[doc(hidden)]
-pub use self::table::{AlarmDefinition, TABLE};
+pub use self::table::{AlarmDefinition, ExtendedInputs, TABLE};
 pub use self::table::{AlarmInputs, ScheduledBackups};
 pub use self::trend::Trend;
 use super::Episode;
@@ -94,6 +94,12 @@ impl Alarms {
     /// Evaluates all alarms against `inputs`, and logs those that are raised or cleared. Returns
     /// the active alarms, with the most urgent first.
     pub fn look(&mut self, inputs: &AlarmInputs, now: Instant) -> Vec<Alarm> {
+        self.evaluate(&inputs.clone().into(), now)
+    }
+
+    /// As [`Self::look`], with the inputs of all alarms.
+    #[doc(hidden)]
+    pub fn evaluate(&mut self, inputs: &ExtendedInputs, now: Instant) -> Vec<Alarm> {
         for (row, alarm) in TABLE.iter().zip(&mut self.0) {
             alarm.look(row, inputs, now);
         }
@@ -112,7 +118,7 @@ impl Alarms {
 }
 
 impl AlarmState {
-    fn look(&mut self, row: &AlarmDefinition, inputs: &AlarmInputs, now: Instant) {
+    fn look(&mut self, row: &AlarmDefinition, inputs: &ExtendedInputs, now: Instant) {
         let is_raised = self.raised.is_open();
         let AlarmDefinition { name, remedy, .. } = row;
         let Some(text) = (row.condition)(inputs, is_raised) else {

@@ -3,6 +3,7 @@
 //! A new alarm needs a row here and a mention in `proto/kvstore/admin/v1/admin.proto`. The alarm
 //! reference is generated from this table. Names never change, because Prometheus rules use them.
 
+use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 use super::Severity::{self, Page, Warn};
@@ -45,9 +46,6 @@ pub struct AlarmInputs {
     pub leaderless: Vec<String>,
     /// Shards that would lose their quorum if one more node failed.
     pub at_risk: Vec<String>,
-    /// The members that are degraded, each with the reason.
-    #[doc(hidden)]
-    pub degraded: Vec<String>,
     /// Replicas that lag far behind their shard's log.
     pub behind: Vec<String>,
     /// Descriptions of corrupt files.
@@ -85,9 +83,37 @@ pub struct AlarmInputs {
     /// factor: that factor, and a description.
     #[doc(hidden)]
     pub skew: Option<(u64, String)>,
+}
+
+/// [`AlarmInputs`] and the inputs of later alarms. The released struct is exhaustive, so it cannot
+/// gain fields.
+#[derive(Debug, Clone, Default)]
+pub struct ExtendedInputs {
+    base: AlarmInputs,
+    /// The members that are degraded, each with the reason.
+    pub degraded: Vec<String>,
     /// The shard with the most leases: their number, and a description.
-    #[doc(hidden)]
     pub leases: Option<(u64, String)>,
+}
+
+impl From<AlarmInputs> for ExtendedInputs {
+    fn from(base: AlarmInputs) -> Self {
+        Self { base, ..Self::default() }
+    }
+}
+
+impl Deref for ExtendedInputs {
+    type Target = AlarmInputs;
+
+    fn deref(&self) -> &AlarmInputs {
+        &self.base
+    }
+}
+
+impl DerefMut for ExtendedInputs {
+    fn deref_mut(&mut self) -> &mut AlarmInputs {
+        &mut self.base
+    }
 }
 
 /// The status of scheduled backups.
@@ -113,7 +139,7 @@ pub struct AlarmDefinition {
     /// Returns the alarm's text if the condition holds. The `bool` argument is true if the alarm is
     /// already raised, in which case the function uses the threshold for clearing the alarm
     /// (hysteresis).
-    pub(super) condition: fn(&AlarmInputs, bool) -> Option<String>,
+    pub(super) condition: fn(&ExtendedInputs, bool) -> Option<String>,
     pub remedy: &'static str,
 }
 
