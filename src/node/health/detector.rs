@@ -30,6 +30,8 @@ pub(super) struct Detector {
     degradation: Option<Degradation>,
     last_fault: Option<Instant>,
     stable_period: Duration,
+    /// The number of consecutive samples at which the peers had no healthy majority.
+    needed_samples: usize,
 }
 
 impl Default for Detector {
@@ -39,6 +41,7 @@ impl Default for Detector {
             degradation: None,
             last_fault: None,
             stable_period: STABLE_PERIOD_MIN,
+            needed_samples: 0,
         }
     }
 }
@@ -62,9 +65,13 @@ impl Detector {
             })
         });
         let since_fault = self.last_fault.map_or(Duration::MAX, |at| now.duration_since(at));
-        // A degraded node is better than none, so it serves again as soon as its peers need it.
+
+        // A degraded node is better than none, so it serves again if its peers need it. One sample
+        // does not prove that, because a stalling node also receives their reports late.
         let is_dispensable =
             is_majority(peers, |peer| peer.degradation.is_none() && !peer.sample.is_disk_full);
+        self.needed_samples =
+            if is_dispensable { 0 } else { self.needed_samples.saturating_add(1) };
 
         if fault.is_some() {
             if since_fault >= RELAPSE_WINDOW {
@@ -74,7 +81,7 @@ impl Detector {
             }
             self.degradation = fault;
             self.last_fault = Some(now);
-        } else if since_fault >= self.stable_period || !is_dispensable {
+        } else if since_fault >= self.stable_period || self.needed_samples > WINDOW / 2 {
             self.degradation = None;
         }
 
@@ -179,11 +186,18 @@ mod tests {
     }
 
     #[test]
+    fn late_reports_do_not_end_a_degradation() {
+        let mut trio = Trio::new();
+        trio.run([700, 1, 1], 10);
+        assert_eq!(trio.run([700, 0, 0], 4), [4, 0, 0]);
+    }
+
+    #[test]
     fn degraded_node_serves_again_when_a_peer_fails() {
         for (sync_ms, expected) in [([700, 0, 1], [0, 0, 0]), ([1, 700, 1], [0, 1, 0])] {
             let mut trio = Trio::new();
             trio.run([700, 1, 1], 10);
-            trio.run(sync_ms, 10);
+            trio.run(sync_ms, 15);
             assert_eq!(trio.run(sync_ms, 1), expected, "{sync_ms:?}");
         }
     }
