@@ -15,6 +15,7 @@ use super::world::{SplitSpan, World};
 use crate::api::ClusterAdmin as _;
 use crate::backup::key_group_rule;
 use crate::cluster::ShardLayout;
+use crate::error::Reason;
 use crate::node::sim::{Cluster, NodeIndex, Weather};
 use crate::proto::admin::SplitClusterRequest;
 use crate::raft::Replica;
@@ -91,13 +92,16 @@ impl Operator<'_> {
         world.count(if cluster_version < 3 {
             "split: at version 2"
         } else {
-            "split: at version 3"
+            "split: at the newest version"
         });
         let span = SplitSpan { started: world.now(), ended: None, cluster_version };
         world.split.set(Some(span));
         self.admit(3).await?;
         if let Some(layout) = self.client.deployment.manual_split.get() {
             self.request_split(*layout).await?;
+            if world.one_in(2) && self.cancel_split().await? {
+                self.request_split(*layout).await?;
+            }
         }
         if !world.one_in(4) {
             // A slower network widens the races between nodes.
@@ -125,6 +129,24 @@ impl Operator<'_> {
             client.call(async |at, _| at.member.split(request.clone()).await).await
         });
         started.await.map(drop)
+    }
+
+    /// Cancels the split at a random stage. Returns false if the split ended first.
+    async fn cancel_split(&self) -> Check<bool> {
+        self.wait_for(self.world.pick(&[Stage::Planned, Stage::Copying, Stage::Closed])).await;
+        self.world.burst();
+
+        let client = self.client;
+        let attempt = async || match client.call(async |at, _| at.node.cancel_split().await).await {
+            Err(error) if error.reason() == Reason::FailedPrecondition => Ok(false),
+            cancelled => cancelled.map(|_| true),
+        };
+        let is_cancelled = client.until_ok("cancelling the split", attempt).await?;
+
+        if is_cancelled {
+            self.world.count("split: cancelled");
+        }
+        Ok(is_cancelled)
     }
 
     async fn disturb_split(&mut self) {
