@@ -14,7 +14,7 @@ use super::output::{Content, Item, Output, count, print_message, size};
 use crate::error::Reason;
 use crate::node::{held, is_engine_of};
 use crate::raft::log::ClosedLog;
-use crate::raft::state::{CatchUpReport, catch_up};
+use crate::raft::state::{CatchUpReport, catch_up, finish_committed};
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::state_machine::StoredRow;
 use crate::state_machine::record::StoredDocument;
@@ -264,7 +264,7 @@ fn engine_object(engine: &EngineStats) -> Value {
 }
 
 fn dump(files: &Files, only: Option<&str>, raw: bool, output: &mut Output) -> Result<()> {
-    let (engines, found, mut is_damaged) = files.intact_engines()?;
+    let (mut engines, found, mut is_damaged) = files.intact_engines()?;
     if let Some(name) = only.filter(|name| !engines.iter().any(|engine| engine.name() == *name)) {
         let names: Vec<_> = engines.iter().map(ClosedEngine::name).collect();
         let message = format!("there is no engine {name}; available engines: {}", names.join(", "));
@@ -273,6 +273,13 @@ fn dump(files: &Files, only: Option<&str>, raw: bool, output: &mut Output) -> Re
     let is_wanted =
         |name: &str| only.map_or_else(|| raw || !found.others.contains(name), |only| only == name);
     report_uncommitted(&found, is_wanted);
+
+    for position in 0..engines.len() {
+        if !raw && is_wanted(engines[position].name()) {
+            is_damaged |= !finish_transactions(&mut engines, position, &found)?;
+        }
+    }
+
     for engine in engines.iter().filter(|engine| is_wanted(engine.name())) {
         let (name, clock) = (engine.name(), engine.clock());
         let dumped = if raw {
@@ -292,6 +299,33 @@ fn dump(files: &Files, only: Option<&str>, raw: bool, output: &mut Output) -> Re
         }
     }
     if is_damaged { Err(Error::AlreadyReported) } else { Ok(()) }
+}
+
+/// Adds the writes of committed cross-shard transactions to the engine at `position`, and reports
+/// the transactions that it skips. Returns false if it found corruption.
+fn finish_transactions(
+    engines: &mut [ClosedEngine],
+    position: usize,
+    found: &CatchUpReport,
+) -> Result<bool> {
+    let undecided = finish_committed(engines, position, found);
+    let name = engines[position].name();
+    match undecided {
+        Ok(0) => {}
+        Ok(undecided) => print_message(&format!(
+            "{name}: skipped {}, because this node has no commit decision",
+            count(undecided, "cross-shard transaction", "cross-shard transactions")
+        )),
+        Err(error) if error.reason() == Reason::Corruption => {
+            let damage = error.message();
+            print_message(&format!(
+                "CORRUPTION: skipped the pending transactions of engine {name}: {damage}"
+            ));
+            return Ok(false);
+        }
+        Err(error) => return Err(error.into()),
+    }
+    Ok(true)
 }
 
 /// The reason why a dump of an engine ends early.

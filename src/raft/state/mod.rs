@@ -36,6 +36,7 @@
 mod apply;
 pub(crate) mod changes;
 mod closed;
+mod closed_txns;
 pub(crate) mod count;
 mod generation;
 mod hash;
@@ -67,6 +68,7 @@ pub(crate) use self::apply::StagedBatch;
 pub use self::apply::StateMachine;
 use self::changes::ChangeTracker;
 pub use self::closed::{CatchUpReport, catch_up};
+pub(crate) use self::closed_txns::finish_committed;
 use self::generation::Generation;
 pub use self::generation::UnflushedEntries;
 use self::hash::PendingChecks;
