@@ -23,6 +23,7 @@ use crate::raft::state::state_hash;
 use crate::raft::types::{GroupId, LogId, ReplicaId};
 use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END};
 use crate::storage::{Direction, KeyRange, StorageEngine};
+use crate::types::ShardId;
 
 /// The invariant checker, with everything that it has observed so far.
 pub(crate) struct Invariants {
@@ -39,6 +40,8 @@ pub(crate) struct Invariants {
     erased: BTreeSet<(GroupId, ReplicaId)>,
     /// The hash of the state after each entry.
     hashes: BTreeMap<(GroupId, LogId), u64>,
+    /// Identifies the last cancelled split whose child shards were forgotten.
+    split_fence: u64,
 }
 
 impl Invariants {
@@ -52,6 +55,7 @@ impl Invariants {
             replicas: BTreeMap::new(),
             erased: BTreeSet::new(),
             hashes: BTreeMap::new(),
+            split_fence: 0,
         }
     }
 
@@ -69,12 +73,35 @@ impl Invariants {
     pub(crate) fn check_progress(&mut self) {
         for (node, running) in self.cluster.all_running() {
             self.check_replica_ids(node, &running);
+        }
+        self.forget_cancelled_shards();
+
+        for (node, running) in self.cluster.all_running() {
             for group in self.cluster.groups() {
                 if let Err(what) = self.check_replica(node, &running, group) {
                     self.record.violate(format!("node {node}, {group}: {what}"));
                 }
             }
         }
+    }
+
+    /// A split that follows a cancelled split creates new Raft groups under the same ids. Forgets
+    /// the logs of the old groups, and checks that all of their replicas were erased first.
+    fn forget_cancelled_shards(&mut self) {
+        let Some(state) = self.cluster.state() else { return };
+        if state.split_fence() <= self.split_fence || state.split_cancellation().is_some() {
+            return;
+        }
+
+        let mut live = self.replicas.keys().filter(|replica| !self.erased.contains(replica));
+        if live.any(|(group, id)| state.is_of_cancelled_split(ShardId(group.0), *id)) {
+            self.record.violate("a split began beside a replica of a cancelled split".to_owned());
+        }
+
+        let source = GroupId(state.unsplit_id().0);
+        self.committed.retain(|(group, _), _| *group == source);
+        self.hashes.retain(|(group, _), _| *group == source);
+        self.split_fence = state.split_fence();
     }
 
     fn check_replica_ids(&mut self, node: NodeIndex, running: &Incarnation) {
