@@ -68,7 +68,7 @@ impl fmt::Display for Degradation {
 pub(crate) struct HealthSample {
     /// How long it takes to append a record to the Raft log and sync it.
     pub(crate) sync_latency: Duration,
-    /// How long the slowest voter has been waiting to apply a committed entry.
+    /// How long the slowest voter has been stuck at one committed entry.
     pub(crate) apply_delay: Duration,
     /// How late the operating system wakes a sleeping thread.
     pub(crate) scheduling_delay: Duration,

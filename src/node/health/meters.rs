@@ -76,14 +76,13 @@ impl Meters {
         }
     }
 
+    /// Returns the longest time for which a voter has made no progress with its committed entries.
+    /// The age of the backlog would also count overload, and catching up after a restart.
     fn apply_delay(&mut self, node: &Node) -> Duration {
         let previous = std::mem::take(&mut self.awaited);
         for (group, replica) in node.replicas.load().iter() {
-            let Some(backlog) = replica.apply_backlog() else { continue };
-
-            // A follower only has to make progress, because it may be catching up after a restart.
-            let next = if replica.is_leader() { *backlog.end() } else { *backlog.start() };
-            let pending = previous.get(group).filter(|(index, _)| backlog.contains(index));
+            let Some(next) = replica.next_to_apply() else { continue };
+            let pending = previous.get(group).filter(|(index, _)| *index == next);
             self.awaited.insert(*group, pending.copied().unwrap_or((next, Instant::now())));
         }
 

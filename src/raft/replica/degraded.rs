@@ -3,7 +3,6 @@
 //! Every rule here only rejects a message or a role. Raft tolerates that like a lost message, so
 //! no rule can affect safety.
 
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,14 +32,14 @@ impl Replica {
         self.with_metrics(|metrics| metrics.last_log_index.unwrap_or(0))
     }
 
-    /// Returns the committed entries that this voter has yet to apply, if there are any.
-    pub(crate) fn apply_backlog(&self) -> Option<RangeInclusive<u64>> {
+    /// Returns the index of the first committed entry that this voter has yet to apply.
+    pub(crate) fn next_to_apply(&self) -> Option<u64> {
         let committed = self.with_metrics(|metrics| {
             let votes = metrics.state != ServerState::Learner && metrics.running_state.is_ok();
             metrics.local_committed.filter(|_| votes)
         })?;
         let next = self.state.applied().map_or(0, |applied| applied.index + 1);
-        (next <= committed.index).then_some(next..=committed.index)
+        (next <= committed.index).then_some(next)
     }
 
     /// Returns true if this node is degraded, or has recently delayed writes by more than `limit`.
