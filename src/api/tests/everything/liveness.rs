@@ -32,7 +32,8 @@ impl Operator<'_> {
     pub(super) async fn degrade_one(&mut self) -> Check {
         let fault = self.world.pick(&GrayFault::ALL);
         let victims = [self.nemesis.victim()];
-        eventually(|| check_healthy(self.cluster)).await?;
+        eventually(|| check_healthy(self.cluster).and_then(|()| check_members_known(self.cluster)))
+            .await?;
 
         let recovery = await_recovery(self.client, fault, &victims);
         fault.during(self.cluster, &victims, recovery).await?;
@@ -54,6 +55,18 @@ fn check_healthy(cluster: &Cluster) -> Check {
         }
         if running.find_replica(GroupId::META).is_none_or(|meta| meta.voters().len() < 3) {
             return Err("the meta group has too few voters".to_owned());
+        }
+    }
+    Ok(())
+}
+
+/// Checks that every node knows the current members. A node whose disk hangs cannot update its
+/// cluster state, and would keep comparing itself with nodes that have left.
+fn check_members_known(cluster: &Cluster) -> Check {
+    let revision = cluster.state().map(|state| state.revision);
+    for (index, running) in cluster.all_running() {
+        if running.node.meta().state().map(|state| state.revision) != revision {
+            return Err(format!("node {index} has an outdated member list"));
         }
     }
     Ok(())
