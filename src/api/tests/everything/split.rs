@@ -8,10 +8,9 @@ use futures::future::join;
 use tokio::time::{Instant, sleep};
 
 use super::Check;
-use super::client::TIMEOUT;
-use super::deployment::Deployment;
+use super::client::{Client, TIMEOUT};
 use super::lifecycle::Operator;
-use super::world::{SplitSpan, World};
+use super::world::SplitSpan;
 use crate::api::ClusterAdmin as _;
 use crate::backup::key_group_rule;
 use crate::cluster::ShardLayout;
@@ -69,7 +68,8 @@ fn stage(cluster: &Cluster) -> Stage {
 
 /// Starts a burst of load whenever the split reaches a new stage, or another node learns that the
 /// split has ended. Returns once all nodes know that the split has ended.
-async fn burst_at_each_step(world: &World, deployment: &Deployment) -> Check {
+async fn burst_at_each_step(client: &Client<'_>) -> Check {
+    let Client { world, deployment, .. } = *client;
     let (deadline, mut last) = (Instant::now() + TIMEOUT, (Stage::NotStarted, usize::MAX));
     while last.1 > 0 {
         if Instant::now() > deadline {
@@ -81,8 +81,26 @@ async fn burst_at_each_step(world: &World, deployment: &Deployment) -> Check {
             world.burst();
         }
         last = now;
+
+        // A split that gave up on full disks waits for the operator.
+        let state = deployment.cluster.state();
+        if state.is_some_and(|state| state.split_cancellation() == Some("a disk was full")) {
+            start_split(client, deployment.manual_split.get().copied()).await?;
+        }
     }
     Ok(())
+}
+
+/// Requests a split with `layout`, or with the configured layout.
+async fn start_split(client: &Client<'_>, layout: Option<ShardLayout>) -> Check {
+    let shards = layout.map(|layout| layout.shards);
+    let key_groups = layout.and_then(|layout| layout.key_groups).map(key_group_rule::encode);
+    let request = &SplitClusterRequest { shards, key_groups, dry_run: false };
+
+    let started = client.until_ok(request, async || {
+        client.call(async |at, _| at.member.split(request.clone()).await).await
+    });
+    started.await.map(drop)
 }
 
 impl Operator<'_> {
@@ -108,7 +126,7 @@ impl Operator<'_> {
             let delay_ms = 1..=world.random(3..20);
             cluster.network.set_weather(Weather { delay_ms, lost_of_1000: 0 });
         }
-        let bursts = burst_at_each_step(world, self.client.deployment);
+        let bursts = burst_at_each_step(self.client);
         let ((), ended) = join(self.disturb_split(), bursts).await;
         world.split.set(Some(SplitSpan { ended: Some(world.now()), ..span }));
         world.sleep_ms(100..300).await;
@@ -122,13 +140,7 @@ impl Operator<'_> {
             return Err("a cluster that is set to manual has split by itself".to_owned());
         }
         self.world.count("split: manual, with key groups");
-        let (client, key_groups) = (self.client, layout.key_groups.map(key_group_rule::encode));
-        let request =
-            &SplitClusterRequest { shards: Some(layout.shards), key_groups, dry_run: false };
-        let started = client.until_ok(request, async || {
-            client.call(async |at, _| at.member.split(request.clone()).await).await
-        });
-        started.await.map(drop)
+        start_split(self.client, Some(layout)).await
     }
 
     /// Cancels the split at a random stage. Returns false if the split ended first.
