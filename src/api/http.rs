@@ -14,6 +14,7 @@ use tower::Layer as _;
 use tower_http::cors::{AllowOrigin, Cors, CorsLayer};
 
 use super::Api;
+use super::grpc::lock_ttl;
 use super::middleware::admission::{Admission, AdmissionLayer, InFlight};
 use super::middleware::auth::{AuthLayer, AuthService};
 use super::middleware::cross_origin::{OriginPolicy, OriginService};
@@ -120,6 +121,7 @@ fn cors_layer(origins: &[String]) -> CorsLayer {
             name("grpc-message"),
             name("grpc-status-details-bin"),
             name("accept-patch"),
+            name(lock_ttl::HEADER),
             header::ETAG,
             header::LINK,
             header::RETRY_AFTER,

@@ -4,6 +4,7 @@
 use std::io::Write as _;
 use std::time::Duration;
 
+use kvstore::proto::v1::GetRingRequest;
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
 use reqwest::Client;
 use tonic::Code;
@@ -45,11 +46,23 @@ async fn grpc_web_carries_answers_and_reasons() {
     assert!(missing.headers().contains_key("grpc-status-details-bin"));
     let exposed =
         missing.headers()["access-control-expose-headers"].to_str().expect("text").to_owned();
-    for name in ["grpc-status-details-bin", "kvstore-epoch"] {
+    for name in ["grpc-status-details-bin", "kvstore-epoch", "kvstore-lock-ttl"] {
         assert!(exposed.contains(name), "{exposed}");
     }
     let told = call("none").header("kvstore-epoch", "0").send().await.expect("an answer");
     assert_eq!(told.headers()["kvstore-epoch"], "1");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn default_lock_ttl_follows_the_election_timeout() {
+    for (election_timeout, ttl) in [("900ms", "10"), ("1250ms", "13"), ("5000ms", "50")] {
+        let setting = format!("kvstore.raft.election-timeout={election_timeout}");
+        let node = TestNode::with(&[&setting]).await;
+
+        let ring = node.client().await.get_ring(GetRingRequest {}).await.expect("the ring");
+
+        assert_eq!(ring.metadata().get("kvstore-lock-ttl").expect("the header"), ttl);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,6 +4,7 @@
 //! [`crate::api::admin::member`] implements it for a node, and tests use a fake.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
@@ -83,6 +84,12 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     /// Removes `node` permanently once its replicas have moved. With `force`, no data is copied
     /// from it.
     fn remove(&self, node: NodeName, force: bool) -> ClusterFuture<()>;
+
+    /// Returns this node's election timeout.
+    #[doc(hidden)]
+    fn election_timeout(&self) -> Option<Duration> {
+        None
+    }
 
     /// Returns why this node is degraded, if it is.
     #[doc(hidden)]

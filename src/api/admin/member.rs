@@ -342,6 +342,10 @@ impl ClusterAdmin for Member {
         (0..).zip(state.serving()).map(shard).collect()
     }
 
+    fn election_timeout(&self) -> Option<Duration> {
+        Some(self.node.get()?.settings().election_timeout)
+    }
+
     fn degradation(&self) -> Option<String> {
         Some(self.node.get()?.degradation()?.to_string())
     }

@@ -8,6 +8,7 @@
 pub(super) mod buffers;
 pub(super) mod encoded;
 pub(super) mod health;
+pub(super) mod lock_ttl;
 mod messages;
 mod ordering;
 pub(super) mod routes;
@@ -236,6 +237,11 @@ impl KvService for Api {
         &self,
         request: Request<GetRingRequest>,
     ) -> Result<Response<GetRingResponse>, Status> {
-        answer(self.ring(&self.call(request)?.1.caller))
+        let mut response = answer(self.ring(&self.call(request)?.1.caller))?;
+        if let Some(election_timeout) = self.0.cluster.election_timeout() {
+            let ttl = lock_ttl::seconds(election_timeout);
+            response.metadata_mut().insert(lock_ttl::HEADER, ttl.into());
+        }
+        Ok(response)
     }
 }
