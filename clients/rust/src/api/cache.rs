@@ -69,10 +69,12 @@ impl OpenCache {
     }
 
     async fn send(self) -> Result<Cache> {
-        let Self { client, filter, timeout: limit, limits } = self;
+        let Self { mut client, filter, timeout: limit, limits } = self;
         if limits.max_keys == 0 || limits.max_bytes == 0 {
             return Err(Error::invalid("INVALID_LIMIT", "max_keys and max_bytes must be positive"));
         }
+
+        client.raw = client.raw.failing_over_within(limit);
         let prefix = limits.prefix.clone();
         let watch = client.watch().prefix(&prefix).state().progress();
         let watch = filter.into_iter().fold(watch, super::watch::Watch::filter);

@@ -21,7 +21,8 @@ impl Client {
     /// # Ok(()) });
     /// ```
     pub async fn lease(&self, ttl: Duration) -> Result<Lease> {
-        Ok(Lease::start(self.raw.lease(seconds(ttl)?).await?))
+        let lease = self.raw.lease(seconds(ttl)?).await?;
+        Ok(Lease::start(lease.clone(), async move { lease.keep_alive().await }))
     }
 }
 
@@ -40,11 +41,16 @@ pub struct Lease {
 }
 
 impl Lease {
-    pub(super) fn start(raw: raw::Lease) -> Self {
+    /// Spawns `keep_alive`, which renews `raw` until the lease is lost.
+    pub(super) fn start(
+        raw: raw::Lease,
+        keep_alive: impl Future<Output = raw::Failure> + Send + 'static,
+    ) -> Self {
         let lost = CancellationToken::new();
-        let (lease, stop, signal) = (raw.clone(), lost.clone(), lost.clone().drop_guard());
+        let stop = lost.clone();
+        let signal = lost.clone().drop_guard();
         tokio::spawn(async move {
-            stop.run_until_cancelled(lease.keep_alive()).await;
+            stop.run_until_cancelled(keep_alive).await;
             drop(signal);
         });
         Self { renewals: lost.clone().drop_guard(), cleanup: RevokeOnDrop::new(&raw), raw, lost }

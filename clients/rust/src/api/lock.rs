@@ -10,8 +10,6 @@ use super::request::{awaitable, encode, seconds};
 use super::{Client, Condition, Error, Lease, Result};
 use crate::raw;
 
-const TTL_DEFAULT: Duration = Duration::from_secs(10);
-
 impl Client {
     /// Waits for the lock `name`, which is a key. Locks are not reentrant, and waiters are not served
     /// in order. Cancelling the wait revokes its lease in the background.
@@ -34,7 +32,7 @@ impl Client {
 
     /// Acquires the lock `name` if it is free, and otherwise returns `None`.
     pub fn try_lock(&self, name: impl Into<String>) -> TryLock {
-        TryLock { client: self.clone(), name: name.into(), value: encode(&()), ttl: TTL_DEFAULT }
+        TryLock { client: self.clone(), name: name.into(), value: encode(&()), ttl: None }
     }
 }
 
@@ -45,15 +43,16 @@ pub struct TryLock {
     client: Client,
     name: String,
     value: Result<String>,
-    ttl: Duration,
+    ttl: Option<Duration>,
 }
 
 awaitable!(TryLock => Option<Lock>);
 
 impl TryLock {
-    /// Sets how long the lock outlives a crashed holder. The default is 10 s.
+    /// Sets how long the lock outlives a crashed holder. The default is ten of the cluster's
+    /// election timeouts, and at least 10 s.
     pub fn ttl(self, ttl: Duration) -> Self {
-        Self { ttl, ..self }
+        Self { ttl: Some(ttl), ..self }
     }
 
     /// Sets the document that describes the holder. The default is `null`.
@@ -66,9 +65,14 @@ impl TryLock {
     }
 
     async fn acquire(self, give_up: impl Future<Output = ()>) -> Result<Option<Lock>> {
-        let lock =
-            self.client.raw.lock(&self.name, &self.value?, seconds(self.ttl)?, give_up).await?;
-        Ok(lock.map(|raw| Lock { lease: Lease::start(raw.lease().clone()), raw }))
+        let value = self.value?;
+        let ttl = match self.ttl {
+            Some(ttl) => seconds(ttl)?,
+            None => self.client.raw.default_lock_ttl().await?,
+        };
+
+        let lock = self.client.raw.lock(&self.name, &value, ttl, give_up).await?;
+        Ok(lock.map(|raw| Lock { lease: Lease::start(raw.lease().clone(), raw.keep_alive()), raw }))
     }
 }
 
@@ -83,7 +87,8 @@ pub struct AcquireLock {
 awaitable!(AcquireLock => Lock);
 
 impl AcquireLock {
-    /// Sets how long the lock outlives a crashed holder. The default is 10 s.
+    /// Sets how long the lock outlives a crashed holder. The default is ten of the cluster's
+    /// election timeouts, and at least 10 s.
     pub fn ttl(self, ttl: Duration) -> Self {
         Self { lock: self.lock.ttl(ttl), ..self }
     }
@@ -99,7 +104,9 @@ impl AcquireLock {
         Self { timeout, ..self }
     }
 
-    async fn send(self) -> Result<Lock> {
+    async fn send(mut self) -> Result<Lock> {
+        self.lock.client.raw = self.lock.client.raw.failing_over_within(self.timeout);
+
         let (name, limit) = (self.lock.name.clone(), self.timeout);
         let lock = timeout(limit, self.lock.acquire(pending())).await.unwrap_or(Ok(None))?;
         lock.ok_or_else(|| {

@@ -60,7 +60,10 @@ impl<'a> BackupFile<'a> {
                 Err(Failure::new(Code::DataLoss, "CORRUPTION", message, false))
             }
             Ok(part) => part,
-            Err(_) => Err(Failure::timed_out(stream.endpoint(), client.timeout, false)),
+            Err(_) => {
+                stream.fail_over();
+                Err(Failure::timed_out(stream.endpoint(), client.timeout, false))
+            }
         }
     }
 }

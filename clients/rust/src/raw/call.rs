@@ -18,6 +18,7 @@ use super::router::Plan;
 use super::{Channel, Client, Failure};
 
 /// The node that receives an attempt.
+#[derive(Debug, Clone)]
 pub(super) struct Target {
     pub(super) peer: Arc<Peer>,
     /// The failover counter when this endpoint was chosen, or `None` for a replica from the ring.
@@ -208,7 +209,7 @@ impl Client {
         }
     }
 
-    fn current_endpoint(&self) -> Target {
+    pub(super) fn current_endpoint(&self) -> Target {
         let (peers, turn) = (&self.shared.peers, self.shared.turn.load(Ordering::Relaxed));
         Target { peer: Arc::clone(&peers[turn % peers.len()]), turn: Some(turn) }
     }

@@ -4,7 +4,7 @@ use std::env;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -14,7 +14,7 @@ use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue};
 
 use super::peer::Peer;
 use super::router::{EPOCH_HEADER, Router};
-use super::{Client, Failure, Shared};
+use super::{Client, Failure, Shared, failover, lock_ttl};
 use crate::Endpoint;
 use crate::tls::{CallerSecurity, SecuritySource};
 
@@ -85,6 +85,7 @@ impl Shared {
             security,
             router: routing.then(|| Router::new(uses_tls)),
             has_version_3: AtomicBool::new(false),
+            lock_ttl: AtomicU32::new(lock_ttl::MIN),
             closed: CancellationToken::new(),
         })
     }
@@ -103,7 +104,14 @@ impl Client {
 
     fn over(shared: Arc<Shared>, timeout: Duration) -> Self {
         let timeout = timeout.min(TIMEOUT_MAX);
-        Self { shared, timeout, deadline: None, connects_within: None, headers: Arc::default() }
+        Self {
+            shared,
+            timeout,
+            deadline: None,
+            connects_within: None,
+            first_limit: failover::FIRST_LIMIT_MAX,
+            headers: Arc::default(),
+        }
     }
 
     /// Validates `config`, and reads the security directory. Needs no runtime.

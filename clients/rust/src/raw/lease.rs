@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Code;
 
 use super::call::CallPolicy;
@@ -24,6 +25,9 @@ pub(super) const LEASE_NOT_FOUND: &str = "LEASE_NOT_FOUND";
 
 /// Delay after a failed renewal.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Minimum time between renewals that are requested ahead of schedule.
+const EARLY_RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 
 const RENEWAL_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
@@ -185,9 +189,19 @@ impl Lease {
     /// Renews the lease after each third of its TTL. Returns `LEASE_NOT_FOUND` once the lease has
     /// ended, or [`Self::valid_until`] has passed without a successful renewal.
     pub async fn keep_alive(&self) -> Failure {
+        self.keep_alive_with(&Notify::new()).await
+    }
+
+    /// Like [`Self::keep_alive`], but also renews whenever `renew_now` is notified.
+    pub(super) async fn keep_alive_with(&self, renew_now: &Notify) -> Failure {
         let (mut next, mut cause) = (self.renewal_due(), String::new());
         loop {
+            let requested = async {
+                sleep(EARLY_RENEWAL_INTERVAL).await;
+                renew_now.notified().await;
+            };
             tokio::select! {
+                () = requested => {}
                 () = sleep_until(next.min(self.valid_until())) => {}
                 () = self.client.closed() => {}
             }

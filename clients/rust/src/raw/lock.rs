@@ -4,20 +4,31 @@
 //! token. Waiters watch the key, and are not served in order. An election is a lock whose value
 //! describes the leader.
 
+use std::borrow::Cow;
 use std::pin::pin;
+use std::sync::Once;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use super::lease::{LEASE_NOT_FOUND, RevokeOnDrop};
-use super::{Client, Failure, Lease, Watch};
+use super::{Client, Failure, Lease, Watch, request_id};
 use crate::proto::v1::{
-    Condition, DeleteRequest, EventKind, Item, PutRequest, WatchRequest, condition, put_request,
+    Condition, DeleteRequest, EventKind, GetRingRequest, Item, PutRequest, WatchRequest, condition,
+    put_request,
 };
 
 /// Delay before an acquisition starts over after a transient failure.
 const RESTART_DELAY: Duration = Duration::from_millis(100);
+
+/// How long a lock is held before its key is watched, so that a brief holder opens no stream.
+const WATCH_DELAY: Duration = Duration::from_millis(100);
+
+/// Delay before a holder tries again to establish its watch.
+const WATCH_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 impl Client {
     /// Acquires the lock `key` with a new lease of `ttl` seconds, and stores the JSON text `value`
@@ -25,6 +36,7 @@ impl Client {
     ///
     /// Returns `None` if `give_up` completes while another client holds the lock. Pass `pending()`
     /// to wait indefinitely, `sleep(time)` for a timeout, or `ready(())` to try once.
+    /// [`Self::default_lock_ttl`] returns a suitable `ttl`.
     pub async fn lock(
         &self,
         key: &str,
@@ -32,13 +44,39 @@ impl Client {
         ttl: u32,
         give_up: impl Future<Output = ()>,
     ) -> Result<Option<Lock>, Failure> {
+        let warning = Once::new();
+        let on_wait = |holder: &Item| {
+            if holder.lease.is_none() && holder.ttl.is_none() {
+                warning.call_once(|| {
+                    tracing::warn!(
+                        key,
+                        "the lock's key has no lease, so it will not expire; delete it or use another name"
+                    );
+                });
+            }
+        };
+
+        Box::pin(self.lock_observed(key, value, ttl, give_up, &on_wait)).await
+    }
+
+    /// Like [`Self::lock`], but calls `on_wait` with each holder for which it waits.
+    #[doc(hidden)]
+    pub async fn lock_observed(
+        &self,
+        key: &str,
+        value: &str,
+        ttl: u32,
+        give_up: impl Future<Output = ()>,
+        on_wait: &(dyn Fn(&Item) + Sync),
+    ) -> Result<Option<Lock>, Failure> {
         let mut give_up = pin!(give_up);
-        let mut granted = Ok(self.lease(ttl).await?);
+        let mut granted = Ok(self.first_lease(ttl, give_up.as_mut()).await?);
         loop {
             let failure = match granted {
                 Ok(lease) => {
                     let cleanup = RevokeOnDrop::new(&lease);
-                    let acquire = Box::pin(self.acquire(key, value, &lease, give_up.as_mut()));
+                    let acquire =
+                        Box::pin(self.acquire(key, value, &lease, give_up.as_mut(), on_wait));
                     let outcome = Box::pin(lease.hold(acquire)).await.flatten();
                     if let Ok(Some(token)) = outcome {
                         cleanup.disarm();
@@ -61,7 +99,7 @@ impl Client {
             }
             let grant = async {
                 sleep(RESTART_DELAY).await;
-                self.lease(ttl).await
+                self.with_failover(|| self.lease(ttl)).await
             };
             tokio::select! {
                 () = &mut give_up => return Err(failure),
@@ -72,9 +110,58 @@ impl Client {
 
     /// Follows the holder of the lock `key`, which in an election is the leader.
     pub fn watch_lock(&self, key: &str) -> LockWatch<'_> {
-        let request =
-            WatchRequest { keys: vec![key.to_owned()], state: true, ..WatchRequest::default() };
-        LockWatch { watch: self.watch(request), holder: None, has_changed: true }
+        LockWatch::new(self.watch(watch_request(key)))
+    }
+
+    /// Grants the first lease of an acquisition. While a node responds, it retries for as long as a
+    /// Raft election may take. Otherwise it fails, because the endpoints may be wrong.
+    async fn first_lease(
+        &self,
+        ttl: u32,
+        mut give_up: impl Future<Output = ()> + Unpin,
+    ) -> Result<Lease, Failure> {
+        let deadline = Instant::now() + Duration::from_secs(self.default_lock_ttl().await?.into());
+        let probe = self.clone().connects_within(Duration::ZERO);
+
+        let mut granted = self.with_failover(|| self.lease(ttl)).await;
+        while let Err(failure) = &granted
+            && (failure.code == Code::Unavailable || failure.is_timeout())
+            && Instant::now() < deadline
+        {
+            let retry = async {
+                probe.with_failover(|| probe.get_ring(GetRingRequest {})).await.ok()?;
+                sleep(RESTART_DELAY).await;
+                Some(self.with_failover(|| self.lease(ttl)).await)
+            };
+            let retried = tokio::select! {
+                biased;
+                () = &mut give_up => None,
+                retried = retry => retried,
+            };
+
+            let Some(retried) = retried else { break };
+            granted = retried;
+        }
+
+        granted
+    }
+
+    /// Notifies `changed` whenever the lock `key` turns out not to have the version `token`.
+    /// Returns if the watch fails permanently, for example without read permission.
+    async fn watch_held_lock(&self, key: &str, token: u64, changed: &Notify) {
+        sleep(WATCH_DELAY).await;
+
+        let mut holders = LockWatch::new(Watch::new(Cow::Borrowed(self), watch_request(key)));
+        loop {
+            match holders.next().await {
+                Ok(Some(holder)) if holder.version == token => {}
+                Ok(_) => changed.notify_one(),
+                Err(failure) if failure.is_transient() || failure.is_timeout() => {
+                    sleep(WATCH_RETRY_DELAY).await;
+                }
+                Err(_) => return,
+            }
+        }
     }
 
     /// Returns the fencing token, or `None` after `give_up`.
@@ -84,6 +171,7 @@ impl Client {
         value: &str,
         lease: &Lease,
         mut give_up: impl Future<Output = ()> + Unpin,
+        on_wait: &(dyn Fn(&Item) + Sync),
     ) -> Result<Option<u64>, Failure> {
         let mut holders = self.watch_lock(key);
         let token = loop {
@@ -93,7 +181,7 @@ impl Client {
             tokio::select! {
                 biased;
                 () = &mut give_up => return Ok(None),
-                own = holders.until_available(lease.id()) => if let Some(token) = own? {
+                own = holders.until_available(lease.id(), on_wait) => if let Some(token) = own? {
                     break token;
                 },
             }
@@ -117,9 +205,10 @@ impl Client {
             content: Some(put_request::Content::Value(value.to_owned())),
             if_version: Some(0),
             lease: Some(lease),
+            request_id: Some(request_id()),
             ..PutRequest::default()
         };
-        match self.put(request).await {
+        match self.with_failover(|| self.put(request.clone())).await {
             Err(failure) if failure.reason == "VERSION_MISMATCH" => Ok(None),
             response => Ok(Some(response?.version)),
         }
@@ -150,9 +239,31 @@ impl Lock {
         Condition { key: self.key.clone(), test: Some(condition::Test::Version(self.token)) }
     }
 
-    /// Runs `work` while renewing the lock's lease; see [`Lease::hold`].
+    /// Runs `work` while renewing the lock's lease; see [`Lease::hold`]. It also watches the lock's
+    /// key, so a revocation cancels `work` promptly.
     pub async fn hold<T>(&self, work: impl Future<Output = T>) -> Result<T, Failure> {
-        self.lease.hold(work).await
+        tokio::select! {
+            biased;
+            lost = self.keep_alive() => Err(lost),
+            done = work => Ok(done),
+        }
+    }
+
+    /// Renews the lease until it is lost. A change of the key only triggers a renewal, which
+    /// distinguishes a revocation from a key that was deleted by hand.
+    pub(crate) fn keep_alive(&self) -> BoxFuture<'static, Failure> {
+        let lease = self.lease.clone();
+        let key = self.key.clone();
+        let token = self.token;
+
+        Box::pin(async move {
+            let changed = Notify::new();
+            let mut renewals = pin!(lease.keep_alive_with(&changed));
+            tokio::select! {
+                lost = &mut renewals => lost,
+                () = lease.client.watch_held_lock(&key, token, &changed) => renewals.await,
+            }
+        })
     }
 
     /// Deletes the lock's key and revokes its lease. Neither affects a later holder.
@@ -162,7 +273,8 @@ impl Lock {
         // The delete only wakes the waiters sooner, because the revocation removes the key too.
         let request =
             DeleteRequest { key: self.key, if_version: Some(self.token), request_id: None };
-        let deleted = client.delete(request).await;
+        // A frozen node must leave time for the revocation at the next endpoint.
+        let deleted = client.with_timeout(client.timeout / 2).delete(request).await;
         match (deleted, self.lease.revoke().await) {
             (Err(failure), Err(_)) if failure.reason != "VERSION_MISMATCH" => Err(failure),
             _ => Ok(()),
@@ -178,7 +290,11 @@ pub struct LockWatch<'a> {
     has_changed: bool,
 }
 
-impl LockWatch<'_> {
+impl<'a> LockWatch<'a> {
+    fn new(watch: Watch<'a>) -> Self {
+        Self { watch, holder: None, has_changed: true }
+    }
+
     /// Returns the lock's value and fencing token (`version`), or `None` if the lock is free. The
     /// first call returns the current state, and later calls wait for a change. Brief holders may
     /// be skipped, so the same state may be returned twice.
@@ -201,12 +317,21 @@ impl LockWatch<'_> {
 
     /// Waits until the lock is free. Returns the fencing token instead if the key turns out to have
     /// the waiter's own `lease`, because a delayed attempt was applied.
-    async fn until_available(&mut self, lease: u64) -> Result<Option<u64>, Failure> {
+    async fn until_available(
+        &mut self,
+        lease: u64,
+        on_wait: &(dyn Fn(&Item) + Sync),
+    ) -> Result<Option<u64>, Failure> {
         while let Some(holder) = self.next().await? {
             if holder.lease == Some(lease) {
                 return Ok(Some(holder.version));
             }
+            on_wait(&holder);
         }
         Ok(None)
     }
+}
+
+fn watch_request(key: &str) -> WatchRequest {
+    WatchRequest { keys: vec![key.to_owned()], state: true, ..WatchRequest::default() }
 }

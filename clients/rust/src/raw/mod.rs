@@ -20,9 +20,11 @@ mod channel;
 mod config;
 mod delete_range;
 mod documents;
+mod failover;
 mod failure;
 mod lease;
 mod lock;
+mod lock_ttl;
 mod peer;
 mod policy;
 mod ring;
@@ -38,7 +40,7 @@ mod watch;
 
 use std::borrow::Cow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -113,6 +115,8 @@ pub struct Client {
     /// How long to retry while no endpoint accepts a connection. With `None`, the normal timeout
     /// applies.
     connects_within: Option<Duration>,
+    /// The longest first wait for an endpoint that may be frozen; see [`failover`].
+    first_limit: Duration,
     headers: Arc<MetadataMap>,
 }
 
@@ -127,6 +131,8 @@ struct Shared {
     router: Option<Router>,
     /// True once a node has reported cluster version 3 or later.
     has_version_3: AtomicBool,
+    /// The default TTL of locks in seconds, from the last `GetRing` response.
+    lock_ttl: AtomicU32,
     closed: CancellationToken,
 }
 
@@ -275,9 +281,22 @@ impl Client {
         .await
     }
 
+    /// Returns the shards, and their replicas and leaders.
+    pub fn get_ring(
+        &self,
+        request: GetRingRequest,
+    ) -> BoxFuture<'_, Result<GetRingResponse, Failure>> {
+        Box::pin(async move {
+            self.call(CallPolicy::read(self.timeout), &request, |channel, request| async move {
+                let response = kv(channel).get_ring(request).await?;
+                self.record_lock_ttl(response.metadata());
+                Ok(response)
+            })
+            .await
+        })
+    }
+
     unary! {
-        /// Returns the shards, and their replicas and leaders.
-        get_ring: kv(GetRingRequest) -> GetRingResponse, read;
         /// Returns the statistics of the responding node.
         stats: kv(StatsRequest) -> StatsResponse, read;
         /// Returns the status of the responding node. Not retried.

@@ -3,6 +3,7 @@
 //! A server limits the concurrent streams of a connection, and HTTP/2 queues further requests
 //! without an error. Long-lived streams have their own connections so that no call waits for them.
 
+use std::fmt;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -32,6 +33,12 @@ pub(super) struct Peer {
     pool: Mutex<Vec<PoolEntry>>,
     /// The last failure to connect, and its time.
     connect_failure: parking_lot::Mutex<Option<(Instant, Failure)>>,
+}
+
+impl fmt::Debug for Peer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Peer").field("endpoint", &self.endpoint).finish_non_exhaustive()
+    }
 }
 
 struct PoolEntry {

@@ -8,7 +8,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::call::{Backoff, CallPolicy};
 use super::{Client, Failure, Stream, kv};
@@ -26,16 +26,45 @@ pub struct Scan<'a> {
     /// The last key received.
     last: Option<String>,
     waits: Backoff,
+    /// The time limits after which the wait for an item moves to the next endpoint.
+    limits: Vec<Duration>,
 }
 
 impl<'a> Scan<'a> {
     pub(crate) fn new(client: Cow<'a, Client>, request: ScanRequest) -> Self {
-        Self { client, request, stream: None, last: None, waits: Backoff::default() }
+        let limits = client.attempt_limits();
+        Self { client, request, limits, stream: None, last: None, waits: Backoff::default() }
     }
 
-    /// Returns the next item, and `None` at the end of the range. The client's timeout bounds the
-    /// wait, including retries, unless the scan has a filter.
+    /// Returns the next item, and `None` at the end of the range. If a node is silent for half of
+    /// the client's timeout, the scan resumes on the next endpoint. After all endpoints were tried,
+    /// the timeout bounds the wait, including retries, unless the scan has a filter.
     pub async fn next(&mut self) -> Result<Option<ScanResponse>, Failure> {
+        // Silence is normal for a filtered scan.
+        let may_fail_over = self.request.filter.is_empty() && self.is_resumable();
+        let attempts = if may_fail_over { self.limits.len() } else { 0 };
+
+        for attempt in 0..attempts {
+            let target = self.client.current_endpoint();
+            if let Ok(item) = timeout(self.limits[attempt], self.next_with_retries()).await {
+                return item;
+            }
+
+            match self.stream.take() {
+                Some(stream) => stream.fail_over(),
+                None => self.client.fail_over_from(&target),
+            }
+        }
+
+        self.next_with_retries().await
+    }
+
+    fn is_resumable(&self) -> bool {
+        self.last.is_none() || self.request.consistency != i32::from(Consistency::Snapshot)
+    }
+
+    /// Waits for the next item, and reopens a broken stream. Cancel safe.
+    async fn next_with_retries(&mut self) -> Result<Option<ScanResponse>, Failure> {
         let deadline = Instant::now() + self.silence_max();
         loop {
             if self.request.limit == Some(0) && self.last.is_some() {
@@ -55,9 +84,7 @@ impl<'a> Scan<'a> {
                 Ok(None) => return Ok(None),
                 Err(failure) => {
                     self.stream = None;
-                    let is_snapshot = self.request.consistency == i32::from(Consistency::Snapshot);
-                    let can_resume =
-                        failure.is_transient() && !(is_snapshot && self.last.is_some());
+                    let can_resume = failure.is_transient() && self.is_resumable();
                     let wait = self
                         .waits
                         .next(&failure)
@@ -74,7 +101,8 @@ impl<'a> Scan<'a> {
         let is_query = !(self.request.filter.is_empty() && self.request.fields.is_empty());
         if is_query {
             // Not part of the policy below, whose timeout is a day for a filtered scan.
-            self.client.require_version_3().await?;
+            let client = &*self.client;
+            client.with_failover(|| client.require_version_3()).await?;
         }
         let policy = CallPolicy::stream(self.silence_max());
         let scan = |channel, request| async move { kv(channel).scan(request).await };

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Request, Status};
 
-use super::call::CallPolicy;
+use super::call::{CallPolicy, Target};
 use super::{Client, Failure, Stream, kv};
 use crate::Endpoint;
 use crate::proto::v1::session_request::Operation;
@@ -23,7 +23,7 @@ use crate::proto::v1::{SessionRequest, SessionResponse};
 #[derive(Debug)]
 pub(crate) struct Session {
     client: Client,
-    endpoint: Arc<Endpoint>,
+    target: Target,
     /// The lock is fair, so concurrent operations keep their order during the version check.
     requests: tokio::sync::Mutex<mpsc::Sender<SessionRequest>>,
     window: Arc<Semaphore>,
@@ -59,7 +59,7 @@ impl Session {
         let in_flight = Arc::<Mutex<InFlight>>::default();
         Ok(Self {
             client,
-            endpoint: Arc::new(stream.endpoint().clone()),
+            target: stream.target.clone(),
             requests: requests.into_inner().expect("an attempt has succeeded").into(),
             window: Arc::new(Semaphore::new(window)),
             reader: tokio::spawn(read_responses(stream, in_flight.clone())),
@@ -74,16 +74,19 @@ impl Session {
         limit: Duration,
     ) -> Result<impl Future<Output = Result<Response, Failure>> + use<>, Failure> {
         let is_write = !matches!(operation, Operation::Get(_) | Operation::BatchGet(_));
-        let (endpoint, in_flight) = (self.endpoint.clone(), self.in_flight.clone());
+        let client = self.client.clone();
+        let target = self.target.clone();
+        let in_flight = self.in_flight.clone();
+
         let queued = timeout(limit, self.enqueue(operation, limit)).await;
-        let response = queued.map_err(|_| Failure::timed_out(&endpoint, limit, false))??;
+        let response = queued.map_err(|_| client.record_timeout(&target, limit, false))??;
         Ok(async move {
             let Ok(response) = timeout(limit, response).await else {
-                return Err(Failure::timed_out(&endpoint, limit, is_write));
+                return Err(client.record_timeout(&target, limit, is_write));
             };
             response.unwrap_or_else(|_| {
                 let cause = in_flight.lock().failure.clone();
-                let failure = ended(&endpoint, cause.as_ref());
+                let failure = ended(&target.peer.endpoint, cause.as_ref());
                 Err(if is_write { failure.for_write(true) } else { failure })
             })
         })
@@ -96,7 +99,7 @@ impl Session {
         self.in_flight.lock().waiters.clear();
         match outcome {
             Ok(joined) => joined.unwrap_or_else(|_| Err(Failure::closed())),
-            Err(_) => Err(Failure::timed_out(&self.endpoint, self.client.timeout, false)),
+            Err(_) => Err(self.client.record_timeout(&self.target, self.client.timeout, false)),
         }
     }
 
@@ -119,7 +122,7 @@ impl Session {
         // The channel is as large as the window, so it cannot be full.
         let request = SessionRequest { id, operation: Some(operation) };
         if in_flight.failure.is_some() || requests.try_send(request).is_err() {
-            return Err(ended(&self.endpoint, in_flight.failure.as_ref()));
+            return Err(ended(&self.target.peer.endpoint, in_flight.failure.as_ref()));
         }
         let (response, receiver) = oneshot::channel();
         in_flight.waiters.insert(id, Waiter { response, _slot: slot });

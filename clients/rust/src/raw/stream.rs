@@ -11,7 +11,7 @@ use crate::Endpoint;
 pub(crate) struct Stream<T> {
     responses: Streaming<T>,
     client: Client,
-    target: Target,
+    pub(super) target: Target,
     slot: Slot,
 }
 

@@ -31,7 +31,7 @@ impl Client {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<(), Failure>> {
         Box::pin(async move {
-            if self.shared.has_version_3.load(Ordering::Relaxed) {
+            if self.shared.has_version_3.load(Ordering::Acquire) {
                 return Ok(());
             }
             let (now, timeout) = (Instant::now(), timeout.min(self.timeout));
@@ -46,7 +46,8 @@ impl Client {
                 };
                 match version {
                     3.. => {
-                        self.shared.has_version_3.store(true, Ordering::Relaxed);
+                        // This also publishes the lock TTL that came with the ring.
+                        self.shared.has_version_3.store(true, Ordering::Release);
                         return Ok(());
                     }
                     _ if Instant::now() + RETRY_INTERVAL < give_up => sleep(RETRY_INTERVAL).await,

@@ -110,7 +110,10 @@ impl<'a> Watch<'a> {
             let is_query = !(self.request.filter.is_empty() && self.request.fields.is_empty());
             let policy = CallPolicy::stream(self.client.timeout).needs_version_3(is_query);
             let watch = |channel, request| async move { kv(channel).watch(request).await };
-            self.stream = Some(self.client.stream(policy, &self.request, watch).await?);
+            let client = &*self.client;
+            let request = &self.request;
+            let open = || client.stream(policy, request, watch);
+            self.stream = Some(client.with_failover(open).await?);
             (self.has_messages, self.has_heartbeats) = (false, false);
             // The node resends an interrupted initial snapshot from the start, so return a reset to
             // make the caller discard the partial snapshot.

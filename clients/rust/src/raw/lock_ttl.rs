@@ -1,0 +1,30 @@
+//! The default TTL of locks. Nodes derive it from their election timeout, and send it with the ring.
+
+use std::sync::atomic::Ordering;
+
+use tonic::metadata::MetadataMap;
+
+use super::{Client, Failure};
+
+const HEADER: &str = "kvstore-lock-ttl";
+
+/// The lowest default in seconds. It also applies if a node sends no valid header.
+pub(super) const MIN: u32 = 10;
+
+const MAX: u32 = 3600;
+
+impl Client {
+    /// Returns the TTL in seconds with which a lock outlasts a Raft election in this cluster: ten
+    /// election timeouts, and at least 10 s.
+    pub async fn default_lock_ttl(&self) -> Result<u32, Failure> {
+        self.with_failover(|| self.require_version_3()).await?;
+        Ok(self.shared.lock_ttl.load(Ordering::Relaxed))
+    }
+
+    /// Stores the default from the headers of a `GetRing` response.
+    pub(super) fn record_lock_ttl(&self, headers: &MetadataMap) {
+        let ttl = headers.get(HEADER).and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
+        let ttl = ttl.filter(|ttl| (MIN..=MAX).contains(ttl)).unwrap_or(MIN);
+        self.shared.lock_ttl.store(ttl, Ordering::Relaxed);
+    }
+}
