@@ -127,3 +127,29 @@ async fn observer_sees_each_leader_once() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn revocation_is_signalled_long_before_the_next_renewal() -> Result<()> {
+    let (client, name) = setup();
+    for is_watching in [false, true] {
+        let proxy = Proxy::start().await;
+        let lock = proxy.client.lock(&name).ttl(LONG_TTL).await?;
+        eventually(async || Ok(!is_watching || proxy.connections() >= 2)).await;
+
+        client.revoke_lease(lock.lease().id()).await?;
+        in_time(lock.lease().lost()).await;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn deleting_the_key_signals_no_loss() -> Result<()> {
+    let (client, name) = setup();
+    let lock = client.lock(&name).ttl(LONG_TTL).await?;
+    client.delete(&name).await?;
+
+    client.put(&name, &()).ttl(Duration::from_secs(1)).await?;
+    eventually(async || Ok(client.get(&name).await?.is_none())).await;
+    assert!(!lock.lease().is_lost());
+    lock.release().await
+}

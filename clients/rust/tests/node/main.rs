@@ -2,6 +2,7 @@
 
 mod cache;
 mod calls;
+mod frozen;
 mod locks;
 #[path = "../support/node.rs"]
 mod node;

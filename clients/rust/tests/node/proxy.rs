@@ -15,6 +15,8 @@ pub(crate) enum Mode {
     Forward,
     /// Forwards requests, but discards responses.
     DropResponses,
+    /// Accepts connections and keeps them open, but forwards nothing, like a stopped process.
+    Freeze,
     /// Closes every connection.
     Reject,
 }
@@ -44,7 +46,7 @@ impl Proxy {
         Self { client: client.build().expect("a client"), endpoint, mode, connections }
     }
 
-    /// Sets the mode. Every mode except `DropResponses` closes the open connections.
+    /// Sets the mode. `Forward` and `Reject` close the open connections.
     pub(crate) fn set(&self, mode: Mode) {
         self.mode.send_replace(mode);
     }
@@ -74,5 +76,6 @@ async fn relay(mut client: TcpStream, mut modes: watch::Receiver<Mode>) -> std::
             _ = copy(&mut responses, &mut discard) => {}
         }
     }
+    let _ = modes.wait_for(|mode| *mode != Mode::Freeze).await;
     Ok(())
 }

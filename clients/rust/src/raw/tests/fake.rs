@@ -49,6 +49,7 @@ pub(super) struct State {
     calls: Vec<Call>,
     /// With `None`, `GetRing` is unimplemented.
     pub(super) ring: Option<GetRingResponse>,
+    pub(super) lock_ttl: Option<&'static str>,
     pub(super) is_unhealthy: bool,
     pub(super) stream_limit: Option<u32>,
     pub(super) connections: usize,
@@ -182,9 +183,12 @@ impl FakeNode {
         stays_open: bool,
     ) -> Option<()> {
         let epoch = self.state.lock().ring.as_ref().map_or(0, |ring| ring.epoch);
-        let head = Response::builder()
+        let mut head = Response::builder()
             .header("content-type", "application/grpc")
             .header("kvstore-epoch", epoch);
+        if let Some(ttl) = self.state.lock().lock_ttl {
+            head = head.header("kvstore-lock-ttl", ttl);
+        }
         let mut stream = responder.send_response(head.body(()).ok()?, false).ok()?;
         let length = u32::try_from(message.len()).ok()?.to_be_bytes();
         stream.send_data([&[0][..], &length, message].concat().into(), false).ok()?;
