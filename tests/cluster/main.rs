@@ -36,6 +36,7 @@ mod large_writes;
 mod lease_backups;
 mod lists;
 mod load;
+mod locks;
 mod members;
 mod mixed;
 mod nemesis;

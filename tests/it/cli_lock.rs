@@ -12,7 +12,7 @@ use kvstore::proto::v1::item::Content;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::timeout;
 
-use crate::cli::program;
+use crate::cli::{kvstore, program};
 use crate::cli_documents::cli;
 use crate::node::{TestNode, WAIT_TIMEOUT, eventually, get};
 use crate::process::Program;
@@ -124,7 +124,8 @@ async fn waiters_give_up_and_signals_reach_the_command() {
     let mut holder = Running::start(&node, "lock l --ttl 1m -- sh -c", &[script]);
     holder.line();
     cli(&node, "lock l --wait 0 -- /bin/echo ran").failed(124);
-    cli(&node, "lock l --wait 100ms -- /bin/echo ran").failed(124);
+    let late = cli(&node, "lock l --wait 100ms -- /bin/echo ran");
+    assert_eq!((late.code, late.out.len()), (124, 0));
     let leases = || cli(&node, "lease list -o json").done().lines().count();
     eventually("only the holder has a lease", || ready(leases() == 1)).await;
     let mut waiter = Running::start(&node, "lock l --ttl 1h -- true", &[]);
@@ -140,8 +141,11 @@ async fn waiters_give_up_and_signals_reach_the_command() {
 async fn descendants_are_gone_before_the_next_holder_starts() {
     let node = TestNode::start().await;
     for is_killed in [false, true] {
-        let mut holder =
-            Running::start(&node, "lock l --ttl 4 -- sh -c", &[&format!("{DAEMON}; read go")]);
+        let mut holder = Running::start(
+            &node,
+            "lock l --ttl 4 --linger 100ms -- sh -c",
+            &[&format!("{DAEMON}; read go")],
+        );
         let daemon = holder.line();
         assert!(is_running(&daemon));
         if is_killed {
@@ -195,4 +199,86 @@ async fn leader_outlives_its_ttl_and_hands_over_to_the_rust_client() {
     let lost =
         timeout(WAIT_TIMEOUT, lock.hold(pending::<()>())).await.expect("the loss is noticed");
     assert_eq!(lost.expect_err("the lease is gone").reason, "LEASE_NOT_FOUND");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn descendants_finish_under_the_lock() {
+    let node = TestNode::start().await;
+    let script = "(while [ -e /proc/$$ ]; do sleep 0.05; done; sleep 0.1; echo finished) & exit 7";
+    let mut holder = Running::start(&node, "lock l -- sh -c", &[script]);
+    assert_eq!(holder.line(), "finished");
+    assert_eq!(holder.code().await, Some(7));
+
+    // This descendant outlasts the TTL, and only the signal ends the wait for it.
+    let script = r#"(sleep 5; "$KV" count; exec sleep 120) &"#;
+    let mut holder = Running::start(&node, "lock l --ttl 4 --linger 1h -- sh -c", &[script]);
+    assert_eq!(holder.line(), "1");
+    holder.signal(Signal::TERM);
+    assert_eq!(holder.code().await, Some(0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stopped_descendants_are_reported() {
+    let node = TestNode::start().await;
+    let args =
+        ["lock", "l", "--linger", "100ms", "--", "/bin/sh", "-c", "/bin/sleep 120 & echo $!"];
+    let ended = kvstore(&node, &args, b"");
+
+    let pid = String::from_utf8(ended.out).expect("text");
+    assert_eq!(ended.code, 0);
+    assert!(!is_running(pid.trim()));
+    assert!(ended.err.contains(&format!("(pid {})", pid.trim())), "{}", ended.err);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revocation_stops_the_command_and_lingering_descendants() {
+    let node = TestNode::start().await;
+    for script in ["echo $KVSTORE_LOCK_LEASE; read go", "sleep 120 & echo $KVSTORE_LOCK_LEASE"] {
+        let mut holder = Running::start(&node, "lock l --ttl 10m --linger 1h -- sh -c", &[script]);
+        cli(&node, &format!("lease revoke {}", holder.line())).done();
+        assert_eq!(holder.code().await, Some(125), "{script}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiter_reports_a_key_without_a_lease_and_keeps_waiting() {
+    let node = TestNode::start().await;
+    cli(&node, "put l 1 --ttl 1h").done();
+    cli(&node, "lock l --wait 0 -- /bin/true").failed(124);
+    cli(&node, "put l 1").done();
+    assert!(cli(&node, "lock l --wait 0 -- /bin/true").err.contains("has no lease"));
+
+    let script = r#""$KV" lock l -- echo ran 2>&1"#;
+    let mut waiter = Running::start(&node, "lock outer -- sh -c", &[script]);
+    assert_eq!(waiter.line(), r#"kvstore: waiting for the lock "l""#);
+    assert!(waiter.line().contains("has no lease"));
+    cli(&node, "put l 2").done();
+    cli(&node, "delete l").done();
+    assert_eq!(waiter.line(), "ran");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn script_without_an_interpreter_line_runs_in_the_shell() {
+    let node = TestNode::start().await;
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    // A child writes the file, because a concurrent fork of this process would cause ETXTBSY.
+    let script = r#"cd "$0"; mkdir bin; echo 'echo "$# $1"' >bin/job
+        "$KV" lock l -- bin/job; echo $?
+        chmod +x bin/job
+        "$KV" lock l -- bin/job 'a  $b' c
+        PATH="$PWD/bin" "$KV" lock l -- job '*'"#;
+    let path = directory.path().to_str().expect("UTF-8");
+
+    let mut runs = Running::start(&node, "lock outer -- sh -c", &[script, path]);
+    assert_eq!([runs.line(), runs.line(), runs.line()], ["126", "2 a  $b", "1 *"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ttl_that_an_election_may_outlast_causes_a_warning() {
+    let node = TestNode::start().await;
+    cli(&node, "lock l --ttl 10 -- /bin/true").done();
+
+    let short = cli(&node, "lock l --ttl 6 -- /bin/true");
+    assert_eq!(short.code, 0);
+    assert!(short.err.contains("omit --ttl to use 10s"), "{}", short.err);
 }

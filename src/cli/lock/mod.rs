@@ -6,12 +6,12 @@
 //! Measured from the last successful renewal, the next renewal starts at a third of the TTL, SIGTERM
 //! is sent at 80 % and SIGKILL at 90 %.
 
+mod acquire;
 mod procfs;
 mod signals;
 mod supervisor;
 
 use std::ffi::{OsStr, OsString};
-use std::future::pending;
 use std::io;
 use std::pin::pin;
 use std::process::{Child, ExitStatus};
@@ -29,13 +29,13 @@ pub(super) use self::supervisor::Supervisor;
 use super::args::{Connection, duration, ttl};
 use super::error::{Error, Result};
 use super::output::print_message;
-use crate::net::Lease;
-
-/// Exit code if `--wait` runs out.
-const NOT_ACQUIRED: u8 = 124;
+use crate::net::{self, Failure};
 
 /// Exit code if the command could not be protected to its end.
 const LOST: u8 = 125;
+
+/// Delay before a failed release is retried.
+const RELEASE_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 const HELP: &str = r#"Examples:
   kvstore lock locks/migrate -- ./migrate.sh
@@ -45,7 +45,8 @@ const HELP: &str = r#"Examples:
 The command receives KVSTORE_LOCK_KEY, KVSTORE_LOCK_LEASE and the fencing token KVSTORE_LOCK_TOKEN.
 Guard its writes with: kvstore txn --if-version "$KVSTORE_LOCK_KEY=$KVSTORE_LOCK_TOKEN" ...
 If the lease cannot be renewed, the command and its children receive SIGTERM at 80% of the TTL
-and SIGKILL at 90%. Children that outlive the command are stopped before the lock is released.
+and SIGKILL at 90%. Children that outlive the command get --linger to finish under the lock, and
+are then stopped and listed.
 
 Exits with the command's code, or 124 if --wait ran out, 125 if the lock was lost, 126 if the
 command cannot be run, and 127 if it was not found."#;
@@ -60,8 +61,12 @@ pub(super) struct Lock {
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
     /// Time after which the lock of a crashed holder is freed, in seconds or as 90s, 15m
-    #[arg(long, value_name = "TIME", value_parser = ttl, default_value = "10s")]
-    ttl: u32,
+    /// [default: ten of the cluster's election timeouts, at least 10s]
+    #[arg(long, value_name = "TIME", value_parser = ttl)]
+    ttl: Option<u32>,
+    /// Time for the command's children to finish after it exits; 0 stops them at once
+    #[arg(long, value_name = "TIME", value_parser = wait, default_value = "5s")]
+    linger: Duration,
     /// Give up after this time, such as 500ms or 2m; 0 tries once [default: wait indefinitely]
     #[arg(long, value_name = "TIME", value_parser = wait)]
     wait: Option<Duration>,
@@ -91,43 +96,30 @@ impl Lock {
 
     pub(super) async fn run(self) -> Result<()> {
         let mut signals = Signals::install().map_err(cannot_supervise)?;
-        let (client, name) = (self.connection.client(), &self.name);
-        let (timer, mut interruption) = (self.wait.map(sleep), None);
-        let give_up = async {
-            let timer = async {
-                match timer {
-                    Some(timer) => timer.await,
-                    None => pending().await,
-                }
-            };
-            tokio::select! {
-                () = timer => {}
-                received = signals.next() => interruption = Some(received),
-            }
+        let client = self.connection.client();
+        let name = &self.name;
+
+        let default_ttl = tokio::select! {
+            ttl = client.default_lock_ttl() => ttl?,
+            received = signals.next() => return Err(signals::interrupted(received)),
         };
-        let acquired = client.lock(name, &self.value, self.ttl, give_up).await;
-        if let Some(received) = interruption {
-            return exit_with(128 + received.as_raw());
-        }
-        let Some(lock) = acquired? else {
-            let message = format!("the lock {name:?} is held, and --wait has run out");
-            return Err(Error::Failed(message).with_code(NOT_ACQUIRED));
-        };
+        let lock = self.acquire(&client, self.choose_ttl(default_ttl), &mut signals).await?;
 
         let grace = lock.lease().ttl() / 10;
-        let mut child = Supervisor::process(&self.command, grace)
+        let mut child = Supervisor::process(&self.command, grace, self.linger)
             .envs(self.variables)
             .env("KVSTORE_LOCK_KEY", name)
             .env("KVSTORE_LOCK_LEASE", lock.lease().id().to_string())
             .env("KVSTORE_LOCK_TOKEN", lock.token().to_string())
             .spawn()
             .map_err(cannot_supervise)?;
-        let ended = wait_for(&mut child, &mut signals, keep_alive(lock.lease(), grace)).await;
+        let ended = wait_for(&mut child, &mut signals, keep_alive(&lock, grace)).await;
         let problem = match ended.map_err(cannot_supervise)? {
             (_, Some(cause)) => format!("lost the lock {name:?} and stopped the command: {cause}"),
             (status, None) => match status.code() {
                 Some(code) => {
-                    if let Err(failure) = lock.release().await {
+                    let election = Duration::from_secs(default_ttl.into()) / 2;
+                    if let Err(failure) = Box::pin(release(lock, election, &mut signals)).await {
                         print_message(&format!(
                             "cannot release the lock {name:?}, so it is left to expire: {failure}"
                         ));
@@ -143,8 +135,33 @@ impl Lock {
     }
 }
 
-/// Renews `lease` until it has ended or nearly expired, and returns the cause.
-async fn keep_alive(lease: &Lease, grace: Duration) -> String {
+/// Releases `lock`, and retries for the time that an `election` may take, or until a signal arrives.
+/// The next holder would otherwise wait for the whole TTL.
+async fn release(
+    lock: net::Lock,
+    election: Duration,
+    signals: &mut Signals,
+) -> Result<(), Failure> {
+    let deadline = Instant::now() + election;
+    let lease = lock.lease().clone();
+    let Err(failure) = lock.release().await else { return Ok(()) };
+
+    let revoke = async {
+        while lease.clone().revoke().await.is_err() {
+            sleep(RELEASE_RETRY_DELAY).await;
+        }
+    };
+    tokio::select! {
+        () = revoke => Ok(()),
+        () = sleep_until(deadline) => Err(failure),
+        _ = signals.next() => Err(failure),
+    }
+}
+
+/// Renews the lock's lease until it has ended or nearly expired, and returns the cause.
+async fn keep_alive(lock: &net::Lock, grace: Duration) -> String {
+    let lease = lock.lease();
+
     // The command gets one `grace` to stop, and a second is held back for clock drift.
     let margin = grace * 2;
     let nearly_expired = async {
@@ -152,7 +169,7 @@ async fn keep_alive(lease: &Lease, grace: Duration) -> String {
             sleep_until(lease.valid_until() - margin).await;
         }
     };
-    match lease.hold(nearly_expired).await {
+    match lock.hold(nearly_expired).await {
         Ok(()) => format!(
             "lease {} was not renewed in time; check the cluster, or raise --ttl",
             lease.id()

@@ -7,6 +7,8 @@ use rustix::process::Pid;
 
 /// The fields of `/proc/PID/stat` that are needed here.
 struct ProcessStat {
+    name: String,
+    is_zombie: bool,
     parent: i32,
     group: i32,
     /// The foreground process group of the controlling terminal, or -1.
@@ -19,9 +21,15 @@ impl ProcessStat {
         let bytes = fs::read(format!("/proc/{process}/stat")).ok()?;
         let text = String::from_utf8_lossy(&bytes);
         // The fields follow the program's name, which may itself contain parentheses.
-        let (_, fields) = text.rsplit_once(") ")?;
+        let (name, fields) = text.split_once(" (")?.1.rsplit_once(") ")?;
         let field = |index| fields.split(' ').nth(index)?.parse::<i32>().ok();
-        Some(Self { parent: field(1)?, group: field(2)?, terminal_group: field(5)? })
+        Some(Self {
+            name: name.to_owned(),
+            is_zombie: fields.starts_with('Z'),
+            parent: field(1)?,
+            group: field(2)?,
+            terminal_group: field(5)?,
+        })
     }
 }
 
@@ -44,6 +52,13 @@ pub(super) fn descendants() -> io::Result<Vec<Pid>> {
         }
     }
     Ok(found)
+}
+
+/// Returns the name and id of a process for a message, or `None` if the process has exited.
+pub(super) fn describe(pid: Pid) -> Option<String> {
+    let pid = pid.as_raw_nonzero().to_string();
+    let stat = ProcessStat::read(&pid).filter(|stat| !stat.is_zombie)?;
+    Some(format!("{:?} (pid {pid})", stat.name))
 }
 
 /// Fails if `/proc` belongs to another PID namespace, whose ids would name unrelated processes.

@@ -8,6 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{self, SignalKind};
 
 use super::procfs;
+use crate::cli::error::Error;
 
 const FORWARDED: [Signal; 6] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
@@ -39,6 +40,16 @@ impl Signals {
         })
         .await
     }
+}
+
+/// True if `signal` requests an exit. Programs use the other signals to reload or report.
+pub(super) fn is_termination(signal: Signal) -> bool {
+    [Signal::INT, Signal::QUIT, Signal::TERM].contains(&signal)
+}
+
+/// Returns a silent error with the exit code that a shell reports for `signal`.
+pub(super) fn interrupted(signal: Signal) -> Error {
+    Error::AlreadyReported.with_code(u8::try_from(128 + signal.as_raw()).unwrap_or(u8::MAX))
 }
 
 /// Sends `signal` to `child`, except for a terminal's keyboard signals. The terminal sends those to

@@ -6,15 +6,16 @@
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::process::{CommandExt as _, parent_id};
+use std::pin::pin;
 use std::process::Command;
 use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 use tokio::signal::unix::{self, SignalKind, signal};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use super::signals::{Signals, forward};
+use super::signals::{Signals, forward, is_termination};
 use super::{LOST, cannot_supervise, exit_with, procfs};
 use crate::cli::error::{Error, Result};
 use crate::cli::output::print_message;
@@ -25,6 +26,9 @@ pub(super) const STOP: Signal = Signal::ALARM;
 /// Time between rounds of SIGKILL. A round misses processes that are forked while it runs.
 const KILL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// Maximum number of stopped processes that are listed by name.
+const LISTED_MAX: usize = 10;
+
 /// The hidden command `kvstore supervise`.
 #[derive(clap::Args)]
 pub(in crate::cli) struct Supervisor {
@@ -32,6 +36,9 @@ pub(in crate::cli) struct Supervisor {
     parent: u32,
     /// Milliseconds between SIGTERM and SIGKILL
     grace: u64,
+    /// Milliseconds for which descendants may outlive the command
+    #[arg(default_value_t = 0)]
+    linger: u64,
     /// The program to run, and its arguments
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
@@ -39,11 +46,12 @@ pub(in crate::cli) struct Supervisor {
 
 impl Supervisor {
     /// Prepares a supervisor process for `command`.
-    pub(super) fn process(command: &[OsString], grace: Duration) -> Command {
+    pub(super) fn process(command: &[OsString], grace: Duration, linger: Duration) -> Command {
         // This path works even if the binary was replaced during the wait for the lock.
         let mut process = Command::new("/proc/self/exe");
         process.arg0("kvstore").arg("supervise").arg(std::process::id().to_string());
-        process.arg(grace.as_millis().to_string()).arg("--").args(command);
+        process.arg(grace.as_millis().to_string()).arg(linger.as_millis().to_string());
+        process.arg("--").args(command);
         process
     }
 
@@ -56,21 +64,49 @@ impl Supervisor {
         if parent_id() != self.parent {
             return exit_with(LOST.into());
         }
+
         let mut tree = ProcessTree { command: self.spawn()?, code: None, exits };
-        while tree.reap() && tree.code.is_none() {
+        let mut is_terminating = false;
+        // The timer starts when it is first polled, which is after the command has exited.
+        let mut linger = pin!(async { sleep(Duration::from_millis(self.linger)).await });
+        while tree.reap() && !(is_terminating && tree.code.is_some()) {
             tokio::select! {
                 _ = stop.recv() => break,
+                () = &mut linger, if tree.code.is_some() => break,
                 _ = tree.exits.recv() => {}
-                received = signals.next() => forward(received, tree.command),
+                received = signals.next() => {
+                    is_terminating |= is_termination(received);
+                    // Once the command is reaped, its id may belong to another process.
+                    if tree.code.is_none() {
+                        forward(received, tree.command);
+                    }
+                }
             }
         }
+
+        // Report only afterwards, because a write to standard error can block.
+        let survivors = tree.list_survivors();
         tree.stop(Duration::from_millis(self.grace)).await;
+        if let Some(survivors) = survivors {
+            print_message(&format!(
+                "warning: stopped processes that outlived the command (see --linger): {survivors}"
+            ));
+        }
+
         exit_with(tree.code.unwrap_or(LOST.into()))
     }
 
     fn spawn(&self) -> Result<Pid> {
         let (program, arguments) = self.command.split_first().expect("clap requires a command");
-        let spawned = Command::new(program).args(arguments).spawn();
+        let spawned = Command::new(program).args(arguments).spawn().or_else(|error| {
+            if Errno::from_io_error(&error) != Some(Errno::NOEXEC) {
+                return Err(error);
+            }
+
+            // Like execvp, run a file without `#!` as a shell script. `exec` searches PATH for it.
+            Command::new("/bin/sh").args(["-c", r#"exec "$0" "$@""#]).args(&self.command).spawn()
+        });
+
         spawned.map(|child| Pid::from_child(&child)).map_err(|error| {
             let code = if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 };
             Error::Failed(format!("cannot run {}: {error}", program.display())).with_code(code)
@@ -110,6 +146,22 @@ impl ProcessTree {
                 Err(_) => return false,
             }
         }
+    }
+
+    /// Lists the processes that have outlived the command, if there are any.
+    fn list_survivors(&mut self) -> Option<String> {
+        if !self.reap() || self.code.is_none() {
+            return None;
+        }
+
+        let mut names: Vec<_> =
+            procfs::descendants().ok()?.into_iter().filter_map(procfs::describe).collect();
+        if names.len() > LISTED_MAX {
+            let unlisted = names.split_off(LISTED_MAX).len();
+            names.push(format!("and {unlisted} more"));
+        }
+
+        (!names.is_empty()).then(|| names.join(", "))
     }
 
     /// Sends SIGTERM to all processes, and SIGKILL after `grace`. Returns when none is left.

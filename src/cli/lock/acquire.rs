@@ -1,0 +1,97 @@
+//! Acquires the lock for `kvstore lock`, and explains a wait on standard error.
+
+use std::future::pending;
+use std::sync::Once;
+
+use tokio::time::sleep;
+
+use super::Lock;
+use super::signals::{Signals, interrupted};
+use crate::cli::error::{Error, Result};
+use crate::cli::output::print_message;
+use crate::net::{self, Client};
+use crate::proto::v1::{GetRequest, Item};
+
+/// Exit code if `--wait` runs out.
+const NOT_ACQUIRED: u8 = 124;
+
+impl Lock {
+    /// Waits for the lock until `--wait` runs out or a signal arrives.
+    pub(super) async fn acquire(
+        &self,
+        client: &Client,
+        ttl: u32,
+        signals: &mut Signals,
+    ) -> Result<net::Lock> {
+        let name = &self.name;
+        let timer = self.wait.map(sleep);
+        let mut interruption = None;
+        let give_up = async {
+            let timer = async {
+                match timer {
+                    Some(timer) => timer.await,
+                    None => pending().await,
+                }
+            };
+            tokio::select! {
+                () = timer => {}
+                received = signals.next() => interruption = Some(received),
+            }
+        };
+
+        let announcement = Once::new();
+        let warning = Once::new();
+        let check_expiry = |lease: Option<u64>, ttl: Option<u32>| {
+            if lease.is_none() && ttl.is_none() {
+                warning.call_once(|| {
+                    print_message(&format!(
+                        "warning: the key {name:?} has no lease, so it will not expire; delete it or use another name"
+                    ));
+                });
+            }
+        };
+        let on_wait = |holder: &Item| {
+            announcement.call_once(|| {
+                let lease =
+                    holder.lease.map(|id| format!(", held by lease {id}")).unwrap_or_default();
+                print_message(&format!("waiting for the lock {name:?}{lease}"));
+            });
+            check_expiry(holder.lease, holder.ttl);
+        };
+
+        let acquired =
+            Box::pin(client.lock_observed(name, &self.value, ttl, give_up, &on_wait)).await;
+        if let Some(received) = interruption {
+            return Err(interrupted(received));
+        }
+        if let Some(lock) = acquired? {
+            return Ok(lock);
+        }
+
+        // With `--wait 0` the key was not watched, and a permanent key would skip every run.
+        let request = GetRequest { key: name.clone(), ..GetRequest::default() };
+        if !announcement.is_completed()
+            && let Ok(Some(holder)) = client.get(request).await
+        {
+            check_expiry(holder.lease, holder.ttl);
+        }
+
+        let message = format!("the lock {name:?} is held, and --wait has run out");
+        Err(Error::Failed(message).with_code(NOT_ACQUIRED))
+    }
+
+    /// Returns `--ttl` or else the cluster's `default`, and warns if an election may outlast it.
+    pub(super) fn choose_ttl(&self, default: u32) -> u32 {
+        let ttl = self.ttl.unwrap_or(default);
+
+        // A renewal has almost half of the TTL to succeed. An election takes up to three election
+        // timeouts, and the default is ten.
+        if ttl <= default * 2 / 3 {
+            print_message(&format!(
+                "warning: with --ttl {ttl}s, a leader election in the cluster may stop the command; omit --ttl to use {default}s"
+            ));
+        }
+
+        ttl
+    }
+}
