@@ -329,3 +329,17 @@ async fn different_ttls_and_raw_values_share_requests() {
     let error = kvstore(&node, &["batch"], lines.as_bytes()).failed(1);
     assert!(error.contains("standard input:2: entry \"b\": the value"), "{error}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn etcd_keys_only_export_erases_nothing() {
+    let node = TestNode::start().await;
+    kvstore(&node, &["put", "a", "1"], b"").done();
+    let export = br#"{"header":{},"kvs":[{"key":"YQ==","version":1}],"count":1}"#;
+
+    let error = kvstore(&node, &["batch", "--from=etcd", "--skip-invalid"], export).failed(1);
+    assert!(error.contains("--keys-only"), "{error}");
+    assert_eq!(text(&stored(&node).await["a"]), "1");
+
+    kvstore(&node, &["batch", "--from=etcd", "--allow-empty-values"], export).done();
+    assert_eq!(stored(&node).await["a"], Content::Raw(Vec::new().into()));
+}

@@ -71,9 +71,13 @@ pub(super) struct InputOptions {
     /// Number format of CSV cells [default: point, unless a column is ambiguous]
     #[arg(long, value_name = "STYLE")]
     pub(super) numbers: Option<Numbers>,
-    /// TTL for leased keys in a kvstore export, and for etcd keys whose lease is not in the input
+    /// TTL for leased keys in a kvstore export, etcd keys whose lease is not in the input, and
+    /// Consul keys with a session
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     pub(super) lease_ttl: Option<u32>,
+    /// Accept an etcd export in which every value is empty, as it is with --keys-only
+    #[arg(long)]
+    pub(super) allow_empty_values: bool,
     /// What to do if the input repeats a key [default: fail with --key or --from, otherwise last]
     #[arg(long, value_name = "ACTION")]
     pub(super) duplicates: Option<Duplicates>,
@@ -100,7 +104,7 @@ impl InputOptions {
     /// Rejects options that do not apply to the format. This check is not in `cli::usage`, because
     /// it must run after the format has been detected.
     pub(super) fn validate(&self) -> Result<()> {
-        use Format::{Csv, Etcd, Json, Mongoexport};
+        use Format::{Consul, Csv, Etcd, Json, Mongoexport};
         let is = |formats: &[Format]| self.from.is_some_and(|format| formats.contains(&format));
         if is(&[Json, Csv]) && self.key.is_none() {
             let message =
@@ -116,10 +120,11 @@ impl InputOptions {
             (self.records.is_some() && !is(&[Json]), "records", "JSON records with --key"),
             (self.numbers.is_some() && !is(&[Csv]), "numbers", "CSV with --key"),
             (
-                self.lease_ttl.is_some() && !is(&[Etcd]) && !self.is_native(),
+                self.lease_ttl.is_some() && !is(&[Etcd, Consul]) && !self.is_native(),
                 "lease-ttl",
-                "kvstore's own exports and --from etcd",
+                "kvstore's own exports, --from etcd and --from consul",
             ),
+            (self.allow_empty_values && !is(&[Etcd]), "allow-empty-values", "--from etcd"),
         ];
         match unused.into_iter().find(|(is_unused, ..)| *is_unused) {
             Some((_, name, scope)) => Err(Error::Usage(format!(

@@ -185,8 +185,8 @@ fn wrangler_values_and_expirations_are_decoded() {
 #[test]
 fn extended_json_becomes_plain_json() {
     let expected = [
-        r#"65a1f0c2e4b0a1b2c3d4e5f6  {"_id":"65a1f0c2e4b0a1b2c3d4e5f6","at":"2024-01-02T03:04:05Z","total":19.90}"#,
-        r#"9007199254740993  {"_id":9007199254740993,"at":["1969-12-31T23:59:58.5Z"],"total":{"$numberDouble":"NaN"}}"#,
+        r#"65a1f0c2e4b0a1b2c3d4e5f6  {"_id":"65a1f0c2e4b0a1b2c3d4e5f6","at":"2024-01-02T03:04:05.000Z","total":19.90}"#,
+        r#"9007199254740993  {"_id":9007199254740993,"at":["1969-12-31T23:59:58.500Z"],"total":{"$numberDouble":"NaN"}}"#,
         r#"00010203-0405-0607-0809-0a0b0c0d0e0f  {"_id":"00010203-0405-0607-0809-0a0b0c0d0e0f","name":"Zoë"}"#,
     ];
     assert_reads_every_form("--from mongoexport", &sample("mongoexport.ndjson"), &expected);
@@ -266,6 +266,29 @@ fn problems_are_reported_with_their_lines() {
     for (arguments, input, message) in cases {
         let (_, messages) = entries(arguments, input);
         assert!(messages.contains(message), "{}: {messages}", input.escape_ascii());
+    }
+}
+
+#[test]
+fn consul_lock_does_not_become_permanent() {
+    let input =
+        r#"[{"Key":"a","Value":"MQ==","Session":"adf4"},{"Key":"b","Value":"Mg==","Session":""}]"#;
+    assert!(assert_reads("--from consul", input, &["b  2"]).contains("\"a\" is locked"));
+    assert_reads("--from consul --lease-ttl 1m", input, &["a  1  (ttl 60)", "b  2"]);
+}
+
+#[test]
+fn mongo_dates_are_utc_with_three_fractional_digits() {
+    for (date, expected) in [
+        (r#""2026-03-01T10:00:00Z""#, "2026-03-01T10:00:00.000Z"),
+        (r#""2026-03-01T10:00:00.5Z""#, "2026-03-01T10:00:00.500Z"),
+        (r#""2026-03-01T00:30:00+09:00""#, "2026-02-28T15:30:00.000Z"),
+        (r#""2026-03-01T00:30:00.25-0130""#, "2026-03-01T02:00:00.250Z"),
+        (r#""9999-12-31T23:59:59Z""#, "9999-12-31T23:59:59.000Z"),
+        ("1000", "1970-01-01T00:00:01.000Z"),
+    ] {
+        let input = format!(r#"{{"_id":1,"at":{{"$date":{date}}}}}"#);
+        assert_reads("--from mongoexport --value at", input, &[&format!("1  \"{expected}\"")]);
     }
 }
 

@@ -14,10 +14,11 @@ pub(in crate::cli::batch) fn read(
     options: &InputOptions,
     sink: &mut Sink<'_>,
 ) -> Result<(), BadLine> {
-    objects.each(|record| emit(&record, decode(record.text.get()), options, sink))
+    objects
+        .each(|record| emit(&record, decode(record.text.get(), options.lease_ttl), options, sink))
 }
 
-fn decode(record: &str) -> Result<ExportedKey, String> {
+fn decode(record: &str, lease_ttl: Option<u32>) -> Result<ExportedKey, String> {
     let mut fields = Fields::parse(record)?;
     for (name, _) in &mut fields.0 {
         name.make_ascii_lowercase();
@@ -27,9 +28,16 @@ fn decode(record: &str) -> Result<ExportedKey, String> {
     fields.text("value")?;
     let has_flags = fields.optional::<u64>("flags")?.is_some_and(|flags| flags != 0);
     let mut decoded = ExportedKey::new(key, content(base64_field(&fields, "value")?));
-    if has_flags || fields.get("session").is_some() {
-        let warning = "some keys have Consul flags or sessions; only their values are imported";
+    if has_flags {
+        let warning = "some keys have Consul flags; only their values are imported";
         decoded.warnings.push(warning.to_owned());
+    }
+
+    if fields.optional::<String>("session")?.is_some_and(|session| !session.is_empty()) {
+        let ttl = lease_ttl.ok_or_else(|| {
+            format!("the key {:?} is locked by a Consul session, which cannot be imported; give such keys a TTL with --lease-ttl, or leave them out with --skip-invalid", decoded.key)
+        })?;
+        decoded.seconds_left = Some(ttl.into());
     }
     Ok(decoded)
 }

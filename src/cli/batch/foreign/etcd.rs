@@ -25,10 +25,12 @@ pub(in crate::cli::batch) fn read(
     sink: &mut Sink<'_>,
 ) -> Result<(), BadLine> {
     let mut leases = Leases::new();
-    let (mut more, mut has_keys, mut has_values) = (false, false, false);
+    let mut more = false;
     while objects.peek_token()?.is_some() {
         let start = objects.position();
         let (mut id, mut ttl, mut is_range) = (None, None, false);
+        let mut has_keys = false;
+        let mut has_values = false;
         objects.members(|objects, name| {
             is_range |= name == "header" || name == "kvs";
             if name == "kvs" {
@@ -36,7 +38,7 @@ pub(in crate::cli::batch) fn read(
                 return objects.elements(|record| {
                     let decoded = Fields::parse(record.text.get()).and_then(|fields| {
                         has_keys = true;
-                        has_values |= fields.get("value").is_some();
+                        has_values |= !matches!(fields.get("value"), None | Some("null" | "\"\""));
                         decode(&fields, &leases, options.lease_ttl)
                     });
                     emit(&record, decoded, options, sink)
@@ -51,6 +53,12 @@ pub(in crate::cli::batch) fn read(
             }
             Ok(())
         })?;
+
+        // etcd omits empty values, so a --keys-only response differs from a full one only as a whole.
+        if has_keys && !has_values && !options.allow_empty_values {
+            return Err(start.bad("the export has keys but no values, and would erase existing values; export again without --keys-only, or add --allow-empty-values if all values are empty"));
+        }
+
         if let Some((id, ttl)) = id.zip(ttl) {
             leases.insert(id, ttl);
         } else if !is_range {
@@ -66,11 +74,6 @@ pub(in crate::cli::batch) fn read(
     if more {
         sink(Event::Warning(
             "the export is incomplete; run `etcdctl get` without --limit".to_owned(),
-        ))?;
-    }
-    if has_keys && !has_values {
-        sink(Event::Warning(
-            "all values are empty; was the export made with --keys-only?".to_owned(),
         ))?;
     }
     Ok(())

@@ -1,8 +1,12 @@
 //! Converts MongoDB Extended JSON v2, in relaxed or canonical mode, to plain JSON.
 //!
 //! Object ids, dates and UUIDs become strings, and typed numbers become numbers with the same
-//! digits. Types without a JSON equivalent, such as binary data and NaN, keep their wrapper.
+//! digits. Types without a JSON equivalent, such as binary data and NaN, keep their wrapper. Dates
+//! are written in UTC with three fractional digits, so that their strings sort by time.
 
+use jiff::SignedDuration;
+use jiff::civil::DateTime;
+use jiff::fmt::temporal::Pieces;
 use serde_json::value::RawValue;
 
 use super::base64_field;
@@ -42,17 +46,16 @@ pub(in crate::cli::batch) fn plain(text: &str, depth: usize) -> Result<String, S
 fn unwrapped(fields: &Fields<'_>) -> Option<String> {
     let [(name, value)] = fields.0.as_slice() else { return None };
     let string = |path: &str| fields.required::<String>(path).ok();
+    if name == "$date"
+        && let Some(time) = utc_time(fields)
+    {
+        return Some(format!("\"{time:.3}Z\""));
+    }
+
     match name.as_str() {
         "$oid" | "$date" | "$uuid" if value.starts_with('"') => Some((*value).to_owned()),
         "$numberInt" | "$numberLong" | "$numberDouble" | "$numberDecimal" => {
             string(name).filter(|digits| is_number(digits))
-        }
-        "$date" => {
-            let millis = string("$date.$numberLong")?.parse().ok()?;
-            // `jiff::Timestamp` ends before 9999-12-31, which is a common value for "never".
-            let epoch = jiff::civil::date(1970, 1, 1).at(0, 0, 0, 0);
-            let time = epoch.checked_add(jiff::SignedDuration::from_millis(millis)).ok()?;
-            Some(quoted(&format!("{time}Z")))
         }
         "$binary" if matches!(string("$binary.subType")?.as_str(), "04" | "4") => {
             let bytes = base64_field(fields, "$binary.base64").ok()?;
@@ -60,4 +63,18 @@ fn unwrapped(fields: &Fields<'_>) -> Option<String> {
         }
         _ => None,
     }
+}
+
+/// Returns the time in a `$date` wrapper. The result is not a `jiff::Timestamp`, because that type
+/// ends before 9999-12-31, which is a common value for "never".
+fn utc_time(wrapper: &Fields<'_>) -> Option<DateTime> {
+    if let Ok(text) = wrapper.required::<String>("$date") {
+        let pieces = Pieces::parse(&text).ok()?;
+        let offset = SignedDuration::from_secs(pieces.to_numeric_offset()?.seconds().into());
+        return pieces.date().to_datetime(pieces.time()?).checked_sub(offset).ok();
+    }
+
+    let millis = wrapper.get("$date.$numberLong").or_else(|| wrapper.get("$date"))?;
+    let millis = SignedDuration::from_millis(millis.trim_matches('"').parse().ok()?);
+    jiff::civil::date(1970, 1, 1).at(0, 0, 0, 0).checked_add(millis).ok()
 }
