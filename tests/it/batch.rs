@@ -92,7 +92,7 @@ async fn an_entry_that_the_node_refuses_is_named_with_its_line() {
         "{said}"
     );
     assert!(said.contains("kvstore.limits.value-size"), "{said}");
-    assert!(said.ends_with("0 entries stored, including all before line 1\n"), "{said}");
+    assert!(said.ends_with("0 entries stored\n"), "{said}");
     assert_eq!(stored(&node).await.len(), 0);
 }
 
@@ -342,4 +342,26 @@ async fn etcd_keys_only_export_erases_nothing() {
 
     kvstore(&node, &["batch", "--from=etcd", "--allow-empty-values"], export).done();
     assert_eq!(stored(&node).await["a"], Content::Raw(Vec::new().into()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn oversized_entries_are_named_and_can_be_skipped() {
+    let node = TestNode::start().await;
+    let value = "eHh4".repeat(400_000);
+    let export = format!(
+        r#"{{"kvs":[{{"key":"Ymln","value":"{value}"}},{{"key":"eg==","value":"MQ=="}}]}}"#
+    );
+    let error = kvstore(&node, &["batch", "--from=etcd"], export.as_bytes()).failed(1);
+    assert!(error.contains("entry \"big\": the value"), "{error}");
+
+    let ended = kvstore(&node, &["batch", "--from=etcd", "--skip-invalid"], export.as_bytes());
+    assert_eq!(ended.out, b"stored 1 entry; 1 invalid record skipped\n", "{}", ended.err);
+    assert!(ended.err.contains("entry \"big\": the value"), "{}", ended.err);
+
+    // These keys share one request, and an error shows the same start for all of them.
+    let keys = [100, 5_000, 101, 5_001].map(|length| "k".repeat(length));
+    let table = format!("id\n{}", keys.join("\n"));
+    let ended = kvstore(&node, &["batch", "--key=id", "--skip-invalid"], table.as_bytes());
+    assert_eq!(ended.out, b"stored 2 entries; 2 invalid records skipped\n", "{}", ended.err);
+    assert_eq!(stored(&node).await.keys().map(String::len).collect::<Vec<_>>(), [100, 101, 1]);
 }

@@ -108,6 +108,8 @@ impl Args {
         let mut input = Input::open(&file)?;
         let name = input.name.clone();
         let checks_first = options.checks_first();
+        let skip_invalid = options.skip_invalid;
+        let is_native = options.is_native();
         let mut source = Source::new(options);
         if checks_first {
             source.inspect(input.seekable()?).map_err(|bad| rejected(&bad.located(&name)))?;
@@ -129,16 +131,23 @@ impl Args {
             let (mut input, sizes) = (bar.wrap_read(input), Arc::clone(&sizes));
             move || read_batches(&source, &mut input, ttl, &sizes, &sender)
         });
-        let stored = send::all(&connection.client(), batches, &sizes, &name, &bar).await;
+        let totals =
+            send::all(&connection.client(), batches, &sizes, &name, &bar, skip_invalid).await;
         bar.finish_and_clear();
         // Do not join the reader thread after a failure, because it may be blocked on a pipe. It
         // ends with the process.
-        let stored = stored?;
-        let report = reading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        let totals = totals?;
+        let mut report = reading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         if !checks_first {
             print_message(&report.messages(&name));
         }
-        summarize(&report, Some(stored), &form, output)
+
+        if totals.stored == 0 && totals.skipped > 0 && !is_native {
+            return Err(rejected(&format!("the node rejected every record of {name}")));
+        }
+        report.entries -= totals.skipped;
+        report.invalid += totals.skipped;
+        summarize(&report, Some(totals.stored), &form, output)
     }
 }
 

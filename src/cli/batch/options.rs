@@ -81,7 +81,8 @@ pub(super) struct InputOptions {
     /// What to do if the input repeats a key [default: fail with --key or --from, otherwise last]
     #[arg(long, value_name = "ACTION")]
     pub(super) duplicates: Option<Duplicates>,
-    /// Report and skip invalid records, such as those without a key, instead of failing
+    /// Report and skip invalid records, such as those without a key or above a size limit,
+    /// instead of failing
     #[arg(long)]
     pub(super) skip_invalid: bool,
 }

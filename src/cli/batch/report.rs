@@ -13,7 +13,7 @@ use crate::cli::output::count;
 const KEYS_MAX: usize = 3_500_000;
 
 /// Maximum number of messages about records, and of warnings.
-const MESSAGES_MAX: usize = 100;
+pub(super) const MESSAGES_MAX: usize = 100;
 
 #[derive(Default)]
 pub(super) struct Report {

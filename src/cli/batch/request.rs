@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures::future::join_all;
 
 use super::entry::{Content, Entry};
+use super::event::BadLine;
 use super::hints::excerpt;
 use super::pack::{Batch, Item, Sizes};
 use crate::net::{Client, Failure};
@@ -28,20 +29,33 @@ pub(super) struct Rejection {
     pub(super) failure: Failure,
 }
 
-/// Stores `batch`. Returns the number of input entries stored, and the first failure.
+/// The result of storing a batch.
+#[derive(Default)]
+pub(super) struct Outcome {
+    /// Number of input entries stored.
+    pub(super) stored: u64,
+    /// The entries that the node rejected and `--skip-invalid` left out.
+    pub(super) skipped: Vec<BadLine>,
+    /// The first failure.
+    pub(super) rejection: Option<Rejection>,
+}
+
+/// Stores `batch`. With `skip_invalid`, bisects a rejected request to find its invalid entries,
+/// because an error names only one entry, and only by the start of its key.
 pub(super) async fn store(
     client: &Client,
     sizes: &Sizes,
     batch: &Batch,
-) -> (u64, Option<Rejection>) {
+    skip_invalid: bool,
+) -> Outcome {
     let mut pending: Vec<Vec<&Item>> = vec![batch.items.iter().collect()];
-    let (mut stored, mut rejection) = (0, None);
-    while !pending.is_empty() && rejection.is_none() {
+    let mut outcome = Outcome::default();
+    while !pending.is_empty() && outcome.rejection.is_none() {
         let parts = pending.split_off(pending.len().saturating_sub(PARTS_MAX));
         let results = join_all(parts.iter().map(|part| call(client, part))).await;
         for (part, result) in parts.iter().zip(results) {
             let Err(mut failure) = result else {
-                stored += part.iter().map(|item| item.occurrences).sum::<u64>();
+                outcome.stored += part.iter().map(|item| item.occurrences).sum::<u64>();
                 continue;
             };
             let line = rejected_line(part, &mut failure);
@@ -49,16 +63,29 @@ pub(super) async fn store(
                 && line.is_none()
                 && !failure.maybe_applied
                 && !failure.is_unconnected();
-            if can_split && is_too_large(&failure, sizes) {
+            let can_skip = skip_invalid && line.is_some() && is_invalid_entry(&failure);
+
+            if can_skip && part.len() == 1 {
+                outcome.skipped.push(BadLine { line: part[0].line, message: failure.message });
+            } else if can_skip || (can_split && is_too_large(&failure, sizes)) {
                 pending.extend(part.chunks(part.len().div_ceil(2)).map(<[_]>::to_vec));
             } else if can_split && !is_uniform(part) {
                 pending.extend(without_transactions(part));
             } else {
-                rejection.get_or_insert(Rejection { line, failure });
+                if line.is_some() && is_invalid_entry(&failure) {
+                    failure.message.push_str("; --skip-invalid leaves out such entries");
+                }
+                outcome.rejection.get_or_insert(Rejection { line, failure });
             }
         }
     }
-    (stored, rejection)
+    outcome
+}
+
+/// True if the node rejected an entry for its size or content, so that other entries can succeed.
+fn is_invalid_entry(failure: &Failure) -> bool {
+    !failure.maybe_applied
+        && matches!(failure.reason.as_str(), "LIMIT_EXCEEDED" | "INVALID_JSON" | "INVALID_KEY")
 }
 
 /// True if `BatchPut` can carry `items`.
@@ -120,8 +147,8 @@ async fn call(client: &Client, items: &[&Item]) -> Result<(), Failure> {
     client.txn(TxnRequest { operations: puts.collect(), ..TxnRequest::default() }).await.map(drop)
 }
 
-/// Returns the input line of the entry that the node rejected. If the message refers to the entry
-/// by its index in a transaction, replaces the index with the key.
+/// Returns the input line of the entry that the node rejected, and adds the entry's key to the
+/// message, because many exports are a single line.
 fn rejected_line(items: &[&Item], failure: &mut Failure) -> Option<u64> {
     if let Some(rest) = failure.message.strip_prefix("operations[") {
         let (index, reason) = rest.split_once("]: ")?;
@@ -130,6 +157,9 @@ fn rejected_line(items: &[&Item], failure: &mut Failure) -> Option<u64> {
         return Some(item.line);
     }
     if let [item] = items {
+        if is_invalid_entry(failure) && !failure.message.starts_with("entry ") {
+            failure.message = format!("entry {:?}: {}", excerpt(&item.entry.key), failure.message);
+        }
         return Some(item.line);
     }
     // The error contains only the start of a long key.

@@ -11,9 +11,10 @@ use xxhash_rust::xxh64::xxh64;
 
 use super::event::BadLine;
 use super::pack::{Batch, Sizes};
-use super::request::{self, Rejection};
+use super::report::MESSAGES_MAX;
+use super::request::{self, Outcome, Rejection};
 use crate::cli::error::{Error, Result};
-use crate::cli::output::count;
+use crate::cli::output::{count, print_message};
 use crate::net::Client;
 
 /// Maximum requests in flight. Single-entry requests need high concurrency to benefit from the
@@ -37,15 +38,20 @@ struct ImportResult {
     keys: Vec<u64>,
     bytes: usize,
     first_line: u64,
-    /// Number of stored lines.
-    stored: u64,
-    failure: Option<Rejection>,
+    outcome: Outcome,
+}
+
+/// The numbers of entries that the node stored, and that it rejected under `--skip-invalid`.
+pub(super) struct Totals {
+    pub(super) stored: u64,
+    pub(super) skipped: u64,
 }
 
 /// The progress of the import, and its first failure.
 #[derive(Default)]
 struct Tally {
     stored: u64,
+    skipped: u64,
     bytes: usize,
     keys: HashSet<u64>,
     /// Requests in flight.
@@ -56,14 +62,21 @@ struct Tally {
 }
 
 impl Tally {
-    fn count(&mut self, sent: ImportResult, bar: &ProgressBar) {
-        self.stored += sent.stored;
+    fn count(&mut self, sent: ImportResult, name: &str, bar: &ProgressBar) {
+        for bad in &sent.outcome.skipped {
+            self.skipped += 1;
+            if self.skipped <= MESSAGES_MAX as u64 {
+                bar.suspend(|| print_message(&bad.located(name)));
+            }
+        }
+
+        self.stored += sent.outcome.stored;
         self.bytes -= sent.bytes;
         for key in &sent.keys {
             self.keys.remove(key);
         }
         self.in_flight -= 1;
-        if let Some(failure) = sent.failure {
+        if let Some(failure) = sent.outcome.rejection {
             self.failed.insert(sent.first_line);
             self.failure.get_or_insert(failure);
         }
@@ -78,15 +91,16 @@ impl Tally {
     }
 }
 
-/// Sends all requests and returns the number of entries stored. After a failure, stops sending and
-/// waits for the requests in flight, so that the reported count is accurate.
+/// Sends all requests. After a failure, stops sending and waits for the requests in flight, so that
+/// the reported count is accurate.
 pub(super) async fn all(
     client: &Client,
     mut batches: Receiver<Result<Batch, BadLine>>,
     sizes: &Sizes,
     name: &str,
     bar: &ProgressBar,
-) -> Result<u64> {
+    skip_invalid: bool,
+) -> Result<Totals> {
     let mut tally = Tally::default();
     let mut in_flight = FuturesUnordered::new();
     let mut bad_line = None;
@@ -94,7 +108,7 @@ pub(super) async fn all(
         let batch = tokio::select! {
             biased;
             Some(sent) = in_flight.next() => {
-                tally.count(sent, bar);
+                tally.count(sent, name, bar);
                 continue;
             }
             batch = batches.recv() => batch,
@@ -112,7 +126,7 @@ pub(super) async fn all(
         let comes_again = keys.iter().any(|key| tally.keys.contains(key));
         while (comes_again && !in_flight.is_empty()) || !tally.has_capacity(keys.len(), bytes) {
             match in_flight.next().await {
-                Some(sent) => tally.count(sent, bar),
+                Some(sent) => tally.count(sent, name, bar),
                 None => break,
             }
         }
@@ -123,31 +137,31 @@ pub(super) async fn all(
         tally.keys.extend(&keys);
         tally.bytes += bytes;
         tally.in_flight += 1;
-        in_flight.push(send(client, sizes, batch, keys));
+        in_flight.push(async move {
+            let outcome = request::store(client, sizes, &batch, skip_invalid).await;
+            ImportResult { keys, bytes, first_line: batch.first_line, outcome }
+        });
     }
     while let Some(sent) = in_flight.next().await {
-        tally.count(sent, bar);
+        tally.count(sent, name, bar);
     }
     match (tally.failure, bad_line) {
-        (None, None) => Ok(tally.stored),
+        (None, None) => Ok(Totals { stored: tally.stored, skipped: tally.skipped }),
         (None, Some(BadLine { line, message })) => Err(Error::Failed(format!(
             "{name}:{line}: {message}; the import stopped here, after storing {}",
             count(tally.stored, "entry", "entries")
         ))),
         (Some(Rejection { line, mut failure }), _) => {
-            let first = tally.failed.first().copied().unwrap_or(0);
+            let first = tally.failed.first().filter(|line| **line > 1);
+            let complete =
+                first.map(|line| format!(", including all before line {line}")).unwrap_or_default();
             let place = line.map_or_else(|| format!("{name}: "), |line| format!("{name}:{line}: "));
             failure.message = format!(
-                "{place}{}; {} stored, including all before line {first}",
+                "{place}{}; {} stored{complete}",
                 failure.message,
                 count(tally.stored, "entry", "entries")
             );
             Err(failure.into())
         }
     }
-}
-
-async fn send(client: &Client, sizes: &Sizes, batch: Batch, keys: Vec<u64>) -> ImportResult {
-    let (stored, failure) = request::store(client, sizes, &batch).await;
-    ImportResult { keys, bytes: batch.bytes, first_line: batch.first_line, stored, failure }
 }
