@@ -7,7 +7,7 @@
 //! | object | stores |
 //! |---|---|
 //! | `key` and `value` | the document `value`, byte for byte |
-//! | `key`, a string `value`, a string `version` | the JSON text in `value` |
+//! | `key`, `value`, a string `version` | `value`, as [`Decoder`] decodes it |
 //! | `key`, `value` and `text` | the JSON text in `text` if both are the same document; otherwise `value`, which the user has edited |
 //! | `key` and `text`, `key` and `raw` | the JSON text in `text`; the base64-decoded bytes of `raw` |
 //! | only an array `items` and page tokens | each of its objects (a range page or a batch-get response) |
@@ -27,6 +27,8 @@ use serde_json::{Error, Number};
 use super::event::{BadLine, Event, Sink};
 use super::hints;
 use super::objects::Objects;
+use super::options::{InputOptions, Values};
+use super::rest_values::Decoder;
 use crate::api::timestamp_hint;
 use crate::cli::document::compact;
 
@@ -43,6 +45,25 @@ pub(super) struct Entry {
     pub(super) ttl: Option<u32>,
 }
 
+impl Entry {
+    /// Returns the size of the key and the value.
+    pub(super) fn bytes(&self) -> usize {
+        let value_bytes = match &self.content {
+            Content::Json(text) => text.len(),
+            Content::Raw(bytes) => bytes.len(),
+        };
+        self.key.len() + value_bytes
+    }
+}
+
+/// An entry as it appears in the input.
+#[derive(Debug, PartialEq)]
+pub(super) struct NativeEntry {
+    pub(super) entry: Entry,
+    /// True if the content is the `value` field of REST output, which is not decoded yet.
+    pub(super) has_rest_value: bool,
+}
+
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Content {
     Json(String),
@@ -52,15 +73,15 @@ pub(super) enum Content {
 /// The detected format of an input object, with its entries.
 #[derive(Debug, PartialEq)]
 enum EntryFormat {
-    Entry(Entry),
+    Entry(NativeEntry),
     Page {
-        items: Vec<Result<Entry, String>>,
+        items: Vec<Result<NativeEntry, String>>,
         /// True if the page is not the last one of its range read.
         more: bool,
     },
     /// A map from keys to JSON text. This format is accepted only if the map is the sole object in
     /// the input, because a record that lacks its `key` field can look like such a map.
-    Map(Vec<Entry>),
+    Map(Vec<NativeEntry>),
 }
 
 /// The reason why an object cannot be stored.
@@ -110,21 +131,38 @@ fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de RawVa
     Deserialize::deserialize(deserializer).map(Some)
 }
 
-/// Reads all objects of the input. Leased keys get `lease_ttl`, and are invalid without it.
+/// Reads all objects of the input. Leased keys are invalid without `--lease-ttl`.
 pub(super) fn read_all(
     objects: &mut Objects<impl Read>,
-    lease_ttl: Option<u32>,
+    options: &InputOptions,
     sink: &mut Sink<'_>,
 ) -> Result<(), BadLine> {
+    let mut decoder = Decoder::new(options.values);
+    let result = read_objects(objects, options, &mut decoder, sink);
+
+    // The entries before a syntax error are stored too.
+    decoder.finish(sink).and(result)
+}
+
+fn read_objects(
+    objects: &mut Objects<impl Read>,
+    options: &InputOptions,
+    decoder: &mut Decoder,
+    sink: &mut Sink<'_>,
+) -> Result<(), BadLine> {
+    // With values=json, the body of a REST batch needs `--from map`.
+    let accepts_map = options.values != Some(Values::Json);
     let (mut is_first, mut is_incomplete) = (true, false);
     while let Some(object) = objects.next()? {
-        let entries = match read(object.text.get(), object.in_array, lease_ttl) {
+        let entries = match read(object.text.get(), object.in_array, options.lease_ttl) {
             Ok(EntryFormat::Entry(entry)) => Ok(vec![Ok(entry)]),
             Ok(EntryFormat::Page { items, more }) => {
                 is_incomplete = more;
                 Ok(items)
             }
-            Ok(EntryFormat::Map(entries)) if is_first && objects.peek_token()?.is_none() => {
+            Ok(EntryFormat::Map(entries))
+                if accepts_map && is_first && objects.peek_token()?.is_none() =>
+            {
                 Ok(entries.into_iter().map(Ok).collect())
             }
             Ok(EntryFormat::Map(_)) => Err(hints::no_key(object.text.get()).into()),
@@ -134,10 +172,17 @@ pub(super) fn read_all(
         match entries {
             Ok(entries) => {
                 for entry in entries {
-                    sink(Event::record(object.position(), entry))?;
+                    match entry {
+                        Ok(entry) => decoder.entry(object.position(), entry, sink)?,
+                        Err(message) => {
+                            decoder.event(Event::Invalid(object.bad(None, &message)), sink)?;
+                        }
+                    }
                 }
             }
-            Err(InvalidEntry { at, message }) => sink(Event::Invalid(object.bad(at, &message)))?,
+            Err(InvalidEntry { at, message }) => {
+                decoder.event(Event::Invalid(object.bad(at, &message)), sink)?;
+            }
         }
     }
     if is_incomplete {
@@ -185,7 +230,8 @@ fn read(object: &str, in_array: bool, lease_ttl: Option<u32>) -> Result<EntryFor
     let entries = members.into_iter().map(|(key, value)| {
         let text: String = serde_json::from_str(value.get())?;
         serde_json::from_str::<IgnoredAny>(&text)?;
-        Ok(Entry { key, content: Content::Json(text), ttl: None })
+        let entry = Entry { key, content: Content::Json(text), ttl: None };
+        Ok(NativeEntry { entry, has_rest_value: false })
     });
     match entries.collect::<Result<_, Error>>() {
         Ok(entries) => Ok(EntryFormat::Map(entries)),
@@ -194,7 +240,7 @@ fn read(object: &str, in_array: bool, lease_ttl: Option<u32>) -> Result<EntryFor
 }
 
 /// Parses one element of the `items` array in a range page or batch-get response.
-fn item(object: &RawValue, lease_ttl: Option<u32>) -> Result<Entry, String> {
+fn item(object: &RawValue, lease_ttl: Option<u32>) -> Result<NativeEntry, String> {
     let line: Line<'_> = serde_json::from_str(object.get())
         .map_err(|error| format!("an object in \"items\" cannot be read: {error}"))?;
     let key = line.key.clone();
@@ -202,19 +248,18 @@ fn item(object: &RawValue, lease_ttl: Option<u32>) -> Result<Entry, String> {
 }
 
 impl Line<'_> {
-    fn entry(self, lease_ttl: Option<u32>) -> Result<Entry, String> {
+    fn entry(self, lease_ttl: Option<u32>) -> Result<NativeEntry, String> {
         let mut ttl = self.ttl.as_ref().map(seconds).transpose()?;
         if self.lease.is_some() {
             ttl = Some(lease_ttl.or(ttl).ok_or_else(|| format!("the key {:?} has a lease, which cannot be imported; give such keys a TTL with --lease-ttl, or leave them out with --skip-invalid", self.key))?);
         }
         let of_rest = self.version.is_some_and(|version| version.get().starts_with('"'));
+        let has_rest_value = of_rest && self.text.is_none() && self.raw.is_none();
         // Some programs write `null` for each JSON field that is not set.
-        let unset = |value: &str| value == "null" && (of_rest || self.raw.is_some());
+        let unset =
+            |value: &str| value == "null" && !has_rest_value && (of_rest || self.raw.is_some());
         let value = self.value.map(RawValue::get).filter(|value| !unset(value));
         let content = match (value, self.text, self.raw) {
-            (Some(value), None, None) if of_rest && value.starts_with('"') => {
-                Content::Json(decode_rest_value(value)?)
-            }
             (Some(value), None, None) => Content::Json(value.to_owned()),
             (value, Some(text), None) => {
                 serde_json::from_str::<IgnoredAny>(&text)
@@ -245,20 +290,8 @@ impl Line<'_> {
             }
             _ => return Err("\"raw\" cannot be combined with \"value\" or \"text\"".to_owned()),
         };
-        Ok(Entry { key: self.key, content, ttl })
+        Ok(NativeEntry { entry: Entry { key: self.key, content, ttl }, has_rest_value })
     }
-}
-
-/// Decodes the JSON text contained in a REST `value` string.
-fn decode_rest_value(string: &str) -> Result<String, String> {
-    let text: String =
-        serde_json::from_str(string).map_err(|error| format!("\"value\": {error}"))?;
-    serde_json::from_str::<IgnoredAny>(&text).map_err(|error| {
-        format!(
-            "\"value\" is not JSON text ({error}), which is required if \"version\" is a string (REST format); leave \"version\" out to store the string itself"
-        )
-    })?;
-    Ok(text)
 }
 
 /// Parses a TTL. Accepts `60.0`, because some programs write integers that way.
@@ -279,8 +312,9 @@ fn seconds(ttl: &Number) -> Result<u32, String> {
 mod tests {
     use super::*;
 
-    fn json(key: &str, text: &str, ttl: Option<u32>) -> Entry {
-        Entry { key: key.to_owned(), content: Content::Json(text.to_owned()), ttl }
+    fn json(key: &str, text: &str, ttl: Option<u32>) -> NativeEntry {
+        let entry = Entry { key: key.to_owned(), content: Content::Json(text.to_owned()), ttl };
+        NativeEntry { entry, has_rest_value: false }
     }
 
     #[test]
@@ -304,33 +338,16 @@ mod tests {
         for object in [r#"{"key":"k","raw":"AP8="}"#, r#"{"key":"k","raw":"AP8=","value":null}"#] {
             let content = Content::Raw(Bytes::from_static(&[0, 255]));
             let entry = Entry { key: "k".to_owned(), content, ttl: None };
+            let entry = NativeEntry { entry, has_rest_value: false };
             assert_eq!(read(object, false, None), Ok(EntryFormat::Entry(entry)));
-        }
-    }
-
-    #[test]
-    fn version_type_distinguishes_cli_from_rest_format() {
-        for (value, version, text) in [
-            (r#""5""#, "7", r#""5""#),
-            (r#""5""#, r#""7""#, "5"),
-            (r#""\"5\"""#, r#""7""#, r#""5""#),
-            (r#"" {\n}""#, r#""7""#, " {\n}"),
-            (r#"{"x":1}"#, r#""7""#, r#"{"x":1}"#),
-            (r#""null""#, r#""7""#, "null"),
-        ] {
-            let object = format!(r#"{{"key":"k","version":{version},"value":{value}}}"#);
-            assert_eq!(
-                read(&object, true, None),
-                Ok(EntryFormat::Entry(json("k", text, None))),
-                "{object}"
-            );
         }
     }
 
     #[test]
     fn pages_and_maps_hold_entries() {
         let page = r#"{"items":[{"key":"a","version":"1","value":"[1]"},{"key":"b","value":"x","version":2}],"nextPageToken":"t"}"#;
-        let items = vec![Ok(json("a", "[1]", None)), Ok(json("b", "\"x\"", None))];
+        let rest = NativeEntry { has_rest_value: true, ..json("a", "\"[1]\"", None) };
+        let items = vec![Ok(rest), Ok(json("b", "\"x\"", None))];
         assert_eq!(read(page, false, None), Ok(EntryFormat::Page { items, more: true }));
         let last = EntryFormat::Page { items: Vec::new(), more: false };
         assert_eq!(read(r#"{"items":[],"nextPageToken":""}"#, false, None).as_ref(), Ok(&last));
@@ -354,8 +371,6 @@ mod tests {
             ),
             (r#"{"key":"k","value":1,"lease":"7"}"#, "--lease-ttl"),
             (r#"{"key":"k"}"#, "there is no value"),
-            (r#"{"key":"k","version":"5","value":null}"#, "there is no value"),
-            (r#"{"key":"k","version":"5","value":"John"}"#, "leave \"version\" out"),
             (r#"{"key":"k","value":1,"raw":"AA=="}"#, "cannot be combined"),
             (r#"{"key":"k","value":null,"text":"1"}"#, "leave out"),
             (r#"{"key":"k","text":"{"}"#, "\"text\" is not JSON"),

@@ -28,6 +28,7 @@ mod pack;
 mod records;
 mod report;
 mod request;
+mod rest_values;
 mod send;
 mod source;
 mod template;
@@ -74,7 +75,7 @@ Without these options, the input has one object per key, one after another or in
 
 The output of `kvstore scan`, `engine dump`, and `range` or `get` with `--output json` can be imported
 directly. So can REST responses from /api/v1/kv/scan, range and batch-get, and the body of
-POST /api/v1/kv/batch: REST output is recognized by its string "version" and decoded automatically.
+POST /api/v1/kv/batch: REST output is recognized by its string "version" and decoded (see --values).
 If an object has both "value" and "text", the exact bytes in "text" are stored unless "value" was edited.
 
 The import is not atomic. Keys are stored in batches, and each batch is applied once even if it is

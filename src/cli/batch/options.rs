@@ -39,6 +39,15 @@ pub(super) enum Duplicates {
     Last,
 }
 
+/// The form of the values in REST output.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum Values {
+    /// JSON text in a string, which is the REST API's default
+    Text,
+    /// The documents themselves, as with ?values=json
+    Json,
+}
+
 /// How CSV cells are recognized as numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Numbers {
@@ -78,6 +87,9 @@ pub(super) struct InputOptions {
     /// Accept an etcd export in which every value is empty, as it is with --keys-only
     #[arg(long)]
     pub(super) allow_empty_values: bool,
+    /// Form of the values in REST output [default: detected]
+    #[arg(long, value_name = "FORM")]
+    pub(super) values: Option<Values>,
     /// What to do if the input repeats a key [default: fail with --key or --from, otherwise last]
     #[arg(long, value_name = "ACTION")]
     pub(super) duplicates: Option<Duplicates>,
@@ -126,6 +138,11 @@ impl InputOptions {
                 "kvstore's own exports, --from etcd and --from consul",
             ),
             (self.allow_empty_values && !is(&[Etcd]), "allow-empty-values", "--from etcd"),
+            (
+                self.values.is_some() && !self.is_native(),
+                "values",
+                "REST output, without --key and --from",
+            ),
         ];
         match unused.into_iter().find(|(is_unused, ..)| *is_unused) {
             Some((_, name, scope)) => Err(Error::Usage(format!(

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::entry::{Content, Entry};
+use super::entry::Entry;
 
 /// Batch size limits. They are below a node's limits so that several batches can be in flight, and
 /// are lowered if a node rejects a batch as too large.
@@ -50,11 +50,7 @@ pub(super) struct Packer {
 impl Packer {
     /// Adds an entry. Returns the previous batch if the entry did not fit into it.
     pub(super) fn push(&mut self, line: u64, entry: Entry, sizes: &Sizes) -> Option<Batch> {
-        let value_bytes = match &entry.content {
-            Content::Json(text) => text.len(),
-            Content::Raw(bytes) => bytes.len(),
-        };
-        let bytes = entry.key.len() + value_bytes;
+        let bytes = entry.bytes();
         let is_full = self.entries >= sizes.entries.load(Ordering::Relaxed)
             || self.batch.bytes + bytes > sizes.bytes.load(Ordering::Relaxed);
         let finished = if is_full { self.take() } else { None };
@@ -81,6 +77,7 @@ impl Packer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::batch::entry::Content;
 
     #[test]
     fn batches_are_split_by_entry_count_and_size_but_not_by_ttl() {

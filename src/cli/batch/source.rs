@@ -75,7 +75,7 @@ impl Source {
         }
         let objects = &mut Objects::new(input);
         match options.from {
-            None => entry::read_all(objects, options.lease_ttl, sink),
+            None => entry::read_all(objects, options, sink),
             Some(Format::Csv) => unreachable!("`inspect` detects the table"),
             Some(Format::Json | Format::Mongoexport) => records::read(objects, options, sink),
             Some(Format::Map) => foreign::read_map(objects, options, sink),

@@ -292,6 +292,43 @@ fn mongo_dates_are_utc_with_three_fractional_digits() {
     }
 }
 
+/// Returns a REST scan with the keys 0, 1 and so on.
+fn rest_scan(values: &[&str]) -> String {
+    let line = |(key, value)| format!(r#"{{"key":"{key}","version":"7","value":{value}}}"#);
+    values.iter().enumerate().map(line).collect::<Vec<_>>().join("\n")
+}
+
+#[test]
+fn rest_values_are_decoded_in_one_form() {
+    let cases: &[(&str, &[&str], &[&str], &str)] = &[
+        ("", &["\"10115\"", "null", "{}"], &["0  \"10115\"", "1  null", "2  {}"], ""),
+        ("", &["\"true\"", "\"Bonn\""], &["0  \"true\"", "1  \"Bonn\""], ""),
+        ("", &["\"5\"", "\"null\"", r#""\"5\"""#], &["0  5", "1  null", "2  \"5\""], ""),
+        ("", &["\"10115\""], &["0  10115"], "--values json"),
+        ("", &["\"{}\"", "{}"], &[], "in:2: the value of \"1\" is not in the same form"),
+        ("", &["\"{}\"", "?"], &["0  {}"], "in:2: column"),
+        ("", &["null"], &[], "there is no value"),
+        ("--values json", &["\"10115\"", "\"{}\""], &["0  \"10115\"", "1  \"{}\""], ""),
+        ("--values text", &["\"5\"", "{}"], &["0  5", "1  {}"], ""),
+        ("--values text", &["\"Bonn\""], &[], "not JSON text"),
+    ];
+    for (arguments, values, expected, message) in cases {
+        let messages = assert_reads(arguments, rest_scan(values), expected);
+        assert!(messages.contains(message), "{values:?}: {messages}");
+        assert_eq!(messages.is_empty(), message.is_empty(), "{messages}");
+    }
+    assert_reads("", r#"{"key":"k","version":7,"value":"5"}"#, &["k  \"5\""]);
+}
+
+#[test]
+fn wrong_rest_form_is_reported_after_the_buffer_is_flushed() {
+    let mut values = vec!["\"5\""; rest_values::BUFFERED_EVENTS_MAX];
+    values.push("{}");
+    let (read, messages) = entries("", rest_scan(&values).as_bytes());
+    assert_eq!(read.len(), rest_values::BUFFERED_EVENTS_MAX);
+    assert!(messages.contains("not in the same form"), "{messages}");
+}
+
 proptest! {
     #[test]
     fn csv_cells_and_line_numbers_round_trip(
