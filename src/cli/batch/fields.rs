@@ -52,7 +52,9 @@ impl<'a> Fields<'a> {
 
     /// Returns a field as part of a key: the content of a string, or a number as it is written.
     pub(super) fn key_part(&self, name: &str) -> Result<String, String> {
-        let text = self.text(name).map_err(|message| format!("missing key: {message}"))?;
+        let text = self.text(name).map_err(|message| {
+            format!("missing key: {message}{}", hints::key_template(name).unwrap_or_default())
+        })?;
         match text.as_bytes().first() {
             Some(b'"') => self.required(name),
             Some(b'n') => Err(format!("missing key: {name:?} is null")),

@@ -64,6 +64,15 @@ pub(super) fn record_array<'a>(fields: &'a Fields<'_>) -> Option<&'a str> {
     fields.0.iter().find(|field| has_objects(field.1)).map(|field| field.0.as_str())
 }
 
+/// Shows the template syntax if the unknown key field `name` looks like a list of fields.
+pub(super) fn key_template(name: &str) -> Option<String> {
+    let fields: Vec<_> = name
+        .split([',', ';', '\t', '|', '+'])
+        .map(|field| format!("{{{}}}", field.trim()))
+        .collect();
+    (fields.len() > 1).then(|| format!("; to combine fields, use --key '{}'", fields.join("/")))
+}
+
 /// Lists field or column names.
 pub(super) fn names<'a>(mut names: impl Iterator<Item = &'a str>) -> String {
     let mut shown: Vec<_> =

@@ -13,7 +13,7 @@ pub(super) enum Format {
     /// JSON records, in an array or one after another; needs --key
     #[value(aliases = ["ndjson", "jsonl"])]
     Json,
-    /// A table with a header row; needs --key
+    /// A table; needs --key
     #[value(alias = "tsv")]
     Csv,
     /// A JSON object that maps keys to documents
@@ -80,6 +80,8 @@ pub(super) struct InputOptions {
     /// Number format of CSV cells [default: point, unless a column is ambiguous]
     #[arg(long, value_name = "STYLE")]
     pub(super) numbers: Option<Numbers>,
+    #[command(flatten)]
+    pub(super) csv: CsvOptions,
     /// TTL for leased keys in a kvstore export, etcd keys whose lease is not in the input, and
     /// Consul keys with a session
     #[arg(long, value_name = "TIME", value_parser = ttl)]
@@ -97,6 +99,22 @@ pub(super) struct InputOptions {
     /// instead of failing
     #[arg(long)]
     pub(super) skip_invalid: bool,
+}
+
+#[derive(Debug, Default, clap::Args)]
+pub(super) struct CsvOptions {
+    /// Store CSV columns that hold only true and false as booleans instead of strings
+    #[arg(long)]
+    pub(super) booleans: bool,
+    /// Read CSV without a header row, and name its columns column1, column2 and so on
+    #[arg(long)]
+    pub(super) no_header: bool,
+    /// Read CSV without a header row, and give its columns these names, such as id,name
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    pub(super) columns: Vec<String>,
+    /// CSV delimiter: a character, or `tab` [default: detected]
+    #[arg(long, value_name = "CHAR", value_parser = delimiter)]
+    pub(super) delimiter: Option<u8>,
 }
 
 impl InputOptions {
@@ -143,6 +161,10 @@ impl InputOptions {
                 "values",
                 "REST output, without --key and --from",
             ),
+            (self.csv.booleans && !is(&[Csv]), "booleans", "CSV with --key"),
+            (self.csv.no_header && !is(&[Csv]), "no-header", "CSV with --key"),
+            (!self.csv.columns.is_empty() && !is(&[Csv]), "columns", "CSV with --key"),
+            (self.csv.delimiter.is_some() && !is(&[Csv]), "delimiter", "CSV with --key"),
         ];
         match unused.into_iter().find(|(is_unused, ..)| *is_unused) {
             Some((_, name, scope)) => Err(Error::Usage(format!(
@@ -157,4 +179,12 @@ fn encoding(label: &str) -> Result<&'static Encoding, &'static str> {
     Encoding::for_label_no_replacement(label.as_bytes()).ok_or(
         "expected an encoding such as utf-8, windows-1250, macintosh, shift_jis, gbk or euc-kr",
     )
+}
+
+fn delimiter(text: &str) -> Result<u8, &'static str> {
+    match text.as_bytes() {
+        b"tab" | b"\\t" => Ok(b'\t'),
+        [byte] if !b"\"\r\n".contains(byte) => Ok(*byte),
+        _ => Err("expected `tab`, or one ASCII character other than a quote or a line break"),
+    }
 }

@@ -230,7 +230,7 @@ fn problems_are_reported_with_their_lines() {
         ("--key id", b"id,a\n1,\"x\n2,y\n", "in:2: a quoted cell"),
         ("--key id", b"id,a\n1,\"x\n2,\"y\"\n", "in:2: a quoted cell"),
         ("--key id", b"id,a\n1,x,y", "in:2: expected 2 cells"),
-        ("--key id", b"id,a\n1", "in:2: expected 2 cells"),
+        ("--key id", b"a,id\n1", "in:2: missing key"),
         ("--key id", b"id,a\n1,x\nid,a", "in:3: the row repeats"),
         ("--key id", b"id,a,a\n1,2,3", "in:1: two columns"),
         ("--key id", b"id;a\n9,0072E+15;x", "in:2: the key column"),
@@ -327,6 +327,48 @@ fn wrong_rest_form_is_reported_after_the_buffer_is_flushed() {
     let (read, messages) = entries("", rest_scan(&values).as_bytes());
     assert_eq!(read.len(), rest_values::BUFFERED_EVENTS_MAX);
     assert!(messages.contains("not in the same form"), "{messages}");
+}
+
+#[test]
+fn short_csv_rows_are_padded_with_one_warning() {
+    let expected = [r#"1  {"id":1,"n":5,"note":""}"#, r#"2  {"id":2,"n":null,"note":""}"#];
+    let messages = assert_reads("--key id", "id,n,note\n1,5\n2", &expected);
+    assert!(messages.starts_with("2 rows have fewer than 3 cells, first in line 2"), "{messages}");
+}
+
+#[test]
+fn csv_booleans_are_converted_on_request() {
+    let messages = assert_reads("--key id --value v", "id,v\n1,true", &["1  \"true\""]);
+    assert!(messages.contains("--booleans"), "{messages}");
+
+    let arguments = "--key id --value v --booleans";
+    assert_reads(arguments, "id,v\n1,true\n2,FALSE\n3,", &["1  true", "2  false", "3  null"]);
+    assert_reads(arguments, "id,v\n1,true\n2,maybe", &["1  \"true\"", "2  \"maybe\""]);
+}
+
+#[test]
+fn list_of_key_fields_shows_the_template_syntax() {
+    for input in ["user,role\na,b", "Title\nuser,role\na,b", r#"{"user":1,"role":2}"#] {
+        let messages = assert_reads("--key user,role", input, &[]);
+        assert!(messages.contains("--key '{user}/{role}'"), "{messages}");
+    }
+    assert_reads("--key a,b", "\"a,b\"\nx", &[r#"x  {"a,b":"x"}"#]);
+    assert_reads("--key a,b --value c", "a,b;c\nx;1", &["x  1"]);
+}
+
+#[test]
+fn csv_without_a_header_keeps_its_first_row() {
+    let users = sample("users.csv");
+    let (names, rows) = users.split_once('\n').expect("a header");
+    assert_reads_every_form(&format!("--key user/{{id}} --columns {names}"), rows, &USERS);
+
+    let numbered = "--no-header --key column1 --value column2";
+    for input in ["1;a,b,c\n2;d", "\n1\ta,b,c\n2\td", "sep=:\n1:a,b,c\n2:d"] {
+        assert_reads_every_form(numbered, input, &["1  \"a,b,c\"", "2  \"d\""]);
+    }
+    assert!(assert_reads(numbered, "1;2,5", &[]).contains("--delimiter"));
+    assert_reads(&format!("{numbered} --delimiter ; --numbers comma"), "1;2,5", &["1  2.5"]);
+    assert!(assert_reads("--key id", "1,a", &[]).contains("--columns"));
 }
 
 proptest! {

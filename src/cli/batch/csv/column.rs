@@ -1,19 +1,28 @@
-//! Infers whether a CSV column holds numbers, and converts its cells to JSON.
+//! Infers whether a CSV column holds numbers or booleans, and converts its cells to JSON.
 //!
 //! The type belongs to the column and not to the cell, so that a field has the same type in every
 //! document. For example, the postal code `01067` makes all postal codes strings.
 
 use crate::cli::batch::fields::{is_number, quoted};
 use crate::cli::batch::hints::excerpt;
-use crate::cli::batch::options::Numbers;
+use crate::cli::batch::options::{InputOptions, Numbers};
 
 /// A line number and an excerpt of the cell in that line.
 type Example = (u64, String);
+
+/// The handling of a column whose cells are all `true` or `false`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Booleans {
+    Convert,
+    Warn,
+}
 
 #[derive(Default)]
 pub(super) struct Column {
     pub(super) name: String,
     numbers: Option<Numbers>,
+    /// `None` once a cell is not a boolean, or if the user asked for strings.
+    booleans: Option<Booleans>,
     /// True while a point may be a thousands separator, as in the German `1.234`.
     point_may_group: bool,
     /// True if some cell is a number, in the selected style or with a decimal comma.
@@ -23,16 +32,26 @@ pub(super) struct Column {
 }
 
 impl Column {
-    pub(super) fn new(name: &str, numbers: Option<Numbers>, delimiter: u8) -> Self {
+    pub(super) fn new(name: &str, options: &InputOptions, delimiter: u8) -> Self {
+        let numbers = options.numbers;
+        let booleans = if options.csv.booleans {
+            Some(Booleans::Convert)
+        } else {
+            (numbers != Some(Numbers::None)).then_some(Booleans::Warn)
+        };
+
         // Spreadsheets avoid the comma as a delimiter in the locales that have a decimal comma.
         let point_may_group = numbers.is_none() && delimiter != b',';
-        Self { name: name.to_owned(), numbers, point_may_group, ..Self::default() }
+        Self { name: name.to_owned(), numbers, booleans, point_may_group, ..Self::default() }
     }
 
     pub(super) fn observe(&mut self, line: u64, cell: &str) {
         let cell = cell.trim();
         if cell.is_empty() {
             return;
+        }
+        if !is_boolean(cell) {
+            self.booleans = None;
         }
         if self.number(cell).is_none() {
             self.has_numbers |= self.numbers.is_none() && with_decimal_point(cell).is_some();
@@ -58,8 +77,15 @@ impl Column {
         self.first_text.as_ref().or(self.first_grouped.as_ref().filter(|_| self.point_may_group))
     }
 
-    /// Returns a warning if the column contains numbers but is stored as strings.
+    /// Returns a warning if the column contains numbers or booleans but is stored as strings.
     pub(super) fn warning(&self) -> Option<String> {
+        if self.booleans == Some(Booleans::Warn) && !self.is_empty() {
+            return Some(format!(
+                "column {:?} is read as strings; add --booleans to store true and false as booleans",
+                self.name
+            ));
+        }
+
         let (line, cell) = self.counterexample().filter(|_| self.has_numbers)?;
         let advice = if self.first_text.is_none() {
             "; if that is a decimal point, add --numbers point"
@@ -77,6 +103,14 @@ impl Column {
     }
 
     pub(super) fn json(&self, cell: &str) -> String {
+        if self.booleans == Some(Booleans::Convert) && !self.is_empty() {
+            return match cell.trim() {
+                "" => "null".to_owned(),
+                word if is_boolean(word) => word.to_ascii_lowercase(),
+                _ => quoted(cell),
+            };
+        }
+
         if !self.has_numbers || self.counterexample().is_some() {
             return quoted(cell);
         }
@@ -94,6 +128,10 @@ impl Column {
             Some(Numbers::None) => None,
         }
     }
+}
+
+fn is_boolean(cell: &str) -> bool {
+    cell.eq_ignore_ascii_case("true") || cell.eq_ignore_ascii_case("false")
 }
 
 /// True for a number such as `12E3`, which may be a product code or a hash. Spreadsheets write an
