@@ -7,18 +7,22 @@ use serde::de::IgnoredAny;
 
 use super::entry::Content;
 use super::event::Event;
-use super::options::{Format, InputOptions};
+use super::options::{CsvOptions, Format, InputOptions};
 use super::source::Source;
 use super::template::KeyTemplate;
 
-/// The first byte selects the format, and the rest is the input. No input may cause a panic, or
-/// produce an empty key or an invalid document.
+/// The first byte selects the format and whether CSV has a header, and the rest is the input. No
+/// input may cause a panic, or produce an empty key or an invalid document.
 pub fn import(data: &[u8]) {
     let Some((selector, data)) = data.split_first() else { return };
     let from = Format::value_variants().get(usize::from(selector % 16)).copied();
-    let key = matches!(from, Some(Format::Json | Format::Csv)).then(|| KeyTemplate::field("id"));
+    let key = matches!(from, Some(Format::Json | Format::Csv | Format::Dynamodb))
+        .then(|| KeyTemplate::field("id"));
     let _ = KeyTemplate::parse(&String::from_utf8_lossy(data));
-    let mut source = Source::new(InputOptions { key, from, ..InputOptions::default() });
+    let columns =
+        if selector & 0x40 == 0 { Vec::new() } else { vec!["id".to_owned(), "v".to_owned()] };
+    let csv = CsvOptions { booleans: true, columns, ..CsvOptions::default() };
+    let mut source = Source::new(InputOptions { key, from, csv, ..InputOptions::default() });
     let mut input = Cursor::new(data);
     if source.inspect(&mut input).is_err() {
         return;

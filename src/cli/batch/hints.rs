@@ -37,7 +37,7 @@ pub(super) fn no_key(object: &str) -> String {
 /// Suggests the options with which `object` can be imported.
 pub(super) fn options_for(object: &str) -> String {
     let fields = Fields::parse(object).unwrap_or_default();
-    let signatures: [(&str, &[&str]); 8] = [
+    let signatures: [(&str, &[&str]); 10] = [
         ("etcd", &["header", "kvs"]),
         ("etcd", &["granted-ttl"]),
         ("consul", &["key", "flags", "value"]),
@@ -46,6 +46,8 @@ pub(super) fn options_for(object: &str) -> String {
         ("wrangler", &["key", "expiration_ttl"]),
         ("wrangler", &["key", "base64"]),
         ("mongoexport", &["_id"]),
+        ("dynamodb", &["Items", "Count"]),
+        ("dynamodb", &["Item"]),
     ];
     let has_all = |names: &[&str]| names.iter().all(|name| fields.get(name).is_some());
     if let Some((format, _)) = signatures.iter().find(|(_, names)| has_all(names)) {
@@ -57,11 +59,25 @@ pub(super) fn options_for(object: &str) -> String {
     )
 }
 
+/// Suggests the option for an object that is not a record, but contains records.
+pub(super) fn wrapped_records(fields: &Fields<'_>) -> Option<String> {
+    if fields.get("Item").or_else(|| fields.get("ScannedCount")).is_some() {
+        return Some("; if the file comes from DynamoDB, add --from dynamodb".to_owned());
+    }
+
+    let path = record_array(fields).or_else(|| {
+        fields.0.iter().find_map(|(name, text)| {
+            Some(format!("{name}.{}", record_array(&Fields::parse(text).ok()?)?))
+        })
+    })?;
+    Some(format!("; if the records are in {path:?}, add --records {path:?}"))
+}
+
 /// Returns the name of a field that holds an array of objects.
-pub(super) fn record_array<'a>(fields: &'a Fields<'_>) -> Option<&'a str> {
+fn record_array(fields: &Fields<'_>) -> Option<String> {
     let has_objects =
         |text: &str| text.strip_prefix('[').is_some_and(|rest| rest.trim_start().starts_with('{'));
-    fields.0.iter().find(|field| has_objects(field.1)).map(|field| field.0.as_str())
+    fields.0.iter().find(|field| has_objects(field.1)).map(|field| field.0.clone())
 }
 
 /// Shows the template syntax if the unknown key field `name` looks like a list of fields.

@@ -28,6 +28,8 @@ pub(super) enum Format {
     Wrangler,
     /// JSON output of `mongoexport`
     Mongoexport,
+    /// Output of `aws dynamodb scan`, or a DynamoDB JSON export to S3; needs --key
+    Dynamodb,
 }
 
 /// How a repeated key is handled.
@@ -70,7 +72,7 @@ pub(super) struct InputOptions {
     /// Input format; with --key, JSON and CSV are detected
     #[arg(long, value_name = "FORMAT")]
     pub(super) from: Option<Format>,
-    /// Read the JSON records from this top-level array, as in {"data": [...]}
+    /// Read the JSON records from this array, such as data or hits.hits
     #[arg(long, value_name = "FIELD")]
     pub(super) records: Option<String>,
     /// Text encoding, such as windows-1251 or shift_jis [default: UTF-8 or UTF-16; for CSV also
@@ -135,18 +137,17 @@ impl InputOptions {
     /// Rejects options that do not apply to the format. This check is not in `cli::usage`, because
     /// it must run after the format has been detected.
     pub(super) fn validate(&self) -> Result<()> {
-        use Format::{Consul, Csv, Etcd, Json, Mongoexport};
+        use Format::{Consul, Csv, Dynamodb, Etcd, Json, Mongoexport};
         let is = |formats: &[Format]| self.from.is_some_and(|format| formats.contains(&format));
-        if is(&[Json, Csv]) && self.key.is_none() {
-            let message =
-                "JSON records and CSV need --key FIELD, or a template such as --key 'user/{id}'";
+        if is(&[Json, Csv, Dynamodb]) && self.key.is_none() {
+            let message = "JSON records, CSV and DynamoDB items need --key FIELD, or a template such as --key 'user/{id}'";
             return Err(Error::Usage(message.to_owned()));
         }
         let unused = [
             (
-                self.value.is_some() && !is(&[Json, Csv, Mongoexport]),
+                self.value.is_some() && !is(&[Json, Csv, Mongoexport, Dynamodb]),
                 "value",
-                "JSON records and CSV with --key, and to mongoexport",
+                "JSON records and CSV with --key, mongoexport and DynamoDB",
             ),
             (self.records.is_some() && !is(&[Json]), "records", "JSON records with --key"),
             (self.numbers.is_some() && !is(&[Csv]), "numbers", "CSV with --key"),

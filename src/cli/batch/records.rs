@@ -5,7 +5,7 @@ use std::io::Read;
 use super::entry::{Content, Entry};
 use super::event::{BadLine, Event, Sink};
 use super::fields::Fields;
-use super::foreign::mongo;
+use super::foreign::{dynamodb, mongo};
 use super::hints;
 use super::objects::{Object, Objects};
 use super::options::{Format, InputOptions};
@@ -21,38 +21,63 @@ pub(super) fn read(
     let mut emit = |record: Object| {
         sink(Event::record(record.position(), entry(record.text.get(), &template, options)))
     };
+
+    if options.from == Some(Format::Dynamodb) {
+        let warning = dynamodb::read(objects, emit)?;
+        return warning.map_or(Ok(()), sink);
+    }
+
     let Some(array) = &options.records else { return objects.each(emit) };
     while objects.peek_token()?.is_some() {
-        let (start, mut found) = (objects.position(), false);
-        objects.members(|objects, name| {
-            if name != *array {
-                return objects.value().map(drop);
-            }
-            found = true;
-            objects.elements(&mut emit)
-        })?;
-        if !found {
+        let start = objects.position();
+        if !read_array(objects, array, &mut emit)? {
             return Err(start.bad(&format!("the object has no field {array:?} (--records)")));
         }
     }
     Ok(())
 }
 
+/// Consumes an object, and emits the elements of the array at the dotted `path`. Returns false if
+/// the object has no such field.
+fn read_array(
+    objects: &mut Objects<impl Read>,
+    path: &str,
+    emit: &mut dyn FnMut(Object) -> Result<(), BadLine>,
+) -> Result<bool, BadLine> {
+    let mut found = false;
+    objects.members(|objects, name| {
+        if name == path {
+            found = true;
+            return objects.elements(&mut *emit);
+        }
+
+        let inner = path.strip_prefix(name.as_str()).and_then(|rest| rest.strip_prefix('.'));
+        if let Some(inner) = inner
+            && objects.peek_token()? == Some(b'{')
+        {
+            found |= read_array(objects, inner, &mut *emit)?;
+            return Ok(());
+        }
+        objects.value().map(drop)
+    })?;
+    Ok(found)
+}
+
 fn entry(record: &str, template: &KeyTemplate, options: &InputOptions) -> Result<Entry, String> {
-    let is_mongo = options.from == Some(Format::Mongoexport);
-    let record = if is_mongo { mongo::plain(record, 0)? } else { record.to_owned() };
+    let record = match options.from {
+        Some(Format::Mongoexport) => mongo::plain(record, 0)?,
+        Some(Format::Dynamodb) => dynamodb::plain(record, 0)?,
+        _ => record.to_owned(),
+    };
     let fields = Fields::parse(&record)?;
-    let key =
-        template.render(|name| fields.key_part(name)).map_err(
-            |message| match hints::record_array(&fields)
-                .filter(|_| !is_mongo && options.records.is_none())
-            {
-                Some(name) => {
-                    format!("{message}; if the records are in {name:?}, add --records {name:?}")
-                }
-                None => message,
-            },
-        )?;
+
+    let may_be_wrapper = options.from == Some(Format::Json) && options.records.is_none();
+    let key = template.render(|name| fields.key_part(name)).map_err(|mut message| {
+        if may_be_wrapper && let Some(hint) = hints::wrapped_records(&fields) {
+            message.push_str(&hint);
+        }
+        message
+    })?;
     let value = match &options.value {
         Some(name) => fields.text(name)?.to_owned(),
         None => record,

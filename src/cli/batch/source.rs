@@ -77,7 +77,9 @@ impl Source {
         match options.from {
             None => entry::read_all(objects, options, sink),
             Some(Format::Csv) => unreachable!("`inspect` detects the table"),
-            Some(Format::Json | Format::Mongoexport) => records::read(objects, options, sink),
+            Some(Format::Json | Format::Mongoexport | Format::Dynamodb) => {
+                records::read(objects, options, sink)
+            }
             Some(Format::Map) => foreign::read_map(objects, options, sink),
             Some(Format::Etcd) => foreign::etcd::read(objects, options, sink),
             Some(Format::Consul) => foreign::consul::read(objects, options, sink),

@@ -371,7 +371,56 @@ fn csv_without_a_header_keeps_its_first_row() {
     assert!(assert_reads("--key id", "1,a", &[]).contains("--columns"));
 }
 
+#[test]
+fn records_can_be_in_a_nested_array() {
+    let input =
+        r#"{"hit":1,"hits":{"total":{"value":1},"hits":[{"_id":"a","_source":[1]}]},"z":0}"#;
+    let arguments = "--key _id --value _source --records hits.hits";
+    assert_reads(arguments, input, &["a  [1]"]);
+    assert_reads(arguments, r#"{"hits":5,"hits.hits":[{"_id":"a","_source":1}]}"#, &["a  1"]);
+    assert!(assert_reads("--key _id", input, &[]).contains("--records \"hits.hits\""));
+}
+
+#[test]
+fn dynamodb_items_become_plain_json() {
+    let arguments = "--from dynamodb --key id";
+    let expected = [
+        r#"12345678901234567890123456789012345678  {"id":12345678901234567890123456789012345678,"name":"Zoë","zip":"10115","ns":[0.10,1E+30]}"#,
+        r#"b  {"id":"b","m":{"S":[null,false,"AP8="]},"ss":["1"],"bs":["AA=="]}"#,
+    ];
+    assert_reads_every_form(arguments, &sample("dynamodb.ndjson"), &expected);
+    assert!(assert_reads("--key id", sample("dynamodb.ndjson"), &[]).contains("--from dynamodb"));
+
+    let page = r#"{"Items":[{"id":{"N":"1"}}],"Count":1,"LastEvaluatedKey":{"id":{"N":"1"}}}"#;
+    assert!(assert_reads(arguments, page, &[r#"1  {"id":1}"#]).contains("incomplete"));
+    assert_eq!(
+        assert_reads(arguments, format!(r#"{page}{{"Items":[]}}"#), &[r#"1  {"id":1}"#]),
+        ""
+    );
+
+    let deep = format!(r#"{{"Item":{{"id":{}{}}}}}"#, r#"{"L":["#.repeat(200), "]}".repeat(200));
+    for (input, message) in [
+        (r#"{"Item":{"id":1}}"#, "\"id\": expected a typed value"),
+        (r#"{"Item":{"id":{"N":"NaN"}}}"#, "DynamoDB type \"N\""),
+        (r#"{"Keys":{},"NewImage":{}}"#, "incremental"),
+        (deep.as_str(), "nests deeper"),
+    ] {
+        assert!(assert_reads(arguments, input, &[]).contains(message), "{input}");
+    }
+}
+
 proptest! {
+    #[test]
+    fn dynamodb_numbers_and_strings_are_exact(
+        number in r"-?[1-9][0-9]{0,20}(\.[0-9]{1,17})?(E[+-][0-9]{1,2})?",
+        text in ".{0,8}",
+    ) {
+        let text = fields::quoted(&text);
+        let item = format!(r#"{{{text}: {{"L": [{{"N": "{number}"}}, {{"S": {text}}}]}}}}"#);
+        let expected = format!("{{{text}:[{number},{text}]}}");
+        prop_assert_eq!(foreign::dynamodb::plain(&item, 0), Ok(expected));
+    }
+
     #[test]
     fn csv_cells_and_line_numbers_round_trip(
         cells in prop::collection::vec("[a1é ,;|\"\t\n]{0,6}", 1..8),

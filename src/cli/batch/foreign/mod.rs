@@ -1,6 +1,7 @@
 //! Reads the exports of other stores. This module has what their formats share.
 
 pub(super) mod consul;
+pub(super) mod dynamodb;
 pub(super) mod etcd;
 pub(super) mod mongo;
 pub(super) mod redis;
@@ -16,6 +17,9 @@ use super::event::{BadLine, Event, Sink};
 use super::fields::Fields;
 use super::objects::{Object, Objects};
 use super::options::InputOptions;
+
+/// Maximum nesting depth, which is also a node's limit.
+const DEPTH_MAX: usize = 128;
 
 /// A decoded key of another store.
 struct ExportedKey {

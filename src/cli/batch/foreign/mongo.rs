@@ -9,11 +9,8 @@ use jiff::civil::DateTime;
 use jiff::fmt::temporal::Pieces;
 use serde_json::value::RawValue;
 
-use super::base64_field;
+use super::{DEPTH_MAX, base64_field};
 use crate::cli::batch::fields::{Fields, is_number, quoted};
-
-/// Maximum nesting depth, which is also a node's limit.
-const DEPTH_MAX: usize = 128;
 
 /// Converts `text`, which is valid JSON inside `depth` arrays and objects.
 pub(in crate::cli::batch) fn plain(text: &str, depth: usize) -> Result<String, String> {
