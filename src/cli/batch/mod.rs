@@ -13,6 +13,7 @@
 //! * If repeated keys are allowed, the last value wins.
 //! * Each request is applied once, even if it is retried.
 
+mod binary;
 mod csv;
 mod entry;
 mod event;

@@ -9,7 +9,7 @@ use super::csv::Table;
 use super::event::{BadLine, Event, Sink};
 use super::objects::Objects;
 use super::options::{Format, InputOptions};
-use super::{entry, foreign, records};
+use super::{binary, entry, foreign, records};
 use crate::util::text::{self, DecodeError};
 
 /// Number of bytes at the start of the input that are searched for the format and the CSV header.
@@ -38,12 +38,7 @@ impl Source {
         if first.is_none() && (start.len() as u64) < HEAD_BYTES && !self.options.is_native() {
             return Err(BadLine { line: 1, message: "the input is empty".to_owned() });
         }
-        let archives: [&[u8]; 3] = [b"PK\x03\x04", b"\xD0\xCF\x11\xE0", b"\x1F\x8B"];
-        if archives.iter().any(|magic| start.starts_with(magic)) {
-            let message =
-                "the input is a workbook or a compressed file; save it as CSV, or decompress it";
-            return Err(BadLine { line: 1, message: message.to_owned() });
-        }
+        binary::reject(&start)?;
         if self.options.key.is_some() && self.options.from.is_none() {
             let is_json = matches!(first, None | Some(b'{' | b'['));
             self.options.from = Some(if is_json { Format::Json } else { Format::Csv });
@@ -69,7 +64,17 @@ impl Source {
             let warning = "the input is not UTF-8 and was read as Windows-1252; use --encoding if that is wrong";
             sink(Event::Warning(warning.to_owned()))?;
         }
-        let (input, options) = (self.transcode(input), &self.options);
+
+        // Native entries are not inspected first.
+        let mut start = Vec::new();
+        Read::take(&mut *input, binary::SIGNATURE_BYTES)
+            .read_to_end(&mut start)
+            .map_err(unreadable)?;
+        binary::reject(&start)?;
+        let mut input = start.as_slice().chain(input);
+
+        let input = self.transcode(&mut input);
+        let options = &self.options;
         if let Some(table) = &self.table {
             return table.read(text::Reader::new(input), sink);
         }

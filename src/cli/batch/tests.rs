@@ -409,6 +409,27 @@ fn dynamodb_items_become_plain_json() {
     }
 }
 
+#[test]
+fn binary_files_are_named() {
+    let cases: &[(&[u8], &str)] = &[
+        (b"REDIS0011\xfa\x09redis-ver", "Redis RDB"),
+        (b"\x0e\0\0\0\x10_id\0\x01\0\0\0\0", "bsondump"),
+        (b"{\0\0\0\x02name\0", "bsondump"),
+        (b"\0\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\xed\xda\x0c\xed", "etcd snapshot"),
+        (b"SQLite format 3\0", "SQLite database"),
+        (b"\x28\xb5\x2f\xfd", "compressed"),
+    ];
+    for (input, name) in cases {
+        for arguments in ["--key id", "--from redis-dump", "--from mongoexport"] {
+            assert!(assert_reads(arguments, input, &[]).contains(name), "{arguments}: {name}");
+        }
+        let streamed =
+            Source::new(InputOptions::default()).read(&mut Cursor::new(input), &mut |_| Ok(()));
+        assert!(streamed.is_err_and(|bad| bad.message.contains(name)), "{name}");
+    }
+    assert_reads("--columns k,v --key k --value v", "REDIS0011,1", &["REDIS0011  1"]);
+}
+
 proptest! {
     #[test]
     fn dynamodb_numbers_and_strings_are_exact(
