@@ -67,7 +67,10 @@ pub(super) struct Objects<R> {
 impl<R: Read> Objects<R> {
     pub(super) fn new(input: R) -> Self {
         let text = text::Reader::new(input);
-        Self { input: Input { text, line: 1, column: 0, left: 0 }, place: ParserState::Outside }
+        Self {
+            input: Input { text, line: 1, column: 0, left: 0, recent: [0; 2] },
+            place: ParserState::Outside,
+        }
     }
 
     /// Returns the next object, or `None` at the end of the input.
@@ -89,6 +92,9 @@ impl<R: Read> Objects<R> {
                 (ParserState::Outside, b'[') => ParserState::First,
                 (ParserState::First | ParserState::After, b']') => ParserState::Outside,
                 (ParserState::After, b',') => ParserState::Next,
+                (ParserState::Next, b']') => {
+                    return Err(self.position().bad(hints::TRAILING_COMMA));
+                }
                 (ParserState::After, _) => {
                     self.input.advance(byte);
                     return Err(self.input.bad("expected `,` or `]` after an element of an array"));
@@ -162,6 +168,7 @@ impl<R: Read> Objects<R> {
         }
         // The JSON parser would consume the byte after a number, so find the value's end here.
         let (start, mut text) = (self.position(), String::new());
+        let previous = self.input.recent[1];
         while text.len() < OBJECT_BYTES_MAX
             && let Some(byte) = self.input.peek()?
             && (byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
@@ -169,7 +176,13 @@ impl<R: Read> Objects<R> {
             self.input.advance(byte);
             text.push(char::from(byte));
         }
-        let text = RawValue::from_string(text).map_err(|_| start.bad("expected a JSON value"))?;
+        let text = serde_json::from_str::<Box<RawValue>>(&text).map_err(|_| {
+            let rest = self.input.read_rest_of_line().unwrap_or_default();
+            start.bad(
+                hints::syntax(previous, &format!("{text}{rest}"))
+                    .unwrap_or("expected a JSON value"),
+            )
+        })?;
         Ok(Object { text, line: start.line, column: start.column, in_array: false })
     }
 
@@ -250,6 +263,8 @@ struct Input<R> {
     column: u64,
     /// The number of bytes that can still be read before the current object exceeds the size limit.
     left: usize,
+    /// The last two consumed bytes that are not white space, which explain a syntax error.
+    recent: [u8; 2],
 }
 
 impl<R: Read> Input<R> {
@@ -263,6 +278,9 @@ impl<R: Read> Input<R> {
     fn advance(&mut self, byte: u8) {
         self.text.consume(1);
         self.column += 1;
+        if !byte.is_ascii_whitespace() {
+            self.recent = [self.recent[1], byte];
+        }
         if byte == b'\n' {
             (self.line, self.column) = (self.line + 1, 0);
         }
@@ -285,7 +303,20 @@ impl<R: Read> Input<R> {
                 } else {
                     &format!("; the object begins in line {line}")
                 };
-                Err(self.bad(&format!("{text}{begun}")))
+                let position = Position { line: self.line, column: self.column };
+
+                // The parser has consumed the first invalid byte.
+                let [previous, invalid] = self.recent;
+                let is_token = ["expected", "key must", "invalid number"]
+                    .iter()
+                    .any(|start| text.starts_with(start));
+                let rest = self.read_rest_of_line().unwrap_or_default();
+                let cause = hints::syntax(previous, &format!("{}{rest}", char::from(invalid)));
+                let text = cause.filter(|_| is_token).unwrap_or(text);
+                Err(BadLine {
+                    line: position.line,
+                    message: format!("column {}: {text}{begun}", position.column),
+                })
             }
         }
     }
@@ -384,7 +415,7 @@ mod tests {
             ("{}\n{\"a", 1, "2: column 3: EOF while parsing a string"),
             ("[{},{}", 2, "1: column 6: the input ends in the middle of an array"),
             ("[{} {}]", 1, "1: column 5: expected `,` or `]`"),
-            ("[{},]", 1, "1: column 5: expected an object such as"),
+            ("[{},]", 1, "1: column 5: JSON does not allow a trailing comma"),
             ("[[{}]]", 0, "1: column 2: expected an object such as"),
             ("data {}", 0, "1: column 1: expected an object such as"),
             ("{} x", 1, "1: column 4: expected an object such as"),

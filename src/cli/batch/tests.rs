@@ -430,6 +430,26 @@ fn binary_files_are_named() {
     assert_reads("--columns k,v --key k --value v", "REDIS0011,1", &["REDIS0011  1"]);
 }
 
+#[test]
+fn json_syntax_errors_name_their_cause() {
+    for (input, cause) in [
+        (r#"{"x":NaN}"#, "column 6: JSON has no NaN"),
+        (r#"{"x": -Infinity}"#, "or Infinity"),
+        (r#"{"id":1,}"#, "column 9: JSON does not allow a trailing comma"),
+        ("{\"id\":[1,\n]}", "trailing comma"),
+        ("{'id':1}", "double quotes"),
+        (r#"{"id":None}"#, "true, false and null"),
+        ("{// note\n}", "comments"),
+        (r#"{"id":ObjectId("a")}"#, "MongoDB shell"),
+        (r#"{"id":"a,}"#, "EOF while parsing a string"),
+    ] {
+        for arguments in ["", "--key id", "--from map"] {
+            let (_, messages) = entries(arguments, input.as_bytes());
+            assert!(messages.contains(cause), "{arguments} {input}: {messages}");
+        }
+    }
+}
+
 proptest! {
     #[test]
     fn dynamodb_numbers_and_strings_are_exact(
