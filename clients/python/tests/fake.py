@@ -166,12 +166,16 @@ def items(keys: Iterable[str]) -> list[kv_pb2.Item]:
 
 
 class Relay:
-    """Proxies connections to a server, and drops them on demand."""
+    """Proxies connections to a server, and drops or freezes them on demand."""
 
     def __init__(self, endpoint: str) -> None:
         host, port = endpoint.removeprefix("http://").rstrip("/").rsplit(":", 1)
         self._target = (host, int(port))
         self._sockets: list[socket.socket] = []
+        #: While true, connections are accepted and stay open, but nothing is forwarded.
+        self.frozen = False
+        #: Freezes the relay when these bytes arrive from either side.
+        self.freeze_at: bytes | None = None
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.endpoint = f"127.0.0.1:{self._listener.getsockname()[1]}"
         threading.Thread(target=self._accept, daemon=True).start()
@@ -188,7 +192,10 @@ class Relay:
     def _pass_on(self, source: socket.socket, target: socket.socket) -> None:
         with suppress(OSError):
             while data := source.recv(1 << 16):
-                target.sendall(data)
+                if self.freeze_at is not None and self.freeze_at in data:
+                    self.frozen = True
+                if not self.frozen:
+                    target.sendall(data)
 
     def cut(self) -> None:
         """Closes all connections. New connections are still accepted."""

@@ -3,6 +3,8 @@
 import asyncio
 import inspect
 import secrets
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator
@@ -12,7 +14,7 @@ from typing import Any
 import pytest
 from fake import Act, Fake, answer, refuse
 
-from kvstore import AsyncClient, Change, Client, DeadlineExceeded, Entry, LeaseNotFound, OutcomeUnknown
+from kvstore import AsyncClient, Change, Client, DeadlineExceeded, Entry, LeaseNotFound, OutcomeUnknown, Unavailable
 from kvstore._locking import HolderTracker
 from kvstore.v1 import kv_pb2
 
@@ -50,6 +52,8 @@ def lease_server(serve: Serve, **scripts: list[Act]) -> Fake:
         "GrantLease": [lambda *_: kv_pb2.GrantLeaseResponse(id=len(sent(server, "GrantLease")))],
         "RenewLeases": [answer(kv_pb2.RenewLeasesResponse())],
         "RevokeLease": [answer(kv_pb2.RevokeLeaseResponse())],
+        "Delete": [answer(kv_pb2.DeleteResponse())],
+        "Watch": [refuse("PERMISSION_DENIED")],
         **scripts,
     }
 
@@ -242,7 +246,7 @@ def test_revoked_leader_is_fenced_and_replaced(run: Run, endpoints: str) -> None
             return leader and leader.json()
 
         assert await observed() is None
-        first = await call(election.campaign, "n1", ttl=3)
+        first = await call(election.campaign, "n1", ttl=600)
         waiting = asyncio.create_task(call(election.campaign, "n2"))
         await call(kv.revoke_lease, first.lease.id)
         second = await waiting
@@ -256,3 +260,101 @@ def test_revoked_leader_is_fenced_and_replaced(run: Run, endpoints: str) -> None
         await (leaders.aclose() if isinstance(kv, AsyncClient) else call(leaders.close))
 
     run(endpoints, scenario)
+
+
+async def until(condition: Callable[[], object]) -> None:
+    while not condition():  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+
+
+@pytest.mark.parametrize(
+    ("header", "ttl"), [("50", 50), ("3600", 3600), (None, 10), ("9", 10), ("3601", 10), ("5_0", 10), ("", 10)]
+)
+def test_default_ttl_comes_from_the_cluster(run: Run, serve: Serve, header: str | None, ttl: int) -> None:
+    def ring(request: Any, context: Any) -> Any:
+        context.send_initial_metadata([] if header is None else [("kvstore-lock-ttl", header)])
+        return kv_pb2.GetRingResponse(cluster_version=3)
+
+    async def scenario(kv: Any) -> None:
+        await call(kv.lock, "a")
+        await call(kv.try_lock, "a")
+        await call(kv.election("a").campaign, 1)
+        await call(kv.lock, "a", ttl=10)
+
+    server = lease_server(serve, Put=[ACQUIRED])
+    server.ring = ring
+    run(server.endpoint, scenario)
+    assert [grant.ttl for grant in sent(server, "GrantLease")] == [ttl, ttl, ttl, 10]
+
+
+@pytest.mark.usefixtures("no_waits")
+def test_first_grant_outlasts_an_election_but_not_a_stopped_cluster(run: Run, serve: Serve) -> None:
+    election = [refuse("UNAVAILABLE", "UNAVAILABLE")] * 15
+    server = lease_server(serve, GrantLease=[*election, answer(kv_pb2.GrantLeaseResponse(id=1))], Put=[ACQUIRED])
+
+    async def scenario(kv: Any) -> None:
+        await call(kv.lock, "a")
+
+        server.stop()
+        kv._endpoints.lock_ttl = 3600
+        with pytest.raises(Unavailable):
+            await call(kv.lock, "a")
+
+    run(server.endpoint, scenario)
+
+
+def test_deleted_key_is_no_loss_and_release_ends_the_watch(run: Run, serve: Serve) -> None:
+    ended = threading.Event()
+
+    def watch(request: Any, context: Any) -> Any:
+        context.add_callback(ended.set)
+        return state()(request, context)
+
+    async def scenario(kv: Any) -> None:
+        lock = await call(kv.lock, "a", ttl=600)
+        await until(lambda: sent(server, "RenewLeases"))
+        assert not await call(lock.lease.wait_lost, 0.2)
+
+        await call(lock.release)
+        await until(ended.is_set)
+
+    server = lease_server(serve, Put=[ACQUIRED], Watch=[watch])
+    run(server.endpoint, scenario)
+    assert len(sent(server, "RenewLeases")) == 1
+
+
+def test_denied_watch_keeps_the_lock(run: Run, serve: Serve, caplog: pytest.LogCaptureFixture) -> None:
+    async def scenario(kv: Any) -> None:
+        lock = await call(kv.lock, "a", ttl=600)
+        await until(lambda: "cannot watch lock 'a'" in caplog.text)
+        assert not lock.lease.lost
+
+    caplog.set_level("INFO", "kvstore")
+    run(lease_server(serve, Put=[ACQUIRED]).endpoint, scenario)
+
+
+@pytest.mark.parametrize(("item", "warnings"), [({}, 1), ({"lease": 77}, 0), ({"ttl": 60}, 0)])
+def test_waiter_warns_once_about_a_permanent_key(
+    run: Run, serve: Serve, caplog: pytest.LogCaptureFixture, item: dict[str, Any], warnings: int
+) -> None:
+    def watch(request: Any, context: Any) -> Iterator[Any]:
+        for version, kind in enumerate([kv_pb2.EVENT_KIND_PUT, kv_pb2.EVENT_KIND_DELETED], 1):
+            event = kv_pb2.Event(kind=kind, item=kv_pb2.Item(key="a", version=version, **item))
+            yield kv_pb2.WatchResponse(events=[event], token="t")
+
+    run(lease_server(serve, Put=[HELD, HELD, ACQUIRED], Watch=[watch]).endpoint, lambda kv: call(kv.lock, "a"))
+    assert caplog.text.count("the key has no lease") == warnings
+
+
+def test_watching_holder_can_fork_and_exit(endpoints: str) -> None:
+    program = """
+import os, secrets, kvstore
+kv = kvstore.Client(timeout=30)
+revoked, kept = (kv.lock(secrets.token_hex(8), ttl=600) for _ in range(2))
+assert not kept.lease.wait_lost(0.3)
+if os.fork() == 0:
+    os._exit(0 if kv.revoke_lease(revoked.lease.id) else 1)
+assert os.wait()[1] == 0
+assert revoked.lease.wait_lost() and not kept.lease.lost
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=PATIENCE_SECONDS)

@@ -24,10 +24,10 @@ from kvstore._channels import LOOP_INTERCEPTORS, LoopConnector, certificates
 from kvstore._fork import FORKS
 from kvstore._keep_alive import AsyncLease, BaseLease
 from kvstore._leases import LeaseInfo
-from kvstore._locking import LOCK_TTL_SECONDS, Acquisition
+from kvstore._locking import Acquisition, advertised_ttl
 from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions
 from kvstore._operations import Consistency, CountPages, Entry, FolderPages, Operation, Pages, Stats, Walk
-from kvstore._retry import Attempts
+from kvstore._retry import STALL_MAX_SECONDS, Attempts
 from kvstore._routing import LoopRouter
 from kvstore._security import security_of
 from kvstore._streams import Slot, StreamPool
@@ -450,9 +450,9 @@ class AsyncClient:
             total += await self._run(pages.page(), timeout)
         return total
 
-    async def _items(self, pages: Pages[T], timeout: float) -> AsyncGenerator[T, None]:
+    async def _items(self, pages: Pages[T], timeout: float, *, failover: bool = False) -> AsyncGenerator[T, None]:
         while not pages.finished:
-            page = await self._run(pages.page(), timeout)
+            page = await self._run(pages.page(), timeout, failover=failover)
             turn = Turn()
             for item in page:
                 self._endpoints.check()
@@ -483,12 +483,12 @@ class AsyncClient:
         """
         walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, filter=filter, fields=fields)
         if not walk.streamable:
-            return self._items(walk, self._call_timeout(timeout))
+            return self._items(walk, self._call_timeout(timeout), failover=True)
         return self._scan(walk, None if timeout is None else arguments.timeout(timeout))
 
     async def _scan(self, walk: Walk, timeout: float | None) -> AsyncGenerator[Entry, None]:
         wait = self._timeout if timeout is None else timeout
-        attempts = Attempts(wait, endpoints=len(self._endpoints), renewed=timeout is None)
+        attempts = Attempts(wait, endpoints=len(self._endpoints), renewed=timeout is None, failover=True)
         if walk.needs_v3:
             await self._check_version(wait)
         while True:
@@ -498,7 +498,8 @@ class AsyncClient:
             request = cast(ScanRequest, operation.request)
             call = slot.stub.Scan(request, timeout=whole, metadata=self._endpoints.headers)
             answers = aiter(call)
-            with LoopWatchdog(wait, call.cancel, first=attempts.time_left()) as watchdog:
+            cancels = _cancels()
+            with LoopWatchdog(min(wait / 2, STALL_MAX_SECONDS), call.cancel, first=attempts.limit()) as watchdog:
                 try:
                     while True:
                         # Guard only the wait: an exception thrown in at the `yield` belongs to the consumer.
@@ -508,7 +509,7 @@ class AsyncClient:
                             error = from_rpc(failure, write=False)
                             break
                         except asyncio.CancelledError:
-                            if not (watchdog.barked or self._endpoints.closed):
+                            if _cancels() > cancels or not (watchdog.barked or self._endpoints.closed):
                                 raise
                             closed = from_transport("the client was closed", write=False)
                             error = watchdog.error() if watchdog.barked else closed
@@ -522,7 +523,7 @@ class AsyncClient:
                             attempts.step()
                         if walk.finished:
                             return
-                        watchdog.waiting(attempts.time_left())
+                        watchdog.waiting(attempts.limit())
                 finally:
                     call.cancel()
                     slot.release()
@@ -567,12 +568,12 @@ class AsyncClient:
     async def _watch(self, watching: Watching) -> AsyncGenerator[Change, None]:
         if watching.needs_v3:
             try:
-                await self._check_version()
+                await self._check_version(watching.timeout)
             except (KvError, RuntimeError):
                 if self._endpoints.closed:
                     return
                 raise
-        watching.begins(len(self._endpoints))
+        watching.begins(len(self._endpoints), self._timeout)
         while True:
             timeout = watching.time_left()
             try:
@@ -581,9 +582,10 @@ class AsyncClient:
                 if self._endpoints.closed:
                     return
                 raise
+            watching.endpoint = number
             call = slot.stub.Watch(watching.request(), timeout=timeout, metadata=self._endpoints.headers)
             answers = aiter(call)
-            with LoopWatchdog(SILENCE_SECONDS, call.cancel, first=watching.silence) as watchdog:
+            with LoopWatchdog(SILENCE_SECONDS, call.cancel, first=watching.limit()) as watchdog:
                 try:
                     while True:
                         cancels = _cancels()
@@ -611,7 +613,7 @@ class AsyncClient:
                                 await asyncio.sleep(0)
                                 turn = Turn()
                             yield change
-                        watchdog.waiting(watching.silence)
+                        watchdog.waiting(watching.limit())
                 finally:
                     call.cancel()
                     slot.release()
@@ -666,29 +668,32 @@ class AsyncClient:
 
     async def lease(self, ttl: Ttl, *, timeout: float | None = None) -> AsyncLease:
         """Grants a lease, and renews it in the background until it is closed or lost."""
-        seconds = arguments.required_ttl(ttl)
+        return await self._lease(arguments.required_ttl(ttl), timeout)
+
+    async def _lease(self, seconds: int, timeout: float | None, *, failover: bool = False) -> AsyncLease:
         # Check first, so that waiting for a node that has just started does not use up the TTL.
         timeout = await self._check_version(timeout)
         sent = time.monotonic()
-        return AsyncLease(self, await self.grant_lease(seconds, timeout=timeout), seconds, sent)
+        return AsyncLease(self, await self._run(leases.grant(seconds, None), timeout, failover=failover), seconds, sent)
 
     async def lock(
-        self, name: str, *, ttl: Ttl = LOCK_TTL_SECONDS, value: object = None, timeout: float | None = None
+        self, name: str, *, ttl: Ttl | None = None, value: object = None, timeout: float | None = None
     ) -> AsyncLock:
         """Waits for the lock whose key is `name`, and acquires it. Locks are neither reentrant nor fair.
 
-        ttl: how long the lock outlasts a holder that has crashed or cannot reach the cluster.
+        ttl: how long the lock outlasts a holder that has crashed or cannot reach the cluster. Defaults to ten of
+        the cluster's election timeouts, and at least 10 seconds.
         value: any JSON-serializable description of the holder.
         timeout: the seconds to wait before raising `DeadlineExceeded`. Without it, the call waits indefinitely.
         """
-        return await acquire(self, Acquisition(name, ttl, value, timeout, self._timeout, waits=True))
+        return await acquire(self, Acquisition(self, name, ttl, value, timeout, waits=True))
 
     async def try_lock(
-        self, name: str, *, ttl: Ttl = LOCK_TTL_SECONDS, value: object = None, timeout: float | None = None
+        self, name: str, *, ttl: Ttl | None = None, value: object = None, timeout: float | None = None
     ) -> AsyncLock | None:
         """Like `lock`, but returns `None` if the lock is held. `timeout` defaults to the client's timeout."""
         try:
-            return await acquire(self, Acquisition(name, ttl, value, timeout, self._timeout, waits=False))
+            return await acquire(self, Acquisition(self, name, ttl, value, timeout, waits=False))
         except VersionMismatch:
             return None
 
@@ -711,6 +716,7 @@ class AsyncClient:
             self._endpoints.headers,
             slot.release,
             self._check_version,
+            self._timeout,
         )
 
     def _stream_slot(self) -> tuple[int, Slot[KvServiceAsyncStub]]:
@@ -726,31 +732,36 @@ class AsyncClient:
         if self._version_checked:
             return timeout
         check = VersionCheck(self._call_timeout(timeout))
-        while (version := await self._run(CLUSTER_VERSION, check.time_left())) < REQUIRED_VERSION:  # noqa: ASYNC110
+        while (version := await self._run(CLUSTER_VERSION, check.time_left(), failover=True)) < REQUIRED_VERSION:  # noqa: ASYNC110
             await asyncio.sleep(check.wait_after(version))
         self._version_checked = True
         return check.time_left()
 
-    async def _run(self, operation: Operation[T], timeout: float | None) -> T:
+    async def _run(self, operation: Operation[T], timeout: float | None, *, failover: bool = False) -> T:
+        """Runs a unary call. With `failover`, it leaves a silent endpoint early enough to try another."""
         if operation.needs_v3:
             timeout = await self._check_version(timeout)
         with self._endpoints.spreading(operation) as spread:
-            return await self._retry(operation, timeout, spread)
+            return await self._retry(operation, timeout, spread, failover)
 
-    async def _retry(self, operation: Operation[T], timeout: float | None, spread: bool) -> T:
-        attempts = Attempts(self._timeout if timeout is None else timeout, endpoints=len(self._endpoints))
+    async def _retry(self, operation: Operation[T], timeout: float | None, spread: bool, failover: bool) -> T:
+        attempts = Attempts(
+            self._timeout if timeout is None else timeout, endpoints=len(self._endpoints), failover=failover
+        )
         key = operation.key
         while True:
             asked, stub, follower = self._endpoints.target(key, spread)
             # After a follower, retry at the leader, and after the leader at the endpoints.
             key, spread = key if follower else None, False
             # Keep half of the time for the leader, so that a frozen or lagging follower fails no call.
-            limit = attempts.time_left() / (2 if follower else 1)
+            limit = attempts.time_left() / 2 if follower else attempts.limit()
             try:
                 sent = {"timeout": limit, "metadata": self._endpoints.metadata()}
                 call = getattr(stub, operation.method)(operation.request, **sent)
                 answer = await call
                 self._endpoints.heard(await call.initial_metadata())
+                if operation is CLUSTER_VERSION:
+                    self._endpoints.lock_ttl = advertised_ttl(await call.initial_metadata())
                 return operation.decode(answer)
             except grpc.RpcError as failure:
                 self._endpoints.heard(*metadata_of(failure))

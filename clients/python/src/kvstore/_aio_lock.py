@@ -8,10 +8,12 @@ from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING
 
 from kvstore import _arguments as arguments
+from kvstore import _operations as operations
 from kvstore._arguments import Ttl
 from kvstore._keep_alive import AsyncLease
-from kvstore._locking import CLEANUP_SECONDS, LOCK_TTL_SECONDS, Acquisition, HolderTracker
+from kvstore._locking import CLEANUP_SECONDS, Acquisition, HolderTracker
 from kvstore._operations import Entry
+from kvstore._revocation import watch_in_task
 from kvstore._txn import has_version
 from kvstore.errors import KvError, VersionMismatch
 
@@ -48,7 +50,9 @@ class AsyncLock:
         self.lease._stop()
         try:
             with suppress(VersionMismatch):
-                await self._client.delete(self.name, if_version=self.token, timeout=timeout)
+                await self._client._run(
+                    operations.delete(self.name, if_version=self.token, request_id=None), timeout, failover=True
+                )
         finally:
             await _discard(self.lease)
 
@@ -72,9 +76,7 @@ class AsyncElection:
         #: The election's key.
         self.name = arguments.text("name", name)
 
-    async def campaign(
-        self, value: object, *, ttl: Ttl = LOCK_TTL_SECONDS, timeout: float | None = None
-    ) -> AsyncLeadership:
+    async def campaign(self, value: object, *, ttl: Ttl | None = None, timeout: float | None = None) -> AsyncLeadership:
         """Waits to become the leader, like `AsyncClient.lock`, and publishes `value`, such as an address."""
         lock = await self._client.lock(self.name, ttl=ttl, value=value, timeout=timeout)
         return AsyncLeadership(self._client, lock.name, lock.token, lock.lease)
@@ -93,11 +95,13 @@ async def acquire(client: AsyncClient, acquisition: Acquisition) -> AsyncLock:
     """Acquires a lock. Raises `VersionMismatch` if the lock is held and the acquisition does not wait."""
     while True:
         try:
-            lease = await client.lease(acquisition.ttl, timeout=acquisition.call_timeout())
+            await client._check_version(acquisition.call_timeout())
+            lease = await client._lease(acquisition.ttl, acquisition.call_timeout(), failover=True)
             try:
                 acquisition.established = True
                 token = await _compete(client, acquisition, lease)
                 lease.check()
+                watch_in_task(client, acquisition.name, token, lease)
                 return AsyncLock(client, acquisition.name, token, lease)
             except BaseException:
                 # The put may have been applied, or may still arrive. Ending the lease covers both cases.
@@ -112,16 +116,17 @@ async def _compete(client: AsyncClient, acquisition: Acquisition, lease: AsyncLe
     while True:
         lease.check()
         try:
-            return await client._run(acquisition.put(lease.id), acquisition.call_timeout())
+            return await client._run(acquisition.put(lease.id), acquisition.call_timeout(), failover=True)
         except VersionMismatch:
             if not acquisition.waits:
                 raise
-        async with aclosing(_holders(client, HolderTracker(acquisition.name, acquisition.deadline))) as holders:
+        async with aclosing(_holders(client, acquisition.tracker())) as holders:
             async for holder in holders:
                 if holder is None:
                     break
                 if holder.lease == lease.id:
                     return holder.version  # A delayed attempt of the put was applied.
+                acquisition.blocked_by(holder)
 
 
 async def _holders(client: AsyncClient, tracker: HolderTracker) -> AsyncGenerator[Entry | None, None]:

@@ -15,6 +15,7 @@ from kvstore import _operations as operations
 from kvstore._arguments import Ttl
 from kvstore._endpoints import Headers
 from kvstore._leases import LeaseInfo
+from kvstore._liveness import PROBE_MAX_SECONDS, Liveness
 from kvstore._operations import Consistency, Entry, Operation
 from kvstore._session import broken, refusal, request, result, unchecked
 from kvstore.errors import KvError
@@ -43,6 +44,7 @@ class AsyncSession:
         headers: Headers = (),
         on_ended: Callable[[], None] = lambda: None,
         check_version: Callable[[], Awaitable[object]] = unchecked,
+        timeout: float = PROBE_MAX_SECONDS,
     ) -> None:
         self._on_broken = on_broken
         self._on_ended = on_ended
@@ -57,6 +59,9 @@ class AsyncSession:
         self._closed = False
         self._broken: KvError | None = None
         self._call = stub.Session(self._requests(), metadata=headers)
+
+        self._liveness = Liveness(timeout, headers, lambda: bool(self._in_flight) or self._closed, self._call.cancel)
+        self._monitor = asyncio.create_task(self._liveness.monitor_async(stub), name="kvstore-liveness")
         self._reader = asyncio.create_task(self._read(), name="kvstore-session")
 
     async def __aenter__(self) -> AsyncSession:
@@ -269,15 +274,19 @@ class AsyncSession:
         failure: grpc.RpcError | str = "the server has ended the session early"
         try:
             async for answer in self._call:
+                self._liveness.responded()
                 self._settle(answer)
         except grpc.RpcError as error:
             failure = error
         except asyncio.CancelledError:
             failure = "the session was cancelled"
         self._on_ended()
+        self._monitor.cancel()
+
+        failure = self._liveness.failure or failure
         left = list(self._in_flight.values())
         self._in_flight.clear()
-        if isinstance(failure, grpc.RpcError) or left or not self._closed:
+        if isinstance(failure, grpc.RpcError) or self._liveness.failure or left or not self._closed:
             self._broken = broken(failure)
             self._on_broken(self._broken)
         self._outgoing.put_nowait(None)

@@ -12,6 +12,7 @@ from kvstore import _arguments as arguments
 from kvstore._fork import FORKS
 from kvstore._mirror import CacheOptions, Mirror
 from kvstore._operations import Entry
+from kvstore.errors import DeadlineExceeded
 
 if TYPE_CHECKING:
     from kvstore._aio_client import AsyncClient
@@ -51,6 +52,13 @@ class BaseCache:
         """Seconds since the cache was last known to be current. It exceeds about 30 only during an outage."""
         self._read()
         return time.monotonic() - self._mirror.progress_time
+
+    def _timed_out(self) -> DeadlineExceeded:
+        """Returns the error of a load that timed out, and fails over, because the node may have frozen partway."""
+        error = self._options.timed_out()
+        if (endpoint := self._mirror.watching.endpoint) is not None:
+            self._endpoints.failed(endpoint, error)
+        return error
 
     def _check_open(self) -> None:
         FORKS.check()
@@ -108,7 +116,7 @@ class Cache(BaseCache):
         try:
             threading.Thread(target=self._follow, args=(mirror, ready), name="kvstore-cache", daemon=True).start()
             if not ready.wait(min(deadline - time.monotonic(), threading.TIMEOUT_MAX)):
-                raise self._options.timed_out()
+                raise self._timed_out()
             super()._read()
         except BaseException:
             self._stop()
@@ -163,7 +171,7 @@ class AsyncCache(BaseCache):
                 [self._ready, self._task], timeout=self._options.timeout, return_when=asyncio.FIRST_COMPLETED
             )
             if not done:
-                raise self._options.timed_out()
+                raise self._timed_out()
             self._read()
         except BaseException:
             await self.close()

@@ -21,10 +21,10 @@ from kvstore._fork import FORKS
 from kvstore._keep_alive import BaseLease, Lease
 from kvstore._leases import LeaseInfo
 from kvstore._lock import Election, Lock, acquire
-from kvstore._locking import LOCK_TTL_SECONDS, Acquisition
+from kvstore._locking import Acquisition, advertised_ttl
 from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions
 from kvstore._operations import Consistency, CountPages, Entry, FolderPages, Operation, Pages, Stats, Walk
-from kvstore._retry import Attempts
+from kvstore._retry import STALL_MAX_SECONDS, Attempts
 from kvstore._routing import ThreadRouter
 from kvstore._security import security_of
 from kvstore._session import Session
@@ -443,9 +443,9 @@ class Client:
             total += self._run(pages.page(), timeout)
         return total
 
-    def _items(self, pages: Pages[T], timeout: float) -> Generator[T, None, None]:
+    def _items(self, pages: Pages[T], timeout: float, *, failover: bool = False) -> Generator[T, None, None]:
         while not pages.finished:
-            for item in self._run(pages.page(), timeout):
+            for item in self._run(pages.page(), timeout, failover=failover):
                 self._endpoints.check()
                 yield item
 
@@ -471,12 +471,12 @@ class Client:
         """
         walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, filter=filter, fields=fields)
         if not walk.streamable:
-            return self._items(walk, self._call_timeout(timeout))
+            return self._items(walk, self._call_timeout(timeout), failover=True)
         return self._scan(walk, None if timeout is None else arguments.timeout(timeout))
 
     def _scan(self, walk: Walk, timeout: float | None) -> Generator[Entry, None, None]:
         wait = self._timeout if timeout is None else timeout
-        attempts = Attempts(wait, endpoints=len(self._endpoints), renewed=timeout is None)
+        attempts = Attempts(wait, endpoints=len(self._endpoints), renewed=timeout is None, failover=True)
         if walk.needs_v3:
             self._check_version(wait)
         while True:
@@ -493,7 +493,9 @@ class Client:
                 cancel = getattr(call, "cancel", None)
                 if cancel is not None:
                     FORKS.ends(call)
-            with ThreadWatchdog(wait, cancel or time.monotonic, first=attempts.time_left()) as watchdog:
+            with ThreadWatchdog(
+                min(wait / 2, STALL_MAX_SECONDS), cancel or time.monotonic, first=attempts.limit()
+            ) as watchdog:
                 try:
                     while True:
                         with FORKS:
@@ -509,7 +511,7 @@ class Client:
                             attempts.step()
                         if walk.finished:
                             return
-                        watchdog.waiting(attempts.time_left())
+                        watchdog.waiting(attempts.limit())
                 except grpc.RpcError as failure:
                     error = watchdog.error() if watchdog.barked else from_rpc(failure, write=False)
                 finally:
@@ -558,18 +560,19 @@ class Client:
     def _watch(self, watching: Watching) -> Generator[Change, None, None]:
         if watching.needs_v3:
             try:
-                self._check_version()
+                self._check_version(watching.timeout)
             except (KvError, RuntimeError):
                 if self._endpoints.closed:
                     return
                 raise
-        watching.begins(len(self._endpoints))
+        watching.begins(len(self._endpoints), self._timeout)
         while not watching.stopped:
             timeout = watching.time_left()
             with FORKS:
                 forks = FORKS.count
                 try:
                     number, slot = self._stream_slot()
+                    watching.endpoint = number
                     call = slot.stub.Watch(watching.request(), timeout=timeout, metadata=self._endpoints.headers)
                 except (RuntimeError, ValueError):
                     if self._endpoints.closed:
@@ -581,7 +584,11 @@ class Client:
                 if cancel is not None:
                     FORKS.ends(call)
                     watching.opened(cancel)
-            with ThreadWatchdog(SILENCE_SECONDS, cancel or time.monotonic, first=watching.silence) as watchdog:
+                elif watching.needs_cancel:
+                    cast(Any, call).close()
+                    slot.release()
+                    raise KvError("an interceptor returned a stream that cannot be cancelled", "FAILED_PRECONDITION")
+            with ThreadWatchdog(SILENCE_SECONDS, cancel or time.monotonic, first=watching.limit()) as watchdog:
                 try:
                     while True:
                         with FORKS:
@@ -593,7 +600,7 @@ class Client:
                             break
                         watchdog.resting()
                         yield from watching.received(answer)
-                        watchdog.waiting(watching.silence)
+                        watchdog.waiting(watching.limit())
                 except grpc.RpcError as failure:
                     error = watching.timed_out() if watchdog.barked else from_rpc(failure, write=False)
                 finally:
@@ -652,29 +659,30 @@ class Client:
 
     def lease(self, ttl: Ttl, *, timeout: float | None = None) -> Lease:
         """Grants a lease, and renews it in the background until it is closed or lost."""
-        seconds = arguments.required_ttl(ttl)
+        return self._lease(arguments.required_ttl(ttl), timeout)
+
+    def _lease(self, seconds: int, timeout: float | None, *, failover: bool = False) -> Lease:
         # Check first, so that waiting for a node that has just started does not use up the TTL.
         timeout = self._check_version(timeout)
         sent = time.monotonic()
-        return Lease(self, self.grant_lease(seconds, timeout=timeout), seconds, sent)
+        return Lease(self, self._run(leases.grant(seconds, None), timeout, failover=failover), seconds, sent)
 
-    def lock(
-        self, name: str, *, ttl: Ttl = LOCK_TTL_SECONDS, value: object = None, timeout: float | None = None
-    ) -> Lock:
+    def lock(self, name: str, *, ttl: Ttl | None = None, value: object = None, timeout: float | None = None) -> Lock:
         """Waits for the lock whose key is `name`, and acquires it. Locks are neither reentrant nor fair.
 
-        ttl: how long the lock outlasts a holder that has crashed or cannot reach the cluster.
+        ttl: how long the lock outlasts a holder that has crashed or cannot reach the cluster. Defaults to ten of
+        the cluster's election timeouts, and at least 10 seconds.
         value: any JSON-serializable description of the holder.
         timeout: the seconds to wait before raising `DeadlineExceeded`. Without it, the call waits indefinitely.
         """
-        return acquire(self, Acquisition(name, ttl, value, timeout, self._timeout, waits=True))
+        return acquire(self, Acquisition(self, name, ttl, value, timeout, waits=True))
 
     def try_lock(
-        self, name: str, *, ttl: Ttl = LOCK_TTL_SECONDS, value: object = None, timeout: float | None = None
+        self, name: str, *, ttl: Ttl | None = None, value: object = None, timeout: float | None = None
     ) -> Lock | None:
         """Like `lock`, but returns `None` if the lock is held. `timeout` defaults to the client's timeout."""
         try:
-            return acquire(self, Acquisition(name, ttl, value, timeout, self._timeout, waits=False))
+            return acquire(self, Acquisition(self, name, ttl, value, timeout, waits=False))
         except VersionMismatch:
             return None
 
@@ -697,6 +705,7 @@ class Client:
             self._endpoints.headers,
             slot.release,
             self._check_version,
+            self._timeout,
         )
 
     def _stream_slot(self) -> tuple[int, Slot[KvServiceStub]]:
@@ -712,19 +721,22 @@ class Client:
         if self._version_checked:
             return timeout
         check = VersionCheck(self._call_timeout(timeout))
-        while (version := self._run(CLUSTER_VERSION, check.time_left())) < REQUIRED_VERSION:
+        while (version := self._run(CLUSTER_VERSION, check.time_left(), failover=True)) < REQUIRED_VERSION:
             time.sleep(check.wait_after(version))
         self._version_checked = True
         return check.time_left()
 
-    def _run(self, operation: Operation[T], timeout: float | None) -> T:
+    def _run(self, operation: Operation[T], timeout: float | None, *, failover: bool = False) -> T:
+        """Runs a unary call. With `failover`, it leaves a silent endpoint early enough to try another."""
         if operation.needs_v3:
             timeout = self._check_version(timeout)
         with self._endpoints.spreading(operation) as spread:
-            return self._retry(operation, timeout, spread)
+            return self._retry(operation, timeout, spread, failover)
 
-    def _retry(self, operation: Operation[T], timeout: float | None, spread: bool) -> T:
-        attempts = Attempts(self._timeout if timeout is None else timeout, endpoints=len(self._endpoints))
+    def _retry(self, operation: Operation[T], timeout: float | None, spread: bool, failover: bool) -> T:
+        attempts = Attempts(
+            self._timeout if timeout is None else timeout, endpoints=len(self._endpoints), failover=failover
+        )
         key = operation.key
         while True:
             with FORKS:
@@ -732,12 +744,14 @@ class Client:
                 # After a follower, retry at the leader, and after the leader at the endpoints.
                 key, spread = key if follower else None, False
                 # Keep half of the time for the leader, so that a frozen or lagging follower fails no call.
-                limit = attempts.time_left() / (2 if follower else 1)
+                limit = attempts.time_left() / 2 if follower else attempts.limit()
                 try:
                     method = getattr(stub, operation.method).with_call
                     sent = {"timeout": limit, "metadata": self._endpoints.metadata()}
                     answer, call = method(operation.request, **sent)
                     self._endpoints.heard(call.initial_metadata())
+                    if operation is CLUSTER_VERSION:
+                        self._endpoints.lock_ttl = advertised_ttl(call.initial_metadata())
                     return operation.decode(answer)
                 except grpc.RpcError as failure:
                     self._endpoints.heard(*metadata_of(failure))

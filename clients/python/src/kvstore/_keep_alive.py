@@ -10,6 +10,7 @@ import asyncio
 import math
 import threading
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from kvstore._aio_client import AsyncClient
     from kvstore._client import Client
 
+#: The pause after each renewal, which limits the rate of retries and early renewals.
 RETRY_SECONDS = 0.05
 RENEWAL_TIMEOUT_MAX_SECONDS = 5.0
 
@@ -28,6 +30,8 @@ class BaseLease:
     """The renewal schedule and the deadline, which the blocking and asyncio handles share."""
 
     _stopped: threading.Event | asyncio.Event
+    #: Ends the wait for the next renewal.
+    _wake: threading.Event | asyncio.Event
 
     def __init__(self, client: Client | AsyncClient, id: int, ttl: int, sent: float) -> None:
         #: The id to pass as `lease=` to a put.
@@ -38,6 +42,8 @@ class BaseLease:
         self._expired = False
         self._closed = False
         self._last_error: KvError | None = None
+        #: Ends the watch of the lock that owns this lease.
+        self._on_stop: Callable[[], object] | None = None
         self._registry = client._leases
         self._registry.add(self)
         if client._endpoints.closed:
@@ -64,8 +70,12 @@ class BaseLease:
 
     def _delay(self) -> float:
         """Returns the seconds until the next renewal."""
-        delay = RETRY_SECONDS if self._last_error else self._sent + self.ttl / 3 - time.monotonic()
+        delay = 0.0 if self._last_error else self._sent + self.ttl / 3 - time.monotonic()
         return min(delay, self.time_left)
+
+    def _renew_now(self) -> None:
+        """Requests an early renewal, to find out whether the lease has ended. Requests are coalesced."""
+        self._wake.set()
 
     def _renewal_timeout(self) -> float:
         """Returns a timeout that leaves time for other endpoints if one is frozen, or 0 if the lease is lost."""
@@ -81,7 +91,12 @@ class BaseLease:
     def _stop(self) -> None:
         """Stops the renewals and signals the loss."""
         self._stopped.set()
+        self._wake.set()
         self._registry.discard(self)
+
+        if (on_stop := self._on_stop) is not None:
+            self._on_stop = None
+            on_stop()
 
     def _begin_close(self) -> bool:
         """Stops the renewals. Returns true for the first call only."""
@@ -94,10 +109,12 @@ class Lease(BaseLease):
     """A lease that a thread keeps alive, created by `Client.lease`. Call `close`, or use it as a context manager."""
 
     _stopped: threading.Event
+    _wake: threading.Event
 
     def __init__(self, client: Client, id: int, ttl: int, sent: float) -> None:
         self._client = client
         self._stopped = threading.Event()
+        self._wake = threading.Event()
         super().__init__(client, id, ttl, sent)
         FORKS.follow(self)
         try:
@@ -129,12 +146,18 @@ class Lease(BaseLease):
 
     def _keep_alive(self) -> None:
         try:
-            while not self._stopped.wait(self._delay()) and (timeout := self._renewal_timeout()):
+            while True:
+                self._wake.wait(self._delay())
+                self._wake.clear()
+                if not (timeout := self._renewal_timeout()):
+                    return
+
                 sent = time.monotonic()
                 try:
                     self._renewed(sent, self._client.renew_leases([self.id], timeout=timeout))
                 except KvError as error:
                     self._last_error = error
+                self._stopped.wait(RETRY_SECONDS)
         except RuntimeError:
             if not self._client._endpoints.closed:
                 raise
@@ -144,18 +167,23 @@ class Lease(BaseLease):
     def _forked(self) -> object:
         """Closes the handle in a forked child without revoking the lease, which belongs to the parent."""
         self._stopped = threading.Event()
+        self._wake = threading.Event()
+        parent_watch = self._on_stop
+        self._on_stop = None
         self._begin_close()
-        return None
+        return parent_watch
 
 
 class AsyncLease(BaseLease):
     """The asyncio version of `Lease`. A task renews it, so blocking the event loop can lose the lease."""
 
     _stopped: asyncio.Event
+    _wake: asyncio.Event
 
     def __init__(self, client: AsyncClient, id: int, ttl: int, sent: float) -> None:
         self._client = client
         self._stopped = asyncio.Event()
+        self._wake = asyncio.Event()
         self._task = asyncio.create_task(self._keep_alive(), name="kvstore-lease")
         self._task.add_done_callback(lambda _: self._stop())
         super().__init__(client, id, ttl, sent)
@@ -185,7 +213,13 @@ class AsyncLease(BaseLease):
 
     async def _keep_alive(self) -> None:
         while True:
-            await asyncio.sleep(self._delay())
+            timer = asyncio.get_running_loop().call_later(self._delay(), self._wake.set)
+            try:
+                await self._wake.wait()
+            finally:
+                timer.cancel()
+            self._wake.clear()
+
             if not (timeout := self._renewal_timeout()):
                 return
             sent = time.monotonic()
@@ -193,3 +227,4 @@ class AsyncLease(BaseLease):
                 self._renewed(sent, await self._client.renew_leases([self.id], timeout=timeout))
             except KvError as error:
                 self._last_error = error
+            await asyncio.sleep(RETRY_SECONDS)

@@ -8,10 +8,12 @@ from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from kvstore import _arguments as arguments
+from kvstore import _operations as operations
 from kvstore._arguments import Ttl
 from kvstore._keep_alive import Lease
-from kvstore._locking import CLEANUP_SECONDS, LOCK_TTL_SECONDS, Acquisition, HolderTracker
+from kvstore._locking import CLEANUP_SECONDS, Acquisition, HolderTracker
 from kvstore._operations import Entry
+from kvstore._revocation import watch_in_thread
 from kvstore._txn import has_version
 from kvstore.errors import KvError, VersionMismatch
 
@@ -48,7 +50,9 @@ class Lock:
         self.lease._stop()
         try:
             with suppress(VersionMismatch):
-                self._client.delete(self.name, if_version=self.token, timeout=timeout)
+                self._client._run(
+                    operations.delete(self.name, if_version=self.token, request_id=None), timeout, failover=True
+                )
         finally:
             _discard(self.lease)
 
@@ -72,7 +76,7 @@ class Election:
         #: The election's key.
         self.name = arguments.text("name", name)
 
-    def campaign(self, value: object, *, ttl: Ttl = LOCK_TTL_SECONDS, timeout: float | None = None) -> Leadership:
+    def campaign(self, value: object, *, ttl: Ttl | None = None, timeout: float | None = None) -> Leadership:
         """Waits to become the leader, like `Client.lock`, and publishes `value`, such as an address."""
         lock = self._client.lock(self.name, ttl=ttl, value=value, timeout=timeout)
         return Leadership(self._client, lock.name, lock.token, lock.lease)
@@ -91,11 +95,13 @@ def acquire(client: Client, acquisition: Acquisition) -> Lock:
     """Acquires a lock. Raises `VersionMismatch` if the lock is held and the acquisition does not wait."""
     while True:
         try:
-            lease = client.lease(acquisition.ttl, timeout=acquisition.call_timeout())
+            client._check_version(acquisition.call_timeout())
+            lease = client._lease(acquisition.ttl, acquisition.call_timeout(), failover=True)
             try:
                 acquisition.established = True
                 token = _compete(client, acquisition, lease)
                 lease.check()
+                watch_in_thread(client, acquisition.name, token, lease)
                 return Lock(client, acquisition.name, token, lease)
             except BaseException:
                 # The put may have been applied, or may still arrive. Ending the lease covers both cases.
@@ -110,16 +116,17 @@ def _compete(client: Client, acquisition: Acquisition, lease: Lease) -> int:
     while True:
         lease.check()
         try:
-            return client._run(acquisition.put(lease.id), acquisition.call_timeout())
+            return client._run(acquisition.put(lease.id), acquisition.call_timeout(), failover=True)
         except VersionMismatch:
             if not acquisition.waits:
                 raise
-        with closing(_holders(client, HolderTracker(acquisition.name, acquisition.deadline))) as holders:
+        with closing(_holders(client, acquisition.tracker())) as holders:
             for holder in holders:
                 if holder is None:
                     break
                 if holder.lease == lease.id:
                     return holder.version  # A delayed attempt of the put was applied.
+                acquisition.blocked_by(holder)
 
 
 def _holders(client: Client, tracker: HolderTracker) -> Generator[Entry | None, None, None]:

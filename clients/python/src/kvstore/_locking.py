@@ -5,8 +5,12 @@ This module does no I/O and does not sleep.
 
 from __future__ import annotations
 
+import logging
 import math
+import re
 import time
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
 
 from kvstore import _arguments as arguments
 from kvstore import _operations as operations
@@ -17,27 +21,77 @@ from kvstore._retry import may_be_retried
 from kvstore._watch import Change, Watching
 from kvstore.errors import DeadlineExceeded, KvError, LeaseNotFound
 
+if TYPE_CHECKING:
+    from kvstore._aio_client import AsyncClient
+    from kvstore._client import Client
+
+LOGGER = logging.getLogger("kvstore")
+
+#: The GetRing response header with a lock TTL that outlasts an election in that cluster.
+LOCK_TTL_KEY = "kvstore-lock-ttl"
+#: The default TTL without a valid header, and the header's lowest valid value.
 LOCK_TTL_SECONDS = 10
+LOCK_TTL_MAX_SECONDS = 3600
 #: The timeout for revoking a lease that holds no lock. If the revocation fails, the lease expires.
 CLEANUP_SECONDS = 1.0
+
+
+def advertised_ttl(metadata: Iterable[Any] | None) -> int:
+    """Returns the default lock TTL, given the headers of a GetRing response."""
+    text = next((value for name, value in metadata or () if name == LOCK_TTL_KEY), "")
+    if re.fullmatch("[0-9]{1,4}", text) and LOCK_TTL_SECONDS <= int(text) <= LOCK_TTL_MAX_SECONDS:
+        return int(text)
+    return LOCK_TTL_SECONDS
 
 
 class Acquisition:
     """The requests, the deadline and the retry policy of one call that acquires a lock."""
 
     def __init__(
-        self, name: str, ttl: Ttl, value: object, timeout: float | None, call_timeout: float, *, waits: bool
+        self,
+        client: Client | AsyncClient,
+        name: str,
+        ttl: Ttl | None,
+        value: object,
+        timeout: float | None,
+        *,
+        waits: bool,
     ) -> None:
         self.name = arguments.text("name", name)
-        self.ttl = ttl
+        self._client = client
+        self._ttl = None if ttl is None else arguments.required_ttl(ttl)
         self.waits = waits
+
+        call_timeout = client._timeout
         if not waits:
             timeout = call_timeout = call_timeout if timeout is None else timeout
         self.deadline = math.inf if timeout is None else time.monotonic() + arguments.timeout(timeout)
         self._text = arguments.json_text("value", value)
         self._call_timeout = call_timeout
-        #: True once a lease was granted. Earlier errors are final, so that a wrong endpoint is noticed.
+
+        #: True once a lease was granted. Until then retries are limited, so that a wrong endpoint is noticed.
         self.established = False
+        self._started = time.monotonic()
+        self._timeouts = 0
+        self._warned = False
+
+    @property
+    def ttl(self) -> int:
+        """The caller's TTL, or else the cluster's default, which is known after the cluster version check."""
+        return self._ttl or self._client._endpoints.lock_ttl
+
+    def tracker(self) -> HolderTracker:
+        """Returns a tracker with which to wait for the current holder."""
+        return HolderTracker(self.name, self.deadline, self.call_timeout())
+
+    def blocked_by(self, holder: Entry) -> None:
+        """Warns, once per call, if the key that holds the lock never expires."""
+        if holder.lease is None and holder.ttl is None and not self._warned:
+            self._warned = True
+            LOGGER.warning(
+                "waiting for lock %r: the key has no lease, so it will not expire; delete it or use another name",
+                self.name,
+            )
 
     def call_timeout(self) -> float:
         """Returns the timeout for the next call. Raises if the deadline has passed."""
@@ -55,22 +109,47 @@ class Acquisition:
         if not (self.waits and (may_be_retried(error) or isinstance(error, (DeadlineExceeded, LeaseNotFound)))):
             raise error
         self.call_timeout()
-        if not self.established:
+        if not (self.established or self._retries_first_grant(error)):
             raise error
         return RETRY_SECONDS
+
+    def _retries_first_grant(self, error: KvError) -> bool:
+        endpoints = self._client._endpoints
+        if error.code == "DEADLINE_EXCEEDED":
+            self._timeouts += 1
+            if self._timeouts < len(endpoints):
+                return True
+
+        # A cluster that has responded before may be electing a leader, which takes less than its default lock TTL.
+        reachable = self._client._version_checked and not error._all_unreachable
+        return reachable and time.monotonic() - self._started < endpoints.lock_ttl
 
 
 class HolderTracker:
     """Derives the successive holders of a lock from a watch of its key."""
 
-    def __init__(self, name: str, deadline: float = math.inf) -> None:
+    def __init__(self, name: str, deadline: float = math.inf, timeout: float | None = None) -> None:
         self.watching = Watching(
-            [name], None, None, None, None, state=True, keys_only=False, progress=True, deadline=deadline
+            [name],
+            None,
+            None,
+            None,
+            None,
+            state=True,
+            keys_only=False,
+            progress=True,
+            deadline=deadline,
+            timeout=timeout,
         )
         #: The lock's entry, or `None` if the lock is free.
         self.holder: Entry | None = None
         self._complete = False
         self._reported: int | None = None
+
+    @property
+    def token(self) -> int:
+        """The holder's fencing token, or 0 if the lock is free."""
+        return 0 if self.holder is None else self.holder.version
 
     def update(self, change: Change) -> bool:
         """Applies a change. Returns true if `holder` is known and differs from the last reported holder."""
@@ -79,8 +158,7 @@ class HolderTracker:
         else:
             self.holder = change.entry
             self._complete &= change.kind != "reset"
-        version = 0 if self.holder is None else self.holder.version
-        if not self._complete or version == self._reported:
+        if not self._complete or self.token == self._reported:
             return False
-        self._reported = version
+        self._reported = self.token
         return True

@@ -49,6 +49,7 @@ class Mirror:
             keys_only=False,
             progress=True,
             filter=options.filter,
+            timeout=options.timeout,
         )
         self._visible: dict[str, Entry] = {}
         #: Receives the changes. It is the same dict as `_visible`, except while a state is loading.

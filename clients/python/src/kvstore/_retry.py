@@ -19,6 +19,8 @@ WAIT_MAX_SECONDS = 2.0
 #: A call that reaches no endpoint gives up after this time. It fails within a second, but
 #: survives a quick restart.
 UNREACHABLE_SECONDS = 0.9
+#: The longest initial wait for a silent endpoint when there is another one to try.
+STALL_MAX_SECONDS = 10.0
 
 
 def may_be_retried(error: KvError) -> bool:
@@ -39,6 +41,26 @@ def settles(error: KvError) -> bool:
     )
 
 
+class StallLimit:
+    """How long an attempt waits for a silent, possibly frozen node before it fails over to the next endpoint."""
+
+    def __init__(self, timeout: float, endpoints: int) -> None:
+        self._initial = min(timeout / 2, STALL_MAX_SECONDS) if endpoints > 1 else math.inf
+        self._endpoints = endpoints
+        self.reset()
+
+    def reset(self) -> None:
+        """Restores the initial limit."""
+        self.seconds = self._initial
+        self._stalls = 0
+
+    def exceeded(self) -> None:
+        """Records a timeout. The limit doubles once every endpoint has been tried, so that slow links still work."""
+        self._stalls += 1
+        if self._stalls % self._endpoints == 0:
+            self.seconds *= 2
+
+
 class Attempts:
     """The attempts of one call, or of one step of a scan in which each step has its own `timeout`."""
 
@@ -48,6 +70,7 @@ class Attempts:
         *,
         endpoints: int = 1,
         renewed: bool = False,
+        failover: bool = False,
         clock: Callable[[], float] = time.monotonic,
         jitter: Callable[[], float] = random.random,
     ) -> None:
@@ -63,6 +86,16 @@ class Attempts:
         #: return.
         self._unreachable: set[int] | None = set()
         self._unknown: OutcomeUnknown | None = None
+        #: Without `failover`, one attempt may use the whole timeout.
+        self._stall = StallLimit(timeout, endpoints if failover else 1)
+        #: True if the last `limit` ended before the deadline.
+        self._shortened = False
+
+    def limit(self) -> float:
+        """Returns the seconds to wait for the next response."""
+        left = self.time_left()
+        self._shortened = self._stall.seconds < left
+        return min(left, self._stall.seconds)
 
     def time_left(self) -> float:
         """Seconds until the deadline."""
@@ -77,10 +110,17 @@ class Attempts:
         """
         if isinstance(error, OutcomeUnknown):
             self._unknown = error
+
+        if self._shortened and error.code == "DEADLINE_EXCEEDED" and self.time_left() > 0:
+            self._stall.exceeded()
+            self._unreachable = None
+            return 0.0
+
         window = min(WAIT_MAX_SECONDS, WAIT_FIRST_SECONDS * (1 << self._retries))
         patience = self._patience(error, asked)
         wait = min(max(self._jitter() * window, error.retry_after), patience)
         if not may_be_retried(error) or self._retries == RETRIES_MAX or patience <= 0 or wait >= self.time_left():
+            error._all_unreachable = patience < math.inf
             if self._unknown is None or self._unknown is error or settles(error):
                 raise error
             raise self._unknown from error

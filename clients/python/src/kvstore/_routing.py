@@ -33,6 +33,7 @@ import xxhash
 
 from kvstore._endpoints import Endpoints, Headers
 from kvstore._fork import FORKS
+from kvstore._locking import LOCK_TTL_SECONDS, advertised_ttl
 from kvstore._operations import Operation
 from kvstore._retry import may_be_retried
 from kvstore._security import Security, is_private
@@ -131,6 +132,8 @@ class Router(Endpoints[C, S]):
         super().__init__(endpoints, connect, stub, headers, security)
         self._clock = clock
         self._routes = route and len({secure for _, secure in self._addresses}) == 1
+        #: The default TTL of locks, from the last GetRing response.
+        self.lock_ttl = LOCK_TTL_SECONDS
         self._forget()
 
     def _forget(self) -> None:
@@ -289,7 +292,9 @@ class ThreadRouter(Router[grpc.Channel, KvServiceStub]):
     def _ask(self) -> Ring | None:
         number, stub = self.current()
         try:
-            return Ring(stub.GetRing(GetRingRequest(), timeout=RING_SECONDS, metadata=self.headers))
+            answer, call = stub.GetRing.with_call(GetRingRequest(), timeout=RING_SECONDS, metadata=self.headers)
+            self.lock_ttl = advertised_ttl(call.initial_metadata())
+            return Ring(answer)
         except grpc.RpcError as failure:
             self.failed(number, from_rpc(failure, write=False))
         except (IndexError, ValueError):
@@ -338,7 +343,9 @@ class LoopRouter(Router[grpc.aio.Channel, S]):
     async def _ask(self) -> Ring | None:
         number, stub = self.current()
         try:
-            answer = await cast(Any, stub).GetRing(GetRingRequest(), timeout=RING_SECONDS, metadata=self.headers)
+            call = cast(Any, stub).GetRing(GetRingRequest(), timeout=RING_SECONDS, metadata=self.headers)
+            answer = await call
+            self.lock_ttl = advertised_ttl(await call.initial_metadata())
             return Ring(answer)
         except grpc.RpcError as failure:
             self.failed(number, from_rpc(failure, write=False))

@@ -18,6 +18,7 @@ from kvstore._arguments import Ttl
 from kvstore._endpoints import Headers
 from kvstore._fork import FORKS
 from kvstore._leases import LeaseInfo
+from kvstore._liveness import PROBE_MAX_SECONDS, Liveness
 from kvstore._operations import Consistency, Entry, Operation
 from kvstore.errors import KvError, Unavailable, from_rpc, from_status, from_transport
 from kvstore.v1.kv_pb2 import SessionRequest, SessionResponse
@@ -50,6 +51,7 @@ class Session:
         headers: Headers = (),
         on_ended: Callable[[], None] = lambda: None,
         check_version: Callable[[], object] = unchecked,
+        timeout: float = PROBE_MAX_SECONDS,
     ) -> None:
         self._window = window
         self._on_broken = on_broken
@@ -67,6 +69,12 @@ class Session:
             FORKS.stays(self)
             self._call = stub.Session(self._requests(), metadata=headers)
         self._cancel: Callable[[], object] = self._call.cancel
+
+        self._liveness = Liveness(timeout, headers, lambda: bool(self._in_flight) or self._closed, self._call.cancel)
+        self._ended = threading.Event()
+        threading.Thread(
+            target=self._liveness.monitor, args=(stub, self._ended), name="kvstore-liveness", daemon=True
+        ).start()
         self._reader = threading.Thread(target=self._read, name="kvstore-session", daemon=True)
         self._reader.start()
 
@@ -279,15 +287,19 @@ class Session:
         failure: grpc.RpcError | str = "the server has ended the session early"
         try:
             for answer in self._call:
+                self._liveness.responded()
                 self._settle(answer)
         except grpc.RpcError as error:
             failure = error
         FORKS.left(self)
         self._on_ended()
+        self._ended.set()
+
+        failure = self._liveness.failure or failure
         with self._changed:
             left = list(self._in_flight.values())
             self._in_flight.clear()
-            if isinstance(failure, grpc.RpcError) or left or not self._closed:
+            if isinstance(failure, grpc.RpcError) or self._liveness.failure or left or not self._closed:
                 self._broken = broken(failure)
                 self._on_broken(self._broken)
             self._changed.notify_all()

@@ -85,6 +85,7 @@ class Watching:
         filter: Iterable[kv_pb2.FieldTest] = (),
         fields: Iterable[str] = (),
         deadline: float = math.inf,
+        timeout: float | None = None,
     ) -> None:
         prefixes = [] if prefix is None else [prefix] if isinstance(prefix, str) else prefix
         self._filter: dict[str, Any] = {
@@ -98,6 +99,13 @@ class Watching:
         }
         self.needs_v3 = bool(self._filter["filter"] or self._filter["fields"])
         self._deadline = deadline
+        #: The timeout of the call that needs the watch, if it overrides the client's.
+        self.timeout = timeout
+        #: The index of the current stream's endpoint.
+        self.endpoint: int | None = None
+        #: True if a blocking watch must fail when an interceptor hides the stream's `cancel` method.
+        self.needs_cancel = False
+        self._stall = retry.StallLimit(math.inf, 1)
         self._token = arguments.optional_text("token", token) or ""
         #: True until the state is complete.
         self._state = arguments.flag("state", state)
@@ -131,10 +139,16 @@ class Watching:
         if self.stopped:
             cancel()
 
-    def begins(self, endpoints: int) -> None:
+    def begins(self, endpoints: int, client_timeout: float = math.inf) -> None:
         """Limits the watch to the retries of a normal call until one of its `endpoints` responds."""
         # Limit the retry count rather than the time, because a node may be slow to read the initial state.
         self._begin = retry.Attempts(BEGIN_SECONDS, endpoints=endpoints)
+        self._stall = retry.StallLimit(self.timeout or client_timeout, endpoints)
+
+    def limit(self) -> float:
+        """Returns the seconds to wait for the next message. A healthy node sends its first message immediately."""
+        responded = self._heartbeats or not self._fresh
+        return self.silence if responded else min(self.silence, self._stall.seconds)
 
     def time_left(self) -> float | None:
         """Returns the seconds until the deadline, which only lock waiters have. Raises if it has passed."""
@@ -178,12 +192,14 @@ class Watching:
         if message.token:
             self._token, self._state, self._partial = message.token, False, False
             self._told.clear()
+            self._stall.reset()
             if self._progress:
                 yield Change("progress", self._token)
 
     def timed_out(self) -> KvError:
         """Records that the stream was silent for too long, and returns a retryable error."""
-        error = from_transport(f"the node has sent nothing for {self.silence:g} seconds", write=False)
+        error = from_transport(f"the node has sent nothing for {self.limit():g} seconds", write=False)
+        self._stall.exceeded()
         self.silence = min(2 * self.silence, SILENCE_MAX_SECONDS)
         return error
 

@@ -61,6 +61,8 @@ class KvError(Exception):
         self.retry_after = retry_after
         #: True if nothing was sent, because no node could be reached.
         self.unsent = False
+        #: True if the call tried every endpoint, and none accepted a connection.
+        self._all_unreachable = False
 
     def __str__(self) -> str:
         return f"{self.reason or self.code}: {self.message}"
