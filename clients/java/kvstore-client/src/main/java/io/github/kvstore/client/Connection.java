@@ -86,6 +86,8 @@ final class Connection {
   }
 
   private ManagedChannel newChannel() {
+    GrpcProviders.registerMissing();
+
     var builder =
         NettyChannelBuilder.forTarget(
                 "dns:///"
