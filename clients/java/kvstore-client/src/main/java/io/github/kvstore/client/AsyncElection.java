@@ -54,8 +54,7 @@ public final class AsyncElection {
     Objects.requireNonNull(listener, "listener");
     var observer = new KeyObserver(false);
     return Subscription.open(
-        client.transport,
-        client.timeout,
+        client,
         KeyObserver.options(name),
         change -> observer.states(List.of(change)).forEach(listener));
   }

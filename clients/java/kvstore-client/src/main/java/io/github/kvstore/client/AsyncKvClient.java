@@ -21,10 +21,14 @@ public final class AsyncKvClient extends AsyncKvCommands {
   final Transport transport;
   final Duration timeout;
 
-  AsyncKvClient(Transport transport, Duration timeout) {
+  /** The argument of {@link #withTimeout}, or null if the builder's timeout applies. */
+  final Duration timeoutOverride;
+
+  AsyncKvClient(Transport transport, Duration timeoutOverride) {
     super(transport.calls());
     this.transport = transport;
-    this.timeout = timeout;
+    this.timeout = timeoutOverride == null ? transport.timeout() : timeoutOverride;
+    this.timeoutOverride = timeoutOverride;
   }
 
   /** Returns a view of this client with another timeout. */
@@ -137,12 +141,11 @@ public final class AsyncKvClient extends AsyncKvCommands {
 
   /**
    * Passes changes to a listener. Completes once the watch is established, so no later write is
-   * missed. The client's timeout does not apply.
+   * missed. Only {@link #withTimeout} limits that wait, and an established watch has no deadline.
    */
   public CompletableFuture<Subscription> watch(
       WatchOptions options, Consumer<? super Change> listener) {
-    return PendingResource.submit(
-        transport, () -> Subscription.open(transport, timeout, options, listener));
+    return PendingResource.submit(transport, () -> Subscription.open(this, options, listener));
   }
 
   /**

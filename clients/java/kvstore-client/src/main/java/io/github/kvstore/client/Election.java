@@ -43,11 +43,7 @@ public final class Election {
    * twice in a row.
    */
   public Watch<Optional<Entry>> observe() {
-    return Watch.open(
-            client.transport,
-            client.timeout,
-            KeyObserver.options(name),
-            new KeyObserver(false)::states)
+    return Watch.open(client.async(), KeyObserver.options(name), new KeyObserver(false)::states)
         .await();
   }
 

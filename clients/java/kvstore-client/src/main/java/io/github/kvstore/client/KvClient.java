@@ -32,11 +32,11 @@ public final class KvClient implements AutoCloseable {
   final Duration timeout;
   private final AsyncKvClient async;
 
-  KvClient(Transport transport, Duration timeout) {
+  KvClient(Transport transport, Duration timeoutOverride) {
     this.transport = transport;
     this.calls = transport.calls();
-    this.timeout = timeout;
-    this.async = new AsyncKvClient(transport, timeout);
+    this.async = new AsyncKvClient(transport, timeoutOverride);
+    this.timeout = async.timeout;
   }
 
   /** Returns a builder with the default settings. */
@@ -333,19 +333,19 @@ public final class KvClient implements AutoCloseable {
   }
 
   /**
-   * Watches keys. Returns once the watch is established, so no later write is missed. The client's
-   * timeout does not apply.
+   * Watches keys. Returns once the watch is established, so no later write is missed. Only {@link
+   * #withTimeout} limits that wait, and an established watch has no deadline.
    */
   public Watch<Change> watch(WatchOptions options) {
-    return Watch.open(transport, timeout, options, changes -> changes).await();
+    return Watch.open(async, options, changes -> changes).await();
   }
 
   /**
    * Passes changes to a listener. Returns once the watch is established, so no later write is
-   * missed. The client's timeout does not apply.
+   * missed. Only {@link #withTimeout} limits that wait, and an established watch has no deadline.
    */
   public Subscription watch(WatchOptions options, Consumer<? super Change> listener) {
-    return Subscription.open(transport, timeout, options, listener).await();
+    return Subscription.open(async, options, listener).await();
   }
 
   /**

@@ -131,7 +131,7 @@ public final class KvClientBuilder {
             executor,
             List.copyOf(listeners),
             List.copyOf(interceptors));
-    return new KvClient(new Transport(settings), timeout);
+    return new KvClient(new Transport(settings), /* timeoutOverride= */ null);
   }
 
   private List<String> endpointsOrDefault(boolean tls) {

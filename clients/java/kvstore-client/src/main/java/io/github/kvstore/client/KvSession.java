@@ -81,9 +81,7 @@ public final class KvSession extends AsyncKvCommands implements AutoCloseable {
     CompletableFuture<R> limited = response.copy();
     Future<?> timer =
         transport.schedule(
-            () ->
-                limited.completeExceptionally(
-                    Errors.of(SessionStream.timedOut(timeout), null, call.isWrite())),
+            () -> limited.completeExceptionally(stream.operationTimedOut(call.isWrite())),
             deadline - System.nanoTime());
     response.whenComplete(
         (message, error) -> {

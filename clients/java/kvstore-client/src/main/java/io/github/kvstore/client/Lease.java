@@ -1,11 +1,13 @@
 package io.github.kvstore.client;
 
+import io.github.kvstore.v1.GrantLeaseRequest;
 import io.grpc.Status.Code;
 import java.time.Duration;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
+import java.util.function.Supplier;
 
 /**
  * A thread-safe handle that keeps a lease alive in the background.
@@ -31,6 +33,9 @@ public final class Lease implements AutoCloseable {
   private final long id;
   private final long ttlNanos;
   private long deadline; // guarded by this
+  private long lastSent; // guarded by this
+  private boolean renewing; // guarded by this
+  private boolean earlyRenewalDue; // guarded by this
   private volatile Throwable renewalError;
   private volatile Future<?> timer;
 
@@ -40,24 +45,32 @@ public final class Lease implements AutoCloseable {
     this.id = id;
     this.ttlNanos = ttlNanos;
     this.deadline = sent + ttlNanos;
+    this.lastSent = sent;
   }
 
   static PendingResource<Lease> open(Transport transport, Duration timeout, Duration ttl) {
-    var grant = LeaseCalls.grant(ttl, null);
-    long ttlNanos = LeaseCalls.seconds(Checks.ttlSeconds(ttl)).toNanos();
-    long until = System.nanoTime() + timeout.toNanos();
+    Duration rounded = LeaseCalls.seconds(Checks.ttlSeconds(ttl));
+    return open(transport, timeout, timeout, () -> rounded);
+  }
+
+  /** Reads the TTL, in whole seconds, after the version check has fetched the cluster's default. */
+  static PendingResource<Lease> open(
+      Transport transport, Duration timeout, Duration grantTimeout, Supplier<Duration> ttlSource) {
+    long until = System.nanoTime() + grantTimeout.toNanos();
     // Check the version first, so that the wait does not count against the TTL.
     CompletableFuture<Lease> granted =
         transport
-            .checkVersion(grant.request(), timeout)
+            .checkVersion(GrantLeaseRequest.getDefaultInstance(), grantTimeout)
             .thenCompose(
                 unused -> {
+                  Duration ttl = ttlSource.get();
+                  var grant = LeaseCalls.grant(ttl, null);
                   long sent = System.nanoTime();
                   return transport
                       .invoke(grant, Duration.ofNanos(Math.max(1, until - sent)))
                       .thenApply(
                           response ->
-                              new Lease(transport, timeout, response.getId(), ttlNanos, sent)
+                              new Lease(transport, timeout, response.getId(), ttl.toNanos(), sent)
                                   .start(sent));
                 });
     CompletableFuture<Lease> result = granted.copy();
@@ -122,6 +135,17 @@ public final class Lease implements AutoCloseable {
     return Futures.on(transport.executor(), revoke(timeout));
   }
 
+  /**
+   * Checks promptly whether the lease has ended. Requests are coalesced. A renewal in flight is
+   * followed by another, because its response may predate the revocation.
+   */
+  synchronized void renewEarly() {
+    earlyRenewalDue = true;
+    if (!renewing) {
+      renewAt(lastSent + RETRY_NANOS);
+    }
+  }
+
   void stopRenewals() {
     loss.complete(Errors.closed("the lease"));
   }
@@ -143,15 +167,33 @@ public final class Lease implements AutoCloseable {
   }
 
   /** Neither the delay nor the renewal outlasts the deadline, so a loss is signalled on time. */
-  private void renewAt(long due) {
-    timer = transport.schedule(this::renew, Math.min(due - System.nanoTime(), nanosLeft()));
+  private synchronized void renewAt(long due) {
+    renewing = false;
+    if (timer != null) {
+      timer.cancel(false);
+    }
+
+    long delay = (earlyRenewalDue ? lastSent + RETRY_NANOS : due) - System.nanoTime();
+    timer = transport.schedule(this::renew, Math.min(delay, nanosLeft()));
+  }
+
+  /** Returns false if a renewal is in flight, which happens if a timer was cancelled too late. */
+  private synchronized boolean beginRenewal(long sent) {
+    if (renewing) {
+      return false;
+    }
+
+    renewing = true;
+    earlyRenewalDue = false;
+    lastSent = sent;
+    return true;
   }
 
   private void renew() {
     long sent = System.nanoTime();
     // The short timeout leaves time to try other endpoints.
     long nanos = Math.min(Math.min(ttlNanos / 6, MAX_RENEWAL_NANOS), nanosLeft());
-    if (isLost()) {
+    if (isLost() || !beginRenewal(sent)) {
       return;
     }
     transport

@@ -1,14 +1,18 @@
 package io.github.kvstore.client;
 
 import io.github.kvstore.v1.PutResponse;
+import io.grpc.Status.Code;
 import io.grpc.SynchronizationContext;
 import java.time.Duration;
+import java.util.ArrayDeque;
 import java.util.List;
 import java.util.Optional;
 import java.util.OptionalLong;
+import java.util.Queue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import java.util.function.Consumer;
+import java.util.function.Supplier;
 
 /**
  * Acquires a lock without occupying a thread: grants a lease, creates the key, and watches the key
@@ -18,20 +22,30 @@ import java.util.function.Consumer;
  * outcome was applied. All state changes run in {@code serial}.
  */
 final class LockAcquisition {
+  private static final System.Logger LOG = System.getLogger(KvLock.class.getName());
+
+  /** Shorter steps would time out on healthy nodes. */
+  private static final Duration MIN_STEP_TIMEOUT = Duration.ofSeconds(1);
+
+  private static final int MAX_ABANDONED_LEASES = 16;
 
   private final SynchronizationContext serial =
       new SynchronizationContext((thread, error) -> abort(error));
   private final CompletableFuture<KvLock> result = new CompletableFuture<>();
+  private final Queue<Long> abandonedLeases = new ArrayDeque<>();
   private final Transport transport;
   private final Duration timeout;
+  private final Duration stepTimeout;
   private final String name;
   private final JsonText value;
-  private final Duration ttl;
+  private final Supplier<Duration> ttl;
   private final boolean wait;
   private Attempt attempt; // null between attempts
   private CompletableFuture<Void> cleanup = CompletableFuture.completedFuture(null);
   private boolean everGranted; // distinguishes an outage from a wrong endpoint
   private boolean aborted;
+  private boolean warned;
+  private int initialTimeouts;
   private int retries;
 
   private LockAcquisition(
@@ -40,8 +54,20 @@ final class LockAcquisition {
     this.timeout = timeout;
     this.name = Checks.key(name);
     this.value = new JsonText(transport.json().encode(options.value));
-    this.ttl = options.ttl;
+    this.ttl = options.ttl == null ? transport.defaultLockTtl()::get : () -> options.ttl;
     this.wait = wait;
+    this.stepTimeout =
+        wait && transport.endpoints().size() > 1 ? stepTimeout(timeout, options.timeout) : timeout;
+  }
+
+  /** Keeps half of the acquisition's time limit, if it has one, for another endpoint. */
+  private static Duration stepTimeout(Duration timeout, Duration limit) {
+    if (limit == null) {
+      return timeout;
+    }
+
+    Duration half = limit.dividedBy(2);
+    return half.compareTo(MIN_STEP_TIMEOUT) >= 0 && half.compareTo(timeout) < 0 ? half : timeout;
   }
 
   static PendingResource<KvLock> lock(
@@ -102,13 +128,53 @@ final class LockAcquisition {
   }
 
   private void attemptFailed(Throwable error) {
-    CompletableFuture<Void> abandoned = abandonAttempt();
-    if (wait && everGranted && error instanceof KvException cause && isTransient(cause)) {
+    if (wait && error instanceof KvException cause && allowRetry(cause)) {
       long delay = Retries.backoff(retries++, cause);
-      abandoned.thenRun(() -> transport.schedule(this::startAttempt, delay));
+      abandonAttempt().thenRun(() -> transport.schedule(this::startAttempt, delay));
     } else {
       abort(error);
     }
+  }
+
+  /** Until the first grant, allows one timeout per endpoint, so that wrong endpoints fail. */
+  private boolean allowRetry(KvException error) {
+    if (!isTransient(error)) {
+      return false;
+    }
+    if (everGranted) {
+      return true;
+    }
+
+    // A call that spent its time on connection attempts or retries fails with their last error.
+    boolean timedOut =
+        error.code() == Code.DEADLINE_EXCEEDED
+            || System.nanoTime() - attempt.started >= Connection.CONNECT_TIMEOUT.toNanos();
+    return timedOut && ++initialTimeouts < transport.endpoints().size();
+  }
+
+  /**
+   * During a long election, an attempt's put can be applied although both the put and the
+   * revocation time out. That key would block all waiters for a whole TTL.
+   */
+  private void revokeIfAbandoned(long lease) {
+    if (abandonedLeases.remove(lease)) {
+      transport.invoke(LeaseCalls.revoke(lease), timeout);
+    }
+  }
+
+  private void warnIfPermanent(Entry holder) {
+    if (warned || holder.lease().isPresent() || holder.ttl().isPresent()) {
+      return;
+    }
+
+    warned = true;
+    String message =
+        "waiting for the lock \""
+            + name
+            + "\", but its key has no lease, so it will not expire;"
+            + " delete the key or use another name";
+    // A log handler may block, and this is a network thread.
+    transport.executor().execute(() -> LOG.log(System.Logger.Level.WARNING, message));
   }
 
   private static boolean isTransient(KvException error) {
@@ -123,6 +189,11 @@ final class LockAcquisition {
       if (attempt.lease == null) {
         attempt.grant.abandon().run();
       } else {
+        abandonedLeases.add(attempt.lease.id());
+        if (abandonedLeases.size() > MAX_ABANDONED_LEASES) {
+          abandonedLeases.remove();
+        }
+
         // If the revocation fails, the lease expires.
         cleanup = attempt.lease.abandon().exceptionally(error -> null);
       }
@@ -133,7 +204,8 @@ final class LockAcquisition {
 
   /** The part of an acquisition that uses one lease. */
   private final class Attempt {
-    final PendingResource<Lease> grant = Lease.open(transport, timeout, ttl);
+    final long started = System.nanoTime();
+    final PendingResource<Lease> grant = Lease.open(transport, timeout, stepTimeout, ttl);
     // After a reset, a key that is still missing may have had a holder in between.
     final KeyObserver observer = new KeyObserver(true);
     Lease lease;
@@ -151,7 +223,7 @@ final class LockAcquisition {
       pendingPut =
           transport.invoke(
               transport.calls().put(name, value, PutOptions.ifAbsent().withLease(lease.id())),
-              timeout);
+              stepTimeout);
       after(pendingPut, response -> acquired(((PutResponse) response).getVersion()));
     }
 
@@ -161,7 +233,7 @@ final class LockAcquisition {
         return;
       }
       if (watch == null) {
-        watch = WatchStream.open(transport, timeout, KeyObserver.options(name));
+        watch = WatchStream.open(transport, stepTimeout, KeyObserver.options(name));
       }
       after(watch.next(), changes -> observed(observer.states(changes)));
     }
@@ -177,6 +249,8 @@ final class LockAcquisition {
       } else if (holder.get().lease().equals(OptionalLong.of(lease.id()))) {
         acquired(holder.get().version()); // A delayed put was applied.
       } else {
+        holder.get().lease().ifPresent(LockAcquisition.this::revokeIfAbandoned);
+        warnIfPermanent(holder.get());
         occupied();
       }
     }
@@ -188,7 +262,10 @@ final class LockAcquisition {
       }
       stopCalls();
       attempt = null;
-      result.complete(new KvLock(name, token, lease));
+
+      var lock = new KvLock(name, token, lease);
+      RevocationWatch.start(lock);
+      result.complete(lock);
     }
 
     void stopCalls() {

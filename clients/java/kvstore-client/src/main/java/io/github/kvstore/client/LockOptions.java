@@ -4,9 +4,9 @@ import java.time.Duration;
 
 /** Immutable options for acquiring a lock or campaigning in an election. */
 public final class LockOptions {
-  private static final LockOptions DEFAULTS = new LockOptions(Duration.ofSeconds(10), null, null);
+  private static final LockOptions DEFAULTS = new LockOptions(null, null, null);
 
-  final Duration ttl;
+  final Duration ttl; // null for the cluster's default
   final Object value;
   final Duration timeout; // null to wait indefinitely
 
@@ -16,7 +16,10 @@ public final class LockOptions {
     this.timeout = timeout;
   }
 
-  /** Returns the defaults: a TTL of 10 seconds, the value null, and no timeout. */
+  /**
+   * Returns the defaults: the value null, no timeout, and a TTL of ten times the cluster's election
+   * timeout, at least 10 seconds.
+   */
   public static LockOptions defaults() {
     return DEFAULTS;
   }

@@ -73,10 +73,9 @@ public final class PrefixCache<T> implements AutoCloseable {
       CacheOptions options,
       Function<Entry, T> decoder) {
     var cache = new PrefixCache<>(transport, timeout, prefix, options, decoder);
-    Node node = transport.endpoint();
     Future<?> timer =
         transport.schedule(
-            () -> cache.serial.execute(() -> cache.timeOut(node, timeout)), timeout.toNanos());
+            () -> cache.serial.execute(() -> cache.timeOut(timeout)), timeout.toNanos());
     cache.ready.whenComplete((unused, error) -> timer.cancel(false));
     cache.follow();
     return new PendingResource<>(cache.ready, cache::close);
@@ -202,13 +201,13 @@ public final class PrefixCache<T> implements AutoCloseable {
     }
   }
 
-  private void timeOut(Node node, Duration timeout) {
+  private void timeOut(Duration timeout) {
     if (!ready.isDone()) {
       KvException error =
           Errors.deadlineExceeded(
               "the cache of \"%s\" did not load within %s ms"
                   .formatted(prefix, timeout.toMillis()));
-      transport.failedAt(node, error);
+      source.expire(error);
       fail(error);
     }
   }

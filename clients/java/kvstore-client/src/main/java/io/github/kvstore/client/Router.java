@@ -203,7 +203,7 @@ final class Router {
   }
 
   /** Makes a single attempt, whose result is null after an error. */
-  private static <Q, R> CompletableFuture<R> probe(
+  private <Q, R> CompletableFuture<R> probe(
       Node node,
       MethodDescriptor<Q, R> method,
       Q request,
@@ -215,6 +215,11 @@ final class Router {
             method, CallOptions.DEFAULT.withDeadlineAfter(timeout.toNanos(), TimeUnit.NANOSECONDS));
     call.start(
         new ClientCall.Listener<>() {
+          @Override
+          public void onHeaders(Metadata headers) {
+            transport.defaultLockTtl().observe(method, headers);
+          }
+
           @Override
           public void onMessage(R response) {
             result.complete(response);

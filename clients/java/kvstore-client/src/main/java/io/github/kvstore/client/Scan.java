@@ -20,6 +20,7 @@ import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Consumer;
 import java.util.stream.Stream;
@@ -36,6 +37,7 @@ final class Scan implements AutoCloseable {
   private final Transport transport;
   private final ScanRequest request;
   private final OptionalLong deadline; // for the whole scan
+  private final FailoverLimit failover;
   private final boolean paged;
   private RangeQuery<Entry> unreadPages;
   private Iterator<Entry> page = Collections.emptyIterator();
@@ -53,6 +55,7 @@ final class Scan implements AutoCloseable {
     this.transport = client.transport;
     this.deadline =
         total == null ? OptionalLong.empty() : OptionalLong.of(System.nanoTime() + total.toNanos());
+    this.failover = new FailoverLimit(transport, total == null ? client.timeout : total);
     // A broken stream would lose its snapshot, and a filtered stream can be silent for any time.
     this.paged = options.consistency == Consistency.SNAPSHOT || !options.filter.isEmpty();
     this.unreadPages = paged ? RangeQuery.entries(range, options, transport.json()) : null;
@@ -142,13 +145,26 @@ final class Scan implements AutoCloseable {
   private Entry nextFromStream() throws InterruptedException {
     long until = nextDeadline();
     var retries = new Retries(transport, until);
+    failover.reset();
+
     while (true) {
       Attempt current = attempt;
       if (current == null) {
         Futures.await(transport.checkVersion(request, timeLeft(until)));
         current = connect();
       }
-      Optional<ScanResponse> message = current.take(timeLeft(until));
+
+      Optional<ScanResponse> message;
+      try {
+        message = current.take(Math.min(timeLeft(until).toNanos(), failover.nanos()));
+      } catch (TimeoutException e) {
+        // The next iteration resumes on another endpoint, or throws if no time is left.
+        transport.failedAt(current.node, Errors.deadlineExceeded("the scan received no entry"));
+        failover.recordTimeout();
+        disconnect();
+        continue;
+      }
+
       checkOpen();
       if (message.isPresent()) {
         if (!message.get().getKey().equals(lastKey)) {
@@ -241,12 +257,10 @@ final class Scan implements AutoCloseable {
     private final AtomicInteger bufferedBytes = new AtomicInteger();
 
     /** Returns an empty result at the end of the stream. */
-    Optional<ScanResponse> take(Duration timeout) throws InterruptedException {
-      Optional<ScanResponse> message = received.poll(timeout.toNanos(), TimeUnit.NANOSECONDS);
+    Optional<ScanResponse> take(long nanos) throws InterruptedException, TimeoutException {
+      Optional<ScanResponse> message = received.poll(nanos, TimeUnit.NANOSECONDS);
       if (message == null) {
-        KvException timedOut = Errors.deadlineExceeded("the scan timed out waiting for an entry");
-        transport.failedAt(node, timedOut);
-        throw timedOut;
+        throw new TimeoutException();
       }
       int size = message.map(ScanResponse::getSerializedSize).orElse(0);
       int before = bufferedBytes.getAndAdd(-size);

@@ -39,8 +39,11 @@ final class SessionStream {
   private final Map<Long, InFlight> inFlight = new HashMap<>();
   private final Transport transport;
   private final Duration timeout;
+  private final long openDeadline;
   private final Retries retries;
-  private Node node;
+  private final FailoverLimit failover;
+  private volatile Node node;
+  private Listener listener; // null between attempts
   private ClientCall<SessionRequest, SessionResponse> call; // null without an open stream
   private long lastId;
   private Supplier<KvException> rejection; // null while operations are accepted
@@ -48,7 +51,9 @@ final class SessionStream {
   private SessionStream(Transport transport, Duration timeout) {
     this.transport = transport;
     this.timeout = timeout;
-    this.retries = new Retries(transport, System.nanoTime() + timeout.toNanos());
+    this.failover = new FailoverLimit(transport, timeout);
+    this.openDeadline = System.nanoTime() + timeout.toNanos();
+    this.retries = new Retries(transport, openDeadline);
   }
 
   static PendingResource<SessionStream> open(Transport transport, Duration timeout) {
@@ -59,7 +64,14 @@ final class SessionStream {
         stream.opened, () -> stream.serial.execute(() -> stream.end(Status.OK, new Metadata())));
   }
 
-  static Status timedOut(Duration timeout) {
+  /** Steers the next session away from this node, and returns the operation's error. */
+  KvException operationTimedOut(boolean write) {
+    KvException error = Errors.of(timedOut(timeout), null, write);
+    transport.failedAt(node, error);
+    return error;
+  }
+
+  private static Status timedOut(Duration timeout) {
     return Status.DEADLINE_EXCEEDED.withDescription(
         "the session received no response within " + timeout.toMillis() + " ms");
   }
@@ -115,9 +127,30 @@ final class SessionStream {
     if (!ended.isDone()) {
       node = transport.endpoint();
       call = transport.newStream(node, KvServiceGrpc.getSessionMethod());
-      call.start(new Listener(), new Metadata());
+      var attempt = new Listener();
+      listener = attempt;
+      call.start(attempt, new Metadata());
       call.request(Integer.MAX_VALUE); // The session's window bounds the responses.
+
+      if (failover.nanos() < openDeadline - System.nanoTime()) {
+        Future<?> timer =
+            transport.schedule(() -> attempt.ifCurrent(this::failOver), failover.nanos());
+        opened.whenComplete((stream, error) -> timer.cancel(false));
+      }
     }
+  }
+
+  /** Retries the opening on the next endpoint, which is safe because no operation was sent. */
+  private void failOver() {
+    if (opened.isDone()) {
+      return;
+    }
+
+    String message = node + " did not accept the session in time";
+    call.cancel(message, null);
+    transport.failedAt(node, Errors.deadlineExceeded(message));
+    failover.recordTimeout();
+    connect();
   }
 
   private void receive(SessionResponse message) {
@@ -142,6 +175,7 @@ final class SessionStream {
 
   private void closed(Status status, Metadata trailers) {
     call = null;
+    listener = null;
     if (opened.isDone()) {
       end(status, trailers);
     } else {
@@ -201,17 +235,26 @@ final class SessionStream {
     /** Only the response headers confirm that the server has accepted the stream. */
     @Override
     public void onHeaders(Metadata headers) {
-      serial.execute(() -> opened.complete(SessionStream.this));
+      ifCurrent(() -> opened.complete(SessionStream.this));
     }
 
     @Override
     public void onMessage(SessionResponse message) {
-      serial.execute(() -> receive(message));
+      ifCurrent(() -> receive(message));
     }
 
     @Override
     public void onClose(Status status, Metadata trailers) {
-      serial.execute(() -> closed(status, trailers));
+      ifCurrent(() -> closed(status, trailers));
+    }
+
+    void ifCurrent(Runnable action) {
+      serial.execute(
+          () -> {
+            if (listener == this) {
+              action.run();
+            }
+          });
     }
   }
 }

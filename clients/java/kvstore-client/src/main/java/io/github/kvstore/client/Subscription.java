@@ -1,6 +1,5 @@
 package io.github.kvstore.client;
 
-import java.time.Duration;
 import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
@@ -29,14 +28,12 @@ public final class Subscription implements AutoCloseable {
   }
 
   static PendingResource<Subscription> open(
-      Transport transport,
-      Duration timeout,
-      WatchOptions options,
-      Consumer<? super Change> listener) {
+      AsyncKvClient client, WatchOptions options, Consumer<? super Change> listener) {
     Objects.requireNonNull(listener, "listener");
-    var source = WatchStream.open(transport, timeout, options);
+    Transport transport = client.transport;
+    var source = WatchStream.open(transport, client.timeout, options);
     var subscription = new Subscription(transport, source, listener);
-    var first = source.next();
+    var first = source.first(client.timeoutOverride);
     first.thenRun(() -> subscription.consume(first));
     return new PendingResource<>(first.thenApply(changes -> subscription), subscription::close);
   }

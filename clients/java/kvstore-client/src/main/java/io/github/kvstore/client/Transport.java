@@ -33,6 +33,7 @@ final class Transport {
   private final AtomicReference<Node> preferred;
   private final Router router;
   private final VersionCheck versionCheck = new VersionCheck(this);
+  private final DefaultLockTtl defaultLockTtl = new DefaultLockTtl();
   private final Map<Object, Runnable> closeHooks = new ConcurrentHashMap<>();
   private final AtomicBoolean closed = new AtomicBoolean();
 
@@ -64,6 +65,10 @@ final class Transport {
     return router;
   }
 
+  DefaultLockTtl defaultLockTtl() {
+    return defaultLockTtl;
+  }
+
   List<Node> endpoints() {
     return endpoints;
   }
@@ -93,7 +98,12 @@ final class Transport {
 
   /** Starts a call with retries. The future completes on an event loop or the timer. */
   <R> CompletableFuture<R> invoke(Call<?, R, ?> call, Duration timeout) {
-    return new UnaryCall<>(this, call, timeout).start();
+    return new UnaryCall<>(this, call, timeout, null).start();
+  }
+
+  /** Like {@link #invoke}, for a read so cheap that a slow response suggests a frozen node. */
+  <R> CompletableFuture<R> invokeWithFailoverLimit(Call<?, R, ?> call, Duration timeout) {
+    return new UnaryCall<>(this, call, timeout, new FailoverLimit(this, timeout)).start();
   }
 
   /** Makes a blocking call. */

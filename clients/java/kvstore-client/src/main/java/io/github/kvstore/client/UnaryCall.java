@@ -26,6 +26,7 @@ final class UnaryCall<Q, R> {
   private final Duration timeout;
   private final long deadline;
   private final Retries retries;
+  private final FailoverLimit failover; // null if an endpoint gets all the remaining time
 
   // Keeps the caller's tracing values, but not the cancellation of a surrounding server call.
   private final Context context = Context.current().fork();
@@ -34,12 +35,13 @@ final class UnaryCall<Q, R> {
   private Node leader;
   private volatile Attempt current;
 
-  UnaryCall(Transport transport, Call<Q, R, ?> call, Duration timeout) {
+  UnaryCall(Transport transport, Call<Q, R, ?> call, Duration timeout, FailoverLimit failover) {
     this.transport = transport;
     this.call = call;
     this.timeout = timeout;
     this.deadline = System.nanoTime() + timeout.toNanos();
     this.retries = new Retries(transport, deadline);
+    this.failover = failover;
   }
 
   CompletableFuture<R> start() {
@@ -90,6 +92,8 @@ final class UnaryCall<Q, R> {
       // Keep half of the time for the leader, so that a frozen follower fails no call.
       attempt = new Attempt(follower, remaining / 2, true);
       follower = null;
+    } else if (failover != null && failover.nanos() < remaining) {
+      attempt = new Attempt(transport.endpoint(), failover.nanos(), true);
     } else {
       attempt = new Attempt(leader != null ? leader : transport.endpoint(), remaining, false);
       leader = null;
@@ -118,7 +122,10 @@ final class UnaryCall<Q, R> {
   }
 
   private void retry(Attempt failed, KvException error) {
-    if (failed.atFollower && error instanceof DeadlineExceededException) {
+    if (failed.retryOnTimeout && error instanceof DeadlineExceededException) {
+      if (failover != null) {
+        failover.recordTimeout();
+      }
       transport.failedAt(failed.node, error);
       attemptAfter(0);
       return;
@@ -141,17 +148,17 @@ final class UnaryCall<Q, R> {
   private final class Attempt extends ClientCall.Listener<R> {
     private final Node node;
     private final Deadline limit;
-    private final boolean atFollower;
+    private final boolean retryOnTimeout;
 
     // Set only after the request is written, because ClientCall is not thread-safe.
     private final AtomicReference<ClientCall<Q, R>> cancellable = new AtomicReference<>();
     private volatile boolean sent;
     private R response;
 
-    Attempt(Node node, long nanos, boolean atFollower) {
+    Attempt(Node node, long nanos, boolean retryOnTimeout) {
       this.node = node;
       this.limit = Deadline.after(nanos, TimeUnit.NANOSECONDS);
-      this.atFollower = atFollower;
+      this.retryOnTimeout = retryOnTimeout;
     }
 
     void send() {
@@ -190,6 +197,7 @@ final class UnaryCall<Q, R> {
     @Override
     public void onHeaders(Metadata headers) {
       transport.router().observeEpoch(headers);
+      transport.defaultLockTtl().observe(call.method(), headers);
     }
 
     @Override

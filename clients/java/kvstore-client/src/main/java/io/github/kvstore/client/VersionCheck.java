@@ -65,7 +65,7 @@ final class VersionCheck {
   private void poll(CompletableFuture<Void> result, long deadline, long lastPoll) {
     Duration remaining = Duration.ofNanos(deadline - System.nanoTime());
     transport
-        .invoke(transport.calls().ring(), remaining)
+        .invokeWithFailoverLimit(transport.calls().ring(), remaining)
         .whenComplete(
             (ring, error) -> {
               int version = error == null ? ring.getClusterVersion() : 0;

@@ -54,12 +54,10 @@ public final class Watch<T> implements Iterable<T>, AutoCloseable {
   }
 
   static <T> PendingResource<Watch<T>> open(
-      Transport transport,
-      Duration timeout,
-      WatchOptions options,
-      Function<List<Change>, List<T>> toEvents) {
-    var source = WatchStream.open(transport, timeout, options);
-    return new PendingResource<>(source.next(), source::close)
+      AsyncKvClient client, WatchOptions options, Function<List<Change>, List<T>> toEvents) {
+    Transport transport = client.transport;
+    var source = WatchStream.open(transport, client.timeout, options);
+    return new PendingResource<>(source.first(client.timeoutOverride), source::close)
         .map(first -> new Watch<>(transport, source, toEvents, first));
   }
 

@@ -28,7 +28,7 @@ final class WatchStream {
   /** Release 0.2.0 has no heartbeats, and sends a token every 30 seconds. */
   private static final long MAX_SILENCE_NANOS = TimeUnit.SECONDS.toNanos(90);
 
-  /** Only the retry count limits the start, because a node may be reading a large state. */
+  /** By default only the retry count limits the start, because a large state takes time. */
   private static final long START_NANOS = TimeUnit.DAYS.toNanos(1);
 
   private final SynchronizationContext serial =
@@ -36,6 +36,7 @@ final class WatchStream {
   private final CompletableFuture<Void> ended = new CompletableFuture<>();
   private final Transport transport;
   private final WatchCursor cursor;
+  private final FailoverLimit failover;
   private final long minSilenceNanos;
   private long silenceNanos;
   private Retries startRetries; // null once a node has responded
@@ -46,22 +47,24 @@ final class WatchStream {
   private long timerGeneration;
   private Throwable failure;
 
-  private WatchStream(Transport transport, WatchOptions options, Duration silence) {
+  private WatchStream(
+      Transport transport, Duration timeout, WatchOptions options, Duration silence) {
     this.transport = transport;
     this.cursor = new WatchCursor(options, transport.json());
+    this.failover = new FailoverLimit(transport, timeout);
     this.minSilenceNanos = silence.toNanos();
     this.silenceNanos = minSilenceNanos;
     this.startRetries = new Retries(transport, System.nanoTime() + START_NANOS);
   }
 
-  /** Starts a watch. The timeout applies only to the cluster version check. */
+  /** Starts a watch. The timeout limits the cluster version check, and sets the failover limit. */
   static WatchStream open(Transport transport, Duration timeout, WatchOptions options) {
     return open(transport, timeout, options, SILENCE);
   }
 
   static WatchStream open(
       Transport transport, Duration timeout, WatchOptions options, Duration silence) {
-    var stream = new WatchStream(transport, options, silence);
+    var stream = new WatchStream(transport, timeout, options, silence);
     stream.ended.thenRun(transport.onClose(() -> stream.end(Errors.closed("the client"))));
     transport
         .checkVersion(stream.cursor.request(), timeout)
@@ -74,6 +77,26 @@ final class WatchStream {
               }
             });
     return stream;
+  }
+
+  /** Like {@link #next}, for the message that establishes the watch. The limit may be null. */
+  CompletableFuture<List<Change>> first(Duration limit) {
+    CompletableFuture<List<Change>> first = next();
+    if (limit == null) {
+      return first;
+    }
+
+    Runnable check =
+        () -> {
+          if (!first.isDone()) {
+            expireNow(
+                Errors.deadlineExceeded(
+                    "the watch was not established within " + limit.toMillis() + " ms"));
+          }
+        };
+    Future<?> deadline = transport.schedule(() -> serial.execute(check), limit.toNanos());
+    first.whenComplete((changes, error) -> deadline.cancel(false));
+    return first;
   }
 
   /** Returns the changes of the next message, possibly none. Only one call may be pending. */
@@ -93,6 +116,20 @@ final class WatchStream {
 
   void close() {
     end(Errors.closed("the watch"));
+  }
+
+  /** Ends the watch because its caller timed out, and steers later calls away from its node. */
+  void expire(KvException error) {
+    serial.execute(() -> expireNow(error));
+  }
+
+  private void expireNow(KvException error) {
+    if (attempt != null) {
+      transport.failedAt(attempt.node, error);
+    }
+
+    disconnect(); // Discards a message that is already queued in serial.
+    end(error);
   }
 
   private void end(Throwable error) {
@@ -129,13 +166,16 @@ final class WatchStream {
 
   private void requestMessage() {
     if (attempt != null && demand != null) {
-      startTimer(this::timeOut, silenceNanos);
+      long nanos = attempt.isSilent() ? Math.min(failover.nanos(), silenceNanos) : silenceNanos;
+      startTimer(() -> timeOut(nanos), nanos);
       attempt.call.request(1);
     }
   }
 
   private void receive(WatchResponse message) {
     stopTimer();
+    failover.reset();
+
     boolean hasToken = !message.getToken().isEmpty();
     if (!hasToken && message.getEventsCount() == 0 && !message.getReset()) {
       attempt.heartbeats = true;
@@ -157,8 +197,12 @@ final class WatchStream {
     demand = null;
   }
 
-  private void timeOut() {
-    long millis = TimeUnit.NANOSECONDS.toMillis(silenceNanos);
+  private void timeOut(long nanos) {
+    if (attempt.isSilent()) {
+      failover.recordTimeout();
+    }
+
+    long millis = TimeUnit.NANOSECONDS.toMillis(nanos);
     // The limit doubles so that a large message can pass a slow link.
     silenceNanos = Math.min(2 * silenceNanos, MAX_SILENCE_NANOS);
     retry(
@@ -207,6 +251,10 @@ final class WatchStream {
         transport.newStream(node, KvServiceGrpc.getWatchMethod());
     boolean heartbeats;
     boolean responded;
+
+    boolean isSilent() {
+      return !heartbeats && !responded;
+    }
 
     @Override
     public void onMessage(WatchResponse message) {

@@ -78,10 +78,15 @@ final class ScriptedNode extends KvServiceGrpc.KvServiceImplBase implements Auto
   final Inbox<RenewLeasesRequest, RenewLeasesResponse> renewals = new Inbox<>();
   final Inbox<BlockingQueue<SessionRequest>, SessionResponse> sessions = new Inbox<>();
   final BlockingQueue<Long> revoked = new LinkedBlockingQueue<>();
+  final BlockingQueue<Integer> grantedTtls = new LinkedBlockingQueue<>();
+  volatile String lockTtl;
   volatile int clusterVersion = 3;
   private final AtomicLong lastLease = new AtomicLong();
   final FakeNode server =
-      new FakeNode(this, 0, builder -> builder.intercept(new EagerSessionHeaders()));
+      new FakeNode(
+          this,
+          0,
+          builder -> builder.intercept(new EagerSessionHeaders()).intercept(new LockTtlHeader()));
 
   @Override
   public void watch(WatchRequest request, StreamObserver<WatchResponse> out) {
@@ -115,6 +120,7 @@ final class ScriptedNode extends KvServiceGrpc.KvServiceImplBase implements Auto
 
   @Override
   public void grantLease(GrantLeaseRequest request, StreamObserver<GrantLeaseResponse> out) {
+    grantedTtls.add(request.getTtl());
     FakeNode.respond(
         out, GrantLeaseResponse.newBuilder().setId(lastLease.incrementAndGet()).build());
   }
@@ -146,6 +152,26 @@ final class ScriptedNode extends KvServiceGrpc.KvServiceImplBase implements Auto
   @Override
   public void close() {
     server.close();
+  }
+
+  private final class LockTtlHeader implements ServerInterceptor {
+    @Override
+    public <Q, R> ServerCall.Listener<Q> interceptCall(
+        ServerCall<Q, R> call, Metadata headers, ServerCallHandler<Q, R> next) {
+      return next.startCall(
+          new io.grpc.ForwardingServerCall.SimpleForwardingServerCall<>(call) {
+            @Override
+            public void sendHeaders(Metadata response) {
+              if (lockTtl != null
+                  && getMethodDescriptor().equals(KvServiceGrpc.getGetRingMethod())) {
+                response.put(
+                    Metadata.Key.of("kvstore-lock-ttl", Metadata.ASCII_STRING_MARSHALLER), lockTtl);
+              }
+              super.sendHeaders(response);
+            }
+          },
+          headers);
+    }
   }
 
   /** A real node sends a session's headers at once, but grpc-java waits for the first response. */

@@ -52,6 +52,16 @@ class StreamsNodeTest {
   }
 
   @Test
+  void holdersDetectARevocationLongBeforeTheirNextRenewal() throws Exception {
+    var options = LockOptions.defaults().withTtl(Duration.ofMinutes(10));
+    for (KvLock lock :
+        List.of(client.lock(key, options), client.election(prefix + "b").campaign(1, options))) {
+      client.revokeLease(lock.lease().id());
+      assertThat(lock.lease().lost().get()).isInstanceOf(LeaseNotFoundException.class);
+    }
+  }
+
+  @Test
   void listenersShareOneThreadAndMayMakeBlockingCalls() throws Exception {
     ExecutorService executor = Executors.newSingleThreadExecutor();
     try (var shared = KvClient.builder().executor(executor).build()) {
