@@ -32,7 +32,7 @@ const EARLY_RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 const RENEWAL_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
 /// Timeout for revoking an abandoned lease.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Client {
     /// Creates a lease. Adds a `request_id` if there is none.

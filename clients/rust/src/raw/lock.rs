@@ -14,11 +14,11 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-use super::lease::{LEASE_NOT_FOUND, RevokeOnDrop};
+use super::lease::{CLEANUP_TIMEOUT, LEASE_NOT_FOUND, RevokeOnDrop};
 use super::{Client, Failure, Lease, Watch, request_id};
 use crate::proto::v1::{
-    Condition, DeleteRequest, EventKind, GetRingRequest, Item, PutRequest, WatchRequest, condition,
-    put_request,
+    Condition, DeleteRequest, EventKind, GetRingRequest, Item, PutRequest, RevokeLeaseRequest,
+    WatchRequest, condition, put_request,
 };
 
 /// Delay before an acquisition starts over after a transient failure.
@@ -29,6 +29,9 @@ const WATCH_DELAY: Duration = Duration::from_millis(100);
 
 /// Delay before a holder tries again to establish its watch.
 const WATCH_RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// Number of its own abandoned leases that a waiter remembers.
+const ABANDONED_MAX: usize = 64;
 
 impl Client {
     /// Acquires the lock `key` with a new lease of `ttl` seconds, and stores the JSON text `value`
@@ -70,18 +73,28 @@ impl Client {
         on_wait: &(dyn Fn(&Item) + Sync),
     ) -> Result<Option<Lock>, Failure> {
         let mut give_up = pin!(give_up);
+        let mut abandoned = Vec::new();
         let mut granted = Ok(self.first_lease(ttl, give_up.as_mut()).await?);
         loop {
             let failure = match granted {
                 Ok(lease) => {
                     let cleanup = RevokeOnDrop::new(&lease);
-                    let acquire =
-                        Box::pin(self.acquire(key, value, &lease, give_up.as_mut(), on_wait));
+                    let acquire = Box::pin(self.acquire(
+                        key,
+                        value,
+                        &lease,
+                        &abandoned,
+                        give_up.as_mut(),
+                        on_wait,
+                    ));
                     let outcome = Box::pin(lease.hold(acquire)).await.flatten();
                     if let Ok(Some(token)) = outcome {
                         cleanup.disarm();
                         return Ok(Some(Lock { lease, key: key.to_owned(), token }));
                     }
+
+                    abandoned.insert(0, lease.id());
+                    abandoned.truncate(ABANDONED_MAX);
                     // This also undoes a put whose outcome is unknown.
                     lease.abandon().await;
                     cleanup.disarm();
@@ -170,6 +183,7 @@ impl Client {
         key: &str,
         value: &str,
         lease: &Lease,
+        abandoned: &[u64],
         mut give_up: impl Future<Output = ()> + Unpin,
         on_wait: &(dyn Fn(&Item) + Sync),
     ) -> Result<Option<u64>, Failure> {
@@ -181,7 +195,7 @@ impl Client {
             tokio::select! {
                 biased;
                 () = &mut give_up => return Ok(None),
-                own = holders.until_available(lease.id(), on_wait) => if let Some(token) = own? {
+                own = holders.until_available(lease, abandoned, on_wait) => if let Some(token) = own? {
                     break token;
                 },
             }
@@ -268,13 +282,18 @@ impl Lock {
 
     /// Deletes the lock's key and revokes its lease. Neither affects a later holder.
     pub async fn release(mut self) -> Result<(), Failure> {
-        let client = &mut self.lease.client;
-        *client = client.with_deadline(Instant::now() + client.timeout);
+        let client = self.lease.client.clone();
+        let deadline = Instant::now() + client.timeout;
+
         // The delete only wakes the waiters sooner, because the revocation removes the key too.
-        let request =
-            DeleteRequest { key: self.key, if_version: Some(self.token), request_id: None };
-        // A frozen node must leave time for the revocation at the next endpoint.
-        let deleted = client.with_timeout(client.timeout / 2).delete(request).await;
+        let request = DeleteRequest {
+            key: self.key,
+            if_version: Some(self.token),
+            request_id: Some(request_id()),
+        };
+        let deleted = client.with_failover(|| client.delete(request.clone())).await;
+
+        self.lease.client = client.with_deadline(deadline.max(Instant::now() + CLEANUP_TIMEOUT));
         match (deleted, self.lease.revoke().await) {
             (Err(failure), Err(_)) if failure.reason != "VERSION_MISMATCH" => Err(failure),
             _ => Ok(()),
@@ -317,16 +336,23 @@ impl<'a> LockWatch<'a> {
 
     /// Waits until the lock is free. Returns the fencing token instead if the key turns out to have
     /// the waiter's own `lease`, because a delayed attempt was applied.
+    ///
+    /// During an election, a put can be applied although both it and the revocation of its lease
+    /// time out. Such an `abandoned` lease is revoked here, or it would hold the lock for a whole TTL.
     async fn until_available(
         &mut self,
-        lease: u64,
+        lease: &Lease,
+        abandoned: &[u64],
         on_wait: &(dyn Fn(&Item) + Sync),
     ) -> Result<Option<u64>, Failure> {
         while let Some(holder) = self.next().await? {
-            if holder.lease == Some(lease) {
-                return Ok(Some(holder.version));
+            match holder.lease {
+                Some(id) if id == lease.id() => return Ok(Some(holder.version)),
+                Some(id) if abandoned.contains(&id) => {
+                    lease.client.revoke_lease(RevokeLeaseRequest { id }).await?;
+                }
+                _ => on_wait(&holder),
             }
-            on_wait(&holder);
         }
         Ok(None)
     }

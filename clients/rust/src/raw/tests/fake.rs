@@ -25,6 +25,8 @@ use crate::proto::v1::GetRingResponse;
 pub(super) enum Step {
     /// Responds with an empty message. A watch then stays open.
     Succeed,
+    /// Like `Succeed`, but with this encoded message.
+    Respond(&'static [u8]),
     /// Fails without a reason, as a proxy does.
     Bare(Code),
     /// Fails with a reason, as a node does.
@@ -156,6 +158,9 @@ impl FakeNode {
         let info = |reason| ErrorDetails::with_error_info(reason, "kvstore", []);
         let status = match step {
             Step::Succeed => return self.succeed(responder, &response, method == "Watch").await,
+            Step::Respond(message) => {
+                return self.succeed(responder, message, method == "Watch").await;
+            }
             Step::Bare(code) => Status::new(code, "scripted"),
             Step::Reject(code, reason) => {
                 Status::with_error_details(code, "scripted", info(reason))
