@@ -17,6 +17,7 @@
   <properties>
     <!-- The oldest supported generation. An application's own Spring Boot version overrides it. -->
     <spring-boot.version>3.5.16</spring-boot.version>
+    <argLine/>
   </properties>
 
   <dependencyManagement>
@@ -40,6 +41,10 @@
     <dependency>
       <groupId>org.springframework.boot</groupId>
       <artifactId>spring-boot-starter</artifactId>
+    </dependency>
+    <dependency>
+      <groupId>org.springframework</groupId>
+      <artifactId>spring-context-support</artifactId>
     </dependency>
     <dependency>
       <groupId>com.fasterxml.jackson.core</groupId>
@@ -105,6 +110,16 @@
       <artifactId>jakarta.servlet-api</artifactId>
       <scope>test</scope>
     </dependency>
+    <dependency>
+      <groupId>org.hibernate.orm</groupId>
+      <artifactId>hibernate-core</artifactId>
+      <scope>test</scope>
+    </dependency>
+    <dependency>
+      <groupId>com.h2database</groupId>
+      <artifactId>h2</artifactId>
+      <scope>test</scope>
+    </dependency>
   </dependencies>
 
   <build>
@@ -125,7 +140,7 @@
         <artifactId>maven-surefire-plugin</artifactId>
         <configuration>
           <!-- With fewer processors, CompletableFuture does not use the common pool. -->
-          <argLine>-XX:ActiveProcessorCount=4</argLine>
+          <argLine>${argLine} -XX:ActiveProcessorCount=4</argLine>
           <!-- The tests run on Spring Boot 3. examples/spring-boot/check covers Spring Boot 4. -->
           <classpathDependencyExcludes>org.springframework.boot:spring-boot-health</classpathDependencyExcludes>
         </configuration>

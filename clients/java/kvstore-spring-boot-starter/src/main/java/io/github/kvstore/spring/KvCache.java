@@ -1,6 +1,7 @@
 package io.github.kvstore.spring;
 
 import io.github.kvstore.client.Entry;
+import io.github.kvstore.client.InvalidArgumentException;
 import io.github.kvstore.client.KeyRange;
 import io.github.kvstore.client.KvClient;
 import io.github.kvstore.client.PutOptions;
@@ -13,8 +14,8 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutionException;
 import java.util.function.Consumer;
+import java.util.function.Function;
 import java.util.function.Supplier;
-import org.apache.commons.logging.Log;
 import org.apache.commons.logging.LogFactory;
 import org.springframework.cache.Cache;
 import org.springframework.cache.support.SimpleValueWrapper;
@@ -23,10 +24,11 @@ import org.springframework.util.ClassUtils;
 
 /** A Spring cache with one key per entry. */
 final class KvCache implements Cache {
-  private static final Log LOG = LogFactory.getLog(KvCache.class);
-
+  private final ThrottledLog log = new ThrottledLog(LogFactory.getLog(KvCache.class));
   private final KvClient client;
   private final CacheCodec codec;
+  private final KvCacheKeyConverter keys;
+  private final CacheExecutor executor;
   private final String name;
   private final String prefix;
   private final PutOptions options;
@@ -39,12 +41,16 @@ final class KvCache implements Cache {
   KvCache(
       KvClient client,
       CacheCodec codec,
+      KvCacheKeyConverter keys,
+      CacheExecutor executor,
       String name,
       String prefix,
       Duration ttl,
       Consumer<String> lookups) {
     this.client = client;
     this.codec = codec;
+    this.keys = keys;
+    this.executor = executor;
     this.name = name;
     this.prefix = prefix;
     this.options = ttl.isZero() ? PutOptions.defaults() : PutOptions.ttl(ttl);
@@ -113,8 +119,7 @@ final class KvCache implements Cache {
 
   @Override
   public CompletableFuture<ValueWrapper> retrieve(Object key) {
-    // Leave the client's threads, because Spring chains the cached method and a blocking put.
-    return client.async().get(storeKey(key)).thenApplyAsync(this::decodeAndCount);
+    return onExecutor(client.async().get(storeKey(key)), this::decodeAndCount);
   }
 
   @Override
@@ -132,21 +137,28 @@ final class KvCache implements Cache {
 
   @Override
   public void put(Object key, Object value) {
-    client.putText(storeKey(key), codec.encode(value), options);
+    store(storeKey(key), value);
   }
 
   @Override
   public ValueWrapper putIfAbsent(Object key, Object value) {
     String storeKey = storeKey(key);
-    String text = codec.encode(value);
-    return client.transact(
-        txn -> {
-          ValueWrapper existing = decode(txn.get(storeKey));
-          if (existing == null) {
-            txn.putText(storeKey, text, options);
-          }
-          return existing;
-        });
+    String text = encode(value);
+    if (text != null) {
+      try {
+        return client.transact(
+            txn -> {
+              ValueWrapper existing = decode(txn.get(storeKey));
+              if (existing == null) {
+                txn.putText(storeKey, text, options);
+              }
+              return existing;
+            });
+      } catch (InvalidArgumentException e) {
+        logSkipped(value, e);
+      }
+    }
+    return decode(client.get(storeKey));
   }
 
   @Override
@@ -170,7 +182,7 @@ final class KvCache implements Cache {
   }
 
   private String storeKey(Object key) {
-    return prefix + Keys.cacheKey(key);
+    return prefix + Keys.shorten(keys.convert(key));
   }
 
   private Object callAndStore(Object key, String storeKey, Callable<?> loader) {
@@ -180,7 +192,7 @@ final class KvCache implements Cache {
     } catch (Exception e) {
       throw new ValueRetrievalException(key, loader, e);
     }
-    client.putText(storeKey, codec.encode(value), options);
+    store(storeKey, value);
     return value;
   }
 
@@ -191,24 +203,61 @@ final class KvCache implements Cache {
     if (running != null) {
       return running.result();
     }
-    client
-        .async()
-        .get(storeKey)
-        .thenApplyAsync(this::decode)
+    onExecutor(client.async().get(storeKey), this::decode)
         .thenCompose(
             cached ->
                 cached == null
-                    ? loader.get().thenCompose(value -> storeAsync(storeKey, value))
+                    ? executor
+                        .withLoader(loader)
+                        .<Object>thenApplyAsync(
+                            value -> {
+                              store(storeKey, value);
+                              return value;
+                            },
+                            executor)
                     : CompletableFuture.completedFuture(cached.get()))
-        .whenCompleteAsync((value, error) -> finish(storeKey, load, value, error));
+        .whenCompleteAsync((value, error) -> finish(storeKey, load, value, error), executor);
     return load.result();
   }
 
-  private CompletableFuture<Object> storeAsync(String storeKey, Object value) {
-    return client
-        .async()
-        .putText(storeKey, codec.encode(value), options)
-        .thenApply(version -> value);
+  /** Unlike {@code thenApplyAsync}, this also delivers a failure on the executor. */
+  private <T, R> CompletableFuture<R> onExecutor(
+      CompletableFuture<T> call, Function<T, R> function) {
+    return call.handleAsync((result, error) -> function.apply(call.join()), executor);
+  }
+
+  /** Stores a value. If it cannot be cached, this removes the older entry, which is now stale. */
+  private void store(String storeKey, Object value) {
+    String text = encode(value);
+    if (text != null) {
+      try {
+        client.putText(storeKey, text, options);
+        return;
+      } catch (InvalidArgumentException e) {
+        // For example, the entry exceeds the cluster's value size limit.
+        logSkipped(value, e);
+      }
+    }
+
+    client.delete(storeKey);
+  }
+
+  /** Returns null if the value cannot be cached. */
+  private String encode(Object value) {
+    return executor.withLoader(
+        () -> {
+          try {
+            return codec.encode(value);
+          } catch (IOException e) {
+            logSkipped(value, e);
+            return null;
+          }
+        });
+  }
+
+  private void logSkipped(Object value, Exception reason) {
+    String type = value == null ? "null" : value.getClass().getTypeName();
+    log.warn(type, "Not caching a " + type + " in cache " + name + ": " + reason.getMessage());
   }
 
   private void finish(String storeKey, Load load, Object value, Throwable error) {
@@ -235,20 +284,30 @@ final class KvCache implements Cache {
 
   private ValueWrapper decodeAndCount(Optional<Entry> entry) {
     ValueWrapper value = decode(entry);
-    lookups.accept(entry.isEmpty() ? "miss" : value == null ? "unreadable" : "hit");
+    lookups.accept(isAbsent(entry) ? "miss" : value == null ? "unreadable" : "hit");
     return value;
   }
 
   /** An unreadable entry is a miss, because a deployment may have renamed or changed its class. */
   private ValueWrapper decode(Optional<Entry> entry) {
-    if (entry.isEmpty()) {
+    if (isAbsent(entry)) {
       return null;
     }
-    try {
-      return new SimpleValueWrapper(codec.decode(entry.get().text()));
-    } catch (IOException | ClassNotFoundException | RuntimeException e) {
-      LOG.warn("Ignoring an unreadable entry of cache " + name + ": " + e);
-      return null;
-    }
+
+    return executor.withLoader(
+        () -> {
+          try {
+            return new SimpleValueWrapper(codec.decode(entry.get().text()));
+          } catch (IOException | RuntimeException e) {
+            log.warn(
+                "unreadable",
+                "Ignoring an unreadable entry of cache " + name + ": " + e.getMessage());
+            return null;
+          }
+        });
+  }
+
+  private static boolean isAbsent(Optional<Entry> entry) {
+    return entry.isEmpty() || (entry.get().isJson() && CacheCodec.isLegacy(entry.get().text()));
   }
 }

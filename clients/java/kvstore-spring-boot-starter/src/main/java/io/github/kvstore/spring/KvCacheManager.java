@@ -11,17 +11,22 @@ import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.function.BiConsumer;
 import org.springframework.cache.Cache;
 import org.springframework.cache.CacheManager;
+import org.springframework.cache.transaction.TransactionAwareCacheDecorator;
+import org.springframework.util.Assert;
+import org.springframework.util.ClassUtils;
 
 /** Provides caches that all instances of an application share. Caches are created on first use. */
 public final class KvCacheManager implements CacheManager {
   private final KvClient client;
   private final KvProperties.Cache properties;
   private final CacheCodec codec;
+  private final KvCacheKeyConverter keys;
+  private final CacheExecutor executor;
   private final Map<String, Cache> caches = new ConcurrentHashMap<>();
   private final List<BiConsumer<String, String>> listeners = new CopyOnWriteArrayList<>();
 
   /**
-   * Creates a manager that maps values with the client's codec.
+   * Creates a manager with the default serializer and key converter.
    *
    * @param trustedPackages the packages or classes of cached values, apart from JDK value types
    * @param loader the loader of those classes
@@ -31,9 +36,34 @@ public final class KvCacheManager implements CacheManager {
       KvProperties.Cache properties,
       Collection<String> trustedPackages,
       ClassLoader loader) {
+    this(client, properties, trustedPackages, loader, null, KvCacheKeyConverter.standard());
+  }
+
+  /**
+   * Creates a manager with a custom serializer or key converter.
+   *
+   * @param serializer the serializer of values, or null for the default format
+   */
+  public KvCacheManager(
+      KvClient client,
+      KvProperties.Cache properties,
+      Collection<String> trustedPackages,
+      ClassLoader loader,
+      KvCacheSerializer serializer,
+      KvCacheKeyConverter keys) {
+    Assert.state(
+        !properties.transactionAware()
+            || ClassUtils.isPresent(
+                "org.springframework.transaction.support.TransactionSynchronization",
+                KvCacheManager.class.getClassLoader()),
+        "kvstore.cache.transaction-aware needs spring-tx on the class path");
+
+    ClassLoader classes = loader == null ? ClassUtils.getDefaultClassLoader() : loader;
     this.client = client;
     this.properties = properties;
-    this.codec = new CacheCodec(client.codec(), new ValueTypes(trustedPackages, loader));
+    this.codec = new CacheCodec(trustedPackages, classes, serializer);
+    this.keys = keys;
+    this.executor = new CacheExecutor(classes);
     properties.caches().keySet().forEach(this::getCache);
   }
 
@@ -56,12 +86,17 @@ public final class KvCacheManager implements CacheManager {
     KvProperties.NamedCache named = properties.caches().get(name);
     Duration ttl = named == null ? properties.ttl() : named.ttl();
     String prefix = properties.keyPrefix() + Keys.escape(name) + "/";
-    return new KvCache(
-        client,
-        codec,
-        name,
-        prefix,
-        ttl,
-        result -> listeners.forEach(listener -> listener.accept(name, result)));
+
+    Cache cache =
+        new KvCache(
+            client,
+            codec,
+            keys,
+            executor,
+            name,
+            prefix,
+            ttl,
+            result -> listeners.forEach(listener -> listener.accept(name, result)));
+    return properties.transactionAware() ? new TransactionAwareCacheDecorator(cache) : cache;
   }
 }

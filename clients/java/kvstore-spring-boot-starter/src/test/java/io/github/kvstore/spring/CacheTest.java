@@ -9,30 +9,54 @@ import io.micrometer.core.instrument.MeterRegistry;
 import io.micrometer.core.instrument.binder.MeterBinder;
 import io.micrometer.core.instrument.simple.SimpleMeterRegistry;
 import java.io.IOException;
+import java.sql.Timestamp;
 import java.time.Duration;
+import java.time.Instant;
+import java.util.BitSet;
 import java.util.Collections;
+import java.util.Date;
 import java.util.List;
 import java.util.Optional;
 import java.util.UUID;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executors;
+import java.util.concurrent.ForkJoinPool;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.Stream;
 import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
+import org.junit.jupiter.api.extension.ExtendWith;
 import org.springframework.boot.test.context.runner.ApplicationContextRunner;
+import org.springframework.boot.test.system.CapturedOutput;
+import org.springframework.boot.test.system.OutputCaptureExtension;
 import org.springframework.cache.Cache;
 import org.springframework.cache.CacheManager;
+import org.springframework.cache.annotation.CachePut;
 import org.springframework.cache.annotation.Cacheable;
+import org.springframework.cache.interceptor.SimpleKey;
+import org.springframework.data.domain.Limit;
+import org.springframework.data.domain.PageRequest;
+import org.springframework.data.domain.Pageable;
+import org.springframework.data.domain.Sort;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionSynchronizationUtils;
 
 /** Needs a node, for example from scripts/with-node. */
 @EnabledIfEnvironmentVariable(named = "KVSTORE_HTTP", matches = ".+")
+@ExtendWith(OutputCaptureExtension.class)
 class CacheTest {
   record User(long id) {}
 
   static class Users {
+    @CachePut(cacheNames = "users", key = "'saved'")
+    public CompletableFuture<User> save(CompletableFuture<User> result) {
+      return result;
+    }
+
     @Cacheable(cacheNames = "users", key = "#p0")
     public List<User> find(long id, AtomicInteger calls) {
       calls.incrementAndGet();
@@ -59,7 +83,11 @@ class CacheTest {
   private Users users;
 
   private void run(ThrowingCallable test) {
-    new ApplicationContextRunner()
+    run(new ApplicationContextRunner(), test);
+  }
+
+  private void run(ApplicationContextRunner runner, ThrowingCallable test) {
+    runner
         .withConfiguration(AutoConfigurationTest.ALL)
         .withUserConfiguration(AutoConfigurationTest.Caching.class, Users.class)
         .withPropertyValues(
@@ -103,6 +131,176 @@ class CacheTest {
   }
 
   @Test
+  void uncacheableValuesRemoveTheOlderEntryAndWarnOnce(CapturedOutput output) {
+    run(
+        () -> {
+          Cache cache = caches.getCache("users");
+          for (Object value : List.of(new BitSet(), "x".repeat(2 << 20), "x".repeat(7 << 20))) {
+            cache.put("k", "old");
+            assertThat(cache.putIfAbsent("k", value).get()).isEqualTo("old");
+            cache.put("k", value);
+            assertThat(cache.get("k")).isNull();
+
+            assertThat(cache.putIfAbsent("k", value)).isNull();
+            assertThat(cache.get("k", () -> value)).isSameAs(value);
+            assertThat(cache.retrieve("k", () -> CompletableFuture.completedFuture(value)).get())
+                .isSameAs(value);
+          }
+          assertThat(
+                  output
+                      .getAll()
+                      .lines()
+                      .filter(line -> line.contains("WARN") && line.contains("Not caching")))
+              .hasSize(2)
+              .anyMatch(line -> line.contains("BitSet is not accessible"));
+        });
+  }
+
+  @Test
+  void entriesOfRelease030AreEvictedButNotServed() {
+    run(
+        () -> {
+          client.putText(
+              prefix + "users/(Long(1),a%2cb)",
+              "[\"java.time.OffsetDateTime\",\"2026-02-28T15:30:00Z\"]");
+          var key = new SimpleKey(1L, "a,b");
+
+          assertThat(caches.getCache("users").get(key)).isNull();
+          assertThat(lookups("miss")).isEqualTo(1);
+          assertThat(caches.getCache("users").evictIfPresent(key)).isTrue();
+        });
+  }
+
+  @Test
+  @SuppressWarnings("JavaUtilDate")
+  void pagingAndDateArgumentsAreDistinctKeys() {
+    List<Object> keys =
+        List.of(
+            Pageable.unpaged(),
+            Pageable.unpaged(Sort.by("a")),
+            PageRequest.of(0, 2),
+            PageRequest.of(1, 2),
+            PageRequest.of(0, 2, Sort.by("a")),
+            Sort.by("a"),
+            Sort.by("a").descending(),
+            Sort.by(Sort.Order.asc("a").ignoreCase()),
+            Sort.by(Sort.Order.asc("a").nullsLast()),
+            Limit.of(1),
+            Limit.unlimited(),
+            new Date(0),
+            new Date(1),
+            new java.sql.Date(0),
+            new Timestamp(0),
+            Timestamp.from(Instant.EPOCH.plusNanos(1)));
+
+    run(
+        () -> {
+          Cache cache = caches.getCache("users");
+          keys.forEach(key -> assertThat(cache.putIfAbsent(key, key)).isNull());
+          keys.forEach(key -> assertThat(cache.get(key).get()).hasSameClassAs(key));
+        });
+  }
+
+  @Test
+  void beansReplaceTheSerializerAndKeyConverter() {
+    var runner =
+        new ApplicationContextRunner()
+            .withBean(KvCacheSerializer.class, CacheValuesTest.JavaSerializer::new)
+            .withBean(
+                KvCacheKeyConverter.class,
+                () ->
+                    KvCacheKeyConverter.standard(
+                        part -> part instanceof User user ? user.id() : part));
+
+    run(
+        runner,
+        () -> {
+          Cache cache = caches.getCache("users");
+          cache.put(new SimpleKey(new User(1), "a"), new BitSet());
+          cache.put("none", null);
+
+          assertThat(cache.get(new SimpleKey(1L, "a")).get()).isEqualTo(new BitSet());
+          assertThat(cache.get("none").get()).isNull();
+        });
+  }
+
+  @Test
+  void transactionAwareEvictionWaitsForTheCommit() {
+    run(
+        new ApplicationContextRunner().withPropertyValues("kvstore.cache.transaction-aware=true"),
+        () -> {
+          Cache cache = caches.getCache("users");
+          cache.put("k", "old");
+
+          TransactionSynchronizationManager.initSynchronization();
+          try {
+            cache.evict("k");
+            assertThat(cache.get("k")).isNotNull();
+            TransactionSynchronizationUtils.triggerAfterCommit();
+            assertThat(cache.get("k")).isNull();
+          } finally {
+            TransactionSynchronizationManager.clearSynchronization();
+          }
+        });
+  }
+
+  @Test
+  void asynchronousLoadsUseTheApplicationClassLoaderWhileTheCommonPoolIsBusy() {
+    int parallelism = ForkJoinPool.getCommonPoolParallelism();
+    assertThat(parallelism).as("needs -XX:ActiveProcessorCount=4").isGreaterThan(1);
+    var loader = new ClassLoader(getClass().getClassLoader()) {};
+    var gate = new Semaphore(0);
+
+    run(
+        new ApplicationContextRunner().withClassLoader(loader),
+        () -> {
+          try {
+            for (int i = 0; i < parallelism; i++) {
+              ForkJoinPool.commonPool().execute(gate::acquireUninterruptibly);
+            }
+            await()
+                .atMost(Duration.ofSeconds(60))
+                .until(() -> gate.getQueueLength() == parallelism);
+
+            var usesLoader =
+                caches
+                    .getCache("users")
+                    .retrieve(
+                        "k",
+                        () ->
+                            CompletableFuture.completedFuture(
+                                loader.equals(Thread.currentThread().getContextClassLoader())));
+            assertThat(usesLoader.get(30, TimeUnit.SECONDS)).isTrue();
+            assertThat(users.findAsync(1, calls).get(30, TimeUnit.SECONDS)).isEqualTo(new User(1));
+          } finally {
+            gate.release(parallelism);
+          }
+        });
+  }
+
+  @Test
+  void theThreadThatCompletesAFutureDoesNotWriteToTheCache() {
+    var writer = new CompletableFuture<String>();
+    KvCacheKeyConverter keys =
+        key -> {
+          writer.complete(Thread.currentThread().getName());
+          return key.toString();
+        };
+
+    run(
+        new ApplicationContextRunner().withBean(KvCacheKeyConverter.class, () -> keys),
+        () -> {
+          var result = new CompletableFuture<User>();
+          var saved = users.save(result);
+          result.completeAsync(() -> new User(1));
+
+          assertThat(writer.get(60, TimeUnit.SECONDS)).startsWith("kvstore-cache-");
+          saved.join();
+          assertThat(caches.getCache("users").get("saved").get()).isEqualTo(new User(1));
+        });
+  }
+
+  @Test
   void appliesDefaultAndPerCacheTtl() {
     run(
         () -> {
@@ -135,7 +333,7 @@ class CacheTest {
   void unreadableEntriesCountAsAbsent() {
     run(
         () -> {
-          client.putText(prefix + "users/k", "[\"renamed.User\",{}]");
+          client.putText(prefix + "users/k", "{\"value\":[\"renamed.User()\"]}");
           Cache cache = caches.getCache("users");
           assertThat(cache.get("k")).isNull();
           assertThat(lookups("unreadable")).isEqualTo(1);

@@ -3,8 +3,6 @@ package io.github.kvstore.spring;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
-import io.github.kvstore.client.Jackson2Codec;
-import io.github.kvstore.client.Jackson3Codec;
 import java.io.IOException;
 import java.io.Serializable;
 import java.math.BigDecimal;
@@ -39,7 +37,6 @@ import org.springframework.security.web.csrf.DefaultCsrfToken;
 import org.springframework.security.web.savedrequest.HttpSessionRequestCache;
 import org.springframework.util.LinkedMultiValueMap;
 import org.springframework.web.servlet.FlashMap;
-import tools.jackson.databind.json.JsonMapper;
 
 class CodecTest {
   record User(String name, LocalDate born) {}
@@ -61,13 +58,10 @@ class CodecTest {
   private static final User ADA = new User("Ada \"]😀", LocalDate.of(1815, 12, 10));
   private static final ClassLoader LOADER = CodecTest.class.getClassLoader();
   private static final List<String> TRUSTED = List.of(CodecTest.class.getName());
-  private final CacheCodec codec =
-      new CacheCodec(new Jackson2Codec(), new ValueTypes(TRUSTED, LOADER));
+  private final CacheCodec codec = new CacheCodec(TRUSTED, LOADER, null);
 
   @Test
-  void valuesKeepTheirTypesWithBothJacksonVersions() throws Exception {
-    var jackson3 =
-        new CacheCodec(new Jackson3Codec(new JsonMapper()), new ValueTypes(TRUSTED, LOADER));
+  void valuesKeepTheirTypes() throws Exception {
     for (Object value :
         Arrays.asList(
             null,
@@ -93,7 +87,6 @@ class CodecTest {
             new Slice<>(List.of(), Map.of()),
             new Box<>(new Box<>(Map.of(1L, List.of(ADA)))))) {
       assertThat(codec.decode(codec.encode(value))).isEqualTo(value);
-      assertThat(jackson3.decode(jackson3.encode(value))).isEqualTo(value);
     }
     assertThat(codec.decode(codec.encode(new TreeSet<>(Set.of(1))))).isInstanceOf(TreeSet.class);
     var result = new Result<User>();
@@ -103,10 +96,7 @@ class CodecTest {
 
   @Test
   void valuesThatCannotBeRestoredAreRejected() {
-    assertThatThrownBy(() -> codec.encode(new Box<>(List.of(ADA, 1))))
-        .hasMessageContaining("mixes");
-    assertThatThrownBy(() -> codec.encode(new BitSet()))
-        .hasMessageContaining("kvstore.trusted-packages");
+    assertThatThrownBy(() -> codec.encode(new BitSet())).hasMessageContaining("not accessible");
     List<Object> cycle = new ArrayList<>();
     cycle.add(cycle);
     assertThatThrownBy(() -> codec.encode(cycle)).hasMessageContaining("cyclic");
@@ -117,10 +107,10 @@ class CodecTest {
     for (String type :
         List.of(
             "java.io.File",
-            "java.io.File[]",
-            "java.util.List<java.io.File>",
+            "java.net.URL",
+            "org.springframework.context.support.GenericApplicationContext",
             "java.lang.StringBuilder")) {
-      assertThatThrownBy(() -> codec.decode("[\"" + type + "\",\"x\"]"))
+      assertThatThrownBy(() -> codec.decode("{\"value\":[\"" + type + "\",\"x\"]}"))
           .hasMessageContaining("not trusted");
     }
     String stored = new AttributeCodec(TRUSTED, LOADER).encode("a", List.of(new Box<>(1)));
@@ -178,13 +168,12 @@ class CodecTest {
                     new Box<>("1"),
                     "x".repeat(9000),
                     "x".repeat(9001))
-                .map(Keys::cacheKey))
+                .map(CodecTest::cacheKey))
         .doesNotHaveDuplicates()
         .allMatch(key -> key.length() < 600);
-    assertThat(Keys.cacheKey(new LinkedHashSet<>(List.of(2, 1))))
-        .isEqualTo(Keys.cacheKey(new TreeSet<>(List.of(1, 2))));
-    assertThatThrownBy(() -> Keys.cacheKey(new Object()))
-        .hasMessageContaining("cannot be a cache key");
+    assertThat(cacheKey(new LinkedHashSet<>(List.of(2, 1))))
+        .isEqualTo(cacheKey(new TreeSet<>(List.of(1, 2))));
+    assertThatThrownBy(() -> cacheKey(new Object())).hasMessageContaining("cannot be a cache key");
   }
 
   @Test
@@ -195,10 +184,14 @@ class CodecTest {
       Object value = randomValue(random, 3);
       String text = codec.encode(value);
       assertThat(codec.decode(text)).isEqualTo(value);
-      assertThat(seen.computeIfAbsent(Keys.cacheKey(value), key -> value)).isEqualTo(value);
+      assertThat(seen.computeIfAbsent(cacheKey(value), key -> value)).isEqualTo(value);
       assertThatThrownBy(() -> codec.decode(text.substring(0, random.nextInt(text.length()))))
           .isInstanceOfAny(IOException.class, IllegalArgumentException.class);
     }
+  }
+
+  private static String cacheKey(Object key) {
+    return Keys.shorten(KvCacheKeyConverter.standard().convert(key));
   }
 
   private static Object randomValue(Random random, int depth) {
