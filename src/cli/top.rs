@@ -65,7 +65,8 @@ fn table(nodes: &[NodeFigures]) -> Vec<Vec<String>> {
     let heading = ["NODE", "RELEASE", "LEADS", "CALLS/S", "ERRORS/S", "P99", "SYNC", "DISK"];
     let node = |node: &NodeFigures| {
         let total = node.disk_total_bytes;
-        let used = 100.0 * (total - node.disk_free_bytes) / total;
+        // Round up, as `df` does.
+        let used = (100.0 * (total - node.disk_free_bytes) / total).ceil();
         row([
             &node.id,
             &node.release,

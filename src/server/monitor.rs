@@ -4,6 +4,7 @@
 //!
 //! Sampling runs on a blocking thread, because it queries the file system.
 
+mod disk;
 mod leaderless;
 mod leases;
 mod node_health;
@@ -41,7 +42,7 @@ use crate::telemetry::{
     Alarms, ComponentHealth, Counts, Handles, Health, Metrics, Observation, RecentRates, Status,
     resident_memory_bytes,
 };
-use crate::util::fs::{FileSystem as _, RealFileSystem, Space};
+use crate::util::fs::Space;
 use crate::util::time::{Clock as _, SystemClock};
 
 /// The sampling interval.
@@ -145,8 +146,7 @@ impl Monitor {
     fn sample(&mut self, now: Instant) {
         let syncs = self.cluster.log().counts.sync_micros.buckets;
         let pace = self.pace(Counts::new(&self.metrics, &syncs), now);
-        let space = |data: &PathBuf| RealFileSystem.space(data).ok();
-        let disk = self.data.as_ref().and_then(space);
+        let disk = self.data.as_deref().and_then(disk::usable_space);
         let (figures, leads) = self.alarm_inputs(pace, disk, now);
         let alarms = self.alarms.evaluate(&figures, now);
         self.observer.note(Observation { alarms, pace, disk, leads });
