@@ -20,7 +20,7 @@ pub(super) struct ConfigArgs {
     #[arg(long, env = "KVSTORE_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     /// Comma-separated profiles; each application-{profile}.yml overrides the configuration file
-    #[arg(long, env = "KVSTORE_PROFILE", value_name = "NAME")]
+    #[arg(long, alias = "spring.profiles.active", env = "KVSTORE_PROFILE", value_name = "NAME")]
     profile: Option<String>,
     /// Override a setting from the files or environment; may be repeated. `kvstore config` lists
     /// all keys

@@ -1,5 +1,6 @@
-//! Supports command-line habits from other tools: accepts connection options before the command,
-//! and adds tips to clap's errors for the syntax of `etcdctl` and `consul kv`.
+//! Supports command-line habits from other tools: accepts connection options before the command
+//! and Spring Boot's `--name=value` properties, and adds tips to clap's errors for the syntax of
+//! `etcdctl` and `consul kv`.
 //!
 //! The options are moved instead of being declared global in clap, because commands that do not use
 //! them, such as `serve`, must keep rejecting them.
@@ -47,7 +48,23 @@ pub(super) fn reorder(
         }
     }
     line.extend(options.into_iter().chain(words));
+
+    if command.get_arguments().any(|argument| argument.get_long() == Some("set")) {
+        line.iter_mut().take_while(|word| **word != "--").for_each(rewrite_property);
+    }
     (line, command.get_name().to_owned())
+}
+
+/// Rewrites a property such as `--server.port=80` as `--set=server.port=80`. The active profiles are
+/// an alias of `--profile` instead, because they must override `KVSTORE_PROFILE`.
+fn rewrite_property(word: &mut OsString) {
+    if let Some(property) = word.to_str().and_then(|word| word.strip_prefix("--"))
+        && let Some((name, _)) = property.split_once('=')
+        && name.contains('.')
+        && name != "spring.profiles.active"
+    {
+        *word = format!("--set={property}").into();
+    }
 }
 
 /// Replaces clap's tip in a syntax error of the subcommand `command`, if there is a better one.
@@ -94,6 +111,9 @@ mod tests {
             ("--endpoint=a:1 -ojson rm k", "rm --endpoint=a:1 -ojson k", true),
             ("-o json node --timeout 1 list", "node list -o json --timeout 1", true),
             ("-o json get -- --endpoint", "get -o json -- --endpoint", true),
+            ("--server.port=1", "--set=server.port=1", true),
+            ("--spring.profiles.active=a", "--spring.profiles.active=a", true),
+            ("get k --server.port=1", "get k --server.port=1", false),
             ("--data-dir get", "--data-dir get", true),
             ("--timeout get get k", "get --timeout get k", false),
             ("--endpoint a:1 gte k", "gte k --endpoint a:1", false),
