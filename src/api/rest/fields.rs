@@ -79,6 +79,31 @@ pub(in crate::api) fn with_version(query: &str, version: u64) -> String {
     format!("{query}{separator}ifVersion={version}")
 }
 
+/// Rewrites `fields=/a,/b` as `fields=/a&fields=/b`. A comma separates pointers only before a slash,
+/// so `/a,b` is one pointer. Encoded commas count too, because most HTTP libraries encode them.
+pub(super) fn split_pointer_lists(query: &str) -> Cow<'_, str> {
+    if !query.contains("fields=") {
+        return query.into();
+    }
+
+    let split = |pair: &str| {
+        if !pair.starts_with("fields=") {
+            return pair.to_owned();
+        }
+
+        let pair = pair.replace("%2C", ",").replace("%2c", ",");
+        let mut parts = pair.split(',');
+        let mut pairs = parts.next().unwrap_or_default().to_owned();
+        for part in parts {
+            let pointer = part.trim_start_matches('+').trim_start_matches("%20");
+            let is_pointer = ["/", "%2F", "%2f"].iter().any(|slash| pointer.starts_with(slash));
+            pairs.extend(if is_pointer { ["&fields=", pointer] } else { ["%2C", part] });
+        }
+        pairs
+    };
+    query.split('&').map(split).collect::<Vec<_>>().join("&").into()
+}
+
 /// Merges the fields in the body into the query, for methods whose body the router ignores.
 ///
 /// # Errors

@@ -150,7 +150,7 @@ impl Rest {
             method: if head.method == Method::HEAD { Method::GET } else { head.method.clone() },
             path,
             target,
-            query: head.uri.query().unwrap_or_default().into(),
+            query: fields::split_pointer_lists(head.uri.query().unwrap_or_default()),
             caller,
             memory: CallMemory::of(&head.extensions),
             headers: &head.headers,
