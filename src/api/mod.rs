@@ -28,6 +28,7 @@ mod elements;
 pub mod fuzzing;
 mod grpc;
 mod http;
+pub(crate) mod json_syntax;
 mod kv;
 mod memory;
 mod middleware;

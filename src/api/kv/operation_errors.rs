@@ -49,6 +49,23 @@ pub(super) fn operation_error(
     }
 }
 
+/// Explains why nothing can be inserted at `pointer`. The replicated outcome does not distinguish a
+/// missing parent from one of the wrong type, and must stay the same in every release.
+fn parent_problem(cause: Cause, pointer: &str) -> Option<String> {
+    let (parent, name) = pointer.rsplit_once('/').filter(|_| cause == Cause::PathNotFound)?;
+    let expected = match name {
+        "-" => "an array",
+        _ if name.parse::<u64>().is_ok() => "an array of sufficient length",
+        _ => "an object",
+    };
+
+    if parent.is_empty() {
+        return Some(format!("the document is not {expected}"));
+    }
+    let parent = shown_pointer(parent);
+    Some(format!("the parent {parent:?} is missing or is not {expected}; add the parent first"))
+}
+
 fn edit_error(failure: PatchError, update: Option<&Update>) -> Error {
     let PatchError { operation, cause } = failure;
     let failed = |reason, what: &str, max: usize| match cause {
@@ -69,21 +86,25 @@ fn edit_error(failure: PatchError, update: Option<&Update>) -> Error {
             let Some((name, pointer)) = patch.locate(failure) else {
                 return failed(Reason::PatchFailed, "the patch failed", *bytes_max);
             };
+            let inserts = matches!(name, "add" | "copy" | "move");
+            let problem = parent_problem(cause, &pointer).filter(|_| inserts);
             let pointer = shown_pointer(&pointer);
             let what = format!("patch operation {operation} ({name} {pointer:?}) failed");
-            failed(Reason::PatchFailed, &what, *bytes_max)
-                .with("operation", operation)
-                .with("pointer", pointer)
+            let error = match problem {
+                Some(problem) => unchanged(Reason::PatchFailed, &format!("{what}: {problem}")),
+                None => failed(Reason::PatchFailed, &what, *bytes_max),
+            };
+            error.with("operation", operation).with("pointer", pointer)
         }
         Some(Update::Add { pointer: Some(pointer), bytes_max, .. }) => {
+            let problem = parent_problem(cause, pointer.as_str());
             let pointer = shown_pointer(pointer.as_str());
-            let reason = if cause == Cause::PathNotFound {
-                Reason::FieldNotFound
-            } else {
-                Reason::InvalidValue
+            let what = format!("cannot add to {pointer:?}");
+            let error = match problem {
+                Some(problem) => unchanged(Reason::FieldNotFound, &format!("{what}: {problem}")),
+                None => failed(Reason::InvalidValue, &what, *bytes_max),
             };
-            failed(reason, &format!("cannot add to {pointer:?}"), *bytes_max)
-                .with("pointer", pointer)
+            error.with("pointer", pointer)
         }
         _ => unchanged(Reason::PatchFailed, &failure.to_string()),
     }

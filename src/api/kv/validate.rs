@@ -7,6 +7,7 @@ use kvstore_json::{FieldTest, Patch, Pointer, Test};
 use serde::de::IgnoredAny;
 
 use crate::api::DOCUMENT_PATH;
+use crate::api::json_syntax;
 use crate::cluster::NodeName;
 use crate::command::TtlSeconds;
 use crate::config;
@@ -120,7 +121,7 @@ pub(in crate::api) fn json_text(text: &str) -> Result<()> {
     // documents skip the depth check, because they have too few brackets to exceed the limit.
     serde_json::from_str::<IgnoredAny>(text).map_err(|error| {
         let (line, column) = (error.line(), error.column());
-        let message = format!("{NOT_JSON}: {error}");
+        let message = format!("{NOT_JSON}: {}", json_syntax::explain(&error, text.as_bytes()));
         Error::new(Reason::InvalidJson, message).with("line", line).with("column", column)
     })?;
     let brackets = text.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count();
@@ -216,7 +217,8 @@ pub(in crate::api) fn patch(
     }
     let parsed = if is_merge { Patch::merge(&text) } else { Patch::json_patch(&text) };
     parsed.map_err(|why| {
-        let error = Error::new(Reason::InvalidPatch, format!("the patch is malformed: {why}"));
+        let cause = json_syntax::explain_at(&why, text.as_bytes(), why.offset);
+        let error = Error::new(Reason::InvalidPatch, format!("the patch is malformed: {cause}"));
         match why.operation {
             Some(operation) => error.with("operation", operation),
             None => error,

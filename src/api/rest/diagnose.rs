@@ -14,6 +14,7 @@ use serde::Deserialize;
 use serde::de::{Deserializer as _, IgnoredAny, MapAccess, Visitor};
 
 use crate::api::DOCUMENT_PATH;
+use crate::api::json_syntax;
 use crate::api::rest::fields::{self, Members, Text};
 use crate::api::rest::paths;
 use crate::api::rest::schema::Message;
@@ -157,7 +158,8 @@ fn in_body(request: &Message, path: &str, content: &[u8]) -> Option<Error> {
         Ok(members) => members,
         Err(error) => {
             let kind = if error.is_data() { "not a JSON object" } else { "not JSON" };
-            let mut message = format!("the body is {kind}: {error}");
+            let mut message =
+                format!("the body is {kind}: {}", json_syntax::explain(&error, content));
             if paths::is_of_keys(path) {
                 message.push_str("; send plain documents to ");
                 message.push_str(DOCUMENT_PATH);

@@ -12,6 +12,7 @@ use serde::Deserialize as _;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
+use crate::api::json_syntax;
 use crate::api::memory::CallMemory;
 use crate::api::rest::fields::{self, Text};
 use crate::api::rest::schema;
@@ -117,7 +118,8 @@ pub(super) fn take_parameter(method: &Method, path: &str, query: &str) -> Result
 /// INVALID_JSON if `body` is not JSON. OVERLOADED if the client has no memory left for the result.
 pub(super) fn quote(body: &[u8], is_map: bool, memory: &CallMemory) -> Result<Vec<u8>> {
     serde_json::from_slice::<IgnoredAny>(body).map_err(|error| {
-        Error::new(Reason::InvalidJson, format!("the body is not JSON: {error}"))
+        let cause = json_syntax::explain(&error, body);
+        Error::new(Reason::InvalidJson, format!("the body is not JSON: {cause}"))
             .with("line", error.line())
             .with("column", error.column())
     })?;

@@ -13,6 +13,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::api::DOCUMENT_PATH;
+use crate::api::json_syntax;
 use crate::api::rest::fields::{self, Members};
 use crate::api::rest::{embedded, paths};
 use crate::error::{Error, Reason, Result};
@@ -268,8 +269,11 @@ pub(crate) fn parse_txn(json: &[u8]) -> std::result::Result<TxnRequest, String> 
     let json = normalized.as_deref().unwrap_or(json);
     serde_json::from_slice(json).map_err(|error| {
         let message = Message::of_schema(&DOCUMENT["components"]["schemas"]["TxnRequest"]);
-        let members = serde_json::from_slice(json).ok();
-        let cause = members.and_then(|members| message.check_members("", &members).err());
+        let cause = match serde_json::from_slice(json) {
+            Ok(members) => message.check_members("", &members).err(),
+            Err(syntax) if syntax.is_syntax() => return json_syntax::explain(&syntax, json),
+            Err(_) => None,
+        };
         cause.map_or_else(|| error.to_string(), |cause| cause.message().to_owned())
     })
 }

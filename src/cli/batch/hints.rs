@@ -7,8 +7,6 @@ use super::fields::Fields;
 
 const EXPECTED: &str = r#"expected an object such as {"key": "k", "value": 1}"#;
 
-pub(super) const TRAILING_COMMA: &str = "JSON does not allow a trailing comma";
-
 /// Maximum number of field or column names in a message.
 const NAMES_MAX: usize = 12;
 
@@ -29,27 +27,6 @@ pub(super) fn no_object(line: &str, is_first: bool) -> String {
         return format!("{EXPECTED}; to import CSV, name its key column with --key COLUMN");
     }
     format!("{EXPECTED}, found {:?}", excerpt(line))
-}
-
-/// Names a common cause of a JSON syntax error. `rest` begins at the invalid byte, and `previous` is
-/// the last byte before it that is not white space.
-pub(super) fn syntax(previous: u8, rest: &str) -> Option<&'static str> {
-    let begins = |words: &[&str]| words.iter().any(|word| rest.starts_with(word));
-    if previous == b',' && begins(&["}", "]"]) {
-        Some(TRAILING_COMMA)
-    } else if begins(&["NaN", "Infinity", "-Infinity"]) {
-        Some("JSON has no NaN or Infinity; write null or a string")
-    } else if begins(&["True", "False", "None", "undefined"]) {
-        Some("the literals of JSON are true, false and null")
-    } else if begins(&["'"]) {
-        Some("JSON strings need double quotes")
-    } else if begins(&["//", "/*", "#"]) {
-        Some("JSON does not allow comments")
-    } else if begins(&["ObjectId(", "ISODate(", "NumberLong("]) {
-        Some("this is MongoDB shell syntax, not JSON; export the collection with `mongoexport`")
-    } else {
-        None
-    }
 }
 
 /// Returns the error message for a record without a key.

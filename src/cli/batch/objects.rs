@@ -12,6 +12,7 @@ use serde_json::value::RawValue;
 
 use super::event::{BadLine, Position};
 use super::hints;
+use crate::api::json_syntax;
 use crate::util::text;
 
 /// Maximum object size: the largest value that a node accepts (64 MiB) in base64, plus its key.
@@ -93,7 +94,7 @@ impl<R: Read> Objects<R> {
                 (ParserState::First | ParserState::After, b']') => ParserState::Outside,
                 (ParserState::After, b',') => ParserState::Next,
                 (ParserState::Next, b']') => {
-                    return Err(self.position().bad(hints::TRAILING_COMMA));
+                    return Err(self.position().bad(json_syntax::TRAILING_COMMA));
                 }
                 (ParserState::After, _) => {
                     self.input.advance(byte);
@@ -179,7 +180,7 @@ impl<R: Read> Objects<R> {
         let text = serde_json::from_str::<Box<RawValue>>(&text).map_err(|_| {
             let rest = self.input.read_rest_of_line().unwrap_or_default();
             start.bad(
-                hints::syntax(previous, &format!("{text}{rest}"))
+                json_syntax::cause(previous, &format!("{text}{rest}"))
                     .unwrap_or("expected a JSON value"),
             )
         })?;
@@ -311,7 +312,7 @@ impl<R: Read> Input<R> {
                     .iter()
                     .any(|start| text.starts_with(start));
                 let rest = self.read_rest_of_line().unwrap_or_default();
-                let cause = hints::syntax(previous, &format!("{}{rest}", char::from(invalid)));
+                let cause = json_syntax::cause(previous, &format!("{}{rest}", char::from(invalid)));
                 let text = cause.filter(|_| is_token).unwrap_or(text);
                 Err(BadLine {
                     line: position.line,
