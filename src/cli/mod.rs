@@ -122,7 +122,7 @@ enum Command {
     Scan(range::Scan),
     /// List keys
     #[command(hide = true)]
-    Ls(range::Scan),
+    Ls(range::Ls),
     /// Count the keys in a range
     Count(range::Count),
     /// Stream changes to keys
@@ -273,7 +273,7 @@ fn execute(command: Command, output: &mut Output) -> Result<()> {
         Command::Batch(batch) => block_on(batch.run(output)),
         Command::Range(range) => block_on(range.run(output)),
         Command::Scan(scan) => block_on(scan.run(output)),
-        Command::Ls(scan) => block_on(scan.keys().run(output)),
+        Command::Ls(ls) => block_on(ls.run(output)),
         Command::Watch(watch) => block_on(watch.run(output)),
         Command::Count(count) => block_on(count.run(output)),
         Command::Lease(lease) => block_on(lease.run(output)),

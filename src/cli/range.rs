@@ -1,10 +1,10 @@
-//! `range`, `scan` and `count`: read a range of keys.
+//! `range`, `scan`, `ls` and `count`: read a range of keys.
 
 use serde_json::{Value, json};
 
 use super::args::{Connection, ConsistencyArgs, OutputArgs, OutputFormat};
 use super::error::Result;
-use super::filter::{FilterArgs, ProjectionArgs};
+use super::filter::{FilterArgs, ProjectionArgs, warn_of_other_types};
 use super::output::{Item, Output, print_message, visible};
 use crate::proto::v1::{CountRequest, RangeRequest, ScanRequest};
 
@@ -25,6 +25,19 @@ struct SelectionArgs {
     end: String,
     #[command(flatten)]
     filter: FilterArgs,
+}
+
+impl SelectionArgs {
+    /// Returns a request for the selected keys, with defaults for all other options.
+    fn query(&self) -> RangeRequest {
+        RangeRequest {
+            start_key: self.start.clone(),
+            end_key: self.end.clone(),
+            prefix: self.prefix.clone().or_else(|| self.start_of_keys.clone()),
+            filter: self.filter.tests.clone(),
+            ..RangeRequest::default()
+        }
+    }
 }
 
 /// Options for the order and the content of a listing.
@@ -71,18 +84,16 @@ pub(super) struct Range {
 
 impl Range {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
+        let is_first_page = self.page_token.is_empty();
         let mut request = RangeRequest {
-            start_key: self.which.start,
-            end_key: self.which.end,
-            prefix: self.which.prefix.or(self.which.start_of_keys),
             limit: self.limit,
             reverse: self.listing.reverse,
             keys_only: self.listing.keys_only,
-            filter: self.which.filter.tests,
             fields: self.listing.projection.pointers(),
             page_token: self.page_token,
             delimiter: self.delimiter.unwrap_or_default(),
             consistency: self.reading.consistency(),
+            ..self.which.query()
         };
         let client = self.connection.client();
         // Skip the empty pages that a filter can produce, because they look like "no match".
@@ -96,6 +107,10 @@ impl Range {
             }
             request.page_token = page.next_page_token;
         };
+        if is_first_page && page.items.is_empty() && page.prefixes.is_empty() {
+            warn_of_other_types(&client, self.which.query()).await;
+        }
+
         let items = page.items.into_iter().map(Item::from);
         if self.form.is_json() {
             let items = items.map(|item| item.to_json()).collect::<Vec<_>>().join(",");
@@ -108,11 +123,7 @@ impl Range {
             return output
                 .line(&format!("{{\"items\":[{items}]{prefixes},\"nextPageToken\":{next}}}"));
         }
-        let folders = page.prefixes.into_iter().map(|key| (visible(&key, false).into_owned(), key));
-        let mut lines: Vec<_> =
-            items.map(|item| (item.to_text(), item.key)).chain(folders).collect();
-        lines.sort_by(|(_, a), (_, b)| if request.reverse { b.cmp(a) } else { a.cmp(b) });
-        for (line, _) in lines {
+        for line in page_lines(items, page.prefixes, request.reverse, false) {
             output.line(&line)?;
         }
         output.finish()?;
@@ -122,6 +133,28 @@ impl Range {
         }
         Ok(())
     }
+}
+
+/// Formats the items and folders of a page as one line each, in key order.
+fn page_lines(
+    items: impl Iterator<Item = Item>,
+    folders: Vec<String>,
+    reverse: bool,
+    is_json: bool,
+) -> Vec<String> {
+    let items = items.map(|item| (if is_json { item.to_json() } else { item.to_text() }, item.key));
+    let folders = folders.into_iter().map(|key| {
+        let line = if is_json {
+            json!({ "prefix": key }).to_string()
+        } else {
+            visible(&key, false).into_owned()
+        };
+        (line, key)
+    });
+
+    let mut lines: Vec<_> = items.chain(folders).collect();
+    lines.sort_by(|(_, a), (_, b)| if reverse { b.cmp(a) } else { a.cmp(b) });
+    lines.into_iter().map(|(line, _)| line).collect()
 }
 
 const SCAN_HELP: &str = "Each line is a JSON object that `kvstore batch` can import byte for byte:
@@ -153,14 +186,8 @@ pub(super) struct Scan {
 }
 
 impl Scan {
-    /// Applies the defaults of `kvstore ls`: keys only, as text.
-    pub(super) fn keys(mut self) -> Self {
-        self.listing.keys_only = true;
-        self.form.form.get_or_insert(OutputFormat::Text);
-        self
-    }
-
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
+        let query = self.which.query();
         let request = ScanRequest {
             start_key: self.which.start,
             end_key: self.which.end,
@@ -176,13 +203,72 @@ impl Scan {
         // The next match may be far away, so show each match at once.
         let flushes = !request.filter.is_empty() && Output::is_terminal();
         let mut items = client.scan(request);
+        let mut is_empty = true;
         while let Some(item) = items.next().await? {
+            is_empty = false;
             let item = Item::from(item);
             let text = self.form.form == Some(OutputFormat::Text);
             output.line(&if text { item.to_text() } else { item.to_json() })?;
             if flushes {
                 output.finish()?;
             }
+        }
+
+        if is_empty {
+            warn_of_other_types(&client, query).await;
+        }
+        Ok(())
+    }
+}
+
+/// `kvstore ls`: a scan of keys only, as text by default.
+#[derive(clap::Args)]
+pub(super) struct Ls {
+    /// List one folder level: keys that contain this text after the prefix appear as one folder
+    #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    delimiter: Option<String>,
+    #[command(flatten)]
+    scan: Scan,
+}
+
+impl Ls {
+    pub(super) async fn run(self, output: &mut Output) -> Result<()> {
+        let mut scan = self.scan;
+        scan.listing.keys_only = true;
+        scan.form.form.get_or_insert(OutputFormat::Text);
+        let Some(delimiter) = self.delimiter else { return scan.run(output).await };
+
+        // The Scan call has no delimiter, so read all pages of a range.
+        let client = scan.connection.client();
+        let mut request = RangeRequest {
+            delimiter,
+            keys_only: true,
+            reverse: scan.listing.reverse,
+            consistency: scan.reading.consistency(),
+            // The server rejects a limit of 0. Other limits apply to the total, not to a page.
+            limit: (scan.limit == Some(0)).then_some(0),
+            ..scan.which.query()
+        };
+        let mut printed = 0;
+        loop {
+            let page = client.range(request.clone()).await?;
+            let items = page.items.into_iter().map(Item::from);
+            for line in page_lines(items, page.prefixes, request.reverse, scan.form.is_json()) {
+                output.line(&line)?;
+                printed += 1;
+                if scan.limit == Some(printed) {
+                    return Ok(());
+                }
+            }
+
+            if page.next_page_token.is_empty() {
+                break;
+            }
+            request.page_token = page.next_page_token;
+        }
+
+        if printed == 0 {
+            warn_of_other_types(&client, scan.which.query()).await;
         }
         Ok(())
     }
@@ -203,6 +289,7 @@ pub(super) struct Count {
 
 impl Count {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
+        let query = self.which.query();
         let request = CountRequest {
             start_key: self.which.start,
             end_key: self.which.end,
@@ -211,7 +298,12 @@ impl Count {
             page_token: String::new(),
             consistency: self.reading.consistency(),
         };
-        let count = self.connection.client().count(request).await?;
+        let client = self.connection.client();
+        let count = client.count(request).await?;
+        if count == 0 {
+            warn_of_other_types(&client, query).await;
+        }
+
         if self.form.is_json() {
             return output.json(&json!({ "count": count }));
         }

@@ -40,6 +40,7 @@ mod node;
 mod ports;
 mod process;
 mod public_paths;
+mod query_input;
 mod released_data;
 mod rest;
 mod rest_documents;

@@ -5,7 +5,7 @@
 //! fields  = field {"," field}
 //! field   = "." | ["."] name {"." name} | JSON Pointer
 //! name    = word | JSON string
-//! operand = JSON text | word
+//! operand = JSON text | number such as .5 | word
 //! ```
 //!
 //! Words are narrow on purpose. The syntax of other query languages, such as `a=1 and b=2` or
@@ -13,11 +13,13 @@
 
 #[cfg(any(test, feature = "testing"))]
 pub(super) mod fuzzing;
+mod mismatch;
 #[cfg(test)]
 mod tests;
 
 use serde::de::IgnoredAny;
 
+pub(super) use self::mismatch::warn_of_other_types;
 use crate::proto::v1::FieldTest;
 use crate::proto::v1::field_test::Test;
 
@@ -138,7 +140,7 @@ fn leading_name(text: &str) -> Result<(String, &str), String> {
         return Ok((name, &text[strings.byte_offset()..]));
     }
     let rest =
-        text.trim_start_matches(|next: char| next.is_alphanumeric() || "_-@$".contains(next));
+        text.trim_start_matches(|next: char| is_word_character(next) || "_-@$".contains(next));
     match &text[..text.len() - rest.len()] {
         // `$` is the root in JSONPath.
         "" | "$" => Err(unexpected(text)),
@@ -158,14 +160,52 @@ fn operand(text: &str) -> Result<String, String> {
     if serde_json::from_str::<IgnoredAny>(text).is_ok() {
         return Ok(text.to_owned());
     }
+
+    // `007` and `+49` stay strings, because postal codes and phone numbers look like that.
+    let has_bare_point =
+        text.trim_start_matches(['+', '-']).starts_with('.') || text.ends_with('.');
+    if has_bare_point && let Some(number) = lenient_number(text) {
+        return Ok(number);
+    }
+
     if !text.is_empty()
-        && text.chars().all(|next| next.is_alphanumeric() || "_-@.:/+".contains(next))
+        && text.chars().all(|next| is_word_character(next) || "_-@.:/+".contains(next))
     {
         return Ok(format!("\"{text}\""));
     }
     Err(format!(
         "the value {text:?} is neither JSON nor a single word; put a string in double quotes, and repeat the option for several tests"
     ))
+}
+
+/// Converts a number such as `.5`, `5.`, `+5`, `05` or `5_000` to JSON, without rounding.
+fn lenient_number(text: &str) -> Option<String> {
+    let text = text.replace('_', "");
+    text.parse::<f64>().ok()?;
+
+    let sign = if text.starts_with('-') { "-" } else { "" };
+    let digits = text.trim_start_matches(['+', '-', '0']);
+    let (mantissa, exponent) = digits.split_at(digits.find(['e', 'E']).unwrap_or(digits.len()));
+    let zero = if mantissa.is_empty() || mantissa.starts_with('.') { "0" } else { "" };
+    let number = format!("{sign}{zero}{}{exponent}", mantissa.trim_end_matches('.'));
+
+    // Rust also parses `inf` and `NaN`.
+    serde_json::from_str::<IgnoredAny>(&number).is_ok().then_some(number)
+}
+
+/// Returns true for the characters of words in any script, including combining marks and signs such
+/// as the Tibetan syllable separator.
+fn is_word_character(character: char) -> bool {
+    match character {
+        // The Catalan middle dot, and the joiners of Persian and Indic scripts.
+        '·' | '\u{200c}' | '\u{200d}' => true,
+        // These blocks have quotation marks, operators and separators, such as `“`, `≥` and `，`.
+        '\0'..='\u{ff}'
+        | '\u{2000}'..='\u{2bff}'
+        | '\u{3000}'..='\u{3020}'
+        | '\u{fe30}'..='\u{ff64}' => character.is_alphanumeric(),
+        _ => !character.is_whitespace(),
+    }
 }
 
 fn unexpected(rest: &str) -> String {

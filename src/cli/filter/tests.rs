@@ -26,6 +26,26 @@ fn tests_become_pointers_and_json_operands() {
 }
 
 #[test]
+fn numbers_may_begin_or_end_with_the_point() {
+    for (text, json) in [(".5", "0.5"), ("-.50", "-0.50"), ("+.5e3", "0.5e3"), ("5.", "5")] {
+        assert_eq!(operand(text).as_deref(), Ok(json));
+    }
+    for word in ["007", "+49", ".", ".env", "1.2.", "inf"] {
+        assert_eq!(operand(word), Ok(json!(word).to_string()));
+    }
+}
+
+#[test]
+fn words_of_any_script_need_no_quotes() {
+    for word in ["दिल्ली", "சென்னை", "เชียงใหม่", "ལྷ་ས", "Ko\u{308}ln", "خرم\u{200c}آباد"]
+    {
+        let test = Some(Test::Equal(json!(word).to_string()));
+        let expected = FieldTest { pointer: format!("/{word}"), test };
+        assert_eq!(field_test(&format!("{word}={word}")), Ok(expected));
+    }
+}
+
+#[test]
 fn syntax_of_other_languages_is_rejected() {
     for text in [
         "",
@@ -38,6 +58,10 @@ fn syntax_of_other_languages_is_rejected() {
         "a=1,b=2",
         "a='x'",
         "a=x*",
+        "a=“x”",
+        "a≥=1",
+        "a>−1",
+        "a>€5",
         "a=~x",
         "a[0]=1",
         "$.a=1",
@@ -62,6 +86,12 @@ fn seeds_and_their_mutations_are_parsed_safely() {
 
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn lenient_numbers_keep_their_value(text in "[-+]?[019.e]{0,5}") {
+        let converted = lenient_number(&text).map(|json| json.parse::<f64>().expect("a number"));
+        assert_eq!(converted, text.parse().ok());
+    }
 
     #[test]
     fn quoted_names_select_any_member(
