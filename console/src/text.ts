@@ -76,9 +76,24 @@ export function seconds(text: string): number | undefined {
 /** Characters that are invisible or that affect how other characters are rendered. */
 const HIDDEN = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
 
-/** Escapes the invisible characters in a key. */
-export function visible(key: string): string {
-  return key.replace(HIDDEN, (hidden) => `\\u{${hidden.codePointAt(0)?.toString(16)}}`);
+/** Spaces, except for a single one inside the text, which is the only kind that a reader can see. */
+const HIDDEN_SPACE = /(?<!\S) | (?!\S)/g;
+
+/** Characters that look like a space or like nothing. An emoji keeps its variation selector. */
+const BLANK = /(?! |(?<=\p{Extended_Pictographic})\ufe0f)[\p{Zs}\p{DI}\u2800]/gu;
+
+function escaped(character: string): string {
+  return `\\u{${character.codePointAt(0)?.toString(16)}}`;
+}
+
+/** Escapes control and formatting characters. */
+export function visible(text: string): string {
+  return text.replace(HIDDEN, escaped);
+}
+
+/** Like `visible`, but also escapes the blanks that would make two keys look the same. */
+export function visibleKey(key: string): string {
+  return visible(key).replace(BLANK, escaped).replace(HIDDEN_SPACE, escaped);
 }
 
 /** Quotes an argument for a shell, if it needs that. */

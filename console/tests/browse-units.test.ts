@@ -7,7 +7,14 @@ import { create } from "@bufbuild/protobuf";
 
 import { ItemSchema } from "../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { extract, parsePath, pointerOf, suggestFields } from "../src/browse/fields.js";
-import { formatTest, inferType, operandOf, parseTest, type Test } from "../src/browse/filter.js";
+import {
+  formatTest,
+  inferType,
+  operandOf,
+  parseTest,
+  type Test,
+  withOtherType,
+} from "../src/browse/filter.js";
 import { compareKeys, scopesOf, suggestDelimiter } from "../src/browse/keys.js";
 import { withFolders } from "../src/browse/legacy.js";
 import {
@@ -182,6 +189,14 @@ test("a value's type follows the field's samples", () => {
     operandOf(text, inferType(text)),
   );
   assert.deepEqual(operands, ["42", '"42"', '"007"', '"New York"', "true"]);
+});
+
+test("filters accept .5 and combining marks, and offer a literal as a string", () => {
+  assert.equal(parseTest("price>-.5")?.operand, "-0.5");
+  assert.equal(operandOf(".5", inferType(".5")), "0.5");
+  assert.equal(operandOf(".5", "string"), '".5"');
+  assert.deepEqual(parseTest("ज़िला=दिल्ली")?.path, ["ज़िला"]);
+  assert.equal(withOtherType({ path: [], operator: "=", operand: "true" })?.operand, '"true"');
 });
 
 test("a delimiter is suggested only if it groups the keys", () => {

@@ -368,3 +368,15 @@ test("a folder with a million keys opens within a second, and can be searched", 
     await shows(page, ["many/zone/needle"]);
   });
 });
+
+test("keys that differ only in blanks look different", async () => {
+  for (const name of ["a", "a ", "a  b", "a b", "a\u00a0b", "a\u3164"]) {
+    await put(`blank/${name}`, "1");
+  }
+
+  await cluster.visit("#/keys?prefix=blank/", async (page) => {
+    await shows(page, ["a", "a\\u{20}", "a\\u{20}\\u{20}b", "a b", "a\\u{a0}b", "a\\u{3164}"]);
+    await keyLinks(page).nth(1).click();
+    await page.getByRole("heading", { name: "blank/a\\u{20}" }).waitFor();
+  });
+});

@@ -3,7 +3,7 @@
 import { ArrowLeft, ChevronRight } from "lucide";
 
 import { parse } from "../route.js";
-import { visible } from "../text.js";
+import { visibleKey } from "../text.js";
 import { Button, Icon } from "../ui/index.js";
 import { ancestors } from "./keys.js";
 import { memory } from "./memory.js";
@@ -40,7 +40,7 @@ export function Breadcrumbs({ path, params }: { path: string; params?: Params })
             href={folder === origin?.prefix ? addressOf(origin) : folderAddress(view, folder)}
             aria-current={folder === params?.prefix ? "location" : undefined}
           >
-            {visible(folder.slice(folders[index - 1]?.length)) || "All keys"}
+            {visibleKey(folder.slice(folders[index - 1]?.length)) || "All keys"}
           </a>
         </span>
       ))}

@@ -2,7 +2,7 @@
 
 import { useState } from "preact/hooks";
 
-import { visible } from "../text.js";
+import { visibleKey } from "../text.js";
 import { Button, Dialog, Field, Notice } from "../ui/index.js";
 import { DELIMITERS, suggestDelimiter } from "./keys.js";
 import { type ControlProps, FIRST_PAGE, rememberDelimiter } from "./params.js";
@@ -28,7 +28,7 @@ export function DelimiterChoice(props: ControlProps) {
         >
           {choices.map((choice) => (
             <option key={choice} value={choice}>
-              {visible(choice) || "None"}
+              {visibleKey(choice) || "None"}
             </option>
           ))}
           <option>Custom…</option>

@@ -5,7 +5,7 @@ import { elements, extract as extractPointer, members, tokens } from "../json.js
 /** Member names and array indexes. The empty path is the whole document. */
 export type Path = readonly string[];
 
-const WORD = String.raw`[\p{L}\p{N}_@$-]+`;
+const WORD = String.raw`[\p{L}\p{M}\p{N}\p{Join_Control}·་_@$-]+`;
 const NAME = String.raw`(?:${WORD}|"(?:[^"\\]|\\.)*")`;
 const BARE = new RegExp(`^${WORD}$`, "u");
 /** The pattern of a dotted path. It needs the `u` flag. */

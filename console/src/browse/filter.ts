@@ -32,10 +32,19 @@ export function isUnary(operator: Operator): operator is "exists" | "!exists" {
 
 const COMPARISON = new RegExp(String.raw`^(${DOTTED}|/[^=!<>]*)\s*([=!<>]=|[=<>])\s*(.+)$`, "su");
 
+/** Rewrites a number such as `.5` or `5.` as JSON, and returns any other text unchanged. */
+function normalizeNumber(text: string): string {
+  const [, sign = "", fraction, whole] =
+    /^(?:\+|(-))?(?:(\.\d+(?:e[-+]?\d+)?)|0*(\d+)\.)$/i.exec(text) ?? [];
+  const digits = fraction ? `0${fraction}` : whole;
+  return digits ? sign + digits : text;
+}
+
 /** Parses a test such as `age>=18` or `!exists(email)`. */
 export function parseTest(text: string): Test | undefined {
   const [, unary, inner] = /^(!?exists)\((.+)\)$/s.exec(text) ?? [];
-  const [, field, binary, value = ""] = COMPARISON.exec(text) ?? [];
+  const [, field, binary, input = ""] = COMPARISON.exec(text) ?? [];
+  const value = normalizeNumber(input);
   const path = parsePath((inner ?? field ?? "").trim());
   const operator = (unary ?? (binary === "==" ? "=" : binary)) as Operator;
   if (unary || isJson(value)) {
@@ -70,24 +79,29 @@ export function typeOf(json: string): ValueType {
 export function inferType(input: string, samples: Iterable<string> = []): ValueType {
   const types = new Set(Array.from(samples, typeOf));
   const onlyStrings = types.size === 1 && types.has("string") && input !== "null";
-  return onlyStrings || !isJson(input) ? "string" : typeOf(input.trim());
+  const text = normalizeNumber(input.trim());
+  return onlyStrings || !isJson(text) ? "string" : typeOf(text);
 }
 
 /** Converts typed input to JSON text, unless it is not of that type. Strings need no quotes. */
 export function operandOf(input: string, type: ValueType): string | undefined {
-  const text = input.trim();
+  const text = type === "string" ? input.trim() : normalizeNumber(input.trim());
   if (isJson(text) && (type === "json" || typeOf(text) === type)) {
     return text;
   }
   return type === "string" ? JSON.stringify(text) : undefined;
 }
 
-/** Returns the same test with `"42"` for `42`, or the reverse, if there is such a test. */
+/** Returns the same test with `"42"` for `42` or `"true"` for `true`, or the reverse. */
 export function withOtherType(test: Test): Test | undefined {
   const type = typeOf(test.operand);
-  const operand =
-    type === "json"
-      ? undefined
-      : operandOf(unquoted(test.operand), type === "number" ? "string" : "number");
+  const text = unquoted(test.operand);
+  const isLiteral = test.operator === "=" && /^(true|false|null)$/.test(text);
+  if (type === "json" && !isLiteral) {
+    return undefined;
+  }
+
+  const unquotedType = isLiteral ? "json" : "number";
+  const operand = operandOf(text, type === "string" ? unquotedType : "string");
   return operand === undefined ? undefined : { ...test, operand };
 }

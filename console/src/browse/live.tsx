@@ -2,7 +2,7 @@
 
 import { passes } from "../api.js";
 import { address } from "../route.js";
-import { clock, visible } from "../text.js";
+import { clock, visibleKey } from "../text.js";
 import { Badge, type Tone } from "../ui/index.js";
 import type { ReaderState } from "./reader.js";
 
@@ -34,10 +34,10 @@ export function LiveChanges({ state }: { state: ReaderState }) {
             <span>{clock(at)}</span>
             {kind === "written" || kind === "unmatched" ? (
               <a class="truncate" href={address("document", { key })}>
-                {visible(key)}
+                {visibleKey(key)}
               </a>
             ) : (
-              <s class="truncate">{visible(key)}</s>
+              <s class="truncate">{visibleKey(key)}</s>
             )}
             <span class={kind === "written" ? "good" : "bad"}>
               {kind === "unmatched" ? "no longer matches" : kind}

@@ -6,7 +6,7 @@ import { useLayoutEffect, useMemo } from "preact/hooks";
 import { kvService } from "../api.js";
 import { usePolled } from "../load.js";
 import { address, go } from "../route.js";
-import { quoted, visible } from "../text.js";
+import { quoted, visibleKey } from "../text.js";
 import { PrefixActions } from "../transfer/actions.js";
 import {
   Button,
@@ -174,7 +174,7 @@ function Browser({ route, session, queries }: PageProps & { queries: boolean }) 
 
 /** Keeps the end of a long prefix. */
 function abbreviated(prefix: string): string {
-  return visible(prefix.replace(/^.+(.{32})$/su, "…$1"));
+  return visibleKey(prefix.replace(/^.+(.{32})$/su, "…$1"));
 }
 
 function titleOf({ prefix, delimiter }: Params): string {

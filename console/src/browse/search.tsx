@@ -3,7 +3,7 @@
 import { Search } from "lucide";
 import { useLayoutEffect, useState } from "preact/hooks";
 
-import { visible } from "../text.js";
+import { visibleKey } from "../text.js";
 import { Button } from "../ui/index.js";
 import { type ControlProps, FIRST_PAGE } from "./params.js";
 
@@ -30,7 +30,7 @@ export function KeySearch({ params, change }: ControlProps) {
         <option value="contains">Key contains</option>
       </select>
       <div>
-        {prefix && !contains && <code class="truncate">{visible(prefix)}</code>}
+        {prefix && !contains && <code class="truncate">{visibleKey(prefix)}</code>}
         <input
           type="search"
           aria-label="Search keys"

@@ -3,7 +3,7 @@
 import { Folder } from "lucide";
 import { useState } from "preact/hooks";
 
-import { visible } from "../text.js";
+import { visibleKey } from "../text.js";
 import { Button, Icon } from "../ui/index.js";
 import { FolderCount, type FolderProps } from "./counts.js";
 import { scopesOf } from "./keys.js";
@@ -33,9 +33,9 @@ export function Subfolders(props: FolderProps & { params: Params }) {
   return (
     <nav class="browse-subfolders" aria-label="Subfolders">
       {shown.map((name) => (
-        <a key={name} href={folderAddress(props.params, name)} title={visible(name)}>
+        <a key={name} href={folderAddress(props.params, name)} title={visibleKey(name)}>
           <Icon icon={Folder} />
-          <span class="truncate">{visible(name.slice(props.prefix.length))}</span>
+          <span class="truncate">{visibleKey(name.slice(props.prefix.length))}</span>
           <FolderCount {...props} prefix={name} />
         </a>
       ))}

@@ -4,7 +4,7 @@ import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 
 import type { Item } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { address } from "../route.js";
-import { bytes, shortSpan, visible } from "../text.js";
+import { bytes, shortSpan, visible, visibleKey } from "../text.js";
 import { Badge, Table } from "../ui/index.js";
 import { extract, formatPath, parsePath } from "./fields.js";
 import { parseTest } from "./filter.js";
@@ -94,21 +94,21 @@ function Row({
     () => <Cells item={item} params={params} />,
     [item, params.columns.join("\n"), params.where.join("\n")],
   );
-  const characters = Array.from(name);
+  const characters = Array.from(visibleKey(name));
   const tail = characters.length > KEY.whole ? characters.splice(-KEY.tail).join("") : "";
   return (
     <tr ref={row} class={changed ? "browse-changed" : undefined}>
       <th scope="row">
         <a
           href={address("document", { key })}
-          title={visible(key)}
-          aria-label={visible(name)}
+          title={visibleKey(key)}
+          aria-label={visibleKey(name)}
           onClick={() => {
             memory.opened = { key, params, scroll: scrollY };
           }}
         >
-          <span>{visible(characters.join(""))}</span>
-          {visible(tail)}
+          <span>{characters.join("")}</span>
+          {tail}
         </a>
       </th>
       {cells}

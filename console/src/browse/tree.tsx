@@ -3,7 +3,7 @@
 import { ChevronDown, ChevronRight, Database, Folder, FolderOpen } from "lucide";
 import { useEffect, useLayoutEffect, useState } from "preact/hooks";
 
-import { visible } from "../text.js";
+import { visibleKey } from "../text.js";
 import { Icon } from "../ui/index.js";
 import { FolderCount, type FolderProps } from "./counts.js";
 import { compareKeys, folderOf } from "./keys.js";
@@ -96,7 +96,7 @@ function Branch(props: TreeProps & { name: string; level: number }) {
       <a
         role="treeitem"
         href={folderAddress(params, prefix)}
-        title={visible(prefix)}
+        title={visibleKey(prefix)}
         style={{ "--level": level }}
         tabIndex={innermost ? 0 : -1}
         aria-level={level}
@@ -124,7 +124,7 @@ function Branch(props: TreeProps & { name: string; level: number }) {
           {!leaf && <Icon icon={open ? ChevronDown : ChevronRight} size={14} />}
         </span>
         <Icon icon={level === 1 ? Database : onPath ? FolderOpen : Folder} size={14} />
-        <span class="truncate">{visible(name)}</span>
+        <span class="truncate">{visibleKey(name)}</span>
         <FolderCount {...props} />
       </a>
       {children.map((child) => (

@@ -8,7 +8,7 @@ import { listAddress } from "../browse/breadcrumbs.js";
 import { download } from "../download.js";
 import { address, go } from "../route.js";
 import type { Session } from "../session.js";
-import { visible } from "../text.js";
+import { visibleKey } from "../text.js";
 import { Button, ConfirmDialog, copyText, toast } from "../ui/index.js";
 import { LeaseWarning } from "./expiry.js";
 import { hex } from "./hex.js";
@@ -105,7 +105,7 @@ export function DeleteDialog({ entry, onClose }: { entry: Entry; onClose: () => 
       onClose={onClose}
     >
       <p class="wrap">
-        <code>{visible(entry.key)}</code> will be deleted. This cannot be undone.
+        <code>{visibleKey(entry.key)}</code> will be deleted. This cannot be undone.
       </p>
       <LeaseWarning entry={entry}>
         Deleting it lets another client acquire the lock while the holder is still working.

@@ -6,7 +6,7 @@ import { kv } from "../api.js";
 import { Breadcrumbs, listAddress } from "../browse/breadcrumbs.js";
 import { useLoaded } from "../load.js";
 import { address, go } from "../route.js";
-import { visible } from "../text.js";
+import { visibleKey } from "../text.js";
 import { CliHint, Failure, Loading, Notice, PageHeader, type PageProps } from "../ui/index.js";
 import { DocumentForm } from "./form.js";
 import { WithLibrary } from "./library.js";
@@ -35,13 +35,13 @@ export function NewDocumentPage({ route, session }: PageProps) {
       {browses && <Breadcrumbs path={initialKey} />}
       <PageHeader
         title="New document"
-        description={template && <span class="wrap">A copy of {visible(from)}</span>}
+        description={template && <span class="wrap">A copy of {visibleKey(from)}</span>}
       />
       {restart.saved && (
         <Notice tone="good">
           <p>
-            Saved <code>{visible(restart.saved)}</code>. Your role may write this key, but not read
-            it.
+            Saved <code>{visibleKey(restart.saved)}</code>. Your role may write this key, but not
+            read it.
           </p>
         </Notice>
       )}

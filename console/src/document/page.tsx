@@ -8,7 +8,7 @@ import { Breadcrumbs } from "../browse/breadcrumbs.js";
 import { usePolled } from "../load.js";
 import { address } from "../route.js";
 import type { Session } from "../session.js";
-import { visible } from "../text.js";
+import { visibleKey } from "../text.js";
 import {
   Badge,
   Button,
@@ -37,7 +37,7 @@ function titleOf(key: string): string {
   if (chars.length > TITLE_CHARS_MAX) {
     chars.splice(TITLE_CHARS_MAX / 2, chars.length - TITLE_CHARS_MAX, "…");
   }
-  return visible(chars.join(""));
+  return visibleKey(chars.join(""));
 }
 
 export function DocumentPage({ route, session }: PageProps) {

@@ -3,7 +3,7 @@
 import { useEffect, useState } from "preact/hooks";
 
 import { address } from "../route.js";
-import { shortSpan, span, visible } from "../text.js";
+import { shortSpan, span, visibleKey } from "../text.js";
 import { type Head, Meter } from "../ui/index.js";
 import type { Holder } from "./read.js";
 
@@ -14,8 +14,8 @@ export const LOCK_NOTE =
 
 export function KeyLink({ name }: { name: string }) {
   return (
-    <a class="mono truncate" href={address("document", { key: name })} title={visible(name)}>
-      {visible(name)}
+    <a class="mono truncate" href={address("document", { key: name })} title={visibleKey(name)}>
+      {visibleKey(name)}
     </a>
   );
 }

@@ -3,7 +3,7 @@
 import { kv } from "../api.js";
 import { usePolled } from "../load.js";
 import type { Session } from "../session.js";
-import { several, visible } from "../text.js";
+import { several, visibleKey } from "../text.js";
 import { CliHint, ConfirmDialog, Failure, Loading, Notice, toast } from "../ui/index.js";
 import { readLease } from "./read.js";
 
@@ -49,7 +49,7 @@ export function RevokeDialog({ id, session, onClose }: RevokeProps) {
             // biome-ignore lint/a11y/noNoninteractiveTabindex: a list that scrolls needs the focus.
             <ul class="lease-key-list mono" aria-label="Keys to delete" tabIndex={0}>
               {lease.keys.map((key) => (
-                <li key={key}>{visible(key)}</li>
+                <li key={key}>{visibleKey(key)}</li>
               ))}
             </ul>
           )}

@@ -39,7 +39,7 @@ const OTHERS = [
   panel("Disk sync latency (p99)", "seconds", "Log sync", "syncP99Seconds", "No disk syncs"),
   panel("Process stalls", "seconds", "Longest stall", "stallSeconds"),
   panel("Memory", "bytes", "Resident", "memoryBytes"),
-  panel("Disk used", "bytes", "Used", "diskUsedBytes"),
+  panel("Data on disk", "bytes", "Used", "diskUsedBytes"),
   panel("Disk free", "bytes", "Free", "diskFreeBytes"),
 ];
 export const TOTAL_PANELS = [REQUESTS, LATENCY, ...OTHERS];

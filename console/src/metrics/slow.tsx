@@ -8,7 +8,7 @@ import { admin } from "../api.js";
 import { useLoaded } from "../load.js";
 import { FAN_OUT_TIMEOUT_MS } from "../observed.js";
 import { address, type Page } from "../route.js";
-import { clock, count, duration, visible } from "../text.js";
+import { clock, count, duration, visibleKey } from "../text.js";
 import {
   Badge,
   Button,
@@ -139,7 +139,7 @@ function KeyLink({ op, name }: { op: string; name: string }) {
     RANGE_OPS.has(op) || start !== name ? ["keys", "prefix"] : ["document", "key"];
   return (
     <a class="mono" href={address(page, { [field]: start })}>
-      {visible(name)}
+      {visibleKey(name)}
     </a>
   );
 }

@@ -6,7 +6,7 @@ import { useState } from "preact/hooks";
 import { token } from "../credential.js";
 import type { Session } from "../session.js";
 import { useStore } from "../store.js";
-import { moment, visible } from "../text.js";
+import { moment, visibleKey } from "../text.js";
 import { themeChoice, useTheme } from "../theme.js";
 import { Button, Popover, Tabs } from "../ui/index.js";
 import { type Auth, logOut, UNCONFIRMED } from "./auth.js";
@@ -84,7 +84,7 @@ function Permissions({ session }: { session: Session }) {
     prefixes.length === 0
       ? "No keys"
       : prefixes.map((prefix) => (
-          <p key={prefix}>{prefix ? <code>{visible(prefix)}</code> : "All keys"}</p>
+          <p key={prefix}>{prefix ? <code>{visibleKey(prefix)}</code> : "All keys"}</p>
         ));
   return (
     <dl class="pairs">

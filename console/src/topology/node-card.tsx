@@ -81,8 +81,8 @@ function Load({ metrics }: { metrics: NodeFigures | undefined }) {
       <dd>{formatted(metrics?.p99Seconds, "seconds")}</dd>
       <dt>Disk used</dt>
       {total > 0 ? (
-        <dd class="labelled-meter" title={`${bytes(free)} free of ${bytes(total)}`}>
-          {Math.round(100 * used)} %
+        <dd class="labelled-meter" title={`${bytes(total - free)} used, ${bytes(free)} free`}>
+          {Math.ceil((100 * (total - free)) / total)} %
           <Meter label="Disk used" value={used} tone={used > DISK_HIGH ? "warn" : undefined} />
         </dd>
       ) : (

@@ -73,7 +73,7 @@ export function NodeStats({
         value={bytes(status.diskBytes)}
         hint={
           figures?.diskTotalBytes
-            ? `${bytes(figures.diskFreeBytes)} free of ${bytes(figures.diskTotalBytes)}`
+            ? `${bytes(figures.diskFreeBytes)} free of ${bytes(figures.diskTotalBytes)} usable`
             : ""
         }
       />

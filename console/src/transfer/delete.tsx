@@ -5,7 +5,7 @@ import { useState } from "preact/hooks";
 
 import { kv } from "../api.js";
 import { useLoaded } from "../load.js";
-import { count, several, visible } from "../text.js";
+import { count, several, visibleKey } from "../text.js";
 import { CliHint, Failure, Field, Loading, Notice } from "../ui/index.js";
 import { type Job, runJob } from "./batches.js";
 import { cliOptions, type ListedKey, listKeys, type Selection } from "./selection.js";
@@ -48,7 +48,7 @@ export function DeleteDialog({ selection, onChange, onClose }: DeleteProps) {
         outcome={await runJob(kv, job, signal, progress).finally(onChange)}
         verb="Deleted"
         skipReason="changed or disappeared after the count"
-        locate={(index) => visible(keys[index]?.key ?? "")}
+        locate={(index) => visibleKey(keys[index]?.key ?? "")}
       />
     );
   };

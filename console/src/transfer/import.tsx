@@ -5,7 +5,7 @@ import { useState } from "preact/hooks";
 
 import { kv } from "../api.js";
 import { useLoaded } from "../load.js";
-import { bytes, count, quoted, several, visible } from "../text.js";
+import { bytes, count, quoted, several, visible, visibleKey } from "../text.js";
 import { Button, CliHint, Icon, Loading, Notice } from "../ui/index.js";
 import { runJob } from "./batches.js";
 import type { Problem } from "./parse.js";
@@ -54,7 +54,9 @@ export function ImportDialog({ destination, onChange, onClose }: ImportProps) {
         }
         verb="Imported"
         skipReason="already existed"
-        locate={(index) => `${visible(entries[index]?.key ?? "")} (line ${entries[index]?.line})`}
+        locate={(index) =>
+          `${visibleKey(entries[index]?.key ?? "")} (line ${entries[index]?.line})`
+        }
       />
       {leftOut}
     </>

@@ -2,7 +2,7 @@
 
 import type { KvError } from "../api.js";
 import { formatTest } from "../browse/filter.js";
-import { count, several, visible } from "../text.js";
+import { count, several, visible, visibleKey } from "../text.js";
 import { Notice } from "../ui/index.js";
 import type { Outcome } from "./batches.js";
 import type { Selection } from "./selection.js";
@@ -13,7 +13,7 @@ export function Scope({ prefix, filter, keys }: Selection & { keys: string }) {
   return (
     <dl class="pairs transfer-scope">
       <dt>Prefix</dt>
-      <dd>{prefix ? <code>{visible(prefix)}</code> : "None (the whole store)"}</dd>
+      <dd>{prefix ? <code>{visibleKey(prefix)}</code> : "None (the whole store)"}</dd>
       {filter.length > 0 && (
         <>
           <dt>Filter</dt>
@@ -34,8 +34,8 @@ export function KeySample({ items }: { items: readonly { key: string }[] }) {
   return (
     <ul class="transfer-sample" aria-label="First keys">
       {items.slice(0, SAMPLE_KEYS).map(({ key }) => (
-        <li key={key} class="mono" title={visible(key)}>
-          {visible(key)}
+        <li key={key} class="mono" title={visibleKey(key)}>
+          {visibleKey(key)}
         </li>
       ))}
       {items.length > SAMPLE_KEYS && (
