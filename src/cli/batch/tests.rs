@@ -334,6 +334,11 @@ fn short_csv_rows_are_padded_with_one_warning() {
     let expected = [r#"1  {"id":1,"n":5,"note":""}"#, r#"2  {"id":2,"n":null,"note":""}"#];
     let messages = assert_reads("--key id", "id,n,note\n1,5\n2", &expected);
     assert!(messages.starts_with("2 rows have fewer than 3 cells, first in line 2"), "{messages}");
+
+    for stray in ["# note", "```", "(3 rows)", "2;Bob"] {
+        let messages = assert_reads("--key id", format!("id,name\n{stray}"), &[]);
+        assert!(messages.contains("in:2: expected 2 cells"), "{messages}");
+    }
 }
 
 #[test]

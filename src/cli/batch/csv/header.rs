@@ -15,7 +15,7 @@ use crate::cli::batch::options::CsvOptions;
 use crate::cli::batch::template::KeyTemplate;
 
 /// The delimiters that are tried, in order of preference.
-const DELIMITERS: &[u8] = b",;\t|";
+pub(super) const DELIMITERS: &[u8] = b",;\t|";
 
 /// Number of rows that are searched for the header.
 const HEADER_ROWS_MAX: usize = 20;

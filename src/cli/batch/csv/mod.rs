@@ -10,7 +10,7 @@ use std::io::BufRead;
 use ::csv::StringRecord;
 
 use self::column::Column;
-use self::header::{Header, index_of};
+use self::header::{DELIMITERS, Header, index_of};
 use self::rows::{Dialect, Row, Rows};
 use super::entry::{Content, Entry};
 use super::event::{BadLine, Event, Position, Sink};
@@ -128,7 +128,8 @@ impl Table {
     /// Checks that a row fits the header, and returns its key.
     fn checked_key(&self, cells: &StringRecord) -> Result<String, String> {
         let header = &self.header.cells;
-        if cells.iter().skip(header.len()).any(|cell| !cell.trim().is_empty()) {
+        let is_stray = cells.len() == 1 && header.len() > 1 && is_stray_text(&cells[0]);
+        if is_stray || cells.iter().skip(header.len()).any(|cell| !cell.trim().is_empty()) {
             return Err(format!(
                 "expected {} cells as in the header, found {}",
                 header.len(),
@@ -149,4 +150,10 @@ impl Table {
             Ok(cell.to_owned())
         })
     }
+}
+
+/// True for a line that must not be padded to a row: a comment, a Markdown fence, a footer such as
+/// `(3 rows)`, or a row with another delimiter.
+fn is_stray_text(line: &str) -> bool {
+    line.starts_with(['#', '`', '(']) || line.bytes().any(|byte| DELIMITERS.contains(&byte))
 }
