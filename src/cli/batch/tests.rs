@@ -396,6 +396,9 @@ fn dynamodb_items_become_plain_json() {
     assert_reads_every_form(arguments, &sample("dynamodb.ndjson"), &expected);
     assert!(assert_reads("--key id", sample("dynamodb.ndjson"), &[]).contains("--from dynamodb"));
 
+    let array = r#"[{"Item":{"N":"1"}},{"Item":{"Item":{"N":"2"}}}]"#;
+    assert_reads("--from dynamodb --key Item --value Item", array, &["1  1", "2  2"]);
+
     let page = r#"{"Items":[{"id":{"N":"1"}}],"Count":1,"LastEvaluatedKey":{"id":{"N":"1"}}}"#;
     assert!(assert_reads(arguments, page, &[r#"1  {"id":1}"#]).contains("incomplete"));
     assert_eq!(

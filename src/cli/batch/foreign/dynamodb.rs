@@ -19,7 +19,12 @@ pub(in crate::cli::batch) fn read(
     mut emit: impl FnMut(Object) -> Result<(), BadLine>,
 ) -> Result<Option<Event>, BadLine> {
     let mut has_more = false;
-    while objects.peek_token()?.is_some() {
+    while let Some(token) = objects.peek_token()? {
+        if token == b'[' {
+            objects.elements(|element| emit(unwrapped(element)))?;
+            continue;
+        }
+
         let start = objects.position();
         let mut has_items = false;
         has_more = false;
@@ -43,6 +48,21 @@ pub(in crate::cli::batch) fn read(
 
     let warning = "the export is incomplete; run `aws dynamodb scan` without --max-items, --limit and --no-paginate";
     Ok(has_more.then(|| Event::Warning(warning.to_owned())))
+}
+
+/// Returns the item in an array element, which is the item itself (`--query Items`) or a line of an
+/// export (`jq --slurp`).
+fn unwrapped(mut element: Object) -> Object {
+    let item: Option<Box<RawValue>> = Fields::parse(element.text.get())
+        .ok()
+        .filter(|fields| fields.0.len() == 1)
+        .and_then(|fields| fields.required("Item").ok());
+
+    // An attribute can also be named `Item`.
+    if let Some(item) = item.filter(|item| attribute(item.get(), 0).is_err()) {
+        element.text = item;
+    }
+    element
 }
 
 /// Converts an item or a map, which is inside `depth` lists and maps, to plain JSON.
