@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -11,6 +12,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+
+	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
 const (
@@ -71,26 +74,32 @@ func (c *Client) Cache(ctx context.Context, prefix string, given ...Option) (*Ca
 	if err := c.mayBegin(ctx); err != nil {
 		return nil, err
 	}
+
+	ctx, cancel := deadline(ctx, c.timeout)
+	defer cancel()
+	if err := c.checkVersion(ctx, &pb.WatchRequest{Filter: o.filter}); err != nil {
+		return nil, err
+	}
+
 	watch := []Option{WithState(), WithProgress(), option("WithFilter", callWatch, func(w *options) { w.filter = o.filter })}
 	if prefix != "" {
 		watch = append(watch, WithPrefix(prefix))
 	}
 	// Keep the context's values, because they may carry credentials.
-	background, stop := context.WithCancel(context.WithoutCancel(ctx))
+	background, stop := context.WithCancelCause(context.WithoutCancel(ctx))
 	cache := &Cache{
-		client: c, prefix: prefix, maxKeys: o.maxKeys, maxBytes: o.maxBytes, cancel: stop,
+		client: c, prefix: prefix, maxKeys: o.maxKeys, maxBytes: o.maxBytes, cancel: func() { stop(nil) },
 		ready: make(chan struct{}), done: make(chan struct{}), latest: make(map[string]*Entry),
 	}
-	go cache.follow(background, watch)
+	go cache.follow(c.changes(background, c.timeoutOf(ctx), watch))
 
-	ctx, cancel := deadline(ctx, c.timeout)
-	defer cancel()
 	select {
 	case <-cache.ready:
 		return cache, nil
 	case <-cache.done:
 		return nil, cache.failure
 	case <-ctx.Done():
+		stop(ctx.Err()) // After a timeout, the watch moves the client to the next endpoint.
 		_ = cache.Close()
 		failure := &Error{Message: fmt.Sprintf("the cache of %q did not finish loading: %v", prefix, ctx.Err())}
 		failure.endedBy(ctx.Err())
@@ -155,10 +164,10 @@ func (c *Cache) read(view func()) error {
 	return c.failure
 }
 
-func (c *Cache) follow(ctx context.Context, watch []Option) {
+func (c *Cache) follow(changes iter.Seq2[*Change, error]) {
 	defer close(c.done)
 	defer c.cancel()
-	for change, err := range c.client.Watch(ctx, watch...) {
+	for change, err := range changes {
 		if err == nil {
 			err = c.apply(change)
 		}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -31,7 +32,7 @@ func (c *Client) checkVersion(ctx context.Context, request any) error {
 	until, _ := ctx.Deadline()
 	until = time.Now().Add(min(versionWaitMax, time.Until(until)/2))
 	for ; ; c.pause(ctx, versionInterval) {
-		ring, err := invoke(ctx, c, read, &pb.GetRingRequest{}, pb.KvServiceClient.GetRing)
+		ring, err := c.fetchRing(ctx)
 		switch {
 		case err != nil && status.Code(err) != codes.Unimplemented:
 			return err
@@ -45,6 +46,23 @@ func (c *Client) checkVersion(ctx context.Context, request any) error {
 			)}
 		}
 	}
+}
+
+// fetchRing calls GetRing with the retries of a read, and also fails over from a frozen node.
+func (c *Client) fetchRing(ctx context.Context) (*pb.GetRingResponse, error) {
+	stalls := c.stallDetector(c.timeoutOf(ctx))
+	return invoke(ctx, c, read, &pb.GetRingRequest{}, func(
+		service pb.KvServiceClient, ctx context.Context, _ *pb.GetRingRequest, options ...grpc.CallOption,
+	) (ring *pb.GetRingResponse, err error) {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+
+		err = stalls.await(cancel, func() (err error) {
+			ring, err = c.getRing(ctx, service, options...)
+			return err
+		})
+		return ring, err
+	})
 }
 
 func needsDocumentsVersion(request any) bool {

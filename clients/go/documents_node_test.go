@@ -113,3 +113,25 @@ func TestEvictedHolderCannotWriteOrReleaseItsSuccessor(t *testing.T) {
 		t.Fatal(result)
 	}
 }
+
+func TestRevocationIsSignalledBeforeTheNextRenewal(t *testing.T) {
+	ctx, client, key := serveKey(t)
+	lock := succeeds(client.Lock(ctx, key, kvstore.WithTTL(10*time.Minute)))(t)
+
+	// Overwriting the key causes an early renewal, but no loss.
+	granted := lock.Lease().Deadline()
+	succeeds(client.Put(ctx, key, 1, kvstore.WithKeepTTL()))(t)
+	for ctx.Err() == nil && lock.Lease().Deadline().Equal(granted) {
+		time.Sleep(10 * time.Millisecond)
+	}
+	if err := errors.Join(ctx.Err(), lock.Lease().Err()); err != nil {
+		t.Fatal(err)
+	}
+
+	succeeds(client.RevokeLease(ctx, lock.Lease().ID()))(t)
+	select {
+	case <-lock.Lease().Context().Done():
+	case <-ctx.Done():
+		t.Fatal("the loss was not signalled")
+	}
+}

@@ -203,7 +203,8 @@ func (c *Client) failureOf(ctx context.Context, err error, kind kind) *Error {
 
 // failureAt is failureOf for one attempt. If the attempt sent nothing, a write cannot have been applied.
 func (c *Client) failureAt(ctx context.Context, err error, kind kind, sent *sent) *Error {
-	if !sent.nothing() {
+	// A stalled attempt may still have been connecting, which does not show that the endpoint is unreachable.
+	if err == errStalled || !sent.nothing() {
 		return c.failureOf(ctx, err, kind)
 	}
 	failure := c.failureOf(ctx, err, read)

@@ -77,7 +77,8 @@ type Client struct {
 	life      context.Context // ends when the client is closed
 	end       context.CancelFunc
 
-	versionChecked atomic.Bool // the cluster version is at least documentsVersion
+	versionChecked    atomic.Bool  // the cluster version is at least documentsVersion
+	advertisedLockTTL atomic.Int64 // a time.Duration; 0 if the last GetRing response had none
 
 	// Replaced by tests.
 	random func(bound time.Duration) time.Duration // uniform in [0, bound]

@@ -24,6 +24,7 @@ type LeaseHandle struct {
 	ttl    time.Duration
 	ctx    context.Context // ends when the lease is lost
 	lose   context.CancelCauseFunc
+	wake   chan struct{} // holds at most one request for an early renewal
 
 	mutex    sync.Mutex
 	deadline time.Time
@@ -49,7 +50,7 @@ func (c *Client) NewLease(ctx context.Context, ttl time.Duration) (*LeaseHandle,
 		return nil, err
 	}
 	ttl = durationOf(request.Ttl)
-	lease := &LeaseHandle{client: c, id: id, ttl: ttl, deadline: sent.Add(ttl)}
+	lease := &LeaseHandle{client: c, id: id, ttl: ttl, wake: make(chan struct{}, 1), deadline: sent.Add(ttl)}
 	lease.ctx, lease.lose = context.WithCancelCause(context.WithoutCancel(ctx))
 	go lease.keepAlive(sent.Add(ttl / 3))
 	return lease, nil
@@ -115,11 +116,26 @@ func (l *LeaseHandle) closeWithin(timeout time.Duration) error {
 func (l *LeaseHandle) keepAlive(due time.Time) {
 	defer context.AfterFunc(l.client.life, func() { l.lose(closed("the client")) })()
 	for {
-		sleep(l.ctx, min(time.Until(due), time.Until(l.Deadline())))
+		// The minimum delay bounds the rate of early renewals.
+		sleep(l.ctx, min(renewalRetryDelay, time.Until(l.Deadline())))
+		select {
+		case <-time.After(min(time.Until(due), time.Until(l.Deadline()))):
+		case <-l.wake:
+		case <-l.ctx.Done():
+		}
+
 		if l.Err() != nil {
 			return
 		}
 		due = l.renew()
+	}
+}
+
+// renewEarly requests a renewal now, which detects whether the lease has ended.
+func (l *LeaseHandle) renewEarly() {
+	select {
+	case l.wake <- struct{}{}:
+	default:
 	}
 }
 

@@ -5,16 +5,23 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
+
+	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
 const (
-	defaultLockTTL = 10 * time.Second
+	// A holder watches its key only after this time, so that short critical sections open no stream.
+	holderWatchDelay = 100 * time.Millisecond
 	// How long a failed acquisition tries to revoke its lease.
 	abandonTimeout = time.Second
+	// How many leases a waiter remembers after failing to revoke them.
+	abandonedMax = 64
 )
 
 // Lock is a held distributed lock: a key that is attached to a lease of its own. It is safe for concurrent use.
@@ -36,7 +43,8 @@ func WithHolder(value any) Option {
 
 // Lock acquires the lock whose key is name. It watches the key until the lock is free or ctx ends, even through an
 // outage; [Config.Timeout] does not limit the wait. The lock outlives ctx, and the caller must release it. Locks are
-// not reentrant, and waiters are not served in order. Options: [WithTTL] (10 s by default), [WithHolder].
+// not reentrant, and waiters are not served in order. Options: [WithHolder], [WithTTL] (by default, ten of the
+// cluster's election timeouts, and at least 10 s).
 func (c *Client) Lock(ctx context.Context, name string, options ...Option) (*Lock, error) {
 	o, err := single(callLock, name, options)
 	if err != nil {
@@ -82,14 +90,34 @@ func (l *Lock) Release() error {
 	return l.releaseErr
 }
 
+// watchRevocation renews the lease early whenever the key is not this holder's, so that a revocation is signalled
+// promptly. If watches are disabled or denied, the next regular renewal detects the revocation.
+func (l *Lock) watchRevocation() {
+	ctx := l.lease.ctx
+	for sleep(ctx, holderWatchDelay); ctx.Err() == nil; sleep(ctx, waitMax) {
+		for holder, err := range l.lease.client.watchKey(ctx, l.name) {
+			if err != nil && !isTransient(err) {
+				return
+			}
+			if err == nil && (holder == nil || holder.Version != l.token) {
+				l.lease.renewEarly()
+			}
+		}
+	}
+}
+
 // acquisition is the state of one call that acquires a lock.
 type acquisition struct {
-	client  *Client
-	name    string
-	value   string // JSON text
-	ttl     time.Duration
-	wait    bool
-	granted bool // a grant has succeeded, so a later failure is an outage and not a wrong endpoint
+	client    *Client
+	name      string
+	value     string        // JSON text
+	ttl       time.Duration // 0 for the cluster's default
+	begun     time.Time
+	wait      bool
+	granted   bool      // a grant has succeeded, so a later failure is an outage and not a wrong endpoint
+	timeouts  int       // attempts that timed out before the first grant
+	abandoned []LeaseID // earlier leases of this call that could not be revoked
+	warned    bool
 }
 
 func (c *Client) acquire(ctx context.Context, name string, o options, wait bool) (*Lock, error) {
@@ -97,7 +125,7 @@ func (c *Client) acquire(ctx context.Context, name string, o options, wait bool)
 	if err != nil {
 		return nil, err
 	}
-	a := acquisition{client: c, name: name, value: value, ttl: defaultLockTTL, wait: wait}
+	a := acquisition{client: c, name: name, value: value, begun: time.Now(), wait: wait}
 	if o.ttl != nil {
 		a.ttl = durationOf(*o.ttl)
 	}
@@ -111,14 +139,34 @@ func (c *Client) acquire(ctx context.Context, name string, o options, wait bool)
 			failure.endedBy(ended)
 			return nil, failure
 		}
-		if !a.granted || !restartsAcquisition(err) {
+		if !a.restartsAfter(err) {
 			return nil, err
 		}
 		c.pause(ctx, c.random(window))
 	}
 }
 
-func restartsAcquisition(err error) bool {
+// restartsAfter records a failed attempt, and reports whether to make another. Before the first grant, the attempts
+// are limited, so that wrong endpoints cause an error.
+func (a *acquisition) restartsAfter(err error) bool {
+	if a.granted || !isTransient(err) {
+		return isTransient(err)
+	}
+
+	timedOut := errors.Is(err, context.DeadlineExceeded)
+	if timedOut {
+		if a.timeouts++; a.timeouts < len(a.client.endpoints) {
+			return true
+		}
+	}
+
+	// A cluster that has passed the version check may be in an election, which the default TTL outlasts.
+	var failure *Error
+	reachable := timedOut || errors.As(err, &failure) && failure.Reason != ""
+	return reachable && a.client.versionChecked.Load() && time.Since(a.begun) < a.client.defaultLockTTL()
+}
+
+func isTransient(err error) bool {
 	var failure *Error
 	return errors.Is(err, ErrLeaseNotFound) || errors.Is(err, context.DeadlineExceeded) ||
 		errors.As(err, &failure) && failure.retryable()
@@ -127,10 +175,7 @@ func restartsAcquisition(err error) bool {
 // attempt tries to acquire the lock with one lease. On failure it revokes that lease, which removes the key even if
 // a put with an unknown outcome was applied.
 func (a *acquisition) attempt(ctx context.Context) (*Lock, error) {
-	// Single calls get the client's timeout, so that a frozen node cannot use up a long wait.
-	granting, cancel := context.WithTimeout(ctx, a.client.timeout)
-	defer cancel()
-	lease, err := a.client.NewLease(granting, a.ttl)
+	lease, err := a.grant(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -143,16 +188,41 @@ func (a *acquisition) attempt(ctx context.Context) (*Lock, error) {
 		token, err = a.putWhenFree(ctx, lease.id)
 	}
 	if err = cmp.Or(lease.Err(), err); err != nil {
-		_ = lease.closeWithin(abandonTimeout) // Otherwise the lease expires.
+		if lease.closeWithin(abandonTimeout) != nil {
+			a.abandoned = append(a.abandoned, lease.id)
+			a.abandoned = a.abandoned[max(0, len(a.abandoned)-abandonedMax):]
+		}
 		return nil, err
 	}
-	return &Lock{name: a.name, token: token, lease: lease}, nil
+
+	lock := &Lock{name: a.name, token: token, lease: lease}
+	go lock.watchRevocation()
+	return lock, nil
+}
+
+func (a *acquisition) grant(ctx context.Context) (*LeaseHandle, error) {
+	// Single calls get the client's timeout, so that a frozen node cannot use up a long wait.
+	ctx, cancel := context.WithTimeout(ctx, a.client.timeout)
+	defer cancel()
+
+	// The version check also fetches the default TTL.
+	if err := a.client.checkVersion(ctx, &pb.GrantLeaseRequest{}); err != nil {
+		return nil, err
+	}
+	return a.client.NewLease(ctx, cmp.Or(a.ttl, a.client.defaultLockTTL()))
 }
 
 func (a *acquisition) put(ctx context.Context, lease LeaseID) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, a.client.timeout)
 	defer cancel()
 	return a.client.PutText(ctx, a.name, a.value, WithIfVersion(0), WithLease(lease))
+}
+
+func (a *acquisition) revoke(ctx context.Context, lease LeaseID) error {
+	ctx, cancel := context.WithTimeout(ctx, a.client.timeout)
+	defer cancel()
+	_, err := a.client.RevokeLease(ctx, lease)
+	return err
 }
 
 // putWhenFree repeats the put whenever a watch shows that the key is missing.
@@ -167,6 +237,14 @@ func (a *acquisition) putWhenFree(ctx context.Context, lease LeaseID) (uint64, e
 			}
 		case holder.Lease == lease:
 			return holder.Version, nil // A delayed attempt was applied.
+		case slices.Contains(a.abandoned, holder.Lease):
+			// An abandoned put was applied, and would block all waiters until its lease expires.
+			if err := a.revoke(ctx, holder.Lease); err != nil {
+				return 0, err
+			}
+		case holder.Lease == 0 && holder.TTL == 0 && !a.warned:
+			a.warned = true
+			slog.WarnContext(ctx, "kvstore: the lock's key has no lease, so it will not expire; delete it or use another name", "key", a.name)
 		}
 	}
 	return 0, &Error{Code: codes.Unavailable, Message: "the watch of the lock ended"}

@@ -4,11 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
@@ -154,5 +158,89 @@ func TestWaiterRestartsWithANewLease(t *testing.T) {
 	lock, err := connectUpgraded(t, server).Lock(context.Background(), "a", WithTTL(time.Second))
 	if err != nil || lock.Token() < 4 {
 		t.Fatal(lock, err)
+	}
+}
+
+// advertising returns a client of a server that sends this lock TTL header, and whose lock can be acquired once.
+func advertising(t *testing.T, header string, options ...grpc.ServerOption) *Client {
+	server := lockHistory()
+	server.options = options
+	server.onRing = func(ctx context.Context) (*pb.GetRingResponse, error) {
+		return &pb.GetRingResponse{ClusterVersion: documentsVersion}, grpc.SetHeader(ctx, metadata.Pairs("kvstore-lock-ttl", header))
+	}
+	client, _ := connect(t, Config{WithoutRouting: true}, server.start(t))
+	return client
+}
+
+func TestDefaultLockTTLComesFromTheCluster(t *testing.T) {
+	check := func(header string, seconds uint32, options ...Option) {
+		lock, err := advertising(t, header).Lock(context.Background(), "a", options...)
+		if err != nil || lock.lease.ttl != durationOf(seconds) {
+			t.Errorf("header %q did not give a TTL of %d s: %v", header, seconds, err)
+		}
+	}
+
+	for header, seconds := range map[string]uint32{"50": 50, "3600": 3600, "": 10, "9": 10, "3601": 10, "5e1": 10, "-50": 10} {
+		check(header, seconds)
+	}
+	check("50", 10, WithTTL(10*time.Second))
+}
+
+func TestFirstGrantOutlastsASlowElection(t *testing.T) {
+	var grants atomic.Int32
+	electing := grpc.UnaryInterceptor(func(ctx context.Context, request any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+		if _, grant := request.(*pb.GrantLeaseRequest); grant && grants.Add(1) < 3*retriesMax {
+			return nil, refusal(codes.Unavailable, "NO_LEADER")
+		}
+		return next(ctx, request)
+	})
+
+	if _, err := advertising(t, "600", electing).Lock(context.Background(), "a"); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestLockFailsIfEveryEndpointIsFrozen(t *testing.T) {
+	frozen := (&fake{onRing: func(ctx context.Context) (*pb.GetRingResponse, error) {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}}).start(t)
+	client, _ := connect(t, Config{Timeout: 100 * time.Millisecond}, frozen, frozen)
+
+	if _, err := client.Lock(context.Background(), "a"); err == nil {
+		t.Fatal("the lock was acquired")
+	}
+}
+
+func TestWaiterWarnsOnceAboutAKeyWithoutALease(t *testing.T) {
+	const put = pb.EventKind_EVENT_KIND_PUT
+	defer log.SetOutput(log.Writer())
+
+	for lease, warnings := range map[uint64]int{0: 1, 9: 0} {
+		var logged strings.Builder
+		log.SetOutput(&logged)
+		server := heldLock(lockEvent(put, 5, lease), lockEvent(put, 6, lease), lockEvent(put, 7, 1))
+
+		_, err := connectUpgraded(t, server).Lock(context.Background(), "a")
+		if err != nil || strings.Count(logged.String(), "has no lease") != warnings {
+			t.Fatal(lease, err, logged.String())
+		}
+	}
+}
+
+func TestWaiterRevokesItsAbandonedLease(t *testing.T) {
+	const put = pb.EventKind_EVENT_KIND_PUT
+	server := heldLock(lockEvent(put, 5, 1), lockEvent(put, 6, 2))
+	server.options = append(server.options, grpc.UnaryInterceptor(
+		func(ctx context.Context, request any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+			if _, grant := request.(*pb.GrantLeaseRequest); !grant && server.granted.Load() == 1 {
+				return nil, refusal(codes.DeadlineExceeded, reasonOutcomeUnknown)
+			}
+			return next(ctx, request)
+		},
+	))
+
+	if _, err := connectUpgraded(t, server).Lock(context.Background(), "a"); err != nil || server.revoked.Load() != 1 {
+		t.Fatal(err, server.revoked.Load())
 	}
 }

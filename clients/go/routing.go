@@ -204,7 +204,7 @@ func (r *router) ask() *pb.GetRingResponse {
 	ctx, cancel := context.WithTimeout(r.ctx, ringTimeout)
 	defer cancel()
 	at := r.client.endpoint()
-	answer, err := at.service.GetRing(ctx, &pb.GetRingRequest{})
+	answer, err := r.client.getRing(ctx, at.service)
 	if err != nil {
 		r.client.failedAt(at, r.client.failureOf(ctx, err, read))
 		return nil

@@ -14,7 +14,7 @@ import (
 
 // Scan iterates over a key range in order, using one server stream, which is closed when the loop exits.
 // After a retryable error, it resumes after the last key received; any other error ends the loop. If ctx has
-// no deadline, [Config.Timeout] limits the wait for each entry. Iterating again restarts from the beginning.
+// no deadline, [Config.Timeout] limits the wait for each entry at each endpoint. Iterating again restarts the scan.
 // With [Snapshot], it reads pages instead, because a paged snapshot survives a broken connection. It also does
 // so with [WithFilter], because a filtered stream can be silent for longer than any timeout.
 // Options: those of Range, except [WithPageSize].
@@ -29,18 +29,26 @@ func (c *Client) Scan(ctx context.Context, given ...Option) iter.Seq2[*Entry, er
 			c.Range(ctx, given...)(yield)
 			return
 		}
-		ctx, watchdog := c.watch(ctx)
-		defer watchdog.cancel()
+		watched, watchdog := c.watch(ctx)
 		scan := scan{client: c, watchdog: watchdog, left: o.limit, request: &pb.ScanRequest{
 			StartKey: o.start, EndKey: o.end, Prefix: o.prefix, Limit: o.limit, Reverse: o.reverse, KeysOnly: o.keysOnly, Consistency: o.consistency,
 			Fields: o.fields,
 		}}
+		defer func() { scan.watchdog.cancel() }()
 		if err := c.checkVersion(ctx, scan.request); err != nil {
 			yield(nil, err)
 			return
 		}
 		for {
-			message, err := scan.next(ctx)
+			message, err := scan.next(watched)
+			// The node may be frozen or only slow, so each other endpoint also gets the whole timeout.
+			for tried := 1; tried < len(c.endpoints) && errors.Is(err, context.DeadlineExceeded) && endOf(ctx) == nil; tried++ {
+				scan.watchdog.cancel()
+				scan.stream = nil
+				watched, scan.watchdog = c.watch(ctx)
+				message, err = scan.next(watched)
+			}
+
 			if errors.Is(err, io.EOF) {
 				return
 			}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"slices"
 	"sync"
 	"time"
 
@@ -29,6 +30,7 @@ const defaultWindow = 512
 type Session struct {
 	client  *Client
 	stream  sessionStream
+	at      place // the stream's endpoint
 	cancel  context.CancelFunc
 	timeout time.Duration
 	window  chan struct{} // one token for each operation in flight
@@ -49,10 +51,11 @@ type sessionStream = grpc.BidiStreamingClient[pb.SessionRequest, pb.SessionRespo
 
 // operation is an operation that has been started.
 type operation struct {
-	kind   kind
-	done   chan struct{} // closed when answer and err are set
-	answer *pb.SessionResponse
-	err    error
+	session *Session
+	kind    kind
+	done    chan struct{} // closed when answer and err are set
+	answer  *pb.SessionResponse
+	err     error
 }
 
 // Session opens a stream for pipelined operations. ctx bounds the session's lifetime, and opening is retried
@@ -65,48 +68,68 @@ func (c *Client) Session(ctx context.Context, given ...Option) (*Session, error)
 	ctx, watchdog := c.watch(ctx)
 	until := watchdog.start()
 	defer watchdog.stop()
+
 	var stream sessionStream
-	err = c.retry(ctx, until, read, route{}, func(ctx context.Context, service pb.KvServiceClient, sent *sent) (err error) {
-		if stream, err = service.Session(ctx, sent.option()); err != nil {
+	var at place
+	stalls := c.stallDetector(time.Until(until))
+	err = c.retry(ctx, until, read, route{}, func(ctx context.Context, service pb.KvServiceClient, sent *sent) error {
+		index := slices.IndexFunc(c.endpoints, func(e endpoint) bool { return e.service == service })
+		at = place{endpoint: uint32(index), service: service}
+
+		ctx, cancel := context.WithCancel(ctx) // Released with the session's context.
+		return stalls.await(cancel, func() (err error) {
+			stream, err = openStream(ctx, service, sent)
 			return err
-		}
-		// Only the response headers confirm that the server has accepted the stream.
-		if head, err := stream.Header(); err != nil || head != nil {
-			return err
-		}
-		if _, err = stream.Recv(); errors.Is(err, io.EOF) {
-			return status.Error(codes.Unavailable, "the server closed the session immediately")
-		}
-		return err
+		})
 	})
 	if err != nil {
 		watchdog.cancel()
 		return nil, err
 	}
 	session := &Session{
-		client: c, stream: stream, cancel: watchdog.cancel, timeout: c.timeout, window: make(chan struct{}, o.window),
+		client: c, stream: stream, at: at, cancel: watchdog.cancel, timeout: c.timeout, window: make(chan struct{}, o.window),
 		inFlight: make(map[uint64]*operation), ended: make(chan struct{}),
 	}
 	go session.receive(ctx, c)
 	return session, nil
 }
 
+// openStream opens a stream and waits for the response headers, which confirm that the server has accepted it.
+func openStream(ctx context.Context, service pb.KvServiceClient, sent *sent) (sessionStream, error) {
+	stream, err := service.Session(ctx, sent.option())
+	if err != nil {
+		return nil, err
+	}
+	if head, err := stream.Header(); err != nil || head != nil {
+		return stream, err
+	}
+
+	if _, err = stream.Recv(); errors.Is(err, io.EOF) {
+		return nil, status.Error(codes.Unavailable, "the server closed the session immediately")
+	}
+	return stream, err
+}
+
+// timedOut moves the client to the next endpoint, so that the next session avoids a frozen node.
+func (s *Session) timedOut() { s.client.failedAt(s.at, &Error{Code: codes.DeadlineExceeded}) }
+
 // Close stops accepting operations, waits up to the call timeout for pending responses, and closes the
 // stream. It returns an error if the stream did not end cleanly.
 func (s *Session) Close() error {
+	// Start the timer first, because a send to a frozen node holds the mutex until the stream is cancelled.
+	timer := time.AfterFunc(s.timeout, func() {
+		s.timedOut()
+		s.cancel()
+	})
+	defer timer.Stop()
+
 	s.sending.Lock()
 	if !s.halfClosed {
 		s.halfClosed = true
 		_ = s.stream.CloseSend() // always nil
 	}
 	s.sending.Unlock()
-	timer := time.NewTimer(s.timeout)
-	defer timer.Stop()
-	select {
-	case <-s.ended:
-	case <-timer.C:
-	}
-	s.cancel()
+
 	<-s.ended
 	if errors.Is(s.failure, ErrClosed) {
 		return nil
@@ -116,7 +139,7 @@ func (s *Session) Close() error {
 
 // start sends an operation; blocks while the window is full.
 func (s *Session) start(ctx context.Context, kind kind, request *pb.SessionRequest, err error) *operation {
-	started := &operation{kind: kind, done: make(chan struct{})}
+	started := &operation{session: s, kind: kind, done: make(chan struct{})}
 	if err != nil {
 		return started.finish(nil, err)
 	}
@@ -193,6 +216,8 @@ func (s *Session) end(ctx context.Context, c *Client, err error) {
 	orderly := errors.Is(err, io.EOF)
 	if orderly {
 		err = status.Error(codes.Unavailable, "the stream ended before the response arrived")
+	} else {
+		c.failedAt(s.at, c.failureOf(ctx, err, read))
 	}
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
@@ -240,6 +265,9 @@ func (p *Pending[R]) Wait(ctx context.Context) (R, error) {
 	case <-ctx.Done():
 		failure := fromStatus(status.New(codes.Canceled, "no response yet"), p.operation.kind)
 		failure.endedBy(endOf(ctx))
+		if failure.Code == codes.DeadlineExceeded {
+			p.operation.session.timedOut()
+		}
 		return p.result(nil, failure)
 	}
 }

@@ -76,12 +76,17 @@ func (c *Change) ApplyTo(mirror map[string]*Entry) {
 
 // Watch streams changes to keys: puts, deletes and expirations. It resumes a broken stream automatically, on
 // another endpoint if necessary. It runs until the loop exits, ctx ends or a non-retryable error occurs.
-// [Config.Timeout] does not apply.
+// [Config.Timeout] does not limit its duration.
 //
 // It watches the union of [WithKeys], [WithPrefix] (which may be repeated) and the range from [WithStart] to
 // [WithEnd], or all keys if none of them is given. Other options: [WithState], [WithToken], [WithKeysOnly],
 // [WithFilter], [WithFields], [WithProgress].
 func (c *Client) Watch(ctx context.Context, given ...Option) iter.Seq2[*Change, error] {
+	return c.changes(ctx, c.timeoutOf(ctx), given)
+}
+
+// changes is Watch for a call with this timeout, which determines how soon the watch leaves a frozen endpoint.
+func (c *Client) changes(ctx context.Context, timeout time.Duration, given []Option) iter.Seq2[*Change, error] {
 	return func(yield func(*Change, error) bool) {
 		watching, err := c.watching(given)
 		if err == nil {
@@ -91,6 +96,7 @@ func (c *Client) Watch(ctx context.Context, given ...Option) iter.Seq2[*Change, 
 			yield(nil, err)
 			return
 		}
+		watching.stalls = c.stallDetector(timeout)
 		defer func() { watching.end() }()
 		for {
 			message, err := watching.next(ctx)
@@ -122,6 +128,7 @@ type watching struct {
 
 	begin   *attempts // the initial attempts; nil once the watch is established
 	retries int
+	stalls  stallDetector // limits the wait for the first message of each stream
 
 	// The current silence limit. It doubles after each timeout until a token arrives, so that a large message
 	// can still pass a slow link.
@@ -185,19 +192,28 @@ func (w *watching) next(ctx context.Context) (*pb.WatchResponse, error) {
 // receive reads one message, opening the stream if necessary.
 func (w *watching) receive(ctx context.Context) (*pb.WatchResponse, error) {
 	if w.stream == nil {
-		ctx, w.end = context.WithCancel(ctx)
-		w.timer = time.AfterFunc(w.silence, w.end)
-		w.at, w.sent, w.fresh, w.heartbeats = w.client.endpoint(), &sent{}, true, false
-		stream, err := w.at.service.Watch(ctx, w.request, w.sent.option())
-		if err != nil {
-			w.stopTimer()
-			return nil, err
-		}
-		w.stream = stream
+		return w.open(ctx)
 	}
+
 	w.timer.Reset(w.silence)
 	defer w.stopTimer()
 	return w.stream.Recv()
+}
+
+// open opens a stream on the current endpoint, and reads its first message.
+func (w *watching) open(ctx context.Context) (message *pb.WatchResponse, err error) {
+	ctx, w.end = context.WithCancel(ctx)
+	w.at, w.sent, w.fresh, w.heartbeats = w.client.endpoint(), &sent{}, true, false
+	w.timer = time.AfterFunc(w.silence, w.end)
+	defer w.stopTimer()
+
+	err = w.stalls.await(w.end, func() (err error) {
+		if w.stream, err = w.at.service.Watch(ctx, w.request, w.sent.option()); err == nil {
+			message, err = w.stream.Recv()
+		}
+		return err
+	})
+	return message, err
 }
 
 // stopTimer stops the silence timer, and raises the limit if the timer has fired.

@@ -1,26 +1,29 @@
 package kvstore_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
-	"io"
 	"iter"
 	"net"
 	"os"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	kvstore "github.com/kvstore/kvstore/clients/go"
 )
 
-// relay proxies connections to a server, and drops them on demand.
+// relay proxies connections to a server, and drops or freezes them on demand.
 type relay struct {
 	listener net.Listener
 	mutex    sync.Mutex
 	open     []net.Conn
+	frozen   atomic.Bool
+	trigger  atomic.Pointer[string] // data that contains this text freezes the relay
 }
 
 func relayTo(t *testing.T, target string) *relay {
@@ -45,11 +48,26 @@ func relayTo(t *testing.T, target string) *relay {
 			r.mutex.Lock()
 			r.open = append(r.open, near, far)
 			r.mutex.Unlock()
-			go func() { _, _ = io.Copy(far, near) }()
-			go func() { _, _ = io.Copy(near, far) }()
+			go r.forward(near, far)
+			go r.forward(far, near)
 		}
 	}()
 	return r
+}
+
+// forward copies data until the relay freezes, and leaves both connections open.
+func (r *relay) forward(from, to net.Conn) {
+	buffer := make([]byte, 32<<10)
+	for {
+		n, err := from.Read(buffer)
+		if trigger := r.trigger.Load(); trigger != nil && bytes.Contains(buffer[:n], []byte(*trigger)) {
+			r.frozen.Store(true)
+		}
+		if err != nil || r.frozen.Load() {
+			return
+		}
+		_, _ = to.Write(buffer[:n])
+	}
 }
 
 // cut closes all connections. New connections are still accepted.
