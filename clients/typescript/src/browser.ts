@@ -28,6 +28,7 @@ export class Client extends BaseClient {
     const token = tokenOf(options.token);
     const connect = (endpoint: string): Channel => ({
       transport: createGrpcWebTransport({ baseUrl: endpoint, interceptors: login(endpoint, token) }),
+      fewConnections: endpoint.startsWith("http:"), // Browsers use HTTP/2 only with TLS.
     });
     super(options, globalThis.location?.origin ?? "", connect, undefined, undefined, token);
   }

@@ -3,12 +3,11 @@
 
 import { keyText, text } from "./arguments.js";
 import type { Calls } from "./calls.js";
-import type { BaseClient } from "./client.js";
 import { compareKeys, type FieldTest } from "./documents.js";
 import type { Entry } from "./entry.js";
 import { cancelled, invalid, KvError } from "./errors.js";
 import { TIMER_MAX_MS } from "./lease.js";
-import { applyChange, type FilteredChange } from "./watch.js";
+import { applyChange, type FilteredChange, type StartWatch } from "./watch.js";
 
 export interface CacheOptions {
   /** Caches only the documents that pass all of these tests. */
@@ -56,7 +55,7 @@ export class Cache {
   }
 
   /** @internal Starts the watch, and resolves when the initial state is complete. */
-  static async load(client: BaseClient, calls: Calls, prefix: string, options: CacheOptions): Promise<Cache> {
+  static async load(watch: StartWatch, calls: Calls, prefix: string, options: CacheOptions): Promise<Cache> {
     const { filter, signal } = options;
     const cache = new Cache(calls, prefix, options);
     const timeoutMs = Math.round(calls.deadline(options) - calls.clock.now());
@@ -68,9 +67,10 @@ export class Cache {
     const cancel = (): void => signal && cache.#fail(cancelled(signal, false));
     signal?.addEventListener("abort", cancel);
     const timer = setTimeout(timeOut, Math.min(timeoutMs, TIMER_MAX_MS));
-    const changes = client.watch({ prefix: prefix || undefined, filter, state: true, progress: true, signal: cache.#end.signal });
+    const changes = watch({ prefix: prefix || undefined, filter, state: true, progress: true, signal: cache.#end.signal }, options.timeoutMs);
     await new Promise<void>((resolve) => {
-      cache.#end.signal.addEventListener("abort", () => resolve());
+      // Let the aborted watch fail over first, so that an immediate retry uses the next endpoint.
+      cache.#end.signal.addEventListener("abort", () => setTimeout(resolve));
       void cache.#follow(changes, resolve);
     });
     clearTimeout(timer);

@@ -5,7 +5,7 @@
 
 import { ConnectError, createClient, type CallOptions as AttemptOptions, type Client, type Transport } from "@connectrpc/connect";
 
-import { KvService } from "../gen/kvstore/v1/kv_pb.js";
+import { KvService, type GetRingResponse } from "../gen/kvstore/v1/kv_pb.js";
 import { cancelled, failureOf, invalid, KvError, settles } from "./errors.js";
 import type { Router } from "./routing.js";
 
@@ -24,6 +24,8 @@ export interface CallOptions {
 /** A connection to one endpoint. */
 export interface Channel {
   readonly transport: Transport;
+  /** True if each stream occupies one of a few connections, as in a browser over HTTP/1.1. Held locks then open no watch. */
+  readonly fewConnections?: boolean;
   /** Connects and runs a health check. Without this method, no operation is routed to the node. */
   serves?(): Promise<boolean>;
   /** Closes its connections. */
@@ -72,6 +74,10 @@ const BACKOFF_MAX_MS = 2_000;
 const UNREACHABLE_MS = 900;
 /** The header `grpc-timeout` has eight digits: 27 hours. */
 const TIMEOUT_MAX_MS = 99_999_999;
+/** The GetRing response header with a lock TTL, in seconds, that outlasts a Raft election. */
+const LOCK_TTL_HEADER = "kvstore-lock-ttl";
+const LOCK_TTL_MIN = 10;
+const LOCK_TTL_MAX = 3_600;
 
 /**
  * Returns the delay before retry `n` (from 1): a random value in [0, min(2 s, 50 ms * 2^(n-1))]. The jitter keeps
@@ -116,6 +122,8 @@ export class Calls {
   router: Router | undefined;
   /** The number of calls in flight with the policy `leader-unless-busy`. */
   writes = 0;
+  /** The default TTL of locks in seconds, from the last GetRing response. */
+  lockTtl = LOCK_TTL_MIN;
 
   constructor(endpoints: readonly string[], open: (endpoint: string) => Channel, timeoutMs: number, clock: Clock) {
     this.#endpoints = endpoints;
@@ -135,6 +143,11 @@ export class Calls {
 
   get endpoints(): number {
     return this.#endpoints.length;
+  }
+
+  /** True if a few streams could block all other calls. */
+  get fewConnections(): boolean {
+    return [...this.#channels.values()].some(({ channel }) => channel.fewConnections);
   }
 
   close(): void {
@@ -214,6 +227,20 @@ export class Calls {
     } finally {
       this.writes -= counted;
     }
+  }
+
+  /** Makes one GetRing attempt, and records the lock TTL that the node advertises. */
+  async getRing(stub: Stub, options: AttemptOptions): Promise<GetRingResponse> {
+    let advertised = "";
+    const onHeader = (headers: Headers): void => {
+      advertised = headers.get(LOCK_TTL_HEADER) ?? "";
+      options.onHeader?.(headers);
+    };
+    const ring = await stub.getRing({}, { ...options, onHeader });
+
+    const ttl = /^\d+$/.test(advertised) ? Number(advertised) : 0;
+    this.lockTtl = ttl >= LOCK_TTL_MIN && ttl <= LOCK_TTL_MAX ? ttl : LOCK_TTL_MIN;
+    return ring;
   }
 
   /** Returns the endpoint in use. */

@@ -483,9 +483,13 @@ export abstract class BaseClient {
   watch(options: FilteredWatchOptions): AsyncGenerator<FilteredChange, void, undefined>;
   async *watch(options: FilteredWatchOptions = {}): AsyncGenerator<FilteredChange, void, undefined> {
     checkOptions("watch", options, SCHEMAS.watch);
-    const watch = new Watch(this.#calls, options);
+    yield* this.#watch(options);
+  }
+
+  async *#watch(options: FilteredWatchOptions, timeoutMs?: number): AsyncGenerator<FilteredChange, void, undefined> {
+    const watch = new Watch(this.#calls, options, timeoutMs);
     if (watch.needsV3) {
-      await this.#version.require(options);
+      await this.#version.require({ signal: options.signal, timeoutMs });
     }
     try {
       for (;;) {
@@ -505,7 +509,7 @@ export abstract class BaseClient {
    */
   async cache(prefix: string, options: CacheOptions = {}): Promise<Cache> {
     checkOptions("cache", options, SCHEMAS.cache);
-    return Cache.load(this, this.#calls, prefix, options);
+    return Cache.load(this.#watch.bind(this), this.#calls, prefix, options);
   }
 
   /** Creates a lease of `ttl` seconds that the caller must renew, and returns its id. See `lease` for automatic renewal. */
@@ -573,13 +577,13 @@ export abstract class BaseClient {
   /** Waits for the lock whose key is `name`, and acquires it. Locks are neither reentrant nor fair. */
   async lock(name: string, options: LockOptions = {}): Promise<Lock> {
     checkOptions("lock", options, SCHEMAS.lock);
-    return new Acquisition(this, this.#calls, name, options).wait();
+    return new Acquisition(this, this.#calls, this.#version, this.#watch.bind(this), name, options).wait();
   }
 
   /** Like `lock`, but returns `undefined` if the lock is held. */
   async tryLock(name: string, options: LockOptions = {}): Promise<Lock | undefined> {
     checkOptions("tryLock", options, SCHEMAS.lock);
-    return new Acquisition(this, this.#calls, name, options).once();
+    return new Acquisition(this, this.#calls, this.#version, this.#watch.bind(this), name, options).once();
   }
 
   /** Returns the leader election whose key is `name`, without sending a request. */

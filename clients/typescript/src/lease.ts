@@ -50,6 +50,8 @@ export class Lease {
   /** The grant's headers. Later calls repeat them, because they may identify the lease's owner. */
   readonly #headers: CallOptions["headers"];
   readonly #loss = new AbortController();
+  /** Aborts to end the wait for the next renewal. */
+  #wake = new AbortController();
   /** When the grant or the last successful renewal was sent. */
   #sent: number;
   #lastError: unknown;
@@ -117,7 +119,13 @@ export class Lease {
     if (!this.#loss.signal.aborted) {
       const message = `lease ${this.id} ${why}`;
       this.#loss.abort(new KvError("lease-not-found", "NOT_FOUND", "LEASE_NOT_FOUND", message, {}, { cause: this.#lastError }));
+      this.#wake.abort();
     }
+  }
+
+  /** @internal Requests a renewal now, which detects whether the lease has ended. */
+  renewEarly(): void {
+    this.#wake.abort();
   }
 
   /** Checks the clock, because timers fire late in a paused or busy process. Returns the time until the deadline. */
@@ -142,7 +150,12 @@ export class Lease {
     const { clock } = this.#calls;
     const ttlMs = 1000 * this.ttl;
     for (;;) {
-      await this.#sleep(this.#lastError === undefined ? this.#sent + ttlMs / 3 - clock.now() : RETRY_MS);
+      await this.#sleep(RETRY_MS); // Bounds the rate of retries and early renewals.
+      if (this.#lastError === undefined && !this.#wake.signal.aborted) {
+        await this.#sleep(this.#sent + ttlMs / 3 - clock.now(), this.#wake.signal);
+      }
+      this.#wake = new AbortController();
+
       // The short timeout leaves time for other endpoints if one is frozen.
       const timeoutMs = Math.min(ttlMs / 6, RENEWAL_TIMEOUT_MAX_MS, this.timeLeftMs);
       if (timeoutMs === 0) {
@@ -164,7 +177,7 @@ export class Lease {
   }
 
   /** Sleeps, but not beyond the deadline or the loss. */
-  #sleep(ms: number): Promise<void> {
-    return this.#calls.sleep(Math.max(Math.min(ms, this.timeLeftMs, TIMER_MAX_MS), 0), this.#loss.signal);
+  #sleep(ms: number, signal: AbortSignal = this.#loss.signal): Promise<void> {
+    return this.#calls.sleep(Math.max(Math.min(ms, this.timeLeftMs, TIMER_MAX_MS), 0), signal);
   }
 }

@@ -1,7 +1,7 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 // Locks and leader elections. `clients/SPECIFICATION.md` specifies the protocol.
 
-import { keyText } from "./arguments.js";
+import { keyText, ttlSeconds } from "./arguments.js";
 import { retryable, type CallOptions, type Calls } from "./calls.js";
 import type { BaseClient } from "./client.js";
 import type { Entry } from "./entry.js";
@@ -10,13 +10,23 @@ import { jsonText } from "./json.js";
 import { RETRY_MS, TIMER_MAX_MS, type Lease } from "./lease.js";
 import { checkOptions, SCHEMAS } from "./options.js";
 import type { Condition } from "./txn.js";
+import type { VersionCheck } from "./version.js";
+import type { StartWatch } from "./watch.js";
 
-const TTL_SECONDS = 10;
+/** A holder watches its key only after this time, so that short critical sections open no stream. */
+const HOLDER_WATCH_DELAY_MS = 100;
+/** The delay before a holder retries a watch that could not start. */
+const HOLDER_WATCH_RETRY_MS = 2_000;
 /** The timeout for revoking a lease that holds no lock. If the revocation fails, the lease expires. */
 const CLEANUP_MS = 1_000;
+/** How many of its earlier leases a waiter remembers. */
+const ABANDONED_MAX = 64;
 
 export interface CampaignOptions {
-  /** The seconds for which the lock outlasts a holder that has crashed or cannot reach the cluster. Defaults to 10. */
+  /**
+   * The seconds for which the lock outlasts a holder that has crashed or cannot reach the cluster. Defaults to ten of
+   * the cluster's election timeouts, and at least 10.
+   */
   ttl?: number | undefined;
   /** How long to wait before throwing `deadline-exceeded`. By default, only `tryLock` has a limit, the client's. */
   timeoutMs?: number | undefined;
@@ -105,7 +115,7 @@ export class Election {
   /** Yields the current result of `leader`, and then each change. */
   async *observe(options: Pick<CallOptions, "signal"> = {}): AsyncGenerator<Entry | undefined, void, undefined> {
     checkOptions("Election.observe", options, SCHEMAS.observe);
-    yield* holders(this.#client, this.name, options.signal);
+    yield* holders((watched) => this.#client.watch(watched), this.name, options.signal);
   }
 }
 
@@ -113,19 +123,30 @@ export class Election {
 export class Acquisition {
   readonly #name: string;
   readonly #text: string;
+  readonly #ttl: number | undefined;
+  readonly #begun: number;
   /** Aborts when the caller cancels or the timeout of a waiting acquisition expires. */
   readonly #stop = new AbortController();
-  /** True once a lease was granted. Earlier errors are final, so that a wrong endpoint is noticed. */
+  /** True once a lease was granted. */
   #established = false;
+  /** The number of attempts that timed out before the first grant. */
+  #timeouts = 0;
+  #warned = false;
+  /** The earlier leases of this call, whose revocation may have failed. */
+  #abandoned: bigint[] = [];
 
   constructor(
     private readonly client: BaseClient,
     private readonly calls: Calls,
+    private readonly version: VersionCheck,
+    private readonly watch: StartWatch,
     name: string,
     private readonly options: LockOptions,
   ) {
     this.#name = keyText(name);
     this.#text = jsonText(options.value ?? null);
+    this.#ttl = options.ttl == null ? undefined : ttlSeconds(options.ttl);
+    this.#begun = calls.clock.now();
   }
 
   /** Acquires the lock if it is free. */
@@ -154,7 +175,7 @@ export class Acquisition {
           if (signal.aborted) {
             throw new KvError("deadline-exceeded", "DEADLINE_EXCEEDED", "", `timed out waiting for lock ${JSON.stringify(this.#name)}`);
           }
-          if (!this.#established || !isTransient(error)) {
+          if (!isTransient(error) || !(this.#established || this.#retriesFirstGrant(error))) {
             throw error;
           }
         }
@@ -163,6 +184,19 @@ export class Acquisition {
       options.signal?.removeEventListener("abort", stop);
       stop();
     }
+  }
+
+  /** Records a failure before the first grant. These retries are limited, so that wrong endpoints cause an error. */
+  #retriesFirstGrant({ code, reason }: KvError): boolean {
+    const { endpoints, lockTtl, clock } = this.calls;
+    const timedOut = code === "DEADLINE_EXCEEDED";
+    if (timedOut && ++this.#timeouts < endpoints) {
+      return true;
+    }
+
+    // A cluster that has passed the version check may be in an election, which the default TTL outlasts.
+    const reachable = timedOut || reason !== "";
+    return reachable && this.version.passed && clock.now() - this.#begun < 1000 * lockTtl;
   }
 
   async #stopAt(deadline: number): Promise<void> {
@@ -176,16 +210,45 @@ export class Acquisition {
 
   /** Grants a lease, and closes it again unless `acquire` returns a fencing token while the lease is alive. */
   async #withLease(options: CallOptions, acquire: (lease: Lease) => Promise<bigint>): Promise<Lock> {
-    const lease = await this.client.lease(this.options.ttl ?? TTL_SECONDS, options);
+    const checked = await this.version.require(options); // Also fetches the default TTL.
+    const lease = await this.client.lease(this.#ttl ?? this.calls.lockTtl, checked);
     this.#established = true;
     try {
       const token = await acquire(lease);
       lease.signal.throwIfAborted();
+      if (!this.calls.fewConnections) {
+        void this.#watchRevocation(lease, token);
+      }
       return new Lock(this.client, this.#name, token, lease);
     } catch (error) {
       // The put may have been applied, or may still arrive. Ending the lease covers both cases.
       await discard(lease);
+      this.#abandoned = [...this.#abandoned, lease.id].slice(-ABANDONED_MAX);
       throw error;
+    }
+  }
+
+  /**
+   * Renews the lease early whenever the key is not this holder's, so that a revocation is signalled promptly. If watches
+   * are disabled or denied, the next regular renewal detects the revocation.
+   */
+  async #watchRevocation(lease: Lease, token: bigint): Promise<void> {
+    const { signal } = lease;
+    await this.calls.sleep(HOLDER_WATCH_DELAY_MS, signal);
+
+    while (!lease.lost) {
+      try {
+        for await (const holder of holders(this.watch, this.#name, signal)) {
+          if (holder?.version !== token) {
+            lease.renewEarly();
+          }
+        }
+      } catch (error) {
+        if (lease.lost || !isTransient(error)) {
+          return;
+        }
+      }
+      await this.calls.sleep(HOLDER_WATCH_RETRY_MS, signal);
     }
   }
 
@@ -197,12 +260,20 @@ export class Acquisition {
       if (token !== undefined) {
         return token;
       }
-      for await (const holder of holders(this.client, this.#name, signal)) {
+      for await (const holder of holders(this.watch, this.#name, signal, this.options.timeoutMs)) {
         if (holder === undefined) {
           break;
         }
         if (holder.lease === lease.id) {
           return holder.version; // A delayed attempt of the put was applied.
+        }
+        if (holder.lease !== undefined && this.#abandoned.includes(holder.lease)) {
+          // An abandoned put was applied, and would block all waiters until its lease expires.
+          await this.client.revokeLease(holder.lease, { signal });
+        }
+        if (holder.lease === undefined && holder.ttl === undefined && !this.#warned) {
+          this.#warned = true;
+          console.warn(`kvstore: the key of lock ${JSON.stringify(this.#name)} has no lease, so it will not expire; delete it or use another name`);
         }
       }
     }
@@ -215,11 +286,11 @@ export class Acquisition {
 }
 
 /** Yields the successive entries of a lock's key, and `undefined` whenever the lock is free. */
-async function* holders(client: BaseClient, name: string, signal: AbortSignal | undefined): AsyncGenerator<Entry | undefined, void, undefined> {
+async function* holders(watch: StartWatch, name: string, signal?: AbortSignal, timeoutMs?: number): AsyncGenerator<Entry | undefined, void, undefined> {
   let holder: Entry | undefined;
   let reported: bigint | undefined;
   let complete = false;
-  for await (const change of client.watch({ keys: [name], state: true, progress: true, signal })) {
+  for await (const change of watch({ keys: [name], state: true, progress: true, signal }, timeoutMs)) {
     if (change.kind === "progress") {
       complete = true;
     } else {
@@ -234,7 +305,7 @@ async function* holders(client: BaseClient, name: string, signal: AbortSignal | 
   }
 }
 
-function isTransient(error: unknown): boolean {
+function isTransient(error: unknown): error is KvError {
   return error instanceof KvError && (retryable(error) || error.kind === "deadline-exceeded" || error.kind === "lease-not-found");
 }
 

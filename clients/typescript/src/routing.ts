@@ -168,7 +168,7 @@ export class Router {
   async #ask(): Promise<GetRingResponse | undefined> {
     const { endpoint, stub } = this.calls.current();
     try {
-      return await stub.getRing({}, { timeoutMs: RING_TIMEOUT_MS });
+      return await this.calls.getRing(stub, { timeoutMs: RING_TIMEOUT_MS });
     } catch (thrown) {
       this.calls.failed(endpoint, failureOf(thrown, false, false).error);
       return undefined;

@@ -9,6 +9,7 @@ import { Code, ConnectError } from "@connectrpc/connect";
 
 import { ScanRequestSchema, type ScanRequest, type ScanResponse } from "../gen/kvstore/v1/kv_pb.js";
 import { Attempts, type CallOptions, type Calls } from "./calls.js";
+import { KvError } from "./errors.js";
 import { Stream } from "./stream.js";
 
 export class Scan {
@@ -17,7 +18,7 @@ export class Scan {
   readonly #headers: Readonly<Record<string, string>>;
   /**
    * The deadline of the whole scan. `undefined`: the client's timeout bounds the wait for each
-   * item.
+   * item at each endpoint.
    */
   readonly #deadline: number | undefined;
   /** The request for the remaining items. */
@@ -40,6 +41,20 @@ export class Scan {
 
   /** Returns the next item. `undefined`: the range is finished. */
   async next(): Promise<ScanResponse | undefined> {
+    for (let tried = 1; ; tried++) {
+      try {
+        return await this.#nextWithinTimeout();
+      } catch (error) {
+        // The node may be frozen or only slow, so each other endpoint also gets the whole timeout.
+        const timedOut = error instanceof KvError && error.kind === "deadline-exceeded";
+        if (!timedOut || this.#deadline !== undefined || tried === this.#calls.endpoints) {
+          throw error;
+        }
+      }
+    }
+  }
+
+  async #nextWithinTimeout(): Promise<ScanResponse | undefined> {
     if (this.#last !== undefined && this.#rest.limit === 0n) {
       return undefined;
     }

@@ -1,7 +1,10 @@
 // The cluster version check, which prevents an older node from silently ignoring a new request field.
 
-import type { CallOptions, Calls } from "./calls.js";
+import { Code, ConnectError, type CallOptions as AttemptOptions } from "@connectrpc/connect";
+
+import type { CallOptions, Calls, Stub } from "./calls.js";
 import { KvError } from "./errors.js";
+import { StallDetector } from "./stall.js";
 
 const REQUIRED_VERSION = 3;
 /** How long a node that has just started may report a lower version. */
@@ -15,6 +18,10 @@ export class VersionCheck {
 
   constructor(calls: Calls) {
     this.#calls = calls;
+  }
+
+  get passed(): boolean {
+    return this.#passed;
   }
 
   /** Throws `unsupported` if the cluster version is too low. Returns the call's options with the rest of its timeout. */
@@ -44,8 +51,19 @@ export class VersionCheck {
   }
 
   async #clusterVersion(options: CallOptions): Promise<number> {
+    const calls = this.#calls;
+    const stalls = new StallDetector(calls.endpoints, options.timeoutMs ?? calls.timeoutMs);
+    const attempt = async (stub: Stub, call: AttemptOptions): Promise<number> => {
+      const timeoutMs = Math.min(stalls.limitMs, call.timeoutMs ?? Infinity);
+      try {
+        return (await calls.getRing(stub, { ...call, timeoutMs })).clusterVersion;
+      } catch (thrown) {
+        throw timeoutMs !== call.timeoutMs && ConnectError.from(thrown).code === Code.DeadlineExceeded ? stalls.stalled() : thrown;
+      }
+    };
+
     try {
-      return (await this.#calls.run(false, options, (stub, call) => stub.getRing({}, call))).clusterVersion;
+      return await calls.run(false, options, attempt);
     } catch (error) {
       if (error instanceof KvError && error.code === "UNIMPLEMENTED") {
         return 0;

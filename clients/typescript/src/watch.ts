@@ -11,7 +11,8 @@ import { text } from "./arguments.js";
 import { Attempts, backoffMs, retryable, type Calls, type Place } from "./calls.js";
 import { queryNeedsV3, queryOf, type FieldTest } from "./documents.js";
 import { Entry } from "./entry.js";
-import { cancelled, failureOf } from "./errors.js";
+import { cancelled, failureOf, KvError } from "./errors.js";
+import { StallDetector } from "./stall.js";
 import { Stream } from "./stream.js";
 
 /** A watch covers the union of `keys`, `prefix`, `prefixes` and the range, or all keys if none of them is given. */
@@ -88,6 +89,9 @@ export interface UnmatchedChange extends Told {
 /** An event from a watch with a filter. */
 export type FilteredChange = Change | UnmatchedChange;
 
+/** Starts a watch for a call whose timeout determines how soon the watch leaves a frozen endpoint. */
+export type StartWatch = (options: FilteredWatchOptions, timeoutMs?: number) => AsyncIterable<FilteredChange>;
+
 /** A stream that sends nothing for this long is considered broken. Nodes send a heartbeat every 4 seconds. */
 const SILENCE_MS = 10_000;
 /** The same limit for release 0.2.0, which has no heartbeats and sends a token every 30 seconds. */
@@ -127,6 +131,8 @@ export class Watch {
   /** The initial attempts. `undefined` once the watch is established. */
   #begin: Attempts | undefined;
   #retries = 0;
+  /** Limits the wait for the first message of each stream. */
+  readonly #stalls: StallDetector;
   #stream: Stream<WatchResponse> | undefined;
   /** True until the stream has sent something. */
   #fresh = true;
@@ -142,11 +148,12 @@ export class Watch {
   /** Unregisters the callback that ends the stream when the client is closed. */
   #forget = (): void => undefined;
 
-  constructor(calls: Calls, options: FilteredWatchOptions) {
+  constructor(calls: Calls, options: FilteredWatchOptions, timeoutMs: number = calls.timeoutMs) {
     const { keys = [], prefix, prefixes = [], start = "", end = "", token = "", state, keysOnly, progress, signal } = options;
     const key = (value: string): string => text(value, "a watched key", "INVALID_KEY");
     this.#calls = calls;
     this.#signal = signal;
+    this.#stalls = new StallDetector(calls.endpoints, timeoutMs);
     this.#progress = progress === true;
     this.#request = create(WatchRequestSchema, {
       keys: Array.from(keys, key),
@@ -171,14 +178,21 @@ export class Watch {
   async next(): Promise<FilteredChange[]> {
     for (;;) {
       this.check();
+      const stallMs = this.#stream === undefined ? this.#stalls.limitMs : Infinity;
+      const timedOut = (): ConnectError => (stallMs <= this.#silenceMs ? this.#stalls.stalled() : this.#timedOut());
       const stream = (this.#stream ??= this.#open(this.#begin?.next() ?? this.#calls.current()));
       try {
-        const { done, value } = await stream.next(this.#silenceMs, () => this.#timedOut());
+        const { done, value } = await stream.next(Math.min(stallMs, this.#silenceMs), timedOut);
         if (!done) {
+          this.#stalls.responded();
           return this.#received(value);
         }
         throw new ConnectError("the node has ended the watch", Code.Unavailable);
       } catch (thrown) {
+        if (this.#signal?.reason instanceof KvError) {
+          // A cache aborts its watch when loading times out, which counts as a timeout of this endpoint.
+          this.#calls.failed(this.#endpoint, this.#signal.reason);
+        }
         await this.close();
         await this.#failed(thrown);
       }

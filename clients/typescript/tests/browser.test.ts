@@ -270,6 +270,20 @@ describe("the client in a browser", () => {
     await page.close();
   });
 
+  test("held locks do not use up the connections of HTTP/1.1", () =>
+    onPage((page) =>
+      page.evaluate(
+        async ([endpoint, prefix]) => {
+          const kv = new kit.Client({ endpoints: endpoint });
+          const locks = await Promise.all(Array.from({ length: 8 }, (_, n) => kv.lock(`${prefix}${n}`)));
+          await new Promise((resolve) => setTimeout(resolve, 300)); // A holder's watch would start after 100 ms.
+          await kv.get(prefix);
+          await Promise.all(locks.map((lock) => lock.release()));
+        },
+        [ENDPOINT, unique("")] as const,
+      ),
+    ));
+
   describe("conformance in a browser", () => {
     let page: Page;
 

@@ -39,6 +39,14 @@ function state(lease?: bigint): NonNullable<Handlers["watch"]> {
   };
 }
 
+/** A GetRing handler that sends this lock TTL header. */
+function advertising(header: string): NonNullable<Handlers["getRing"]> {
+  return (_request, { responseHeader }) => {
+    responseHeader.set("kvstore-lock-ttl", header);
+    return { clusterVersion: 3 };
+  };
+}
+
 describe("on a scripted server", { timeout: 60_000 }, () => {
   test("a lease survives a frozen node, and is lost when its client closes", async () => {
     await using frozen = await leaseServer({ renewLeases: hang });
@@ -108,6 +116,76 @@ describe("on a scripted server", { timeout: 60_000 }, () => {
     });
   }
 
+  test("the default ttl comes from the cluster", async () => {
+    for (const [header, ttl] of Object.entries({ "50": 50, "3600": 3600, "": 10, "9": 10, "3601": 10, "5e1": 10, "-50": 10 })) {
+      await using node = await leaseServer({ getRing: advertising(header), put: () => ({ version: 5n }) });
+      using kv = open(node.url);
+
+      const locks = [await kv.tryLock("a"), await kv.lock("a"), await kv.election("a").campaign(1), await kv.lock("a", { ttl: 10 })];
+      assert.deepEqual(locks.map((lock) => lock?.lease.ttl), [ttl, ttl, ttl, 10], header);
+    }
+  });
+
+  test("the first grant outlasts a slow election", async () => {
+    let grants = 0;
+    const grantLease = () => (++grants < 30 ? Promise.reject(refusal(Code.Unavailable, "NO_LEADER")) : { id: 1n });
+    await using node = await leaseServer({ getRing: advertising("600"), grantLease, put: () => ({ version: 5n }) });
+    using kv = open(node.url);
+    assert.equal((await kv.lock("a")).token, 5n);
+  });
+
+  test("a waiter revokes its abandoned lease", async () => {
+    const unknown = refusal(Code.DeadlineExceeded, "OUTCOME_UNKNOWN");
+    const revoked: bigint[] = [];
+    let electing = true;
+    await using node = await leaseServer({
+      put: ({ lease }) => Promise.reject(lease === 1n ? unknown : HELD),
+      revokeLease: ({ id }) => (electing ? Promise.reject(unknown) : { revoked: revoked.push(id) > 0 }),
+      async *watch() {
+        electing = false;
+        yield { events: heldBy(1n), token: "t" };
+        yield { events: [{ kind: EventKind.PUT, item: { key: "a", version: 6n, lease: 2n } }], token: "t" };
+      },
+    });
+    using kv = open(node.url);
+
+    await kv.lock("a");
+    assert.deepEqual(revoked, [1n]);
+  });
+
+  test("a lock fails if every endpoint is frozen", async () => {
+    await using node = await leaseServer({ getRing: hang });
+    using kv = new TestClient({ endpoints: [node.url, node.url], timeoutMs: 100 }, SYSTEM_CLOCK);
+    await assert.rejects(kv.lock("a"), { kind: /deadline-exceeded|unavailable/ });
+  });
+
+  test("a missing key causes an early renewal, but no loss", { timeout: 20_000 }, async (t) => {
+    let renewals = 0;
+    await using node = await leaseServer({ put: () => ({ version: 5n }), watch: state(), renewLeases: () => (renewals++, {}) });
+    using kv = open(node.url);
+
+    const { lease } = await kv.lock("a", { ttl: 600 });
+    while (renewals === 0) await setTimeout(10, undefined, { signal: t.signal });
+    assert.equal(lease.lost, false);
+  });
+
+  for (const [expiry, item, warnings] of [["no expiry", {}, 1], ["a ttl", { ttl: 5 }, 0], ["a lease", { lease: 9n }, 0]] as const) {
+    test(`a waiter warns ${warnings} times about a key with ${expiry}`, async (t) => {
+      const warn = t.mock.method(console, "warn", () => undefined);
+      await using node = await leaseServer({
+        put: () => Promise.reject(HELD),
+        async *watch() {
+          for (const version of [3n, 4n]) yield { events: [{ kind: EventKind.PUT, item: { key: "a", version, ...item } }], token: "t" };
+          yield { events: heldBy(1n), token: "t" };
+        },
+      });
+      using kv = open(node.url);
+
+      await kv.lock("a");
+      assert.equal(warn.mock.callCount(), warnings);
+    });
+  }
+
   test("a reset reports only a changed leader", async () => {
     await using node = await leaseServer({
       async *watch() {
@@ -147,7 +225,7 @@ describe("on a running server", { timeout: 60_000 }, () => {
   test("a revoked leader is fenced and replaced", async () => {
     using kv = new Client({ endpoints: server("KVSTORE_ENDPOINTS"), timeoutMs: 30_000 });
     const election = kv.election(crypto.randomUUID());
-    const first = await election.campaign("n1", { ttl: 3 });
+    const first = await election.campaign("n1", { ttl: 600 }); // No regular renewal is due during the test.
     const [second] = await Promise.all([election.campaign("n2"), kv.revokeLease(first.lease.id), loss(first.lease)]);
     assert.equal((await kv.txn({ when: [first.guard] })).succeeded, false);
     await first.resign();
