@@ -1,9 +1,13 @@
 package io.github.kvstore.spring;
 
+import java.io.File;
 import java.math.BigDecimal;
 import java.math.BigInteger;
+import java.net.MalformedURLException;
 import java.net.URI;
+import java.net.URL;
 import java.nio.charset.StandardCharsets;
+import java.nio.file.Path;
 import java.sql.Time;
 import java.sql.Timestamp;
 import java.time.Duration;
@@ -47,15 +51,20 @@ import java.util.Optional;
 import java.util.OptionalDouble;
 import java.util.OptionalInt;
 import java.util.OptionalLong;
+import java.util.PriorityQueue;
 import java.util.Set;
 import java.util.SortedMap;
 import java.util.SortedSet;
+import java.util.Stack;
 import java.util.TimeZone;
 import java.util.TreeMap;
 import java.util.TreeSet;
 import java.util.UUID;
 import java.util.Vector;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.concurrent.ConcurrentSkipListMap;
+import java.util.concurrent.ConcurrentSkipListSet;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -76,7 +85,7 @@ final class ValueAdapters {
   /** Converts between a value and the parts that make up its state. */
   record Adapter(Function<Object, List<?>> split, Function<List<Object>, Object> build) {}
 
-  /** Parsing a number takes quadratic time. */
+  /** Parsing a number or a pattern takes quadratic time. */
   private static final int MAX_TEXT_LENGTH = 20_000;
 
   private static final Map<Class<?>, Adapter> ADAPTERS = new HashMap<>();
@@ -95,6 +104,25 @@ final class ValueAdapters {
   /** Returns the adapter for exactly this class, or null. */
   static Adapter find(Class<?> type) {
     return ADAPTERS.get(type);
+  }
+
+  /**
+   * Returns true for a class that is stored as text, and only in a field of that type. In a
+   * collection, stored data could make the reader hash a URL, which looks up its host.
+   */
+  static boolean isLocation(Class<?> type) {
+    return type == URL.class || type == File.class || type == Path.class;
+  }
+
+  /** Converts what was stored for a field to its value. */
+  static Object fieldValue(Class<?> type, Object stored) throws MalformedURLException {
+    if (!isLocation(type) || !(stored instanceof String text)) {
+      return stored;
+    }
+    if (type == URL.class) {
+      return URI.create(text).toURL();
+    }
+    return type == File.class ? new File(text) : Path.of(text);
   }
 
   /** Returns the elements of a collection, or the alternating keys and values of a map. */
@@ -148,7 +176,8 @@ final class ValueAdapters {
     add(
         Pattern.class,
         pattern -> List.of(pattern.pattern(), pattern.flags()),
-        parts -> Pattern.compile((String) parts.get(0), (int) parts.get(1)));
+        parts ->
+            Pattern.compile(bounded(Pattern.class, (String) parts.get(0)), (int) parts.get(1)));
 
     for (Object constant :
         List.of(
@@ -234,6 +263,8 @@ final class ValueAdapters {
     container(LinkedList::new);
     container(ArrayDeque::new);
     container(Vector::new);
+    container(ConcurrentLinkedQueue::new);
+    container(parts -> fill(new Stack<>(), parts));
     container(CopyOnWriteArrayList::new);
     container(LinkedHashSet::new);
     container(parts -> fill(ConcurrentHashMap.newKeySet(), parts));
@@ -250,6 +281,8 @@ final class ValueAdapters {
     container(parts -> Set.of(parts.toArray()));
     add(Set.of().getClass(), ValueAdapters::contents, parts -> Set.of(parts.toArray()));
 
+    container(parts -> indexed(new TreeMap<>(), parts).values());
+    container(parts -> indexed(new ConcurrentHashMap<>(), parts).values());
     container(parts -> keyedBy(new HashMap<>(), parts).keySet());
     container(parts -> keyedBy(new LinkedHashMap<>(), parts).keySet());
     container(parts -> indexed(new HashMap<>(), parts).values());
@@ -263,6 +296,14 @@ final class ValueAdapters {
         TreeSet.class,
         set -> set.comparator(),
         (Comparator order, Integer count) -> new TreeSet<>(order));
+    configured(
+        PriorityQueue.class,
+        sorted -> sorted.comparator(),
+        (Comparator order, Integer count) -> new PriorityQueue<>(order));
+    configured(
+        ConcurrentSkipListSet.class,
+        sorted -> sorted.comparator(),
+        (Comparator order, Integer count) -> new ConcurrentSkipListSet<>(order));
     for (EnumSet<?> sample :
         List.of(EnumSet.noneOf(Month.class), EnumSet.noneOf(Character.UnicodeScript.class))) {
       configured(
@@ -302,6 +343,10 @@ final class ValueAdapters {
         LinkedCaseInsensitiveMap.class,
         map -> map.getLocale(),
         (Locale locale, Integer count) -> new LinkedCaseInsensitiveMap<>(locale));
+    configured(
+        ConcurrentSkipListMap.class,
+        map -> map.comparator(),
+        (Comparator order, Integer count) -> new ConcurrentSkipListMap<>(order));
   }
 
   private static void addWrappers() {
@@ -334,15 +379,14 @@ final class ValueAdapters {
   }
 
   private static void text(Class<?> type, Function<String, Object> parse) {
-    single(
-        type,
-        Object::toString,
-        (String text) -> {
-          Assert.isTrue(
-              text.length() <= MAX_TEXT_LENGTH,
-              () -> "a " + type.getName() + " has more than " + MAX_TEXT_LENGTH + " characters");
-          return parse.apply(text);
-        });
+    single(type, Object::toString, (String text) -> parse.apply(bounded(type, text)));
+  }
+
+  private static String bounded(Class<?> type, String text) {
+    Assert.isTrue(
+        text.length() <= MAX_TEXT_LENGTH,
+        () -> "a " + type.getName() + " has more than " + MAX_TEXT_LENGTH + " characters");
+    return text;
   }
 
   /** Finds the class by building a sample, because many of these classes are private. */
@@ -378,8 +422,8 @@ final class ValueAdapters {
     return map;
   }
 
-  private static boolean hasAccessOrder(LinkedHashMap<?, ?> map) {
-    var probe = (Map<Object, Object>) map.clone();
+  private static boolean hasAccessOrder(Map<?, ?> map) {
+    var probe = (Map<Object, Object>) ((LinkedHashMap<?, ?>) map).clone();
     fill(probe, List.of("first", 1, "second", 2, "first", 3));
     return probe.keySet().iterator().next().equals("second");
   }

@@ -120,7 +120,7 @@ final class ValueReader {
 
     for (Field field : layout.fields()) {
       in.nextToken();
-      field.set(value, read(depth));
+      field.set(value, ValueAdapters.fieldValue(field.getType(), read(depth)));
     }
 
     List<Object> contents = readParts(depth);
@@ -138,7 +138,7 @@ final class ValueReader {
 
   @SuppressWarnings({"unchecked", "rawtypes"})
   private static Object build(Class<?> type, List<Object> parts)
-      throws ReflectiveOperationException {
+      throws IOException, ReflectiveOperationException {
     ValueAdapters.Adapter adapter = ValueAdapters.find(type);
     if (adapter != null) {
       return adapter.build().apply(parts);
@@ -158,6 +158,9 @@ final class ValueReader {
 
     Class<?>[] components =
         ObjectLayout.of(type).fields().stream().map(Field::getType).toArray(Class<?>[]::new);
+    for (int i = 0; i < components.length; i++) {
+      parts.set(i, ValueAdapters.fieldValue(components[i], parts.get(i)));
+    }
     return ReflectionUtils.accessibleConstructor(type, components).newInstance(parts.toArray());
   }
 

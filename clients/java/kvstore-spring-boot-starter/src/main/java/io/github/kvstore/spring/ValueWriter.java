@@ -92,7 +92,10 @@ final class ValueWriter {
     writeType(layout.signature());
     for (Field field : layout.fields()) {
       try {
-        write(ReflectionUtils.getField(field, value), depth);
+        Object part = ReflectionUtils.getField(field, value);
+        write(
+            part != null && ValueAdapters.isLocation(field.getType()) ? part.toString() : part,
+            depth);
       } catch (IllegalArgumentException e) {
         throw depth > MAX_REPORTED_DEPTH
             ? e

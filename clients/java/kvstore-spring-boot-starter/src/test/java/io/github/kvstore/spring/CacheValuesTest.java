@@ -9,6 +9,9 @@ import com.fasterxml.jackson.databind.ObjectMapper;
 import java.io.IOException;
 import java.io.Serializable;
 import java.math.BigDecimal;
+import java.net.URI;
+import java.net.URL;
+import java.nio.file.Path;
 import java.sql.Timestamp;
 import java.time.Month;
 import java.time.OffsetDateTime;
@@ -80,6 +83,8 @@ class CacheValuesTest {
 
   record Box(Object value) {}
 
+  record Download(URL source, Path target) {}
+
   record Gross(int price) {
     Gross {
       price *= 2;
@@ -141,6 +146,7 @@ class CacheValuesTest {
             List.of(Set.of(), Set.of(1), Set.of(1, 2, 3), Map.of(), Collections.emptyList()),
             Stream.of(1, null).toList(),
             List.of(1, 2, 3).subList(1, 2),
+            new Download(URI.create("file:/a").toURL(), Path.of("b")),
             EnumSet.noneOf(Month.class),
             new EnumMap<>(Map.of(Month.MAY, 1)),
             Collections.unmodifiableMap(Map.of(1, 2, 3, 4)),
