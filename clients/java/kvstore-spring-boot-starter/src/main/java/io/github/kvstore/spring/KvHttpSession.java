@@ -6,6 +6,7 @@ import java.util.HashSet;
 import java.util.Set;
 import org.springframework.session.MapSession;
 import org.springframework.session.Session;
+import org.springframework.util.Assert;
 
 /** One request's copy of a session, which tracks the changes since it was loaded or saved. */
 public final class KvHttpSession implements Session {
@@ -14,6 +15,7 @@ public final class KvHttpSession implements Session {
   // Guarded by this session's monitor, because asynchronous requests use several threads.
   final MapSession state;
   final Set<String> changedAttributes = new HashSet<>();
+  String storedPrincipal;
   boolean stored;
   boolean accessed;
   boolean intervalChanged;
@@ -72,6 +74,8 @@ public final class KvHttpSession implements Session {
 
   @Override
   public synchronized void setLastAccessedTime(Instant time) {
+    // Spring Session calls this before it gives a session to a request.
+    Assert.state(!SessionAliases.isAlias(getId()), "a session alias cannot be used as a cookie");
     state.setLastAccessedTime(time);
     accessed = true;
   }

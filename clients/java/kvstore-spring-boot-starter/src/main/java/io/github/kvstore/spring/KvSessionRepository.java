@@ -8,23 +8,30 @@ import io.github.kvstore.client.Condition;
 import io.github.kvstore.client.Entry;
 import io.github.kvstore.client.FieldTest;
 import io.github.kvstore.client.KeyNotFoundException;
+import io.github.kvstore.client.KeyRange;
 import io.github.kvstore.client.KvClient;
 import io.github.kvstore.client.Op;
 import io.github.kvstore.client.PutOptions;
+import io.github.kvstore.client.RangeOptions;
 import io.github.kvstore.client.Txn;
 import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.Collection;
+import java.util.Collections;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
 import java.util.Objects;
-import java.util.Optional;
+import java.util.stream.Stream;
 import org.apache.commons.logging.Log;
 import org.apache.commons.logging.LogFactory;
 import org.springframework.core.NestedExceptionUtils;
+import org.springframework.session.FindByIndexNameSessionRepository;
 import org.springframework.session.MapSession;
+import org.springframework.session.PrincipalNameIndexResolver;
 import org.springframework.session.SessionIdGenerator;
-import org.springframework.session.SessionRepository;
 import org.springframework.session.UuidSessionIdGenerator;
 import org.springframework.util.Assert;
 
@@ -34,8 +41,11 @@ import org.springframework.util.Assert;
  * <p>Only the first save creates the document. Later saves send their changes as a merge patch, so
  * concurrent requests keep each other's attributes, and a slow request cannot revive a session
  * after logout, expiry or an id change.
+ *
+ * <p>The user name is a field of the document, which the nodes filter on. It therefore moves,
+ * expires and is deleted atomically with the session.
  */
-public final class KvSessionRepository implements SessionRepository<KvHttpSession> {
+public final class KvSessionRepository implements FindByIndexNameSessionRepository<KvHttpSession> {
   private static final Log LOG = LogFactory.getLog(KvSessionRepository.class);
   // Not the application's mapper, whose settings could drop the nulls that remove attributes.
   private static final ObjectMapper JSON = new ObjectMapper();
@@ -43,6 +53,11 @@ public final class KvSessionRepository implements SessionRepository<KvHttpSessio
   private static final String ACCESSED = "accessed";
   private static final String INTERVAL = "maxInactiveInterval";
   private static final String ATTRIBUTES = "attributes";
+  private static final String PRINCIPAL = "principal";
+  private static final List<String> PRINCIPAL_ATTRIBUTES =
+      List.of(PRINCIPAL_NAME_INDEX_NAME, "SPRING_SECURITY_CONTEXT");
+  private static final PrincipalNameIndexResolver<KvHttpSession> PRINCIPALS =
+      new PrincipalNameIndexResolver<>();
 
   private final KvClient client;
   private final String prefix;
@@ -96,10 +111,11 @@ public final class KvSessionRepository implements SessionRepository<KvHttpSessio
       } else if (session.intervalChanged) {
         updateWithInterval(key, session);
       } else if (session.accessed || !session.changedAttributes.isEmpty()) {
-        update(key, changes(session).toString(), interval);
+        update(key, session);
       }
       // The servlet filter saves twice per request, and the second save usually has no changes.
       session.stored = true;
+      session.storedPrincipal = principal(session);
       session.accessed = false;
       session.intervalChanged = false;
       session.changedAttributes.clear();
@@ -108,20 +124,76 @@ public final class KvSessionRepository implements SessionRepository<KvHttpSessio
 
   @Override
   public KvHttpSession findById(String id) {
-    Optional<Entry> entry = client.get(key(id));
-    if (entry.isEmpty()) {
-      return null;
+    return client.get(key(id)).map(entry -> read(entry, id)).orElse(null);
+  }
+
+  /**
+   * Finds a user's sessions. The current request's session has its own id. The others have aliases,
+   * which this repository accepts in place of ids, but which are not valid cookies.
+   */
+  @Override
+  public Map<String, KvHttpSession> findByIndexNameAndIndexValue(String indexName, String user) {
+    Map<String, KvHttpSession> found = new LinkedHashMap<>();
+    if (!PRINCIPAL_NAME_INDEX_NAME.equals(indexName) || user == null) {
+      return found;
     }
+
+    // Release 0.3.0 did not write the field. Its sessions go first, because a save adds the field.
+    for (String attribute : PRINCIPAL_ATTRIBUTES) {
+      collect(
+          found,
+          user,
+          FieldTest.absent("/" + PRINCIPAL),
+          FieldTest.exists("/" + ATTRIBUTES + "/" + attribute));
+    }
+    collect(found, user, FieldTest.equal("/" + PRINCIPAL, Keys.sha256(user)));
+    return found;
+  }
+
+  private void collect(Map<String, KvHttpSession> found, String user, FieldTest... filter) {
+    String currentId = SessionAliases.currentId();
+    String currentKey = currentId == null ? null : key(currentId);
+
+    try (Stream<Entry> entries =
+        client.range(KeyRange.prefix(prefix), RangeOptions.filter(filter))) {
+      entries.forEach(
+          entry -> {
+            String id = entry.key().equals(currentKey) ? currentId : alias(entry);
+            // Another application's prefix may start with this one.
+            KvHttpSession session = key(id).equals(entry.key()) ? read(entry, id) : null;
+            if (session != null && user.equals(PRINCIPALS.resolveIndexValueFor(session))) {
+              found.put(id, session);
+            }
+          });
+    }
+  }
+
+  private String alias(Entry entry) {
+    return SessionAliases.alias(
+        entry.key().substring(prefix.length()), parse(entry).path(CREATED).asText());
+  }
+
+  /** Returns null if the session is unreadable, or if the id is an incorrect alias. */
+  private KvHttpSession read(Entry entry, String id) {
     try {
-      ObjectNode document = parse(entry.get());
+      if (SessionAliases.isAlias(id) && !id.equals(alias(entry))) {
+        return null;
+      }
+
+      ObjectNode document = parse(entry);
       var state = new MapSession(id);
       state.setCreationTime(Instant.parse(document.required(CREATED).asText()));
       state.setLastAccessedTime(Instant.parse(document.required(ACCESSED).asText()));
       state.setMaxInactiveInterval(interval(document));
+
+      var budget = new DeserializationBudget();
       for (var attribute : document.required(ATTRIBUTES).properties()) {
-        state.setAttribute(attribute.getKey(), codec.decode(attribute.getValue().asText()));
+        state.setAttribute(attribute.getKey(), codec.decode(attribute.getValue().asText(), budget));
       }
-      return new KvHttpSession(this, state, true);
+
+      var session = new KvHttpSession(this, state, true);
+      session.storedPrincipal = document.path(PRINCIPAL).textValue();
+      return session;
     } catch (IOException | ClassNotFoundException | RuntimeException e) {
       // Dropping only one attribute could remove a restriction, such as a pending second factor.
       LOG.warn(
@@ -156,13 +228,15 @@ public final class KvSessionRepository implements SessionRepository<KvHttpSessio
   }
 
   /** Takes two writes, because a patch keeps the TTL and a transaction writes a key only once. */
-  private void update(String key, String patch, Duration interval) {
+  private void update(String key, KvHttpSession session) {
     try {
-      client.mergePatchText(key, patch);
+      client.mergePatchText(key, changes(session).toString());
     } catch (KeyNotFoundException ended) {
       return;
     }
-    if (!interval.isNegative()) {
+
+    Duration interval = session.getMaxInactiveInterval();
+    if (!interval.isNegative() && !SessionAliases.isAlias(session.getId())) {
       // If another request has changed the interval, that request has also set the TTL.
       client.txn(
           Txn.create()
@@ -196,12 +270,26 @@ public final class KvSessionRepository implements SessionRepository<KvHttpSessio
     if (!session.stored || session.intervalChanged) {
       patch.put(INTERVAL, session.getMaxInactiveInterval().toString());
     }
+
+    String principal = principal(session);
+    boolean assigned =
+        session.stored && !Collections.disjoint(session.changedAttributes, PRINCIPAL_ATTRIBUTES);
+    if (assigned || !Objects.equals(principal, session.storedPrincipal)) {
+      patch.put(PRINCIPAL, principal);
+    }
+
     ObjectNode attributes = patch.putObject(ATTRIBUTES);
     for (String name : session.stored ? session.changedAttributes : session.getAttributeNames()) {
       Object value = session.getAttribute(name);
       attributes.put(name, value == null ? null : codec.encode(name, value));
     }
     return patch;
+  }
+
+  /** Returns the hash of the user name, which always fits in a filter, or null without a user. */
+  private static String principal(KvHttpSession session) {
+    String user = PRINCIPALS.resolveIndexValueFor(session);
+    return user == null ? null : Keys.sha256(user);
   }
 
   private static ObjectNode merge(ObjectNode document, JsonNode patch) {
@@ -219,7 +307,7 @@ public final class KvSessionRepository implements SessionRepository<KvHttpSessio
 
   /** Hashes the id, because it is a credential, and keys appear in listings and audit logs. */
   private String key(String id) {
-    return prefix + Keys.sha256(id);
+    return prefix + SessionAliases.hash(id);
   }
 
   private static PutOptions expiry(Duration interval) {

@@ -1,6 +1,7 @@
 package io.github.kvstore.spring;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.awaitility.Awaitility.await;
 
 import io.github.kvstore.client.Entry;
@@ -13,6 +14,8 @@ import java.util.UUID;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
+import org.springframework.security.authentication.UsernamePasswordAuthenticationToken;
+import org.springframework.security.core.context.SecurityContextImpl;
 
 /** Needs a node, for example from scripts/with-node. */
 @EnabledIfEnvironmentVariable(named = "KVSTORE_HTTP", matches = ".+")
@@ -115,6 +118,75 @@ class SessionRepositoryTest {
     login.setAttribute("role", "admin");
     sessions.save(login);
     assertThat(request(newId).getAttributeNames()).containsOnly("user", "before", "role");
+  }
+
+  private static SecurityContextImpl context(String user) {
+    return new SecurityContextImpl(
+        UsernamePasswordAuthenticationToken.authenticated(user, null, List.of()));
+  }
+
+  private KvHttpSession login(String id, String user) {
+    KvHttpSession session = request(id);
+    session.setAttribute("SPRING_SECURITY_CONTEXT", context(user));
+    sessions.save(session);
+    return session;
+  }
+
+  private String onlySessionOf(String user) {
+    var found = sessions.findByPrincipalName(user).keySet();
+    assertThat(found).hasSize(1);
+    return found.iterator().next();
+  }
+
+  @Test
+  void searchFollowsLoginsIdChangesDeletesAndExpiry() {
+    KvHttpSession other = login(create(), "ada/2");
+    String id = login(create(), "ada").changeSessionId();
+    assertThat(sessions.findById(onlySessionOf("ada"))).isNotNull();
+
+    KvHttpSession slow = request(id);
+    login(id, "bob");
+    sessions.save(slow);
+    assertThat(sessions.findByPrincipalName("ada")).isEmpty();
+
+    sessions.deleteById(onlySessionOf("bob"));
+    assertThat(sessions.findById(id)).isNull();
+    assertThat(sessions.findByPrincipalName("bob")).isEmpty();
+
+    other.setMaxInactiveInterval(Duration.ofSeconds(1));
+    sessions.save(other);
+    await()
+        .atMost(Duration.ofSeconds(60))
+        .until(() -> sessions.findByPrincipalName("ada/2").isEmpty());
+  }
+
+  @Test
+  void searchFindsSessionsOfRelease030() throws Exception {
+    String document =
+        """
+        {"created":"2026-01-01T00:00:00Z","accessed":"2026-01-01T00:00:00Z",
+         "maxInactiveInterval":"PT-1S","attributes":{"SPRING_SECURITY_CONTEXT":"%s"}}
+        """
+            .formatted(AttributeCodecTest.serialize(context("ada")));
+    client.putText(prefix + Keys.sha256("old"), document);
+    String alias = onlySessionOf("ada");
+    assertThat(sessions.findByPrincipalName("bob")).isEmpty();
+
+    sessions.save(request("old"));
+    assertThat(stored().text()).contains(Keys.sha256("ada"));
+
+    client.putText(prefix + "other-application/" + Keys.sha256("old"), document);
+    assertThat(onlySessionOf("ada")).isEqualTo(alias);
+  }
+
+  @Test
+  void neitherDocumentsNorAliasesRevealACookie() {
+    String id = login(create(), "ada").getId();
+    String alias = onlySessionOf("ada");
+
+    assertThat(stored().text() + alias).doesNotContain(id);
+    assertThatThrownBy(() -> request(alias)).hasMessageContaining("cookie");
+    assertThat(sessions.findById("alias-" + Keys.sha256(id) + "-" + "0".repeat(16))).isNull();
   }
 
   @Test
