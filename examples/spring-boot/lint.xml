@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Applies the client's formatter and static analysis to both examples, so that their own pom.xml files
+<!-- Applies the client's formatter and static analysis to the applications, so that their own pom.xml files
      show only what an application needs: mvn -f lint.xml -Plint compile spotless:check -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
@@ -23,6 +23,26 @@
       <version>4.2.0</version>
     </dependency>
     <dependency>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-starter-cache</artifactId>
+      <version>4.2.0</version>
+    </dependency>
+    <dependency>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-starter-data-jdbc</artifactId>
+      <version>4.2.0</version>
+    </dependency>
+    <dependency>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-starter-validation</artifactId>
+      <version>4.2.0</version>
+    </dependency>
+    <dependency>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-session</artifactId>
+      <version>4.2.0</version>
+    </dependency>
+    <dependency>
       <groupId>io.github.kvstore</groupId>
       <artifactId>kvstore-spring-boot-starter</artifactId>
       <version>${project.version}</version>
@@ -38,6 +58,7 @@
           <compileSourceRoots>
             <root>${project.basedir}/src/main/java</root>
             <root>${project.basedir}/minimal/src/main/java</root>
+            <root>${project.basedir}/differential/src/main/java</root>
           </compileSourceRoots>
         </configuration>
       </plugin>
