@@ -12,8 +12,9 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from typing import Any
 
+import grpc
 import pytest
-from fake import Fake, Relay
+from fake import Fake, Relay, answer
 
 from kvstore import AsyncClient, Client, DeadlineExceeded, OutcomeUnknown, Unavailable, field
 from kvstore.v1 import kv_pb2
@@ -104,6 +105,12 @@ async def scan(setup: Setup, **options: Any) -> None:
     assert await take(entries) is None
 
 
+async def paged_scan(setup: Setup) -> None:
+    with pytest.raises(DeadlineExceeded):
+        await scan(setup, filter=FILTER)
+    await scan(setup, filter=FILTER)
+
+
 async def session(setup: Setup) -> None:
     first = setup.kv.session()
     if not setup.relay.frozen:
@@ -140,14 +147,18 @@ async def lock_grant(setup: Setup) -> None:
 
 async def lock_put(setup: Setup) -> None:
     setup.relay.freeze_at = setup.key.encode()
-    await call(setup.kv.lock, setup.key, timeout=TIMEOUT_SECONDS)
+    await call(setup.kv.lock, setup.key, timeout=PATIENCE_SECONDS)
 
 
 async def lock_release(setup: Setup) -> None:
     held = await call(setup.kv.lock, setup.key, ttl=600)
     setup.relay.frozen = True
-    await call(held.release)
-    assert await setup.direct.get(setup.key) is None
+    with pytest.raises(OutcomeUnknown):
+        await call(held.release)
+
+    # The revocation goes to the next endpoint.
+    while await setup.direct.get(setup.key):  # noqa: ASYNC110
+        await asyncio.sleep(0.05)
 
 
 Scenario = Callable[[Setup], Awaitable[None]]
@@ -158,12 +169,13 @@ CALLS: dict[str, Scenario] = {
     "cache": cache,
     "filtered cache": partial(cache, filter=FILTER),
     "scan": scan,
-    "paged scan": partial(scan, filter=FILTER),
     "session": session,
     "lock": lock,
     "campaign": partial(lock, campaign=True),
 }
-STEPS: dict[str, Scenario] = {step.__name__: step for step in (cache_load, lock_grant, lock_put, lock_release)}
+STEPS: dict[str, Scenario] = {
+    step.__name__: step for step in (cache_load, paged_scan, lock_grant, lock_put, lock_release)
+}
 MOMENTS: dict[str, dict[str, Scenario]] = {
     "unconnected": {"cache": cache, "lock": lock},
     "before": CALLS,
@@ -229,3 +241,48 @@ def test_slow_session_survives_while_its_node_responds(serve: Callable[..., Fake
     server = serve(slow)
     with Client(server.endpoint, route=False, timeout=1) as kv, kv.session() as pipeline:
         assert pipeline.put("a", 1).result(PATIENCE_SECONDS) == 7
+
+
+def test_scan_gives_every_endpoint_the_whole_timeout(
+    open_client: Callable[..., Any], serve: Callable[..., Fake]
+) -> None:
+    def silent(request: Any, context: Any) -> list[Any]:
+        while context.is_active():
+            time.sleep(0.01)
+        return []
+
+    servers = [serve(silent), serve(silent)]
+    started = time.monotonic()
+    with pytest.raises(DeadlineExceeded):
+        list(open_client(*servers, route=False, timeout=1).scan())
+
+    assert time.monotonic() - started >= 2
+    assert [len(server.requests) for server in servers] == [1, 1]
+
+
+@pytest.mark.parametrize("method", ["Range", "GrantLease", "Put", "Delete"])
+def test_slow_call_is_not_cut_short(serve: Callable[..., Fake], method: str) -> None:
+    def respond(request: Any, context: Any) -> Any:
+        name = type(request).__name__.removesuffix("Request")
+        # Simulates work that needs 60% of the timeout, without waiting for it.
+        if name == method and context.time_remaining() < 60:
+            context.abort(grpc.StatusCode.INVALID_ARGUMENT, "the deadline is too short")
+
+        responses = {"Watch": [], "GrantLease": kv_pb2.GrantLeaseResponse(id=1), "Put": kv_pb2.PutResponse(version=1)}
+        return responses.get(name, getattr(kv_pb2, f"{name}Response")())
+
+    async def scenario(kind: Any) -> None:
+        kv = kind([server.endpoint for server in servers], route=False, timeout=100)
+        try:
+            assert await take(kv.scan(filter=FILTER)) is None
+            held = await call(kv.lock, "a", ttl=600)
+            await call(held.release)
+        finally:
+            await call(kv.close)
+
+    servers = [serve(respond), serve(respond)]
+    for server in servers:
+        server.ring = answer(kv_pb2.GetRingResponse(cluster_version=3))
+
+    for kind in (Client, AsyncClient):
+        asyncio.run(scenario(kind))

@@ -358,3 +358,20 @@ assert os.wait()[1] == 0
 assert revoked.lease.wait_lost() and not kept.lease.lost
 """
     subprocess.run([sys.executable, "-c", program], check=True, timeout=PATIENCE_SECONDS)
+
+
+@pytest.mark.parametrize(("holder", "revoked"), [(1, [1, 1]), (77, [1])])
+def test_waiter_revokes_only_its_own_abandoned_lease(run: Run, serve: Serve, holder: int, revoked: list[int]) -> None:
+    def watch(request: Any, context: Any) -> Iterator[Any]:
+        for version, kind in enumerate([kv_pb2.EVENT_KIND_PUT, kv_pb2.EVENT_KIND_DELETED], 1):
+            event = kv_pb2.Event(kind=kind, item=kv_pb2.Item(key="a", version=version, lease=holder))
+            yield kv_pb2.WatchResponse(events=[event], token="t")
+
+    server = lease_server(
+        serve,
+        Put=[refuse("NOT_FOUND", "LEASE_NOT_FOUND"), HELD, ACQUIRED],
+        RevokeLease=[refuse("INTERNAL", "INTERNAL"), answer(kv_pb2.RevokeLeaseResponse())],
+        Watch=[watch],
+    )
+    run(server.endpoint, lambda kv: call(kv.lock, "a"))
+    assert [request.id for request in sent(server, "RevokeLease")] == revoked

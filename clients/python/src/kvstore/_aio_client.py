@@ -27,7 +27,7 @@ from kvstore._leases import LeaseInfo
 from kvstore._locking import Acquisition, advertised_ttl
 from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions
 from kvstore._operations import Consistency, CountPages, Entry, FolderPages, Operation, Pages, Stats, Walk
-from kvstore._retry import STALL_MAX_SECONDS, Attempts
+from kvstore._retry import Attempts
 from kvstore._routing import LoopRouter
 from kvstore._security import security_of
 from kvstore._streams import Slot, StreamPool
@@ -450,9 +450,9 @@ class AsyncClient:
             total += await self._run(pages.page(), timeout)
         return total
 
-    async def _items(self, pages: Pages[T], timeout: float, *, failover: bool = False) -> AsyncGenerator[T, None]:
+    async def _items(self, pages: Pages[T], timeout: float) -> AsyncGenerator[T, None]:
         while not pages.finished:
-            page = await self._run(pages.page(), timeout, failover=failover)
+            page = await self._run(pages.page(), timeout)
             turn = Turn()
             for item in page:
                 self._endpoints.check()
@@ -479,16 +479,17 @@ class AsyncClient:
 
         filter: with a filter, it reads pages like `range`, because a filtered stream can be silent for long.
         consistency: with "snapshot", it reads pages instead, because a paged snapshot survives a broken connection.
-        timeout: the time limit in seconds for the whole scan. Without it, the client's timeout applies to each entry.
+        timeout: the time limit in seconds for the whole scan. Without it, the client's timeout applies to each entry
+        at each endpoint.
         """
         walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, filter=filter, fields=fields)
         if not walk.streamable:
-            return self._items(walk, self._call_timeout(timeout), failover=True)
+            return self._items(walk, self._call_timeout(timeout))
         return self._scan(walk, None if timeout is None else arguments.timeout(timeout))
 
     async def _scan(self, walk: Walk, timeout: float | None) -> AsyncGenerator[Entry, None]:
         wait = self._timeout if timeout is None else timeout
-        attempts = Attempts(wait, endpoints=len(self._endpoints), renewed=timeout is None, failover=True)
+        attempts = Attempts(wait, endpoints=len(self._endpoints), renewed=timeout is None)
         if walk.needs_v3:
             await self._check_version(wait)
         while True:
@@ -499,7 +500,7 @@ class AsyncClient:
             call = slot.stub.Scan(request, timeout=whole, metadata=self._endpoints.headers)
             answers = aiter(call)
             cancels = _cancels()
-            with LoopWatchdog(min(wait / 2, STALL_MAX_SECONDS), call.cancel, first=attempts.limit()) as watchdog:
+            with LoopWatchdog(wait, call.cancel, first=attempts.time_left()) as watchdog:
                 try:
                     while True:
                         # Guard only the wait: an exception thrown in at the `yield` belongs to the consumer.
@@ -523,7 +524,7 @@ class AsyncClient:
                             attempts.step()
                         if walk.finished:
                             return
-                        watchdog.waiting(attempts.limit())
+                        watchdog.waiting(attempts.time_left())
                 finally:
                     call.cancel()
                     slot.release()
@@ -668,13 +669,11 @@ class AsyncClient:
 
     async def lease(self, ttl: Ttl, *, timeout: float | None = None) -> AsyncLease:
         """Grants a lease, and renews it in the background until it is closed or lost."""
-        return await self._lease(arguments.required_ttl(ttl), timeout)
-
-    async def _lease(self, seconds: int, timeout: float | None, *, failover: bool = False) -> AsyncLease:
+        seconds = arguments.required_ttl(ttl)
         # Check first, so that waiting for a node that has just started does not use up the TTL.
         timeout = await self._check_version(timeout)
         sent = time.monotonic()
-        return AsyncLease(self, await self._run(leases.grant(seconds, None), timeout, failover=failover), seconds, sent)
+        return AsyncLease(self, await self.grant_lease(seconds, timeout=timeout), seconds, sent)
 
     async def lock(
         self, name: str, *, ttl: Ttl | None = None, value: object = None, timeout: float | None = None
@@ -732,19 +731,20 @@ class AsyncClient:
         if self._version_checked:
             return timeout
         check = VersionCheck(self._call_timeout(timeout))
-        while (version := await self._run(CLUSTER_VERSION, check.time_left(), failover=True)) < REQUIRED_VERSION:  # noqa: ASYNC110
+        while (version := await self._run(CLUSTER_VERSION, check.time_left())) < REQUIRED_VERSION:  # noqa: ASYNC110
             await asyncio.sleep(check.wait_after(version))
         self._version_checked = True
         return check.time_left()
 
-    async def _run(self, operation: Operation[T], timeout: float | None, *, failover: bool = False) -> T:
-        """Runs a unary call. With `failover`, it leaves a silent endpoint early enough to try another."""
+    async def _run(self, operation: Operation[T], timeout: float | None) -> T:
         if operation.needs_v3:
             timeout = await self._check_version(timeout)
         with self._endpoints.spreading(operation) as spread:
-            return await self._retry(operation, timeout, spread, failover)
+            return await self._retry(operation, timeout, spread)
 
-    async def _retry(self, operation: Operation[T], timeout: float | None, spread: bool, failover: bool) -> T:
+    async def _retry(self, operation: Operation[T], timeout: float | None, spread: bool) -> T:
+        # Only the version check is so cheap that a slow response suggests a frozen node.
+        failover = operation is CLUSTER_VERSION
         attempts = Attempts(
             self._timeout if timeout is None else timeout, endpoints=len(self._endpoints), failover=failover
         )

@@ -8,7 +8,6 @@ from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING
 
 from kvstore import _arguments as arguments
-from kvstore import _operations as operations
 from kvstore._arguments import Ttl
 from kvstore._keep_alive import AsyncLease
 from kvstore._locking import CLEANUP_SECONDS, Acquisition, HolderTracker
@@ -50,9 +49,7 @@ class AsyncLock:
         self.lease._stop()
         try:
             with suppress(VersionMismatch):
-                await self._client._run(
-                    operations.delete(self.name, if_version=self.token, request_id=None), timeout, failover=True
-                )
+                await self._client.delete(self.name, if_version=self.token, timeout=timeout)
         finally:
             await _discard(self.lease)
 
@@ -96,7 +93,7 @@ async def acquire(client: AsyncClient, acquisition: Acquisition) -> AsyncLock:
     while True:
         try:
             await client._check_version(acquisition.call_timeout())
-            lease = await client._lease(acquisition.ttl, acquisition.call_timeout(), failover=True)
+            lease = await client.lease(acquisition.ttl, timeout=acquisition.call_timeout())
             try:
                 acquisition.established = True
                 token = await _compete(client, acquisition, lease)
@@ -105,6 +102,7 @@ async def acquire(client: AsyncClient, acquisition: Acquisition) -> AsyncLock:
                 return AsyncLock(client, acquisition.name, token, lease)
             except BaseException:
                 # The put may have been applied, or may still arrive. Ending the lease covers both cases.
+                acquisition.abandoned.append(lease.id)
                 await _discard(lease)
                 raise
         except KvError as error:
@@ -116,7 +114,7 @@ async def _compete(client: AsyncClient, acquisition: Acquisition, lease: AsyncLe
     while True:
         lease.check()
         try:
-            return await client._run(acquisition.put(lease.id), acquisition.call_timeout(), failover=True)
+            return await client._run(acquisition.put(lease.id), acquisition.call_timeout())
         except VersionMismatch:
             if not acquisition.waits:
                 raise
@@ -126,6 +124,8 @@ async def _compete(client: AsyncClient, acquisition: Acquisition, lease: AsyncLe
                     break
                 if holder.lease == lease.id:
                     return holder.version  # A delayed attempt of the put was applied.
+                if holder.lease is not None and holder.lease in acquisition.abandoned:
+                    await client.revoke_lease(holder.lease, timeout=acquisition.call_timeout())
                 acquisition.blocked_by(holder)
 
 

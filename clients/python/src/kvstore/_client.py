@@ -24,7 +24,7 @@ from kvstore._lock import Election, Lock, acquire
 from kvstore._locking import Acquisition, advertised_ttl
 from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions
 from kvstore._operations import Consistency, CountPages, Entry, FolderPages, Operation, Pages, Stats, Walk
-from kvstore._retry import STALL_MAX_SECONDS, Attempts
+from kvstore._retry import Attempts
 from kvstore._routing import ThreadRouter
 from kvstore._security import security_of
 from kvstore._session import Session
@@ -443,9 +443,9 @@ class Client:
             total += self._run(pages.page(), timeout)
         return total
 
-    def _items(self, pages: Pages[T], timeout: float, *, failover: bool = False) -> Generator[T, None, None]:
+    def _items(self, pages: Pages[T], timeout: float) -> Generator[T, None, None]:
         while not pages.finished:
-            for item in self._run(pages.page(), timeout, failover=failover):
+            for item in self._run(pages.page(), timeout):
                 self._endpoints.check()
                 yield item
 
@@ -467,16 +467,17 @@ class Client:
 
         filter: with a filter, it reads pages like `range`, because a filtered stream can be silent for long.
         consistency: with "snapshot", it reads pages instead, because a paged snapshot survives a broken connection.
-        timeout: the time limit in seconds for the whole scan. Without it, the client's timeout applies to each entry.
+        timeout: the time limit in seconds for the whole scan. Without it, the client's timeout applies to each entry
+        at each endpoint.
         """
         walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, filter=filter, fields=fields)
         if not walk.streamable:
-            return self._items(walk, self._call_timeout(timeout), failover=True)
+            return self._items(walk, self._call_timeout(timeout))
         return self._scan(walk, None if timeout is None else arguments.timeout(timeout))
 
     def _scan(self, walk: Walk, timeout: float | None) -> Generator[Entry, None, None]:
         wait = self._timeout if timeout is None else timeout
-        attempts = Attempts(wait, endpoints=len(self._endpoints), renewed=timeout is None, failover=True)
+        attempts = Attempts(wait, endpoints=len(self._endpoints), renewed=timeout is None)
         if walk.needs_v3:
             self._check_version(wait)
         while True:
@@ -493,9 +494,7 @@ class Client:
                 cancel = getattr(call, "cancel", None)
                 if cancel is not None:
                     FORKS.ends(call)
-            with ThreadWatchdog(
-                min(wait / 2, STALL_MAX_SECONDS), cancel or time.monotonic, first=attempts.limit()
-            ) as watchdog:
+            with ThreadWatchdog(wait, cancel or time.monotonic, first=attempts.time_left()) as watchdog:
                 try:
                     while True:
                         with FORKS:
@@ -511,7 +510,7 @@ class Client:
                             attempts.step()
                         if walk.finished:
                             return
-                        watchdog.waiting(attempts.limit())
+                        watchdog.waiting(attempts.time_left())
                 except grpc.RpcError as failure:
                     error = watchdog.error() if watchdog.barked else from_rpc(failure, write=False)
                 finally:
@@ -659,13 +658,11 @@ class Client:
 
     def lease(self, ttl: Ttl, *, timeout: float | None = None) -> Lease:
         """Grants a lease, and renews it in the background until it is closed or lost."""
-        return self._lease(arguments.required_ttl(ttl), timeout)
-
-    def _lease(self, seconds: int, timeout: float | None, *, failover: bool = False) -> Lease:
+        seconds = arguments.required_ttl(ttl)
         # Check first, so that waiting for a node that has just started does not use up the TTL.
         timeout = self._check_version(timeout)
         sent = time.monotonic()
-        return Lease(self, self._run(leases.grant(seconds, None), timeout, failover=failover), seconds, sent)
+        return Lease(self, self.grant_lease(seconds, timeout=timeout), seconds, sent)
 
     def lock(self, name: str, *, ttl: Ttl | None = None, value: object = None, timeout: float | None = None) -> Lock:
         """Waits for the lock whose key is `name`, and acquires it. Locks are neither reentrant nor fair.
@@ -721,19 +718,20 @@ class Client:
         if self._version_checked:
             return timeout
         check = VersionCheck(self._call_timeout(timeout))
-        while (version := self._run(CLUSTER_VERSION, check.time_left(), failover=True)) < REQUIRED_VERSION:
+        while (version := self._run(CLUSTER_VERSION, check.time_left())) < REQUIRED_VERSION:
             time.sleep(check.wait_after(version))
         self._version_checked = True
         return check.time_left()
 
-    def _run(self, operation: Operation[T], timeout: float | None, *, failover: bool = False) -> T:
-        """Runs a unary call. With `failover`, it leaves a silent endpoint early enough to try another."""
+    def _run(self, operation: Operation[T], timeout: float | None) -> T:
         if operation.needs_v3:
             timeout = self._check_version(timeout)
         with self._endpoints.spreading(operation) as spread:
-            return self._retry(operation, timeout, spread, failover)
+            return self._retry(operation, timeout, spread)
 
-    def _retry(self, operation: Operation[T], timeout: float | None, spread: bool, failover: bool) -> T:
+    def _retry(self, operation: Operation[T], timeout: float | None, spread: bool) -> T:
+        # Only the version check is so cheap that a slow response suggests a frozen node.
+        failover = operation is CLUSTER_VERSION
         attempts = Attempts(
             self._timeout if timeout is None else timeout, endpoints=len(self._endpoints), failover=failover
         )

@@ -8,7 +8,6 @@ from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from kvstore import _arguments as arguments
-from kvstore import _operations as operations
 from kvstore._arguments import Ttl
 from kvstore._keep_alive import Lease
 from kvstore._locking import CLEANUP_SECONDS, Acquisition, HolderTracker
@@ -50,9 +49,7 @@ class Lock:
         self.lease._stop()
         try:
             with suppress(VersionMismatch):
-                self._client._run(
-                    operations.delete(self.name, if_version=self.token, request_id=None), timeout, failover=True
-                )
+                self._client.delete(self.name, if_version=self.token, timeout=timeout)
         finally:
             _discard(self.lease)
 
@@ -96,7 +93,7 @@ def acquire(client: Client, acquisition: Acquisition) -> Lock:
     while True:
         try:
             client._check_version(acquisition.call_timeout())
-            lease = client._lease(acquisition.ttl, acquisition.call_timeout(), failover=True)
+            lease = client.lease(acquisition.ttl, timeout=acquisition.call_timeout())
             try:
                 acquisition.established = True
                 token = _compete(client, acquisition, lease)
@@ -105,6 +102,7 @@ def acquire(client: Client, acquisition: Acquisition) -> Lock:
                 return Lock(client, acquisition.name, token, lease)
             except BaseException:
                 # The put may have been applied, or may still arrive. Ending the lease covers both cases.
+                acquisition.abandoned.append(lease.id)
                 _discard(lease)
                 raise
         except KvError as error:
@@ -116,7 +114,7 @@ def _compete(client: Client, acquisition: Acquisition, lease: Lease) -> int:
     while True:
         lease.check()
         try:
-            return client._run(acquisition.put(lease.id), acquisition.call_timeout(), failover=True)
+            return client._run(acquisition.put(lease.id), acquisition.call_timeout())
         except VersionMismatch:
             if not acquisition.waits:
                 raise
@@ -126,6 +124,8 @@ def _compete(client: Client, acquisition: Acquisition, lease: Lease) -> int:
                     break
                 if holder.lease == lease.id:
                     return holder.version  # A delayed attempt of the put was applied.
+                if holder.lease is not None and holder.lease in acquisition.abandoned:
+                    client.revoke_lease(holder.lease, timeout=acquisition.call_timeout())
                 acquisition.blocked_by(holder)
 
 

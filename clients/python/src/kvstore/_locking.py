@@ -9,6 +9,7 @@ import logging
 import math
 import re
 import time
+from collections import deque
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
@@ -34,6 +35,8 @@ LOCK_TTL_SECONDS = 10
 LOCK_TTL_MAX_SECONDS = 3600
 #: The timeout for revoking a lease that holds no lock. If the revocation fails, the lease expires.
 CLEANUP_SECONDS = 1.0
+#: How many of its earlier leases a waiter remembers.
+ABANDONED_MAX = 64
 
 
 def advertised_ttl(metadata: Iterable[Any] | None) -> int:
@@ -71,6 +74,9 @@ class Acquisition:
 
         #: True once a lease was granted. Until then retries are limited, so that a wrong endpoint is noticed.
         self.established = False
+        #: This call's earlier leases. During an election, a put can be applied although both the put and the
+        #: revocation time out. That key would block all waiters for a whole TTL.
+        self.abandoned: deque[int] = deque(maxlen=ABANDONED_MAX)
         self._started = time.monotonic()
         self._timeouts = 0
         self._warned = False

@@ -81,6 +81,7 @@ class Attempts:
         self._begun = clock()
         self._deadline = self._begun + timeout
         self._retries = 0
+        self._timeouts = 0
         self._endpoints = endpoints
         #: The endpoints without a connection. `None` once something was sent: its node may soon
         #: return.
@@ -116,6 +117,13 @@ class Attempts:
             self._unreachable = None
             return 0.0
 
+        if self._renewed and error.code == "DEADLINE_EXCEEDED" and self._timeouts + 1 < self._endpoints:
+            # The node may be frozen or only slow, so each other endpoint also gets the whole timeout.
+            self._timeouts += 1
+            self._unreachable = None
+            self._deadline = self._clock() + self._timeout
+            return 0.0
+
         window = min(WAIT_MAX_SECONDS, WAIT_FIRST_SECONDS * (1 << self._retries))
         patience = self._patience(error, asked)
         wait = min(max(self._jitter() * window, error.retry_after), patience)
@@ -144,6 +152,7 @@ class Attempts:
         """Records that a scan has made progress, which resets the retry count."""
         self._unreachable = None
         self._retries = 0
+        self._timeouts = 0
         self._unknown = None
         if self._renewed:
             self._deadline = self._clock() + self._timeout
