@@ -50,17 +50,17 @@ public final class Lease implements AutoCloseable {
 
   static PendingResource<Lease> open(Transport transport, Duration timeout, Duration ttl) {
     Duration rounded = LeaseCalls.seconds(Checks.ttlSeconds(ttl));
-    return open(transport, timeout, timeout, () -> rounded);
+    return open(transport, timeout, () -> rounded);
   }
 
   /** Reads the TTL, in whole seconds, after the version check has fetched the cluster's default. */
   static PendingResource<Lease> open(
-      Transport transport, Duration timeout, Duration grantTimeout, Supplier<Duration> ttlSource) {
-    long until = System.nanoTime() + grantTimeout.toNanos();
+      Transport transport, Duration timeout, Supplier<Duration> ttlSource) {
+    long until = System.nanoTime() + timeout.toNanos();
     // Check the version first, so that the wait does not count against the TTL.
     CompletableFuture<Lease> granted =
         transport
-            .checkVersion(GrantLeaseRequest.getDefaultInstance(), grantTimeout)
+            .checkVersion(GrantLeaseRequest.getDefaultInstance(), timeout)
             .thenCompose(
                 unused -> {
                   Duration ttl = ttlSource.get();

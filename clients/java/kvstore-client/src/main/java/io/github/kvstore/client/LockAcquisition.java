@@ -24,9 +24,6 @@ import java.util.function.Supplier;
 final class LockAcquisition {
   private static final System.Logger LOG = System.getLogger(KvLock.class.getName());
 
-  /** Shorter steps would time out on healthy nodes. */
-  private static final Duration MIN_STEP_TIMEOUT = Duration.ofSeconds(1);
-
   private static final int MAX_ABANDONED_LEASES = 16;
 
   private final SynchronizationContext serial =
@@ -35,7 +32,6 @@ final class LockAcquisition {
   private final Queue<Long> abandonedLeases = new ArrayDeque<>();
   private final Transport transport;
   private final Duration timeout;
-  private final Duration stepTimeout;
   private final String name;
   private final JsonText value;
   private final Supplier<Duration> ttl;
@@ -56,18 +52,6 @@ final class LockAcquisition {
     this.value = new JsonText(transport.json().encode(options.value));
     this.ttl = options.ttl == null ? transport.defaultLockTtl()::get : () -> options.ttl;
     this.wait = wait;
-    this.stepTimeout =
-        wait && transport.endpoints().size() > 1 ? stepTimeout(timeout, options.timeout) : timeout;
-  }
-
-  /** Keeps half of the acquisition's time limit, if it has one, for another endpoint. */
-  private static Duration stepTimeout(Duration timeout, Duration limit) {
-    if (limit == null) {
-      return timeout;
-    }
-
-    Duration half = limit.dividedBy(2);
-    return half.compareTo(MIN_STEP_TIMEOUT) >= 0 && half.compareTo(timeout) < 0 ? half : timeout;
   }
 
   static PendingResource<KvLock> lock(
@@ -205,7 +189,7 @@ final class LockAcquisition {
   /** The part of an acquisition that uses one lease. */
   private final class Attempt {
     final long started = System.nanoTime();
-    final PendingResource<Lease> grant = Lease.open(transport, timeout, stepTimeout, ttl);
+    final PendingResource<Lease> grant = Lease.open(transport, timeout, ttl);
     // After a reset, a key that is still missing may have had a holder in between.
     final KeyObserver observer = new KeyObserver(true);
     Lease lease;
@@ -223,7 +207,7 @@ final class LockAcquisition {
       pendingPut =
           transport.invoke(
               transport.calls().put(name, value, PutOptions.ifAbsent().withLease(lease.id())),
-              stepTimeout);
+              timeout);
       after(pendingPut, response -> acquired(((PutResponse) response).getVersion()));
     }
 
@@ -233,7 +217,7 @@ final class LockAcquisition {
         return;
       }
       if (watch == null) {
-        watch = WatchStream.open(transport, stepTimeout, KeyObserver.options(name));
+        watch = WatchStream.open(transport, timeout, KeyObserver.options(name));
       }
       after(watch.next(), changes -> observed(observer.states(changes)));
     }

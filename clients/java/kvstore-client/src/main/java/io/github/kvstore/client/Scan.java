@@ -37,7 +37,6 @@ final class Scan implements AutoCloseable {
   private final Transport transport;
   private final ScanRequest request;
   private final OptionalLong deadline; // for the whole scan
-  private final FailoverLimit failover;
   private final boolean paged;
   private RangeQuery<Entry> unreadPages;
   private Iterator<Entry> page = Collections.emptyIterator();
@@ -55,7 +54,6 @@ final class Scan implements AutoCloseable {
     this.transport = client.transport;
     this.deadline =
         total == null ? OptionalLong.empty() : OptionalLong.of(System.nanoTime() + total.toNanos());
-    this.failover = new FailoverLimit(transport, total == null ? client.timeout : total);
     // A broken stream would lose its snapshot, and a filtered stream can be silent for any time.
     this.paged = options.consistency == Consistency.SNAPSHOT || !options.filter.isEmpty();
     this.unreadPages = paged ? RangeQuery.entries(range, options, transport.json()) : null;
@@ -145,7 +143,7 @@ final class Scan implements AutoCloseable {
   private Entry nextFromStream() throws InterruptedException {
     long until = nextDeadline();
     var retries = new Retries(transport, until);
-    failover.reset();
+    int timeouts = 0;
 
     while (true) {
       Attempt current = attempt;
@@ -156,12 +154,18 @@ final class Scan implements AutoCloseable {
 
       Optional<ScanResponse> message;
       try {
-        message = current.take(Math.min(timeLeft(until).toNanos(), failover.nanos()));
+        message = current.take(timeLeft(until).toNanos());
       } catch (TimeoutException e) {
-        // The next iteration resumes on another endpoint, or throws if no time is left.
-        transport.failedAt(current.node, Errors.deadlineExceeded("the scan received no entry"));
-        failover.recordTimeout();
+        KvException timedOut = Errors.deadlineExceeded("the scan timed out waiting for an entry");
+        transport.failedAt(current.node, timedOut);
+        if (deadline.isPresent() || ++timeouts == transport.endpoints().size()) {
+          throw timedOut;
+        }
+
+        // The node may be frozen or only slow, so each other endpoint also gets the whole timeout.
         disconnect();
+        until = nextDeadline();
+        retries = new Retries(transport, until);
         continue;
       }
 

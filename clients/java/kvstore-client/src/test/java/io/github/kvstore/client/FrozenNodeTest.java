@@ -136,13 +136,10 @@ class FrozenNodeTest {
     }
 
     start(
-        "timed lock keeps time for another endpoint",
+        "timed lock leaves a frozen node after the timeout of one call",
         test -> {
           test.freezeAt = "GrantLease";
-          test.client
-              .withTimeout(Duration.ofHours(1))
-              .lock(test.key, LOCK.withTimeout(Duration.ofSeconds(16)))
-              .close();
+          test.client.lock(test.key, LOCK.withTimeout(Duration.ofMinutes(1))).close();
         });
     return cases;
   }
