@@ -36,6 +36,7 @@ final class LockAcquisition {
   private final JsonText value;
   private final Supplier<Duration> ttl;
   private final boolean wait;
+  private final long started = System.nanoTime();
   private Attempt attempt; // null between attempts
   private CompletableFuture<Void> cleanup = CompletableFuture.completedFuture(null);
   private boolean everGranted; // distinguishes an outage from a wrong endpoint
@@ -120,12 +121,18 @@ final class LockAcquisition {
     }
   }
 
-  /** Until the first grant, allows one timeout per endpoint, so that wrong endpoints fail. */
+  /** Until the first grant, retries are limited, so that wrong endpoints fail. */
   private boolean allowRetry(KvException error) {
     if (!isTransient(error)) {
       return false;
     }
     if (everGranted) {
+      return true;
+    }
+
+    // A cluster that has responded may be electing a leader, which its default TTL outlasts.
+    boolean reachable = transport.hasPassedVersionCheck() && !error.unsent;
+    if (reachable && System.nanoTime() - started < transport.defaultLockTtl().get().toNanos()) {
       return true;
     }
 

@@ -177,6 +177,10 @@ final class Transport {
     return versionCheck.check(request, timeout);
   }
 
+  boolean hasPassedVersionCheck() {
+    return versionCheck.hasPassed();
+  }
+
   /** Creates a streaming call, whose listener must not block. */
   <Q, R> ClientCall<Q, R> newStream(Node node, MethodDescriptor<Q, R> method) {
     return new PooledStream<>(node, method, endpoints.size() > 1);

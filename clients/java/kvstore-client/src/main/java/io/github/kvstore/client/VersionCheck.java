@@ -52,6 +52,10 @@ final class VersionCheck {
     this.transport = transport;
   }
 
+  boolean hasPassed() {
+    return passed;
+  }
+
   CompletableFuture<Void> check(Object request, Duration timeout) {
     if (passed || !isNeeded(request)) {
       return CompletableFuture.completedFuture(null);

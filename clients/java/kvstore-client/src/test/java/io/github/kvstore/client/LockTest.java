@@ -157,6 +157,19 @@ class LockTest extends ScriptedCluster {
   }
 
   @Test
+  void firstGrantOutlastsAnElection() throws Exception {
+    first.lockTtl = "600";
+    grantedTtl(OPTIONS);
+    first.grantsToIgnore.set(2);
+    second.grantsToIgnore.set(Long.MAX_VALUE);
+
+    var lock = client.withTimeout(Duration.ofMillis(200)).async().lock("l", OPTIONS);
+
+    first.grantedTtls.take();
+    assertThat(lock.cancel(false)).as("still acquiring").isTrue();
+  }
+
+  @Test
   void endedLeaseRestartsTheAcquisition() throws Exception {
     var lock = client.async().lock("l", OPTIONS);
     first.puts.take().fail(Code.NOT_FOUND, "LEASE_NOT_FOUND");

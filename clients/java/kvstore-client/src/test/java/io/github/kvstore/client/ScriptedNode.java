@@ -78,6 +78,7 @@ final class ScriptedNode extends KvServiceGrpc.KvServiceImplBase implements Auto
   final Inbox<RenewLeasesRequest, RenewLeasesResponse> renewals = new Inbox<>();
   final Inbox<BlockingQueue<SessionRequest>, SessionResponse> sessions = new Inbox<>();
   final BlockingQueue<Long> revoked = new LinkedBlockingQueue<>();
+  final AtomicLong grantsToIgnore = new AtomicLong();
   final BlockingQueue<Integer> grantedTtls = new LinkedBlockingQueue<>();
   volatile String lockTtl;
   volatile int clusterVersion = 3;
@@ -120,6 +121,10 @@ final class ScriptedNode extends KvServiceGrpc.KvServiceImplBase implements Auto
 
   @Override
   public void grantLease(GrantLeaseRequest request, StreamObserver<GrantLeaseResponse> out) {
+    if (grantsToIgnore.getAndDecrement() > 0) {
+      return;
+    }
+
     grantedTtls.add(request.getTtl());
     FakeNode.respond(
         out, GrantLeaseResponse.newBuilder().setId(lastLease.incrementAndGet()).build());
