@@ -23,8 +23,7 @@ final class CacheExecutor implements Executor {
     var threads = new CustomizableThreadFactory("kvstore-cache-");
     threads.setDaemon(true);
     // A queue could deadlock cached methods that wait for each other, so the client's executor
-    // takes
-    // any overflow. Idle threads exit, so the pool needs no shutdown.
+    // takes any overflow. Idle threads exit, so the pool needs no shutdown.
     this.pool =
         new ThreadPoolExecutor(
             0,

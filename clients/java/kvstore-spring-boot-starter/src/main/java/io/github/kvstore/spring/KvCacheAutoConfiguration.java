@@ -15,6 +15,7 @@ import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean
 import org.springframework.boot.autoconfigure.condition.ConditionalOnSingleCandidate;
 import org.springframework.boot.context.properties.bind.Bindable;
 import org.springframework.boot.context.properties.bind.Binder;
+import org.springframework.boot.context.properties.source.ConfigurationPropertyName;
 import org.springframework.cache.CacheManager;
 import org.springframework.cache.interceptor.BeanFactoryCacheOperationSourceAdvisor;
 import org.springframework.cache.interceptor.CacheAspectSupport;
@@ -35,6 +36,10 @@ import org.springframework.context.annotation.Role;
 @ConditionalOnBooleanProperty(name = "kvstore.cache.enabled", matchIfMissing = true)
 @ConditionalOnExpression("'${spring.cache.type:}'.isEmpty()")
 public final class KvCacheAutoConfiguration {
+  // Bound separately, because a new component of KvProperties.Cache would break record patterns.
+  static final ConfigurationPropertyName TRANSACTION_AWARE =
+      ConfigurationPropertyName.of("kvstore.cache.transaction-aware");
+
   KvCacheAutoConfiguration() {}
 
   @Bean
@@ -44,6 +49,10 @@ public final class KvCacheAutoConfiguration {
       ApplicationContext context,
       ObjectProvider<KvCacheSerializer> serializer,
       ObjectProvider<KvCacheKeyConverter> keys) {
+    Binder binder = Binder.get(context.getEnvironment());
+    boolean transactionAware =
+        binder.bind(TRANSACTION_AWARE, Bindable.of(Boolean.class)).orElse(false);
+
     var manager =
         new KvCacheManager(
             client,
@@ -51,8 +60,9 @@ public final class KvCacheAutoConfiguration {
             TrustedClasses.packages(context, properties),
             context.getClassLoader(),
             serializer.getIfAvailable(),
-            keys.getIfAvailable(KvCacheKeyConverter::standard));
-    Binder.get(context.getEnvironment())
+            keys.getIfAvailable(KvCacheKeyConverter::standard),
+            transactionAware);
+    binder
         .bind("spring.cache.cache-names", Bindable.listOf(String.class))
         .orElse(List.of())
         .forEach(manager::getCache);

@@ -22,6 +22,7 @@ public final class KvCacheManager implements CacheManager {
   private final CacheCodec codec;
   private final KvCacheKeyConverter keys;
   private final CacheExecutor executor;
+  private final boolean transactionAware;
   private final Map<String, Cache> caches = new ConcurrentHashMap<>();
   private final List<BiConsumer<String, String>> listeners = new CopyOnWriteArrayList<>();
 
@@ -36,13 +37,14 @@ public final class KvCacheManager implements CacheManager {
       KvProperties.Cache properties,
       Collection<String> trustedPackages,
       ClassLoader loader) {
-    this(client, properties, trustedPackages, loader, null, KvCacheKeyConverter.standard());
+    this(client, properties, trustedPackages, loader, null, KvCacheKeyConverter.standard(), false);
   }
 
   /**
    * Creates a manager with a custom serializer or key converter.
    *
    * @param serializer the serializer of values, or null for the default format
+   * @param transactionAware whether puts and evictions in a transaction wait for its commit
    */
   public KvCacheManager(
       KvClient client,
@@ -50,9 +52,10 @@ public final class KvCacheManager implements CacheManager {
       Collection<String> trustedPackages,
       ClassLoader loader,
       KvCacheSerializer serializer,
-      KvCacheKeyConverter keys) {
+      KvCacheKeyConverter keys,
+      boolean transactionAware) {
     Assert.state(
-        !properties.transactionAware()
+        !transactionAware
             || ClassUtils.isPresent(
                 "org.springframework.transaction.support.TransactionSynchronization",
                 KvCacheManager.class.getClassLoader()),
@@ -64,6 +67,7 @@ public final class KvCacheManager implements CacheManager {
     this.codec = new CacheCodec(trustedPackages, classes, serializer);
     this.keys = keys;
     this.executor = new CacheExecutor(classes);
+    this.transactionAware = transactionAware;
     properties.caches().keySet().forEach(this::getCache);
   }
 
@@ -97,6 +101,6 @@ public final class KvCacheManager implements CacheManager {
             prefix,
             ttl,
             result -> listeners.forEach(listener -> listener.accept(name, result)));
-    return properties.transactionAware() ? new TransactionAwareCacheDecorator(cache) : cache;
+    return transactionAware ? new TransactionAwareCacheDecorator(cache) : cache;
   }
 }

@@ -5,7 +5,6 @@ import java.time.temporal.ChronoUnit;
 import java.util.List;
 import java.util.Map;
 import org.springframework.boot.context.properties.ConfigurationProperties;
-import org.springframework.boot.context.properties.bind.ConstructorBinding;
 import org.springframework.boot.context.properties.bind.DefaultValue;
 import org.springframework.boot.convert.DurationUnit;
 import org.springframework.util.Assert;
@@ -42,20 +41,12 @@ public record KvProperties(
    * @param keyPrefix Prefix of the keys of all caches.
    * @param ttl Time after which an entry expires. With 0, entries do not expire.
    * @param caches Overrides for individual caches, by cache name.
-   * @param transactionAware Whether puts and evictions in a Spring transaction wait for its commit.
    */
   public record Cache(
       @DefaultValue("true") boolean enabled,
       @DefaultValue("spring/cache/") String keyPrefix,
       @DefaultValue("10m") @DurationUnit(ChronoUnit.SECONDS) Duration ttl,
-      @DefaultValue Map<String, NamedCache> caches,
-      @DefaultValue("false") boolean transactionAware) {
-    /** Creates the properties of caches that are not transaction-aware. */
-    public Cache(boolean enabled, String keyPrefix, Duration ttl, Map<String, NamedCache> caches) {
-      this(enabled, keyPrefix, ttl, caches, false);
-    }
-
-    @ConstructorBinding
+      @DefaultValue Map<String, NamedCache> caches) {
     public Cache {
       checkTtl(ttl);
       Assert.hasText(

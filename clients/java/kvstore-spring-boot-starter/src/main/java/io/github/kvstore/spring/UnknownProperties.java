@@ -48,8 +48,9 @@ final class UnknownProperties {
         throw e;
       }
       for (ConfigurationProperty property : unbound.getUnboundProperties()) {
-        if (SERVER_SECTIONS.stream()
-            .noneMatch(section -> section.isAncestorOf(property.getName()))) {
+        if (!property.getName().equals(KvCacheAutoConfiguration.TRANSACTION_AWARE)
+            && SERVER_SECTIONS.stream()
+                .noneMatch(section -> section.isAncestorOf(property.getName()))) {
           throw new InvalidConfigurationPropertyValueException(
               property.getName().toString(),
               property.getValue(),
