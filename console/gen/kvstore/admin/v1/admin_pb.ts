@@ -325,7 +325,7 @@ export type NodeFigures = Message<"kvstore.admin.v1.NodeFigures"> & {
   syncP99Seconds?: number | undefined;
 
   /**
-   * The size of the data disk, in bytes. 0 if the node stores nothing on disk.
+   * The size of the data disk without reserved blocks, in bytes. 0 if nothing is stored on disk.
    *
    * @generated from field: double disk_total_bytes = 8;
    */

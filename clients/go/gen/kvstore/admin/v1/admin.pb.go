@@ -458,7 +458,7 @@ type NodeFigures struct {
 	P99Seconds *float64 `protobuf:"fixed64,6,opt,name=p99_seconds,json=p99Seconds,proto3,oneof" json:"p99_seconds,omitempty"`
 	// The estimated p99 latency of write-ahead log syncs, in seconds. Absent if there were no syncs.
 	SyncP99Seconds *float64 `protobuf:"fixed64,7,opt,name=sync_p99_seconds,json=syncP99Seconds,proto3,oneof" json:"sync_p99_seconds,omitempty"`
-	// The size of the data disk, in bytes. 0 if the node stores nothing on disk.
+	// The size of the data disk without reserved blocks, in bytes. 0 if nothing is stored on disk.
 	DiskTotalBytes float64 `protobuf:"fixed64,8,opt,name=disk_total_bytes,json=diskTotalBytes,proto3" json:"disk_total_bytes,omitempty"`
 	// The free space on the data disk, in bytes.
 	DiskFreeBytes float64 `protobuf:"fixed64,9,opt,name=disk_free_bytes,json=diskFreeBytes,proto3" json:"disk_free_bytes,omitempty"`

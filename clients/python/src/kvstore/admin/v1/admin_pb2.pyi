@@ -250,7 +250,7 @@ class NodeFigures(google.protobuf.message.Message):
     sync_p99_seconds: builtins.float
     """The estimated p99 latency of write-ahead log syncs, in seconds. Absent if there were no syncs."""
     disk_total_bytes: builtins.float
-    """The size of the data disk, in bytes. 0 if the node stores nothing on disk."""
+    """The size of the data disk without reserved blocks, in bytes. 0 if nothing is stored on disk."""
     disk_free_bytes: builtins.float
     """The free space on the data disk, in bytes."""
     def __init__(
