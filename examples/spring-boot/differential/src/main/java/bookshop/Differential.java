@@ -1,6 +1,13 @@
 package bookshop;
 
+import io.github.kvstore.spring.KvSessionRepository;
+import java.net.URI;
+import java.net.http.HttpClient;
+import java.net.http.HttpRequest;
+import java.net.http.HttpResponse;
+import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
+import java.util.Base64;
 import java.util.List;
 import java.util.concurrent.ForkJoinPool;
 import java.util.concurrent.Semaphore;
@@ -68,6 +75,9 @@ public final class Differential {
       test.forms();
       test.failedLogins();
       test.sessionsOfAUser();
+      if (kvstore) {
+        test.aliasIsNotACookie(context.getBean(KvSessionRepository.class));
+      }
       return test.transcript;
     }
   }
@@ -153,5 +163,18 @@ public final class Differential {
     laptop.get("/account/sessions", "302 </expired>");
     tablet.get("/account/sessions", "302 </expired>");
     neighbour.get("/account/sessions", "[current]");
+  }
+
+  /** The rejection depends on Spring Session's filter, so it is checked on each generation. */
+  private void aliasIsNotACookie(KvSessionRepository sessions) throws Exception {
+    String alias = sessions.findByPrincipalName("bob").keySet().iterator().next();
+    String cookie = Base64.getEncoder().encodeToString(alias.getBytes(StandardCharsets.UTF_8));
+    var request =
+        HttpRequest.newBuilder(URI.create(origin + "/account/sessions"))
+            .header("Cookie", "SESSION=" + cookie)
+            .build();
+
+    var response = HttpClient.newHttpClient().send(request, HttpResponse.BodyHandlers.discarding());
+    Assert.state(response.statusCode() >= 400, "an alias as a cookie returned " + response);
   }
 }
