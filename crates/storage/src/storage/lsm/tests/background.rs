@@ -12,7 +12,7 @@ fn wait_until(what: &str, happened: impl Fn() -> bool) {
     let started = Instant::now();
     while !happened() {
         assert!(started.elapsed() < DEADLINE, "timed out waiting for {what}");
-        std::thread::yield_now();
+        std::thread::sleep(Duration::from_millis(1));
     }
 }
 
@@ -34,7 +34,8 @@ fn level_zero_does_not_wait_for_a_merge_of_deeper_levels() {
     let fs = SimFileSystem::new(1);
     let mut options = LsmOptions {
         threads: 1,
-        compaction_interval: Duration::from_millis(1),
+        // Periodic garbage collection would race with the compactions that this test counts.
+        compaction_interval: Duration::from_hours(24),
         memtable_bytes: 1 << 20,
         ..simulated(1)
     };
@@ -58,6 +59,10 @@ fn level_zero_does_not_wait_for_a_merge_of_deeper_levels() {
     tick.advance_clock(Timestamp::from_millis(10));
     deep.write(&tick, Durability::None).expect("writes");
     deep.flush().expect("flushes");
+
+    let engine = environment.engine(NAMES[0]);
+    engine.want_space();
+    engine.shared.queue.compaction_due(engine.id());
     fs.wait_for_held_sync();
 
     // Every engine must still compact level 0 while the last-level compaction is blocked.
