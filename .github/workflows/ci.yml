@@ -1,0 +1,65 @@
+# Runs the groups of .ci/run. Groups that need the optimized build share jobs, because that build is slow.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  checks:
+    name: ${{ matrix.groups }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        groups:
+          - lint test
+          - long simulations clippy
+          - compat clients console
+          - docs deploy faults
+          - archive
+    # scripts/install needs Debian, and the tests mount file systems and start containers.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    env:
+      JSON_PATCH_TESTS: /tmp/json-patch-tests
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The upgrade and compatibility checks build earlier releases.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+          cache-dependency-path: clients/go/go.sum
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - uses: actions/cache@v4
+        with:
+          path: |
+            ~/.cache/kvstore-ci
+            ~/.cache/kvstore-tools
+          key: ${{ matrix.groups }}-${{ hashFiles('Cargo.lock', 'scripts/install') }}
+      - name: Prepare the container
+        run: |
+          apt-get update -qq
+          apt-get install -y -qq python3-pip python3-venv
+          rustup component add clippy rustfmt
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          git clone --depth 1 https://github.com/json-patch/json-patch-tests "$JSON_PATCH_TESTS"
+      - run: .ci/run ${{ matrix.groups }}
