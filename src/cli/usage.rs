@@ -274,7 +274,7 @@ mod tests {
     use crate::cli::Cli;
 
     /// These command lines would use the default address, so they are only checked and never run.
-    /// `tests/it/cli_usage.rs` runs the other cases against a node.
+    /// `tests/it/cli/usage.rs` runs the other cases against a node.
     #[test]
     fn address_option_does_not_fall_back_to_the_default_node() {
         for (line, rejected) in [

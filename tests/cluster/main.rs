@@ -11,56 +11,14 @@
 //!
 //! Run with `--nocapture` to see the statistics of each run. `tests/README.md` maps each guarantee
 //! to its test.
-//!
-//! `process` and `cluster` start nodes, `operator` runs admin commands, and `proxy` is the network
-//! between nodes. `client` and `load` generate the workload, `nemesis` injects faults, `watch`
-//! collects statistics, and `scenario` drives a run. The `linz` crate checks linearizability.
 
-mod backup_faults;
-mod backup_jobs;
-mod backups;
-mod check;
-mod client;
-mod cluster;
-mod cordon;
-mod corruption;
-mod counts;
-#[cfg(target_os = "linux")]
-mod disk;
-mod drill;
-mod everything;
-mod failover;
-mod import;
-mod inspect;
-mod large_writes;
-mod lease_backups;
-mod lists;
-mod load;
-mod locks;
-mod members;
-mod mixed;
-mod nemesis;
-mod operator;
-mod patches;
-mod performance_targets;
-mod process;
-mod proxy;
-mod readiness;
-mod recovery;
-mod renewal;
-mod replicas;
-mod revocation;
-mod scenario;
-mod shutdown;
-mod split;
-mod standalone;
-mod transfers;
-mod upgrade;
-mod version_gates;
+mod backup;
+mod data;
+mod faults;
+mod membership;
+mod operations;
+mod support;
 mod watch;
-mod watch_mirror;
-mod watch_recovery;
-mod zones;
 
 use std::time::Duration;
 
@@ -69,7 +27,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The reason why a run is inconclusive, for example because a fault had no effect.
 #[derive(Debug)]
-struct Void(String);
+struct Inconclusive(String);
 
 /// Returns how long a test injects faults.
 fn seconds() -> Duration {

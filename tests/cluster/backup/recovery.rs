@@ -1,0 +1,160 @@
+//! Disaster recovery: rebuilds a cluster that has permanently lost its quorum from the data
+//! directories of the surviving nodes.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use kvstore::net::Client;
+use kvstore::proto::v1::{PutRequest, put_request};
+
+use crate::WAIT_TIMEOUT;
+use crate::backup::under_load::until_done;
+use crate::operations::readiness::{get, put};
+use crate::support::cluster::{Cluster, Setup};
+use crate::support::scenario::TURN;
+
+const SHARDS: u32 = 8;
+
+const KEYS: u32 = 50;
+
+fn key(number: u32) -> String {
+    format!("kept/{number}")
+}
+
+/// The content of all files below a directory.
+fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut files = BTreeMap::new();
+    for entry in std::fs::read_dir(directory).expect("a directory") {
+        let path = entry.expect("a name").path();
+        if path.is_dir() {
+            files.extend(self::files(&path));
+        } else {
+            files.insert(path.clone(), std::fs::read(&path).expect("a file"));
+        }
+    }
+    files
+}
+
+fn recovery(from: &[PathBuf], to: &Path, more: &[&str]) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_kvstore"));
+    command.env_clear().args(["cluster", "recover", "--data-dir"]).arg(to).args(from).args(more);
+    command.current_dir(to.parent().expect("it is in a directory"));
+    command
+}
+
+/// Runs a recovery to its end. Returns its output, or its error.
+pub(crate) fn recover(from: &[PathBuf], to: &Path, more: &[&str]) -> Result<String, String> {
+    let output = recovery(from, to, more).output().expect("the program is built");
+    let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("text");
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+}
+
+/// Two of four nodes are lost, so most shards lose their quorum. Neither survivor has all shards.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn cluster_is_recovered_from_two_of_four_nodes_and_accepts_joins() {
+    let _turn = TURN.lock().await;
+    let mut cluster = Cluster::start(&Setup::of(4).shards(SHARDS)).await;
+    for number in 0..KEYS {
+        put(cluster.nodes[0].grpc, &key(number)).await.expect("all nodes are there");
+    }
+    // Stopping the nodes in turn lets the last writes reach all replicas.
+    for node in 0..4 {
+        cluster.stop_node(node).await;
+    }
+    let left = [0, 1].map(|node| cluster.nodes[node].path("data"));
+    let to = cluster.nodes[0].path("recovered");
+    let before = left.each_ref().map(|directory| files(directory));
+
+    let refused = recover(&left, &to, &[]).expect_err("nobody has confirmed it");
+    assert!(refused.contains("run this again with --accept-loss"), "{refused}");
+    let refused = recover(&left, &left[0], &["--accept-loss"]).expect_err("it is in use");
+    assert!(refused.contains("is not empty"), "{refused}");
+    assert!(!to.exists() && before == left.each_ref().map(|directory| files(directory)));
+
+    let killed = until_done(|| recovery(&left, &to, &["--accept-loss"])).await;
+    // A killed run may already have completed the recovery. The final run then fails because the
+    // target directory is not empty.
+    assert!(killed.as_ref().err().is_none_or(|why| why.contains("is not empty")), "{killed:?}");
+    assert!(before == left.each_ref().map(|directory| files(directory)), "they stay as they were");
+
+    // A corrupt replica is skipped without affecting the other replicas.
+    let copy = cluster.nodes[0].path("damaged");
+    let manifests =
+        before[1].keys().filter(|path| path.extension().is_some_and(|it| it == "manifest"));
+    let victim = manifests.max().expect("it has shards");
+    for (path, content) in &before[1] {
+        let to = copy.join(path.strip_prefix(&left[1]).expect("it is below"));
+        std::fs::create_dir_all(to.parent().expect("a directory")).expect("writable");
+        let flip = |byte: &u8| byte ^ u8::from(path == victim);
+        std::fs::write(to, content.iter().map(flip).collect::<Vec<_>>()).expect("writable");
+    }
+    let other = cluster.nodes[0].path("other");
+    let told = recover(&[left[0].clone(), copy], &other, &["--accept-loss"]).expect("the rest");
+    assert!(told.contains("n1 and n2 are left; n3 and n4 are lost"), "{told}");
+    assert!(told.contains("skipped a corrupt replica") && told.contains(".manifest"), "{told}");
+
+    // The first node starts from the recovered directory, and the second node joins it.
+    std::fs::rename(&left[0], cluster.nodes[0].path("old")).expect("one file system");
+    std::fs::rename(&to, &left[0]).expect("one file system");
+    cluster.nodes[1].wipe();
+    cluster.nodes[0].set("KVSTORE_CLUSTER_MEMBERS", "");
+    cluster.nodes[1].set("KVSTORE_CLUSTER_MEMBERS", "");
+    let seed = cluster.nodes[0].grpc.to_string();
+    cluster.nodes[1].set("KVSTORE_CLUSTER_JOIN", &seed);
+    cluster.start_node(0);
+    cluster.nodes[0].ready().await;
+    for number in 0..KEYS {
+        get(cluster.nodes[0].grpc, &key(number)).await.expect("it was acknowledged");
+    }
+    cluster.start_node(1);
+    // A lost node returns, and is rejected because the recovered cluster has a new identity.
+    cluster.start_node(2);
+    cluster.settles(&["n1", "n2"]).await;
+    put(cluster.nodes[1].grpc, "new").await.expect("both are there");
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while !cluster.nodes.iter().any(|node| node.has_logged("node n3 belongs to cluster")) {
+        assert!(Instant::now() < deadline, "{}", cluster.tails());
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    get(cluster.nodes[2].grpc, &key(0)).await.expect_err("it has no majority");
+}
+
+async fn put_version(client: Client, key: String) -> u64 {
+    let content = Some(put_request::Content::Value("1".to_owned()));
+    client.put(PutRequest { key, content, ..PutRequest::default() }).await.expect("stored").version
+}
+
+/// One node of three is left, with one replica per shard, so most shards are lost entirely.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn repeated_recovery_reuses_no_version_even_in_lost_shards() {
+    let _turn = TURN.lock().await;
+    let setup = Setup::of(3).shards(SHARDS).with(&[("KVSTORE_HASHRING_REPLICATIONFACTOR", "1")]);
+    let mut cluster = Cluster::start(&setup).await;
+    let mut newest = Vec::new();
+    for number in 0..KEYS {
+        newest.push(put_version(cluster.client(0), key(number)).await);
+    }
+    for node in 0..3 {
+        cluster.stop_node(node).await;
+    }
+    let (data, left) = (cluster.nodes[0].path("data"), [cluster.nodes[0].path("left")]);
+    std::fs::rename(&data, &left[0]).expect("one file system");
+    cluster.nodes[0].set("KVSTORE_CLUSTER_MEMBERS", "");
+    for _ in 0..2 {
+        let report = recover(&left, &data, &["--accept-loss"]).expect("recovered");
+        assert!(report.contains("lost with all their keys"), "{report}");
+        cluster.start_node(0);
+        cluster.nodes[0].ready().await;
+        for (number, newest) in (0..).zip(&mut newest) {
+            let version = put_version(cluster.client(0), key(number)).await;
+            assert!(version > *newest, "{}: version {version} follows {newest}", key(number));
+            *newest = version;
+        }
+        cluster.stop_node(0).await;
+        std::fs::remove_dir_all(&data).expect("removable");
+    }
+}

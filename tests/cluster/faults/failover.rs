@@ -1,0 +1,143 @@
+//! Measures how long writes stall when a shard loses its leader.
+//!
+//! Each shard has one writer, which writes continuously with short deadlines to any responsive
+//! node. A measurement starts when the leader is terminated, and ends when the first write sent
+//! after that point succeeds.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use kvstore::router::shard_of;
+use linz::{Action, Outcome, Value};
+use tokio::task::JoinSet;
+
+use crate::support::client::Client;
+use crate::support::cluster::{Cluster, Setup};
+use crate::support::scenario::TURN;
+use crate::support::statistics::Distribution;
+use crate::{WAIT_TIMEOUT, rounds};
+
+/// Time limit of a write. The client then tries the next node.
+const DEADLINE: Duration = Duration::from_millis(300);
+
+/// Delay before retrying a failed attempt.
+const AGAIN_AFTER: Duration = Duration::from_millis(5);
+
+/// Minimum number of rounds for a meaningful p99.
+const MIN_ROUNDS_FOR_P99: usize = 50;
+
+/// Limits on the p99 write stall: for a killed leader (with default timeouts), and for a leader
+/// that is stopped gracefully.
+const KILLED_P99_MAX: Duration = Duration::from_secs(3);
+const STOPPED_P99_MAX: Duration = Duration::from_millis(300);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn writes_resume_soon_after_a_leader_is_killed() {
+    let gaps = measure("failover, kill -9", async |cluster, node| cluster.kill_node(node)).await;
+    assert_within(&gaps, KILLED_P99_MAX);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_hardly_stop_when_a_leader_is_stopped() {
+    let gaps = measure("failover, SIGTERM", async |cluster, node| {
+        let status = cluster.stop_node(node).await;
+        assert_eq!(status.code(), Some(0));
+    });
+    assert_within(&gaps.await, STOPPED_P99_MAX);
+}
+
+fn assert_within(gaps: &Distribution, p99_max: Duration) {
+    if rounds() >= MIN_ROUNDS_FOR_P99 {
+        assert!(gaps.percentile(99) <= p99_max, "more than {p99_max:?} at p99: {gaps}");
+    }
+}
+
+/// In each round, terminates the node that leads the most shards and measures the write stalls.
+async fn measure(name: &str, mut end: impl AsyncFnMut(&mut Cluster, usize)) -> Distribution {
+    let _turn = TURN.lock().await;
+    let mut cluster = Cluster::start(&Setup::of(3)).await;
+    let mut writers = JoinSet::new();
+    let probes: Vec<Arc<Probe>> = (0..cluster.shards).map(|_| Arc::default()).collect();
+    for (shard, probe) in (0..).zip(&probes) {
+        let client = Client::new(cluster.reached(), shard as usize);
+        writers.spawn(write(client, key_of(shard, cluster.shards), Arc::clone(probe)));
+    }
+    let mut gaps = Vec::new();
+    for _ in 0..rounds() {
+        for probe in &probes {
+            probe.first_after(Instant::now()).await;
+        }
+        let leaders = cluster.leaders().await;
+        let led = |node: usize| leaders.values().filter(|leader| **leader == node).count();
+        let node = (0..cluster.nodes.len()).max_by_key(|node| led(*node)).expect("three nodes");
+        let at = Instant::now();
+        end(&mut cluster, node).await;
+        for (shard, _) in leaders.iter().filter(|(_, leader)| **leader == node) {
+            let returned = probes[*shard as usize].first_after(at).await;
+            gaps.push(returned - at);
+        }
+        cluster.start_node(node);
+        cluster.ready().await;
+    }
+    let gaps = Distribution::of(gaps);
+    println!("{name}: time without a write in the shards that lost their leader, {gaps}");
+    gaps
+}
+
+/// Returns any key of a shard.
+fn key_of(shard: u32, shards: u32) -> String {
+    let mut keys = (0..).map(|number| format!("probe/{number}"));
+    keys.find(|key| shard_of(key.as_bytes(), shards).0 == shard).expect("every shard has keys")
+}
+
+/// Start and completion times of one shard's successful writes.
+#[derive(Default)]
+struct Probe {
+    writes: Mutex<Vec<(Instant, Instant)>>,
+}
+
+/// Maximum number of write timings that a `Probe` stores. At this limit it discards all of them.
+const REMEMBERED: usize = 100_000;
+
+impl Probe {
+    fn written(&self, called: Instant) {
+        let mut writes = self.writes.lock().unwrap_or_else(PoisonError::into_inner);
+        if writes.len() == REMEMBERED {
+            writes.clear();
+        }
+        writes.push((called, Instant::now()));
+    }
+
+    /// Waits for the first successful write that started after `at`, and returns its completion
+    /// time.
+    async fn first_after(&self, at: Instant) -> Instant {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        loop {
+            {
+                let writes = self.writes.lock().unwrap_or_else(PoisonError::into_inner);
+                let first = writes.partition_point(|(called, _)| *called <= at);
+                if let Some((_, returned)) = writes.get(first) {
+                    return *returned;
+                }
+            }
+            assert!(Instant::now() < deadline, "no write for {WAIT_TIMEOUT:?}");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+}
+
+async fn write(mut client: Client, key: String, probe: Arc<Probe>) {
+    for number in 0.. {
+        if !client.connect().await {
+            tokio::time::sleep(AGAIN_AFTER).await;
+            continue;
+        }
+        let called = Instant::now();
+        let (outcome, _) = client.call(&key, Action::put(Value(number)), None, DEADLINE).await;
+        match outcome {
+            Outcome::Ok(_) => probe.written(called),
+            _ => tokio::time::sleep(AGAIN_AFTER).await,
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! Membership changes and shard placement.
+
+mod cordon;
+pub(crate) mod members;
+mod performance_targets;
+pub(crate) mod renewal;
+mod split;
+mod zones;

@@ -1,0 +1,8 @@
+//! Monitoring, consistency checks, token revocation and upgrades.
+
+mod check;
+mod counts;
+pub(crate) mod inspect;
+pub(crate) mod readiness;
+mod revocation;
+pub(crate) mod upgrade;

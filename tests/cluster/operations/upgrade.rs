@@ -1,0 +1,189 @@
+//! Tests rolling upgrades and rollbacks of a cluster.
+//!
+//! `KVSTORE_TEST_EARLIER` names the binary of the previous release, which supports cluster version
+//! 3; `scripts/earlier-program` builds it. Without the variable, the current binary stands in with
+//! a limit on its cluster version.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+use crate::Inconclusive;
+use crate::membership::members::assert_no_repeated_operation_failed;
+use crate::support::cluster::{Cluster, Setup};
+use crate::support::mixed::MixedLoad;
+use crate::support::process::PROGRAM;
+use crate::support::scenario::{OPERATIONS_BETWEEN, Scene, TURN, run};
+use crate::support::version_gates;
+
+pub(crate) const VERSION_MAX: &str = "KVSTORE_CLUSTER_VERSIONMAX";
+
+/// The newest cluster version of the current binary.
+const NEWEST: u64 = 4;
+
+/// The newest cluster version of the previous release, as a value of [`VERSION_MAX`].
+const PREVIOUS: &str = "3";
+
+/// Three nodes with the older binary, at cluster version 1.
+pub(crate) fn earlier() -> Setup {
+    earlier_at("1")
+}
+
+pub(crate) fn earlier_at(version: &'static str) -> Setup {
+    let program = std::env::var_os("KVSTORE_TEST_EARLIER").unwrap_or_else(|| PROGRAM.into());
+    println!("the older program is {}", program.display());
+    Setup { program: program.into(), ..Setup::of(3).with(&[(VERSION_MAX, version)]) }
+}
+
+/// Returns the binary of release 0.2.0 if `KVSTORE_TEST_RELEASE_0_2` names it, as in `scripts/soak`.
+pub(crate) fn release_0_2() -> Option<PathBuf> {
+    std::env::var_os("KVSTORE_TEST_RELEASE_0_2").map(PathBuf::from)
+}
+
+/// Restarts a node with the current binary, or with `older` if given.
+pub(crate) async fn swap_binary(cluster: &mut Cluster, node: usize, older: Option<&Path>) {
+    assert_eq!(cluster.stop_node(node).await.code(), Some(0));
+    cluster.nodes[node].program = older.unwrap_or(Path::new(PROGRAM)).into();
+    cluster.nodes[node].set(VERSION_MAX, if older.is_some() { PREVIOUS } else { "0" });
+    cluster.start_node(node);
+    cluster.ready().await;
+}
+
+/// Upgrades a cluster of version `from` node by node under load, and then raises its version.
+pub(crate) async fn upgrade_to_newest(cluster: &mut Cluster, mixed: &MixedLoad, from: u64) {
+    wait_for_version(cluster, from).await;
+    for node in 0..cluster.nodes.len() {
+        mixed.wait_for_progress().await;
+        assert_eq!(version(cluster).await, from);
+        swap_binary(cluster, node, None).await;
+        if node == 0 {
+            if from < 3 {
+                version_gates::assert_rejected(cluster).await;
+            } else {
+                version_gates::assert_accepted(cluster).await;
+            }
+        }
+    }
+
+    mixed.wait_for_progress().await;
+    version_gates::assert_cordon_rejected(cluster).await;
+    // Retry, because a node reports its new version to the cluster shortly after it becomes ready.
+    cluster.kvstore_until_ok(&["cluster", "upgrade", "--now"]).await;
+    cluster.set_for_new_nodes(VERSION_MAX, "0");
+    mixed.wait_for_progress().await;
+    assert_eq!(version(cluster).await, NEWEST);
+    version_gates::assert_accepted(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn previous_release_upgrades_under_mixed_load() {
+    let from = PREVIOUS.parse().expect("a number");
+    let mut is_done = false;
+    let shared = run("rolling upgrade", earlier_at(PREVIOUS), async |scene: &mut Scene<'_>| {
+        if !std::mem::replace(&mut is_done, true) {
+            let mixed = MixedLoad::new(scene.cluster);
+            Box::pin(mixed.during(upgrade_to_newest(scene.cluster, &mixed, from))).await;
+
+            // The two releases must have applied every entry with the same result.
+            scene.cluster.done(&["cluster", "check"]).await;
+        }
+        Ok(())
+    });
+    assert_no_repeated_operation_failed(&shared.await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn upgrade_and_rollback_under_load_are_linearizable() {
+    let setup = earlier_at(PREVIOUS);
+    let older = setup.program.clone();
+    let mut is_done = false;
+    let shared = run("upgrade and rollback", setup, async |scene: &mut Scene<'_>| {
+        if std::mem::replace(&mut is_done, true) {
+            return Ok(());
+        }
+
+        let mixed = MixedLoad::new(scene.cluster);
+        Box::pin(mixed.during(async {
+            mixed.wait_for_progress().await;
+            for program in [None, Some(older.as_path())] {
+                for node in 0..3 {
+                    swap_binary(scene.cluster, node, program).await;
+                    scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
+                    mixed.wait_for_progress().await;
+                }
+            }
+            Ok::<(), Inconclusive>(())
+        }))
+        .await
+    });
+    assert_no_repeated_operation_failed(&shared.await);
+}
+
+async fn version(cluster: &Cluster) -> u64 {
+    let told = cluster.kvstore(&["cluster", "upgrade", "--output", "json"]).await;
+    let told: Value = serde_json::from_str(&told.expect("it answers")).expect("JSON");
+    told["version"].as_u64().expect("a number")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn new_features_are_enabled_after_the_last_node_is_upgraded() {
+    let _turn = TURN.lock().await;
+    let mut cluster = Cluster::start(&Setup::of(3).whole().with(&[(VERSION_MAX, "1")])).await;
+    let count = ["txn", "--add", "visits=1"];
+    let refusal = cluster.kvstore(&count).await.expect_err("all nodes are old");
+    assert!(refusal.contains("transactions need version 2 of the cluster"), "{refusal}");
+    for node in 0..3 {
+        assert_eq!(version(&cluster).await, 1);
+        swap_binary(&mut cluster, node, None).await;
+        if node < 2 {
+            let refusal = cluster.kvstore(&["cluster", "upgrade", "--now"]).await;
+            let refusal = refusal.expect_err("the last node is old");
+            assert!(refusal.contains("the cluster stays at version 1"), "{refusal}");
+        }
+    }
+    // A node announces its supported cluster version shortly after it is ready.
+    cluster.kvstore_until_ok(&["cluster", "upgrade", "--now"]).await;
+    assert_eq!(version(&cluster).await, NEWEST);
+    assert_eq!(cluster.kvstore(&count).await.expect("it is done").trim(), "visits\t1");
+
+    // Each node persists the cluster version, so that an older binary refuses to start.
+    let noted = async |node: usize| {
+        let file = cluster.nodes[node].path("data").join("identity.json");
+        std::fs::read_to_string(file)
+            .expect("a file")
+            .contains(&format!("\"cluster-version\":{NEWEST}"))
+    };
+    let deadline = std::time::Instant::now() + crate::WAIT_TIMEOUT;
+    while !noted(0).await {
+        assert!(std::time::Instant::now() < deadline, "the node does not note the version");
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+    cluster.stop_node(0).await;
+    cluster.nodes[0].program = earlier().program;
+    cluster.nodes[0].set(VERSION_MAX, PREVIOUS);
+    cluster.nodes[0].start();
+    assert_eq!(cluster.nodes[0].ended().await.code(), Some(4), "no restart helps");
+    assert!(cluster.nodes[0].has_logged(&format!("belongs to a cluster with version {NEWEST}")));
+}
+
+/// Key groups give a new cluster version 3 before its members have reported their releases.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn new_cluster_with_key_groups_reaches_the_newest_version() {
+    let _turn = TURN.lock().await;
+    let setup = Setup::of(3).with(&[("KVSTORE_HASHRING_KEYGROUPSEGMENTS", "1")]);
+    let cluster = Cluster::start(&setup).await;
+
+    wait_for_version(&cluster, NEWEST).await;
+}
+
+async fn wait_for_version(cluster: &Cluster, expected: u64) {
+    let deadline = std::time::Instant::now() + crate::WAIT_TIMEOUT;
+    while version(cluster).await != expected {
+        assert!(std::time::Instant::now() < deadline, "the cluster version is not {expected}");
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    }
+}

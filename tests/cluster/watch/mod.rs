@@ -1,0 +1,4 @@
+//! Watches under faults.
+
+pub(crate) mod mirror;
+mod recovery;

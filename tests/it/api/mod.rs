@@ -1,0 +1,16 @@
+//! The gRPC and REST APIs.
+
+mod bad_input;
+mod conditions;
+mod error_causes;
+mod expiry;
+mod interfaces;
+mod query_input;
+mod rest;
+mod rest_documents;
+mod session;
+mod snapshot;
+mod streams;
+mod transport;
+mod txn;
+mod watch;

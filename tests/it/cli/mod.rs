@@ -1,0 +1,12 @@
+//! The command line.
+
+mod batch;
+mod bench;
+mod commands;
+mod dev;
+pub(crate) mod documents;
+pub(crate) mod engine;
+pub(crate) mod lock;
+mod retries;
+mod terminal;
+mod usage;

@@ -1,0 +1,195 @@
+//! Tests the binary on a terminal: confirmation prompts, colours, escaping, and hangup.
+//!
+//! `script` (util-linux) provides the pseudo-terminal. Without it the tests are inconclusive.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::process::{Child, Command, Stdio};
+
+use kvstore::proto::v1::kv_service_client::KvServiceClient;
+
+use crate::server::signals::wait_for;
+use crate::support::cli::{kvstore, program};
+use crate::support::node::{TestNode, get, put};
+
+/// Starts the binary with `arguments` on a new pseudo-terminal. Returns `None` if the `script`
+/// utility is not installed.
+fn on_terminal(arguments: &str, prepare: impl FnOnce(&mut Command)) -> Option<Child> {
+    let line = format!("exec '{}' {arguments}", env!("CARGO_BIN_EXE_kvstore"));
+    let mut script = Command::new("script");
+    script.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
+    script.env_clear().env("SHELL", "/bin/sh").env("TERM", "xterm");
+    script.stdin(Stdio::piped()).stdout(Stdio::piped());
+    prepare(&mut script);
+    match script.spawn() {
+        Ok(child) => Some(child),
+        Err(error) => {
+            println!("inconclusive: script (util-linux) does not run: {error}");
+            None
+        }
+    }
+}
+
+/// Types `typed` into the terminal, and returns the command's exit code and output.
+fn said(mut script: Child, typed: &str) -> (Option<i32>, String) {
+    let mut keyboard = script.stdin.take().expect("a pipe");
+    keyboard.write_all(typed.as_bytes()).expect("it is open");
+    drop(keyboard);
+    let ended = script.wait_with_output().expect("it ends");
+    (ended.status.code(), String::from_utf8(ended.stdout).expect("text"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn prefix_delete_asks_for_confirmation() {
+    let node = TestNode::start().await;
+    let mut client = node.client().await;
+    for key in ["a/1", "a/2", "b"] {
+        client.put(put(key, "1")).await.expect("stored");
+    }
+    for (typed, code, left) in [("n\n", 1, true), ("\n", 1, true), ("y\n", 0, false)] {
+        let to_node = |script: &mut Command| _ = script.env("KVSTORE_ENDPOINTS", node.grpc_url());
+        let Some(script) = on_terminal("delete --prefix a/", to_node) else { return };
+        let (ended, shown) = said(script, typed);
+        assert!(shown.contains("delete 2 keys that begin with \"a/\"? [y/N] "), "{shown}");
+        assert_eq!(ended, Some(code), "{typed:?}: {shown}");
+        for key in ["a/1", "a/2"] {
+            assert_eq!(client.get(get(key)).await.is_ok(), left, "{typed:?}: {shown}");
+        }
+    }
+    client.get(get("b")).await.expect("it has another prefix");
+    let refused = kvstore(&node, &["delete", "--prefix", "b"], b"y\n").failed(2);
+    assert!(refused.contains("--yes"), "{refused}");
+}
+
+#[test]
+fn errors_have_colours_unless_no_color_is_set() {
+    for arguments in ["no-such-command", "engine stats no-such-directory"] {
+        for (value, coloured) in [(None, true), (Some("1"), false)] {
+            let set =
+                |script: &mut Command| _ = script.envs(value.map(|value| ("NO_COLOR", value)));
+            let Some(script) = on_terminal(arguments, set) else { return };
+            let (_, shown) = said(script, "");
+            assert_eq!(shown.contains("\x1b["), coloured, "{arguments}: {shown:?}");
+        }
+    }
+}
+
+/// A key with an escape sequence, a C1 control (CSI) and DEL.
+const HOSTILE_KEY: &str = "k\x1b[2J\u{9b}2J\x7f";
+
+/// A document with the control characters that JSON allows unescaped in a string.
+const HOSTILE_VALUE: &str = "\"\u{9b}31m\x7f\"";
+
+/// Raw bytes that set the window title, return the cursor, and end with an 8-bit CSI.
+const HOSTILE_BYTES: &[u8] = b"\x1b]0;title\x07\r\x9b";
+
+/// Starts a node that stores [`HOSTILE_VALUE`] under [`HOSTILE_KEY`] and under `json`.
+async fn node_with_control_characters() -> TestNode {
+    let node = TestNode::start().await;
+    for key in [HOSTILE_KEY, "json"] {
+        node.client().await.put(put(key, HOSTILE_VALUE)).await.expect("stored");
+    }
+    node
+}
+
+/// Starts a client command for `node` on a terminal, without colours.
+fn client_on_terminal(node: &TestNode, arguments: &str) -> Option<Child> {
+    on_terminal(arguments, |script| {
+        script.env("KVSTORE_ENDPOINTS", node.grpc_url()).env("NO_COLOR", "1");
+    })
+}
+
+/// Checks that `shown` contains `expected`, and no control characters but tabs and line breaks.
+fn assert_escaped(shown: &str, expected: &str) {
+    let has_control = shown.replace("\r\n", "").contains(|c: char| c.is_control() && c != '\t');
+    assert!(!has_control && shown.contains(expected), "expected {expected} in {shown:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stored_control_characters_are_escaped_on_a_terminal_and_exact_in_a_pipe() {
+    let node = node_with_control_characters().await;
+    kvstore(&node, &["put", "raw", "-", "--raw"], HOSTILE_BYTES).done();
+    assert_eq!(kvstore(&node, &["get", "raw"], b"").out, HOSTILE_BYTES);
+    assert_eq!(kvstore(&node, &["get", "json"], b"").done(), HOSTILE_VALUE);
+    assert!(kvstore(&node, &["scan"], b"").done().contains(HOSTILE_VALUE));
+
+    let (key, value) = (r"k\u001b[2J\u009b2J\u007f", r#""\u009b31m\u007f""#);
+    for (arguments, expected) in [
+        ("get raw", r"\u001b]0;title\u0007\r\x9b"),
+        ("get json", value),
+        ("get json --output json", value),
+        ("scan", key),
+        ("range", key),
+        ("range --output json", key),
+        ("txn --get json", value),
+        ("txn --get json --output json", value),
+        (&format!("get 'no-{HOSTILE_KEY}'"), "KEY_NOT_FOUND"),
+        (&format!("put a '@{HOSTILE_KEY}'"), key),
+    ] {
+        let Some(script) = client_on_terminal(&node, arguments) else { return };
+        assert_escaped(&said(script, "").1, expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watch_escapes_control_characters_only_on_a_terminal() {
+    let first_line = |mut watch: Child| {
+        let mut line = String::new();
+        let output = watch.stdout.as_mut().expect("a pipe");
+        let read = BufReader::new(output).read_line(&mut line);
+        watch.kill().expect("it is ours");
+        watch.wait().expect("it ends");
+        read.expect("text");
+        line
+    };
+    let node = node_with_control_characters().await;
+    let mut piped = program();
+    piped.args(["watch", "json", "--state", "--endpoint", &node.grpc_url()]);
+    let line = first_line(piped.stdout(Stdio::piped()).spawn().expect("the program is built"));
+    assert!(line.contains(HOSTILE_VALUE), "{line:?}");
+
+    let Some(script) = client_on_terminal(&node, "watch --prefix k --state") else { return };
+    let line = first_line(script);
+    assert_escaped(&line, r#""value":"\u009b31m\u007f""#);
+    let event: serde_json::Value = serde_json::from_str(&line).expect("it is still JSON");
+    assert_eq!(event["key"], HOSTILE_KEY);
+}
+
+/// Kills the node if the test fails, because the node is orphaned once its terminal closes.
+struct Orphan(String);
+
+impl Orphan {
+    fn signal(&self, signal: &str) {
+        let sent = Command::new("kill").args([signal, self.0.trim()]).status();
+        assert!(sent.expect("kill is there").success());
+    }
+}
+
+impl Drop for Orphan {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let _ = Command::new("kill").args(["-KILL", self.0.trim()]).status();
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_outlives_its_terminal() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let log = directory.path().join("kv.log");
+    let arguments = "serve --port 0 --grpc-port 0 --data-dir d --set logging.file.name=kv.log";
+    let there = |script: &mut Command| _ = script.current_dir(directory.path());
+    let Some(mut script) = on_terminal(arguments, there) else { return };
+    wait_for(&log, "ready");
+    let children = format!("/proc/{0}/task/{0}/children", script.id());
+    let node = Orphan(std::fs::read_to_string(children).expect("procfs lists them"));
+    script.kill().expect("it is ours");
+    script.wait().expect("it ends");
+    wait_for(&log, "SIGHUP");
+    let lines = std::fs::read_to_string(&log).expect("the log is there");
+    let address = lines.split_once(" grpc=").and_then(|(_, rest)| rest.split_whitespace().next());
+    let url = format!("http://{}", address.expect("it says where it listens"));
+    let mut client = KvServiceClient::connect(url).await.expect("it listens");
+    client.put(put("k", "1")).await.expect("the node still serves");
+    node.signal("-TERM");
+    wait_for(&log, "stopped");
+}

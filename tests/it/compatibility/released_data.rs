@@ -1,0 +1,264 @@
+//! Tests that data directories of earlier releases open without data loss.
+//!
+//! `tests/fixtures/make` created the fixtures. Each node was killed while it had unflushed
+//! documents.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Instant;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use kvstore::proto::admin::ListShardsRequest;
+use kvstore::proto::admin::admin_service_client::AdminServiceClient;
+use kvstore::proto::v1::kv_service_client::KvServiceClient;
+use kvstore::proto::v1::{Consistency, Item, RangeRequest, item};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use tempfile::TempDir;
+
+use crate::support::node::WAIT_TIMEOUT;
+use crate::support::ports::free_port;
+
+/// The releases whose data directories are kept as fixtures, identified by commit hash.
+pub(crate) const RELEASES: [&str; 3] = ["b71431e", "1ecc62f", "882a3aa1"];
+
+/// The shard count of the fixtures, which cannot change after a directory is created.
+const SHARDS: &str = "kvstore.hash-ring.shards=2";
+
+/// A line of a release's `kvstore scan`.
+#[derive(Deserialize)]
+struct Line {
+    key: String,
+    value: Option<Box<RawValue>>,
+    raw: Option<String>,
+    ttl: Option<u32>,
+    version: u64,
+}
+
+/// A document as it was stored: its content, its version, and whether it expires.
+pub(crate) type Document = (Vec<u8>, u64, bool);
+
+fn fixture(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
+}
+
+pub(crate) fn unpacked(archive: &str) -> TempDir {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let mut tar = Command::new("tar");
+    tar.arg("-xzf").arg(fixture(archive)).arg("-C").arg(directory.path());
+    assert!(tar.status().expect("tar is there").success());
+    directory
+}
+
+/// Returns a release's documents, with the versions that the standalone node assigned.
+pub(crate) fn stored(release: &str) -> BTreeMap<String, Document> {
+    let lines = std::fs::read_to_string(fixture(&format!("{release}.ndjson"))).expect("a text");
+    let documents = lines.lines().map(|line| {
+        let line: Line = serde_json::from_str(line).expect("a line of a scan");
+        let content = match (line.value, line.raw) {
+            (Some(json), None) => json.get().as_bytes().to_vec(),
+            (None, Some(raw)) => BASE64.decode(raw).expect("base64"),
+            _ => panic!("{} has no content", line.key),
+        };
+        (line.key, (content, line.version, line.ttl.is_some()))
+    });
+    documents.collect()
+}
+
+fn document(found: Item) -> (String, Document) {
+    let content = match found.content {
+        Some(item::Content::Value(text)) => text.into_bytes(),
+        Some(item::Content::Raw(bytes)) => bytes.to_vec(),
+        None => panic!("{} has no content", found.key),
+    };
+    (found.key, (content, found.version, found.ttl.is_some()))
+}
+
+/// A node of this release. Dropping it kills it.
+struct Node {
+    child: Child,
+    grpc: u16,
+}
+
+impl Node {
+    fn start(data: &Path, grpc: u16, settings: &[String]) -> Self {
+        let own = [
+            format!("kvstore.storage.data-dir={}", data.display()),
+            format!("kvstore.grpc.port={grpc}"),
+            "server.port=0".to_owned(),
+            SHARDS.to_owned(),
+        ];
+        let set = own.iter().chain(settings).flat_map(|setting| ["--set", setting]);
+        let child = Command::new(env!("CARGO_BIN_EXE_kvstore"))
+            .arg("serve")
+            .args(set)
+            .current_dir(data)
+            .env_clear()
+            .stdout(Stdio::null())
+            .spawn()
+            .expect("the program is built");
+        Self { child, grpc }
+    }
+
+    /// Returns all documents, retrying until the node responds.
+    async fn documents(&mut self) -> BTreeMap<String, Document> {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        loop {
+            match self.range(Consistency::Linearizable).await {
+                Ok(documents) => return documents,
+                Err(error) => assert!(Instant::now() < deadline, "no answer: {error}"),
+            }
+            assert!(self.child.try_wait().expect("it is ours").is_none(), "the node ended");
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    }
+
+    /// Waits until the node is a voter in every shard and no replica is moving.
+    async fn holds_every_shard(&self) {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        loop {
+            if let Ok(mut admin) = AdminServiceClient::connect(self.url()).await
+                && let Ok(shards) = admin.list_shards(ListShardsRequest {}).await
+                && let shards = shards.into_inner().shards
+                && !shards.is_empty()
+                && shards.iter().all(|it| it.voters.len() == 2 && it.change.is_none())
+            {
+                return;
+            }
+            assert!(Instant::now() < deadline, "the shards do not come");
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    }
+
+    fn url(&self) -> String {
+        format!("http://127.0.0.1:{}", self.grpc)
+    }
+
+    async fn range(
+        &self,
+        consistency: Consistency,
+    ) -> Result<BTreeMap<String, Document>, Box<dyn std::error::Error>> {
+        let mut client = KvServiceClient::connect(self.url()).await?;
+        let request = RangeRequest {
+            limit: Some(10_000),
+            consistency: consistency.into(),
+            ..RangeRequest::default()
+        };
+        let page = client.range(request).await?.into_inner();
+        assert_eq!(page.next_page_token, "");
+        Ok(page.items.into_iter().map(document).collect())
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+#[tokio::test]
+async fn node_of_an_earlier_release_opens_intact() {
+    for release in RELEASES {
+        let directory = unpacked(&format!("{release}-alone.tar.gz"));
+        let id = "kvstore.node.id=alone".to_owned();
+        for _ in 0..2 {
+            let data = directory.path().join("alone");
+            let mut node = Node::start(&data, free_port(), std::slice::from_ref(&id));
+            assert_eq!(node.documents().await, stored(release), "{release}");
+        }
+    }
+}
+
+/// The first node's data was written in standalone mode and is in no Raft log, so the joining node
+/// has to receive it as files.
+#[tokio::test]
+async fn node_of_an_earlier_release_hands_its_data_to_another() {
+    for release in RELEASES {
+        let directory = unpacked(&format!("{release}-alone.tar.gz"));
+        let (first, second) = (free_port(), free_port());
+        let id = "kvstore.node.id=alone".to_owned();
+        let mut old = Node::start(&directory.path().join("alone"), first, &[id]);
+        old.documents().await;
+        let data = directory.path().join("second");
+        std::fs::create_dir(&data).expect("writable");
+        let settings = [
+            "kvstore.node.id=second".to_owned(),
+            format!("kvstore.cluster.join=127.0.0.1:{first}"),
+        ];
+        let new = Node::start(&data, second, &settings);
+        new.holds_every_shard().await;
+        drop(old);
+        let copied = new.range(Consistency::Stale).await.expect("it answers from its own copy");
+        assert_eq!(copied, stored(release), "{release}");
+    }
+}
+
+#[tokio::test]
+async fn backup_of_an_earlier_release_restores_intact() {
+    for release in RELEASES {
+        let directory = unpacked(&format!("{release}-backup.tar.gz"));
+        let data = directory.path().join("restored");
+        std::fs::create_dir(&data).expect("writable");
+        let set = format!("kvstore.storage.data-dir={}", data.display());
+        let restored = crate::support::cli::program()
+            .args(["backup", "restore", "backup", "--set", &set, "--set", SHARDS])
+            .current_dir(directory.path())
+            .output()
+            .expect("the program is built");
+        assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));
+        let mut node = Node::start(&data, free_port(), &[]);
+        assert_eq!(node.documents().await, stored(release), "{release}");
+    }
+}
+
+/// The members also restart at new addresses, as containers do.
+#[tokio::test]
+async fn cluster_of_an_earlier_release_opens_intact_at_new_addresses() {
+    for release in RELEASES {
+        let directory = unpacked(&format!("{release}-cluster.tar.gz"));
+        let names = ["n1", "n2", "n3"];
+        let ports = names.map(|_| free_port());
+        let members =
+            names.iter().zip(ports).map(|(name, port)| format!("{name}=127.0.0.1:{port}"));
+        let members = members.collect::<Vec<_>>().join(",");
+        let mut nodes: Vec<_> = names
+            .iter()
+            .zip(ports)
+            .map(|(name, port)| {
+                let settings = [
+                    format!("kvstore.cluster.members={members}"),
+                    format!("kvstore.node.id={name}"),
+                ];
+                Node::start(&directory.path().join(name), port, &settings)
+            })
+            .collect();
+        let contents = |documents: BTreeMap<String, Document>| -> Vec<_> {
+            documents
+                .into_iter()
+                .map(|(key, (content, _, expires))| (key, content, expires))
+                .collect()
+        };
+        for node in &mut nodes {
+            assert_eq!(contents(node.documents().await), contents(stored(release)), "{release}");
+        }
+
+        // Healthy replicas that the earlier release wrote must pass a consistency check.
+        let (url, deadline) = (nodes[0].url(), Instant::now() + WAIT_TIMEOUT);
+        loop {
+            let [_, check] = [&["upgrade", "--now"][..], &["check"]].map(|arguments| {
+                let mut command = crate::support::cli::program();
+                command.arg("cluster").args(arguments).args(["--endpoint", &url]);
+                command.output().expect("the program is built")
+            });
+            let report = String::from_utf8_lossy(&check.stdout);
+            assert!(!report.contains("diverged") && !report.contains("no_majority"), "{report}");
+            if check.status.success() {
+                break;
+            }
+            assert!(Instant::now() < deadline, "{release}: {check:?}");
+        }
+    }
+}

@@ -1,0 +1,6 @@
+//! Overload, and isolation between clients.
+
+mod concurrent_clients;
+mod connections;
+mod isolation;
+mod memory;

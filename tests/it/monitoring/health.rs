@@ -1,0 +1,70 @@
+//! Tests that `grpc.health.v1` reports readiness promptly and never delays a shutdown. Also tests
+//! the exit code of a node that fails to start.
+
+use std::time::{Duration, Instant};
+
+use tonic::Code;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
+
+use crate::support::cli::{program, run};
+use crate::support::node::TestNode;
+
+/// Time limit for a shutdown with no requests in flight.
+const AT_ONCE: Duration = Duration::from_secs(3);
+
+fn about(service: &str) -> HealthCheckRequest {
+    HealthCheckRequest { service: service.to_owned() }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn health_watch_reports_shutdown_and_does_not_delay_it() {
+    let mut node = TestNode::start().await;
+    let mut client = HealthClient::new(node.channel().await);
+    let mut streams = Vec::new();
+    for service in ["", "kvstore.v1.KvService", "kvstore.admin.v1.AdminService"] {
+        let mut stream = client.watch(about(service)).await.expect("it is known").into_inner();
+        let first = stream.message().await.expect("a message").expect("the present state");
+        assert_eq!(first.status(), ServingStatus::Serving, "{service:?}");
+        streams.push(stream);
+    }
+    let start = Instant::now();
+    node.stop().await;
+    assert!(start.elapsed() < AT_ONCE, "{:?}", start.elapsed());
+    for mut stream in streams {
+        let last = stream.message().await.expect("a message").expect("the change");
+        assert_eq!(last.status(), ServingStatus::NotServing);
+        assert!(!matches!(stream.message().await, Ok(Some(_))), "it ends");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_of_an_unknown_service_stays_open() {
+    let mut node = TestNode::start().await;
+    let mut client = HealthClient::new(node.channel().await);
+    let unknown = client.check(about("x.Y")).await.expect_err("there is none");
+    assert_eq!(unknown.code(), Code::NotFound);
+    let mut stream = client.watch(about("x.Y")).await.expect("it may come").into_inner();
+    let first = stream.message().await.expect("a message").expect("the present state");
+    assert_eq!(first.status(), ServingStatus::ServiceUnknown);
+    let silent = tokio::time::timeout(Duration::from_millis(500), stream.message()).await;
+    assert!(silent.is_err(), "{silent:?}");
+    let start = Instant::now();
+    node.stop().await;
+    assert!(start.elapsed() < AT_ONCE, "{:?}", start.elapsed());
+}
+
+#[test]
+fn permanent_configuration_errors_exit_with_code_4() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let serve = |set: &str| {
+        let ended = run(program().current_dir(directory.path()).args(["serve", "--set", set]), b"");
+        assert_eq!(ended.code, 4, "{}", ended.err);
+        ended.err
+    };
+    assert!(serve("server.port=many").contains("server.port"));
+    std::fs::create_dir(directory.path().join("thesis")).expect("a writable directory");
+    std::fs::write(directory.path().join("thesis/a.tex"), "x").expect("a writable directory");
+    assert!(serve("kvstore.storage.data-dir=thesis").contains("it is not a data directory"));
+}

@@ -1,0 +1,7 @@
+//! Health, metrics, alarms and the web console.
+
+mod alarms;
+mod console;
+mod disk;
+mod health;
+mod metrics;

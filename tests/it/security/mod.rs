@@ -1,0 +1,7 @@
+//! Authentication, authorization and TLS.
+
+mod access;
+mod browsers;
+mod file_modes;
+mod identities;
+mod tls;

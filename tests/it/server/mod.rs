@@ -1,0 +1,6 @@
+//! Startup, shutdown and durability of a node.
+
+mod first_steps;
+mod process;
+pub(crate) mod signals;
+mod storage;

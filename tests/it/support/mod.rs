@@ -1,0 +1,8 @@
+//! Nodes, clients and commands that the tests share.
+
+pub(crate) mod cli;
+pub(crate) mod frames;
+pub(crate) mod greedy;
+pub(crate) mod node;
+pub(crate) mod ports;
+pub(crate) mod process;
