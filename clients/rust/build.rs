@@ -4,6 +4,9 @@
 use std::error::Error;
 use std::path::Path;
 
+#[path = "build/default_methods.rs"]
+mod default_methods;
+
 const FILES: [&str; 2] = ["kvstore/v1/kv.proto", "kvstore/admin/v1/admin.proto"];
 
 /// Admin messages that are `#[non_exhaustive]`, so that they can gain fields without breaking Rust
@@ -20,6 +23,22 @@ const EXTENSIBLE: [&str; 11] = [
     "RevokeLeasesRequest",
     "RevokeLeasesResponse",
     "NodeHealth",
+];
+
+/// The methods that release 0.3.0 added to `AdminService`.
+const ADDED_ADMIN_METHODS: &[&str] = &[
+    "get_metrics_history",
+    "inspect_node",
+    "get_node_config",
+    "list_cluster_slow",
+    "split_cluster",
+    "start_check",
+    "get_check",
+    "list_backups",
+    "start_backup",
+    "verify_backup_file",
+    "load_request_ids",
+    "restore_metadata",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -40,6 +59,13 @@ fn main() -> Result<(), Box<dyn Error>> {
         .codec_path("crate::proto::codec::PublicCodec")
         .extern_path(".google.rpc", "::tonic_types")
         .compile_fds(compiler.file_descriptor_set())?;
+
+    if cfg!(feature = "server") {
+        let out_dir = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
+        let body = r#"Err(tonic::Status::unimplemented("this method is not implemented"))"#;
+        default_methods::add(&out_dir.join("kvstore.v1.rs"), default_methods::KV_SERVICE, body)?;
+        default_methods::add(&out_dir.join("kvstore.admin.v1.rs"), ADDED_ADMIN_METHODS, body)?;
+    }
     #[cfg(feature = "server")]
     generate_json(&compiler.encode_file_descriptor_set())?;
     Ok(())

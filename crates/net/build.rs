@@ -6,6 +6,8 @@ use std::error::Error;
 use std::path::PathBuf;
 use std::{env, fs};
 
+#[path = "../../clients/rust/build/default_methods.rs"]
+mod default_methods;
 #[path = "build/openapi.rs"]
 mod openapi;
 
@@ -24,6 +26,12 @@ const PRIVATE: [(&str, &str); 2] = [
     ("kvstore/raft/v1/raft.proto", "crate::proto::peer_codec::PeerCodec"),
     ("opentelemetry/proto/collector/trace/v1/trace_service.proto", "tonic_prost::ProstCodec"),
 ];
+
+/// The body of a default method in a REST trait.
+const UNIMPLEMENTED: &str = r#"
+    use ::rest_over_grpc::handling::{Code, Status};
+    ::core::future::ready(Err(Status::new(Code::Unimplemented, "this method is not implemented")))
+"#;
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed={PROTO}");
@@ -51,6 +59,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         .build();
     generator.add_all(rest_over_grpc::build::ServiceDefinition::from_fds(&descriptors, &options)?);
     generator.write(&out_dir)?;
+    let rest_trait = out_dir.join("kvstore.v1.rest.rs");
+    default_methods::add(&rest_trait, default_methods::KV_SERVICE, UNIMPLEMENTED)?;
 
     let generated =
         PACKAGES.map(|package| fs::read_to_string(out_dir.join(format!("{package}.openapi.json"))));
