@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::config::{KEYS, environment_name};
 use crate::error::Reason;
-use crate::telemetry::alarms::TABLE;
+use crate::telemetry::alarms::DEFINITIONS;
 
 pub(super) fn document() -> Value {
     let settings = KEYS.iter().map(|key| {
@@ -30,7 +30,7 @@ pub(super) fn document() -> Value {
             "retry": reason.retry_advice(),
         })
     });
-    let alarms = TABLE.iter().map(|alarm| {
+    let alarms = DEFINITIONS.iter().map(|alarm| {
         json!({
             "name": alarm.name,
             "severity": alarm.severity.as_str(),

@@ -125,6 +125,21 @@ pub(crate) mod telemetry {
 }
 
 pub(crate) mod telemetry_alarms {
+    use crate::telemetry::alarms::{AlarmDefinition, DEFINITIONS};
+
+    /// The alarms of release 0.3.0. The array cannot grow, because its length is part of its type.
+    #[doc(hidden)]
+    pub static TABLE: [AlarmDefinition; 19] = {
+        let mut table = [DEFINITIONS[0]; 19];
+        let mut row = 0;
+        while row < table.len() {
+            // Skip the third definition, `degraded`, which is newer.
+            table[row] = DEFINITIONS[if row < 2 { row } else { row + 1 }];
+            row += 1;
+        }
+        table
+    };
+
     #[doc(hidden)]
     #[deprecated(since = "0.3.0", note = "renamed to `AlarmInputs`")]
     pub type Figures = crate::telemetry::alarms::AlarmInputs;

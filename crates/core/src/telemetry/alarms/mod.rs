@@ -17,7 +17,7 @@ mod tests;
 use std::time::{Duration, Instant};
 
 #[doc(hidden)]
-pub use self::table::{AlarmDefinition, ExtendedInputs, TABLE};
+pub use self::table::{AlarmDefinition, DEFINITIONS, ExtendedInputs};
 pub use self::table::{AlarmInputs, ScheduledBackups};
 pub use self::trend::Trend;
 use super::Episode;
@@ -81,14 +81,14 @@ impl Default for Alarms {
             raised: Episode::new(CLEAR_AFTER),
             text: String::new(),
         };
-        Self(TABLE.iter().map(new).collect())
+        Self(DEFINITIONS.iter().map(new).collect())
     }
 }
 
 impl Alarms {
     /// Returns the names of all alarms with their severities.
     pub fn names() -> impl Iterator<Item = (&'static str, Severity)> {
-        TABLE.iter().map(|row| (row.name, row.severity))
+        DEFINITIONS.iter().map(|row| (row.name, row.severity))
     }
 
     /// Evaluates all alarms against `inputs`, and logs those that are raised or cleared. Returns
@@ -100,10 +100,10 @@ impl Alarms {
     /// As [`Self::look`], with the inputs of all alarms.
     #[doc(hidden)]
     pub fn evaluate(&mut self, inputs: &ExtendedInputs, now: Instant) -> Vec<Alarm> {
-        for (row, alarm) in TABLE.iter().zip(&mut self.0) {
+        for (row, alarm) in DEFINITIONS.iter().zip(&mut self.0) {
             alarm.look(row, inputs, now);
         }
-        let raised = TABLE.iter().zip(&self.0).filter(|(_, alarm)| alarm.raised.is_open());
+        let raised = DEFINITIONS.iter().zip(&self.0).filter(|(_, alarm)| alarm.raised.is_open());
         let mut raised: Vec<_> = raised
             .map(|(row, alarm)| Alarm {
                 name: row.name,

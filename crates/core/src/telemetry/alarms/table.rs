@@ -129,6 +129,7 @@ pub struct ScheduledBackups {
 
 /// The definition of an alarm.
 #[doc(hidden)]
+#[derive(Clone, Copy)]
 pub struct AlarmDefinition {
     pub name: &'static str,
     /// Describes the condition in the generated alarm documentation.
@@ -143,9 +144,9 @@ pub struct AlarmDefinition {
     pub remedy: &'static str,
 }
 
-/// All alarms.
+/// All alarms. Append new ones, because [`TABLE`](super::TABLE) copies the first rows.
 #[doc(hidden)]
-pub static TABLE: [AlarmDefinition; 21] = [
+pub const DEFINITIONS: &[AlarmDefinition] = &[
     AlarmDefinition {
         name: "no_leader",
         description: "A shard has no leader.",

@@ -145,9 +145,9 @@ fn alarm_cases() -> Vec<(&'static str, &'static str, ExtendedInputs)> {
 #[test]
 fn each_alarm_is_raised_by_its_inputs_and_cleared() {
     let troubles = alarm_cases();
-    let known: Vec<_> = TABLE.iter().map(|row| row.name).collect();
+    let known: Vec<_> = DEFINITIONS.iter().map(|row| row.name).collect();
     assert_eq!(troubles.iter().map(|(name, ..)| *name).collect::<Vec<_>>(), known);
-    for (row, (name, part, inputs)) in TABLE.iter().zip(troubles) {
+    for (row, (name, part, inputs)) in DEFINITIONS.iter().zip(troubles) {
         let (mut alarms, start) = (Alarms::default(), Instant::now());
         assert_eq!(names(&alarms.evaluate(&healthy(), start)), [""; 0], "{name}");
         let first = alarms.evaluate(&inputs, start);
