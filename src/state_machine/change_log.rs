@@ -20,7 +20,7 @@ use bytes::Bytes;
 
 use super::events::{Header, put_gone, put_leased, put_stored};
 use super::record::{CHANGES_END, EXPIRIES_END, EXPIRY, HISTORY, RowKey};
-use super::{CommandBatch, Lifetime};
+use super::{CommandBatch, Lifetime, Removal};
 use crate::command::ChangeLogUpdate;
 use crate::error::{Error, Reason, Result};
 use crate::storage::{Direction, KeyRange, Reader};
@@ -180,18 +180,11 @@ impl CommandBatch<'_> {
         }
     }
 
-    /// Records a watch event for the deletion of `key`. `version` is the version assigned to the
-    /// delete.
-    pub(super) fn note_deleted(&mut self, key: &Key, version: Version) {
+    /// Records a watch event for the deletion or expiry of `key`.
+    pub(super) fn note_removed(&mut self, key: &Key, version: Version, removal: Removal) {
         if self.head.history.is_some() {
-            put_gone(&mut self.writing.events, key.as_bytes(), version, false);
-        }
-    }
-
-    /// Records an expiry event.
-    pub(super) fn note_expired(&mut self, key: &Key, version: Version) {
-        if self.head.history.is_some() {
-            put_gone(&mut self.writing.events, key.as_bytes(), version, true);
+            let has_expired = removal == Removal::Expired;
+            put_gone(&mut self.writing.events, key.as_bytes(), version, has_expired);
         }
     }
 

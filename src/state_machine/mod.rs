@@ -11,6 +11,7 @@ mod change_log;
 pub(crate) mod copied_leases;
 mod delete_many;
 pub(crate) mod disk_cost;
+mod documents;
 mod entry;
 mod events;
 mod fingerprint;
@@ -39,6 +40,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::change_log::ChangeLogWriter;
+use self::documents::DocumentWrite;
 use self::locks::UnresolvedCounts;
 use self::record::{RecordedOutcome, RowKey, StoredDocument};
 use self::split::SplitState;
@@ -79,6 +81,20 @@ struct PendingRow {
     answered: Option<RecordedOutcome>,
     expires_at: Option<Timestamp>,
     lease: Option<LeaseId>,
+}
+
+impl PendingRow {
+    /// The row of a request id.
+    const fn request(answered: Option<RecordedOutcome>, expires_at: Option<Timestamp>) -> Self {
+        Self { version: Version::ABSENT, value: None, answered, expires_at, lease: None }
+    }
+}
+
+/// How watchers see the removal of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Removal {
+    Deleted,
+    Expired,
 }
 
 /// An entry remembers the metadata of stored documents from this size on. This affects which reads
@@ -222,8 +238,7 @@ impl<'a> CommandBatch<'a> {
             let key = record::request_key(id);
             let expires_at = Some(self.clock.saturating_add(REQUEST_ID_KEPT));
             self.batch.put(&[&key], &[&row], expires_at);
-            let (version, answered) = (Version::ABSENT, Some(answered));
-            let row = PendingRow { version, value: None, answered, expires_at, lease: None };
+            let row = PendingRow::request(Some(answered), expires_at);
             self.pending.insert(key, RowOverlay { row: Some(row) });
         }
     }
@@ -257,7 +272,7 @@ impl<'a> CommandBatch<'a> {
         }
         match step {
             Split::Receive { .. } => {
-                self.batch.delete_range(&[record::DOCUMENT], &record::DOCUMENTS_END);
+                self.forget_documents();
                 self.batch.delete_range(&record::REQUEST, &record::REQUESTS_END);
                 self.batch.delete_range(&locks::DECISION, &locks::DECISIONS_END);
                 self.batch.delete_range(&locks::LOCK, &locks::HELD_END);
@@ -289,30 +304,42 @@ impl<'a> CommandBatch<'a> {
         if let Some(id) = leases::rows::id_of(&row.key) {
             return self.copy_lease(id, row, origin);
         }
+
+        let expires_at = row.lives_ms.map(|ms| origin.saturating_add(Duration::from_millis(ms)));
+        if let Some((&record::DOCUMENT, key)) = row.key.split_first() {
+            return self.copy_document(key, row.value.as_deref(), expires_at);
+        }
+
         let key = RowKey::from_slice(&row.key);
         let row = if let Some(value) = &row.value {
-            let lives = row.lives_ms.map(Duration::from_millis);
-            let expires_at = lives.map(|lives| origin.saturating_add(lives));
             self.batch.put(&[&key], &[value], expires_at);
-            let is_document = key.first() == Some(&record::DOCUMENT);
-            let stored = StoredDocument::decode(value).filter(|_| is_document);
-            let version = stored.map_or(Version::ABSENT, |stored| stored.version);
-            let content = stored.map(|stored| stored.value());
-            let answered = RecordedOutcome::decode(value).filter(|_| !is_document);
-            if let (true, Some(expires_at)) = (is_document, expires_at) {
-                self.note_expiry(&key[1..], version, expires_at);
-            }
-            let lease = stored.and_then(|stored| stored.lease);
-            if let Some(id) = lease {
-                self.attach_copied(&key[1..], id)?;
-            }
-            Some(PendingRow { version, value: content, answered, expires_at, lease })
+            Some(PendingRow::request(RecordedOutcome::decode(value), expires_at))
         } else {
             self.batch.delete(&[&key]);
             None
         };
         self.pending.insert(key, RowOverlay { row });
         Ok(())
+    }
+
+    /// Stores or removes a copied document, and rebuilds its expiry index and lease rows.
+    fn copy_document(
+        &mut self,
+        key: &[u8],
+        row: Option<&[u8]>,
+        expires_at: Option<Timestamp>,
+    ) -> Result<()> {
+        let Some(row) = row else {
+            self.write_document(key, DocumentWrite::Delete);
+            return Ok(());
+        };
+        self.write_document(key, DocumentWrite::Copy { row, expires_at });
+
+        let stored = StoredDocument::decode(row);
+        if let Some(at) = expires_at {
+            self.note_expiry(key, stored.map_or(Version::ABSENT, |stored| stored.version), at);
+        }
+        stored.and_then(|stored| stored.lease).map_or(Ok(()), |id| self.attach_copied(key, id))
     }
 
     fn change(&mut self, change: &Change) -> Result<Outcome> {
@@ -366,22 +393,8 @@ impl<'a> CommandBatch<'a> {
 
     /// Stores a value with an already assigned `version`.
     fn store_as(&mut self, key: &Key, value: &Value, lifetime: Lifetime, version: Version) {
-        self.put_document(key, value, lifetime, version);
+        self.write_document(key.as_bytes(), DocumentWrite::Put { value, version, lifetime });
         self.note_stored(key, value, version, lifetime);
-    }
-
-    /// Writes the row of a document.
-    fn put_document(&mut self, key: &Key, value: &Value, lifetime: Lifetime, version: Version) {
-        let Lifetime { expires_at, lease } = lifetime;
-        let row_key = record::document_key(key.as_bytes());
-        let header: &[u8] = match lease {
-            Some(lease) => &record::leased_header(value, version, lease),
-            None => &record::document_header(value, version),
-        };
-        self.batch.put(&[&row_key], &[header, value.bytes()], expires_at);
-        let row =
-            PendingRow { version, value: Some(value.clone()), answered: None, expires_at, lease };
-        self.pending.insert(row_key, RowOverlay { row: Some(row) });
     }
 
     fn next_version(&mut self) -> Version {
@@ -401,15 +414,13 @@ impl<'a> CommandBatch<'a> {
     fn delete(&mut self, key: &Key) {
         // A delete consumes a version too, so a key's versions keep increasing across deletes.
         let version = self.next_version();
-        self.delete_as(key, version);
+        self.remove(key, version, Removal::Deleted);
     }
 
-    /// Deletes a key with an already assigned `version`.
-    fn delete_as(&mut self, key: &Key, version: Version) {
-        let row_key = record::document_key(key.as_bytes());
-        self.batch.delete(&[&row_key]);
-        self.pending.insert(row_key, RowOverlay { row: None });
-        self.note_deleted(key, version);
+    /// Removes a key. `version` is that of the delete, or of the value that has expired.
+    fn remove(&mut self, key: &Key, version: Version, removal: Removal) {
+        self.write_document(key.as_bytes(), DocumentWrite::Delete);
+        self.note_removed(key, version, removal);
     }
 
     fn mismatch(&self, key: &Key, if_version: Option<Version>) -> Result<Option<Outcome>> {

@@ -22,7 +22,7 @@ use super::locks::{
 };
 use super::record::{RecordedOutcome, RowKey};
 use super::txn::{LiveDocument, ValidatedOperation};
-use super::{CommandBatch, Lifetime, RowOverlay, record};
+use super::{CommandBatch, Lifetime, Removal};
 use crate::command::{
     Change, Command, Commit, CommitDecision, EntryRules, OperationResult, Outcome, Prepare,
     PrepareNumber, PrepareNumbers, TxnId, TxnOutcome, TxnStep, TxnStepResult,
@@ -192,7 +192,7 @@ impl CommandBatch<'_> {
             if let Some(value) = value.as_ref().filter(|_| !is_touch) {
                 self.note_stored(key, value, version, Lifetime::until(expires_at));
             }
-            self.expire_now(key, version);
+            self.remove(key, version, Removal::Expired);
             return Ok(());
         }
 
@@ -200,7 +200,7 @@ impl CommandBatch<'_> {
         let soon = self.clock.saturating_add(Duration::from_millis(1));
         let expires_at = expires_at.map(|at| at.max(soon));
         match value {
-            None => self.delete_as(key, version),
+            None => self.remove(key, version, Removal::Deleted),
             Some(value) if is_touch => self.set_expiry(key, value, version, expires_at),
             Some(value) => self.store_as(key, value, Lifetime { expires_at, lease }, version),
         }
@@ -384,17 +384,9 @@ impl CommandBatch<'_> {
         if at > self.clock {
             self.set_expiry(key, &value, version, Some(at));
         } else {
-            self.expire_now(key, version);
+            self.remove(key, version, Removal::Expired);
         }
         Ok(())
-    }
-
-    /// Removes the document under `key`, and reports to watchers that `version` has expired.
-    fn expire_now(&mut self, key: &Key, version: Version) {
-        let row_key = record::document_key(key.as_bytes());
-        self.batch.delete(&[&row_key]);
-        self.pending.insert(row_key, RowOverlay { row: None });
-        self.note_expired(key, version);
     }
 
     /// Reads a two-phase commit or lease row, including the effects of earlier commands in the batch.

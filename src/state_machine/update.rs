@@ -10,6 +10,7 @@
 
 use kvstore_json::{Limits, PatchError};
 
+use super::documents::DocumentWrite;
 use super::txn::{LiveDocument, StoreKind, ValidatedOperation, add};
 use super::{CommandBatch, Lifetime};
 use crate::command::{LeaseError, OperationError, Update};
@@ -115,7 +116,9 @@ impl CommandBatch<'_> {
         version: Version,
         expires_at: Option<Timestamp>,
     ) {
-        self.put_document(key, value, Lifetime::until(expires_at), version);
+        let lifetime = Lifetime::until(expires_at);
+        self.write_document(key.as_bytes(), DocumentWrite::Put { value, version, lifetime });
+
         if let Some(at) = expires_at {
             self.note_expiry(key.as_bytes(), version, at);
         }

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::super::{CommandBatch, RowOverlay, record};
+use super::super::{CommandBatch, Removal};
 use super::rows::{Reference, malformed, member_key, members, reference_key, timer_key};
 use crate::command::LeaseBacklog;
 use crate::error::Result;
@@ -31,13 +31,6 @@ const WAIT_MAX: Duration = Duration::from_mins(1);
 
 /// Timers of distant deadlines fire at multiples of this time, so that they share log entries.
 const ALIGNMENT_MS: u64 = 10_000;
-
-/// How watchers see the removal of a key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Removal {
-    Deleted,
-    Expired,
-}
 
 /// The work that one command has done.
 #[derive(Default)]
@@ -157,10 +150,7 @@ impl CommandBatch<'_> {
                 (Some(_), None) => continue,
                 (Some(_), Some(Removal::Deleted)) => self.delete(&key),
                 (Some(document), Some(Removal::Expired)) => {
-                    let row_key = record::document_key(key.as_bytes());
-                    self.batch.delete(&[&row_key]);
-                    self.pending.insert(row_key, RowOverlay { row: None });
-                    self.note_expired(&key, document.version);
+                    self.remove(&key, document.version, Removal::Expired);
                 }
             }
             self.delete_row(member);

@@ -14,9 +14,9 @@ mod tests;
 
 use std::time::Duration;
 
-use self::members::{Removal, Work};
+use self::members::Work;
 use self::rows::{COUNT, END, LEASE, LeaseRow, decode_count, lease_key, malformed};
-use super::CommandBatch;
+use super::{CommandBatch, Removal};
 use super::record::RowKey;
 use crate::command::{
     LeaseBacklog, LeaseCommand, LeaseError, LeaseOutcome, LeaseRef, LeaseUser, Postponement,

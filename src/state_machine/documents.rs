@@ -1,0 +1,67 @@
+//! The only code that writes document rows.
+//!
+//! Puts, deletes, transactions, ended leases, splits and restores all call
+//! [`CommandBatch::write_document`]. A document can disappear in two other ways: the engine hides
+//! it once the shard's clock reaches its expiry time, and [`CommandBatch::forget_documents`] empties
+//! a shard before it receives a copy.
+
+use super::record::{self, StoredDocument};
+use super::{CommandBatch, Lifetime, PendingRow, RowOverlay};
+use crate::types::{Value, Version};
+use crate::util::time::Timestamp;
+
+/// A change to the row of one document.
+pub(super) enum DocumentWrite<'a> {
+    Put {
+        value: &'a Value,
+        version: Version,
+        lifetime: Lifetime,
+    },
+    /// Stores an encoded row from a split or a restore, byte for byte.
+    Copy {
+        row: &'a [u8],
+        expires_at: Option<Timestamp>,
+    },
+    Delete,
+}
+
+impl CommandBatch<'_> {
+    /// Changes the row of the document `key` without reading it. Later commands of the entry see
+    /// the change. The caller records the watch event and attaches the key to its lease.
+    pub(super) fn write_document(&mut self, key: &[u8], write: DocumentWrite<'_>) {
+        let row_key = record::document_key(key);
+
+        let row = match write {
+            DocumentWrite::Put { value, version, lifetime: Lifetime { expires_at, lease } } => {
+                let header: &[u8] = match lease {
+                    Some(lease) => &record::leased_header(value, version, lease),
+                    None => &record::document_header(value, version),
+                };
+                self.batch.put(&[&row_key], &[header, value.bytes()], expires_at);
+
+                let value = Some(value.clone());
+                Some(PendingRow { version, value, answered: None, expires_at, lease })
+            }
+            DocumentWrite::Copy { row, expires_at } => {
+                self.batch.put(&[&row_key], &[row], expires_at);
+
+                let stored = StoredDocument::decode(row);
+                let version = stored.map_or(Version::ABSENT, |stored| stored.version);
+                let value = stored.map(|stored| stored.value());
+                let lease = stored.and_then(|stored| stored.lease);
+                Some(PendingRow { version, value, answered: None, expires_at, lease })
+            }
+            DocumentWrite::Delete => {
+                self.batch.delete(&[&row_key]);
+                None
+            }
+        };
+
+        self.pending.insert(row_key, RowOverlay { row });
+    }
+
+    /// Deletes all documents. The caller also clears the batch's overlay.
+    pub(super) fn forget_documents(&mut self) {
+        self.batch.delete_range(&[record::DOCUMENT], &record::DOCUMENTS_END);
+    }
+}
