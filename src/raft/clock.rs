@@ -211,6 +211,7 @@ impl GroupClock {
     /// Restarts the extrapolation from the newly `applied` timestamp. `term` is the term that this
     /// replica leads.
     fn observe(&self, state: &mut State, at: Duration, applied: Timestamp, term: Option<u64>) {
+        debug_assert!(applied > state.stamp, "observed timestamps increase");
         let previous = std::mem::replace(&mut state.group, ObservedStamp { time: applied, at });
         state.stamp = applied;
         if let Some(own) = state.own.filter(|own| Some(own.term) == term) {
@@ -268,6 +269,8 @@ impl GroupClock {
         let pull = (pull + passed / SLEW_DIVISOR).min(wall.saturating_since(time));
         let pulled = whole_millis(pull);
         let time = time.saturating_add(pulled).max(applied);
+        debug_assert!(time >= seen.time, "a leader's timestamps never decrease within its term");
+
         let seen = ObservedStamp { time, at: seen.at + passed };
         state.own = Some(LastProposedStamp { term, seen, pull: pull.saturating_sub(pulled) });
         time

@@ -305,6 +305,8 @@ impl CommandBatch<'_> {
         if let Some(marks) = &mut self.head.history {
             marks.due = next;
         }
+        debug_assert!(reached.is_none_or(|at| at <= next), "keys expire in time order");
+
         let clock = if next > upto { upto } else { reached.unwrap_or(self.clock) };
         self.clock = self.clock.max(clock);
         self.end_change();

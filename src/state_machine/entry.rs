@@ -120,6 +120,8 @@ pub(crate) fn apply_entry<'c>(
             let written = applying.batch.size_bytes() - bytes_before;
             rewrites.extend(rewrite_cost(command, position, written));
         }
+        debug_assert_eq!(outcomes.len(), commands.count(), "each command has one outcome");
+
         let (mut batch, head) = applying.finish(head);
         if !injected_bugs::is(Bug::UnboundedEntry) {
             batch.lift_size_limit();

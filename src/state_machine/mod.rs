@@ -180,7 +180,10 @@ impl<'a> CommandBatch<'a> {
     /// Engine read errors, after which the batch must be discarded.
     fn begin(&mut self, stamp: Timestamp) -> Result<()> {
         self.now = self.clock.max(stamp);
-        self.clock = self.expire(self.now)?;
+        let reached = self.expire(self.now)?;
+        debug_assert!(reached >= self.clock, "the shard's clock never moves backwards");
+
+        self.clock = reached;
         self.batch.advance_clock(self.clock);
         Ok(())
     }
@@ -246,6 +249,10 @@ impl<'a> CommandBatch<'a> {
     /// Returns the engine batch and the updated shard metadata. `before` is the metadata that was
     /// passed to [`Self::new`].
     fn finish(mut self, before: ShardHeader) -> (WriteBatch, ShardHeader) {
+        debug_assert!(self.clock <= self.now, "the clock does not pass the entry's timestamp");
+        debug_assert_eq!(self.batch.clock(), self.clock, "the batch stores the shard's clock");
+        debug_assert!(self.head.follows(&before), "{before:?} regressed to {:?}", self.head);
+
         let ShardHeader { last_version, mark, history, .. } = self.head;
         if last_version > before.last_version {
             self.batch.put(&[&record::LAST_VERSION], &[&last_version.0.to_le_bytes()], None);
@@ -393,11 +400,14 @@ impl<'a> CommandBatch<'a> {
 
     /// Stores a value with an already assigned `version`.
     fn store_as(&mut self, key: &Key, value: &Value, lifetime: Lifetime, version: Version) {
+        debug_assert!(version <= self.head.last_version, "a put has an assigned version");
+
         self.write_document(key.as_bytes(), DocumentWrite::Put { value, version, lifetime });
         self.note_stored(key, value, version, lifetime);
     }
 
     fn next_version(&mut self) -> Version {
+        debug_assert!(self.head.is_open(), "only an open shard assigns versions");
         self.head.last_version = self.head.last_version.next();
         self.head.last_version
     }

@@ -89,6 +89,14 @@ impl ShardHeader {
         Some(CopyProgress { attempt, parts: (stage == RECEIVING).then_some(parts) })
     }
 
+    /// True if no version, split attempt or change number is lower than in `earlier`.
+    pub(crate) fn follows(&self, earlier: &Self) -> bool {
+        self.last_version >= earlier.last_version
+            && self.mark.map(|mark| mark.attempt) >= earlier.mark.map(|mark| mark.attempt)
+            && self.history.map(|log| log.first) >= earlier.history.map(|log| log.first)
+            && self.history.map(|log| log.next) >= earlier.history.map(|log| log.next)
+    }
+
     /// Returns true if the shard serves reads and writes.
     pub(crate) fn is_open(&self) -> bool {
         self.mark.is_none_or(|mark| mark.stage == OPEN)

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use super::locks::{
     Decision, Lock, PreparedTxn, Write, decision_key, lock_key, malformed, prepared_key,
 };
-use super::record::{RecordedOutcome, RowKey};
+use super::record::{DOCUMENT, RecordedOutcome, RowKey};
 use super::txn::{LiveDocument, ValidatedOperation};
 use super::{CommandBatch, Lifetime, Removal};
 use crate::command::{
@@ -103,6 +103,7 @@ impl CommandBatch<'_> {
         }
         let written: BTreeSet<&Key> = writes.iter().flatten().map(|write| &write.key).collect();
         let keys: BTreeSet<&Key> = part.keys().collect();
+        debug_assert!(written.is_subset(&keys), "each write intent has a lock");
         for key in &keys {
             if self.is_full() {
                 return Ok(Outcome::TooLarge);
@@ -157,6 +158,9 @@ impl CommandBatch<'_> {
     fn finish_txn(&mut self, id: TxnId, decided: Option<CommitDecision>) -> Result<TxnStepResult> {
         let Some(row) = self.row(&prepared_key(id))? else { return Ok(TxnStepResult::Done) };
         let held = PreparedTxn::decode(&row).ok_or_else(malformed)?;
+        debug_assert!(self.head.unfinished.held > 0, "each prepared transaction is counted");
+        debug_assert!(held.vote <= self.head.last_version.0, "a prepare number is a version");
+
         let mut written = BTreeSet::new();
         let is_named =
             |it: &CommitDecision| it.vote == held.vote || injected_bugs::is(Bug::UncomparedVote);
@@ -170,9 +174,16 @@ impl CommandBatch<'_> {
             let lock = lock_key(key.as_bytes());
             if !written.contains(key)
                 && let Some(row) = self.row(&lock)?
-                && let Some(at) = Lock::decode(&row).ok_or_else(malformed)?.expires_at
             {
-                self.resume_expiry(key, at)?;
+                let Lock { id: owner, expires_at, .. } =
+                    Lock::decode(&row).ok_or_else(malformed)?;
+                debug_assert!(
+                    owner == id || injected_bugs::is(Bug::TrustedLeader),
+                    "a transaction keeps its locks until it finishes"
+                );
+                if let Some(at) = expires_at {
+                    self.resume_expiry(key, at)?;
+                }
             }
             self.delete_row(lock);
         }
@@ -357,6 +368,7 @@ impl CommandBatch<'_> {
                     self.delete_row(key);
                 }
                 let unfinished = &mut self.head.unfinished;
+                debug_assert!(unfinished.decided > 0, "each unreleased commit record is counted");
                 unfinished.decided = unfinished.decided.saturating_sub(1);
             }
         }
@@ -404,11 +416,13 @@ impl CommandBatch<'_> {
     }
 
     pub(super) fn put_row(&mut self, key: RowKey, row: Vec<u8>, expires_at: Option<Timestamp>) {
+        debug_assert_ne!(key[0], DOCUMENT, "only `write_document` writes documents");
         self.batch.put(&[&key], &[&row], expires_at);
         self.rows.insert(key, Some((row.into(), expires_at)));
     }
 
     pub(super) fn delete_row(&mut self, key: RowKey) {
+        debug_assert_ne!(key[0], DOCUMENT, "only `write_document` deletes documents");
         self.batch.delete(&[&key]);
         self.rows.insert(key, None);
     }

@@ -105,6 +105,7 @@ impl Shared {
             )));
         }
         let position = self.wal.append(group.owner(), kind, &[body]).map_err(io_error)?;
+        debug_assert!(state.last < Some(position), "a group's records have increasing positions");
         state.last = Some(position);
         Ok(position)
     }
@@ -118,6 +119,15 @@ impl Shared {
         hard: HardState,
         indexes: Range<u64>,
     ) -> io::Result<Position> {
+        debug_assert!(
+            hard.vote.map(|vote| vote.leader_id) >= state.hard.vote.map(|vote| vote.leader_id),
+            "a vote never returns to an earlier term or candidate"
+        );
+        debug_assert!(
+            hard.purged.is_none_or(|purged| purged.index.saturating_add(1) == indexes.start),
+            "the log starts directly after the last purged entry"
+        );
+
         let body = encode_state(&hard, &indexes);
         let position = self.append(group, state, STATE, &body)?;
         state.hard = hard;
@@ -468,6 +478,8 @@ fn check_consecutive(entries: &[Entry]) -> io::Result<()> {
 impl Shared {
     /// Updates the cache size counters after the entry cache of `group` has changed.
     pub(super) fn count_tail(&self, group: &Group, state: &GroupState) {
+        debug_assert!(state.tail.is_suffix_of(state.index.range()), "the cache ends with the log");
+
         let bytes = state.tail.bytes();
         let before = group.cached_bytes.swap(bytes, Ordering::Relaxed);
         // The difference is negative if the tail shrank, which wrapping arithmetic handles. The

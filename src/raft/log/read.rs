@@ -69,6 +69,11 @@ impl ReadBatch {
         if full && !self.entries.is_empty() {
             return false;
         }
+
+        debug_assert!(
+            self.entries.last().is_none_or(|last| last.log_id.index + 1 == entry.log_id.index),
+            "a read returns consecutive entries"
+        );
         self.bytes = bytes;
         self.entries.push(entry);
         true

@@ -6,6 +6,7 @@
 //! groups' entries and may be ten thousand times larger.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use bytes::Bytes;
 use openraft::EntryPayload;
@@ -39,6 +40,12 @@ impl Tail {
     /// Returns the index of the first entry, if there is one.
     pub(super) fn first(&self) -> Option<u64> {
         Some(self.entries.front()?.log_id.index)
+    }
+
+    /// True if the cache is empty, or holds the last entries of a log with these `indexes`.
+    pub(super) fn is_suffix_of(&self, indexes: Range<u64>) -> bool {
+        let count = self.entries.len() as u64;
+        self.first().is_none_or(|first| first >= indexes.start && first + count == indexes.end)
     }
 
     pub(super) fn push(&mut self, mut entry: Entry) {

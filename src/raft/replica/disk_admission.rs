@@ -149,6 +149,8 @@ fn flatten(commands: &[QueuedCommands]) -> impl Iterator<Item = &Command> + Clon
 
 /// Removes the rejected commands, starting with the last so that earlier positions stay valid.
 fn reject(commands: &mut Vec<QueuedCommands>, rejections: Rejections) {
+    debug_assert!(rejections.is_sorted_by_key(|it| it.0), "rejections are in command order");
+
     let mut index = commands.len();
     let mut start = flatten(commands).count();
 

@@ -150,6 +150,7 @@ impl PeerConfirmations {
         self.groups = groups;
         let has_messages = !outbox.is_empty();
         for (node, (requests, messages)) in outbox {
+            debug_assert!(self.in_flight_since(&node).is_none(), "one message per peer at a time");
             let round_trip = self.round_trip(&node);
             let peer = PeerState { last_sent: now, is_in_flight: true, round_trip };
             self.peers.insert(node.clone(), peer);

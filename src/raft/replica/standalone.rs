@@ -368,6 +368,7 @@ impl StandaloneWriter {
         reservation: Reservation,
         taken: Instant,
     ) -> Option<PendingEntry> {
+        debug_assert!(!self.is_stopped(), "a stopped replica no longer owns the log");
         if commands.is_empty() {
             return None;
         }
@@ -456,6 +457,8 @@ impl StandaloneWriter {
                 queued.answer(&mut outcomes, Some(&timings));
             }
         }
+        debug_assert!(outcomes.peek().is_none(), "each outcome belongs to a command");
+
         if !self.mode.lock_queue.is_empty() {
             self.mode.committers.queue(self.group().0).push(Item::RetryBlocked(Arc::clone(self)));
         }

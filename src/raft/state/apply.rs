@@ -307,6 +307,11 @@ impl ReplicaState {
             );
             return Err(Error::new(Reason::Internal, message));
         }
+        debug_assert!(
+            applied.is_none_or(|applied| last.index == applied.index + 1),
+            "entries are applied without gaps, but {last} follows {applied:?}"
+        );
+
         rows::put_applied(&mut staged.batch, &last);
         self.locked.before_write(staged.head.unfinished.held > 0);
         staged.batch.mark_committed();
@@ -320,6 +325,7 @@ impl ReplicaState {
         self.closed.store(!staged.head.is_open(), Ordering::Release);
         self.locked.after_write(staged.head.unfinished.held > 0);
         let mut progress = generation.progress.lock();
+        debug_assert!(staged.head.follows(&progress.head), "a batch builds on the applied state");
         progress.applied.last_log_id = Some(last);
         progress.head = staged.head;
         progress.applied_bytes += bytes as u64;

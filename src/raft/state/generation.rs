@@ -77,6 +77,8 @@ impl Progress {
     /// Records that the engine has flushed all entries that `meta` covers. `bytes` is the value
     /// that `applied_bytes` had after the last of those entries.
     pub(super) fn note_flushed(&mut self, meta: SnapshotMeta, bytes: u64) {
+        debug_assert!(bytes <= self.applied_bytes, "only applied entries are flushed");
+
         // Concurrent flushes may return in any order.
         if meta.last_log_id > self.flushed.last_log_id {
             self.flushed = meta;

@@ -27,6 +27,7 @@ impl LockFlag {
 
     /// Must be called after that state has become readable.
     pub(super) fn after_write(&self, has_locks: bool) {
+        debug_assert!(!has_locks || self.is_set(), "the flag is set before a lock is readable");
         if !has_locks && self.is_set() {
             self.0.fetch_add(1, Ordering::SeqCst);
         }

@@ -197,6 +197,8 @@ impl ReplicaState {
         if covers != meta.last_log_id {
             return Err(self.unfit("the snapshot's data and metadata end at different log entries"));
         }
+        debug_assert!(covers >= self.applied(), "a snapshot never undoes applied entries");
+
         // From here on, only the generation number in the log determines which engine is current.
         // If `set_generation` fails, the log may refer to either the old or the new engine, so
         // neither may be removed.

@@ -153,6 +153,8 @@ impl CommandBatch<'_> {
                     self.remove(&key, document.version, Removal::Expired);
                 }
             }
+
+            debug_assert!(reference.members > 0, "a lease's reference counts each member row");
             self.delete_row(member);
             reference.members = reference.members.saturating_sub(1);
         }
@@ -191,6 +193,8 @@ impl CommandBatch<'_> {
         let latest = self.now.saturating_add(WAIT_MAX).as_millis();
         let latest = Timestamp::from_millis(latest - latest % ALIGNMENT_MS);
         reference.due = next.min(latest).max(self.now);
+        debug_assert!(reference.due >= self.clock, "no timer is set before the shard's clock");
+
         self.put_row(timer_key(reference.due, id), vec![reference.is_revoked.into()], None);
         self.put_row(reference_key(id), reference.encode(), None);
     }

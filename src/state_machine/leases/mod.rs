@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use self::members::Work;
 use self::rows::{COUNT, END, LEASE, LeaseRow, decode_count, lease_key, malformed};
-use super::{CommandBatch, Removal};
 use super::record::RowKey;
+use super::{CommandBatch, Removal};
 use crate::command::{
     LeaseBacklog, LeaseCommand, LeaseError, LeaseOutcome, LeaseRef, LeaseUser, Postponement,
     TtlSeconds,
@@ -79,7 +79,10 @@ impl CommandBatch<'_> {
         if self.lease_row(id)?.is_none() {
             return Ok(());
         }
-        self.set_lease_count(self.lease_count()?.saturating_sub(1));
+
+        let count = self.lease_count()?;
+        debug_assert!(count > 0, "each lease row is counted");
+        self.set_lease_count(count.saturating_sub(1));
         self.delete_row(lease_key(id));
         self.schedule(id, self.now)
     }

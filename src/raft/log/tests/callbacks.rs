@@ -139,6 +139,13 @@ fn leader_bounded_stream_ends_when_the_leader_changes() {
     let mut log = filled(&store, GroupId(1), 0..600);
     let vote = Vote::new_committed(2, 3);
     done(&store, log.save_vote(&vote)).expect("saved");
+    let read = |log: &mut GroupLog, range: std::ops::Range<u64>| {
+        now(async {
+            log.leader_bounded_stream(*vote.leader_id(), range).await.collect::<Vec<_>>().await
+        })
+    };
+    assert_eq!(read(&mut log, 300..600).iter().filter(|entry| entry.is_ok()).count(), 300);
+
     let mut reader = log.clone();
     let mut seen = 0;
     let error = now(async {
@@ -163,14 +170,7 @@ fn leader_bounded_stream_ends_when_the_leader_changes() {
     assert_eq!(seen, 300);
     let expected = LeaderChanged::new(*vote.leader_id(), Some(Vote::new(3, 1)));
     assert!(matches!(error, LeaderBoundedStreamError::LeaderChanged(found) if found == expected));
-    let read = |log: &mut GroupLog, range: std::ops::Range<u64>| {
-        now(async {
-            log.leader_bounded_stream(*vote.leader_id(), range).await.collect::<Vec<_>>().await
-        })
-    };
     assert!(matches!(read(&mut log, 0..3)[..], [Err(_)]), "not committed, another leader");
-    done(&store, log.save_vote(&vote)).expect("saved");
-    assert_eq!(read(&mut log, 300..600).iter().filter(|entry| entry.is_ok()).count(), 300);
 }
 
 /// A reader that uses openraft's default `get_key_log_ids`, which searches the entries.
