@@ -24,9 +24,11 @@ impl Node {
         let interval = self.settings.election_timeout / HEARTBEATS_PER_TIMEOUT;
         loop {
             next_heartbeat(interval).await;
-            let (now, replicas) = (Instant::now(), self.replicas.load_full());
+            let now = Instant::now();
+            let replicas = self.replicas.load_full();
             let idle = replicas.values().filter_map(|it| Some((it, it.check_idle(now)?)));
             let idle: Vec<_> = idle.collect();
+
             let mut pulses = BTreeMap::<&NodeName, Vec<QuiescedFollower>>::new();
             for (leader, (last, members)) in &idle {
                 for (replica, node) in members.nodes().filter(|(id, _)| **id != leader.id()) {
@@ -35,6 +37,7 @@ impl Node {
                     pulses.entry(node).or_default().push(sleeper);
                 }
             }
+
             let sent = pulses
                 .into_iter()
                 .map(|(node, pulse)| self.send_coalesced_heartbeat(node, pulse, interval));
@@ -43,6 +46,7 @@ impl Node {
                     leader.wake();
                 }
             }
+
             for (leader, _) in idle {
                 leader.quiesce_as_leader(now);
             }
@@ -74,7 +78,8 @@ impl Node {
         from: &NodeName,
         pulse: &[QuiescedFollower],
     ) -> Reply {
-        let (now, replicas) = (Instant::now(), self.replicas.load());
+        let now = Instant::now();
+        let replicas = self.replicas.load();
         let stays_awake = |sleeper: &&QuiescedFollower| {
             let replica = replicas.get(&sleeper.group).filter(|it| it.id() == sleeper.replica);
             !replica.is_some_and(|replica| replica.quiesce_as_follower(from, sleeper.last, now))

@@ -105,6 +105,7 @@ pub fn check_meta(
     if table.replica(GroupId::META).is_none() || table.is_lost(GroupId::META) {
         return Ok(None);
     }
+
     let read = || -> Result<()> {
         let log = Arc::new(log.group(GroupId::META));
         let state = ReplicaState::open(Arc::clone(environment), GroupId::META, log)?;
@@ -153,12 +154,13 @@ impl Node {
             "{}: the local replica is corrupt and was not started: {what}",
             ShardId(id.0)
         );
-        if self.is_alone.load(Ordering::Acquire) {
+        if self.is_standalone.load(Ordering::Acquire) {
             tracing::error!(
                 "{} is unavailable, but all other shards are served: {RESTORE}",
                 ShardId(id.0)
             );
         }
+
         if let Some(route) = self.route(id) {
             // Clients see only the path relative to the data directory.
             let directory = format!("{}/", self.directory.display());
@@ -171,6 +173,7 @@ impl Node {
                 .with("shard", ShardId(id.0).public_number());
             route.set_corruption(Some(error));
         }
+
         self.corrupt_replicas.lock().insert(id, CorruptReplica::new(replica, what, false));
     }
 
@@ -253,17 +256,19 @@ impl Node {
     /// Describes this node's corrupt replicas, and the corrupt files that were moved aside.
     /// Performs blocking I/O.
     pub fn damage(&self) -> Vec<String> {
-        let is_alone = self.is_alone.load(Ordering::Acquire);
-        let next = if is_alone { RESTORE } else { "the other nodes will replace the replica" };
+        let is_standalone = self.is_standalone.load(Ordering::Acquire);
+        let next = if is_standalone { RESTORE } else { "the other nodes will replace the replica" };
         let describe = |(id, damage): (&GroupId, &CorruptReplica)| {
             let next = damage.refused.as_deref().unwrap_or(next);
             format!("{id}: {}; {next}", damage.what)
         };
         let damages = self.corrupt_replicas.lock().clone();
         let mut all: Vec<_> = damages.iter().map(describe).collect();
-        let next = if is_alone { RESTORE } else { AWAITS_MAJORITY };
+
+        let next = if is_standalone { RESTORE } else { AWAITS_MAJORITY };
         let scrubbed = self.scrub_findings().into_iter().filter(|it| !damages.contains_key(&it.0));
         all.extend(scrubbed.map(|(id, what)| format!("{id}: {what}; {next}")));
+
         let aside = set_aside(&*self.settings.fs, &self.directory);
         all.extend(aside.into_iter().map(|path| {
             format!(

@@ -32,11 +32,13 @@ const FULL_GARBAGE_PERCENT: u8 = 1;
 impl Node {
     /// Monitors the free disk space, as the module documentation describes.
     pub(super) async fn relieve_disk_pressure(self: Arc<Self>) {
-        let (mut handled, mut handled_at) = (DiskPressure::None, Instant::now());
+        let mut handled = DiskPressure::None;
+        let mut handled_at = Instant::now();
         loop {
             let pressure = self.settings.room.pressure();
             if pressure > handled || handled_at.elapsed() >= REPEAT_INTERVAL {
-                (handled, handled_at) = (pressure, Instant::now());
+                handled = pressure;
+                handled_at = Instant::now();
                 match pressure {
                     DiskPressure::None | DiskPressure::Near => {}
                     DiskPressure::Low => self.environment.reclaim_space(LOW_GARBAGE_PERCENT),
@@ -46,6 +48,7 @@ impl Node {
                     }
                 }
             }
+
             sleep(pressure.poll_interval()).await;
         }
     }

@@ -41,14 +41,20 @@ struct Cutoffs {
 impl Node {
     /// Takes snapshots and purges the logs, as the module documentation describes.
     pub(super) async fn compact_logs(self: Arc<Self>) {
-        let (mut trimmed_at, mut marked_at) = (Instant::now(), Instant::now());
+        let mut trimmed_at = Instant::now();
+        let mut marked_at = Instant::now();
         // The segments that were active when the previous and the current grace period began.
-        let (mut aged, mut marked) = (0, self.log.active_segment());
+        let mut aged = 0;
+        let mut marked = self.log.active_segment();
         let mut released = 0;
+
         loop {
             if marked_at.elapsed() >= GRACE_PERIOD {
-                (aged, marked, marked_at) = (marked, self.log.active_segment(), Instant::now());
+                aged = marked;
+                marked = self.log.active_segment();
+                marked_at = Instant::now();
             }
+
             let pressure = self.settings.room.pressure();
             let soft = self.log.cutoff(self.limits.log_bytes / SOFT_LIMIT_DIVISOR);
             let cutoffs = Cutoffs {
@@ -59,8 +65,10 @@ impl Node {
             if cutoff > released && self.log.release_before(cutoff) {
                 released = cutoff;
             }
+
             self.compact_logs_once(cutoffs).await;
             sleep(pressure.poll_interval()).await;
+
             if trimmed_at.elapsed() >= TRIM_INTERVAL {
                 trimmed_at = Instant::now();
                 self.log.trim();
@@ -70,10 +78,12 @@ impl Node {
 
     async fn compact_logs_once(&self, cutoffs: Cutoffs) {
         let replicas = self.replicas.load_full();
-        let (mut grown, mut pinning) = (Vec::new(), Vec::new());
+        let mut grown = Vec::new();
+        let mut pinning = Vec::new();
         for replica in replicas.values() {
             let excess = self.last_excess_entry(replica, cutoffs);
             replica.purge_at_least(excess, self.settings.log_keep).await;
+
             let needs_snapshot = excess > 0 && {
                 let status = replica.status();
                 status.snapshot_index < excess.min(status.applied_index)
@@ -84,6 +94,7 @@ impl Node {
                 grown.push(replica);
             }
         }
+
         // Oldest first, because a segment can be deleted only after all earlier segments.
         pinning.sort_by_cached_key(|replica| self.log.oldest_segment(replica.group()));
         pinning.truncate(PINNING_SNAPSHOTS_MAX);

@@ -125,8 +125,16 @@ impl Meta {
         // Do not trust the stored user list until it is revalidated, because the users may have
         // changed while this node was down.
         access.freshness.trust_until(Some(Duration::ZERO));
-        let (known, updated, users) = (RwLock::default(), Notify::new(), Mutex::default());
-        Self { route, shards, known, updated, users, access, change_timeout }
+
+        Self {
+            route,
+            shards,
+            known: RwLock::default(),
+            updated: Notify::new(),
+            users: Mutex::default(),
+            access,
+            change_timeout,
+        }
     }
 
     /// The route to the group.
@@ -341,6 +349,7 @@ impl Meta {
             }
             found => found?,
         };
+
         if let Some(newer) = newer {
             self.access.follow(Some(&newer.document));
             *users = Some(newer);
@@ -410,12 +419,14 @@ impl Meta {
                         if let Err(error) = self.reload_users(false) {
                             tracing::error!(%error, "the cluster's users cannot be read");
                         }
+
                         // If the local replica has no user list, check with a linearizable read,
                         // because the replica may only be lagging.
                         if self.users().is_none() && self.state().is_some() {
                             let _ = tokio::time::timeout(pause, self.confirm::<Document>()).await;
                         }
                     }
+
                     replica.applied_beyond(applied, pause).await;
                 }
             }

@@ -201,7 +201,7 @@ pub struct Node {
     /// The data directory.
     directory: PathBuf,
     /// True if the node was standalone in the last reconciliation round.
-    is_alone: AtomicBool,
+    is_standalone: AtomicBool,
     bootstrap: Option<Bootstrap>,
 }
 
@@ -222,6 +222,7 @@ impl Node {
         let directory = options.directory;
         let table = blocking(|| ReplicaTable::open(fs, directory.clone()));
         let table = table.map_err(damaged)?;
+
         let patience = settings.election_timeout * meta::CHANGE_TIMEOUTS;
         let (meta_replica, founding) = match origin {
             Origin::Founder { meta, voters, state, users } => {
@@ -230,6 +231,7 @@ impl Node {
             Origin::Newcomer { meta } => (Some(meta), None),
             Origin::Member => (None, None),
         };
+
         let node = Arc::new(Self {
             meta: Arc::new(Meta::new(
                 ShardRoute::new(GroupId::META),
@@ -255,15 +257,17 @@ impl Node {
             health: Arc::default(),
             split_policy: OnceLock::new(),
             directory,
-            is_alone: AtomicBool::new(options.is_alone),
+            is_standalone: AtomicBool::new(options.is_alone),
             bootstrap: founding,
         });
+
         let pacers = Arc::default();
         for route in node.all_routes() {
             route.set_health_table(&node.health);
             route.activate(&node.settings, Arc::clone(&pacers));
         }
         ShardRoute::share_reads(&node.routes, &node.settings);
+
         node.open_held(meta_replica).await?;
         Ok(node)
     }
@@ -284,6 +288,7 @@ impl Node {
                 let _ = stopping.run_until_cancelled(work).await;
             })
         };
+
         vec![
             run(Box::pin(Arc::clone(&self.meta).follow(self.settings.election_timeout))),
             run(Box::pin(Arc::clone(self).keep_users_confirmed())),
@@ -408,6 +413,7 @@ impl Node {
             // Do not ask for a restart, because it would hit the same corruption again.
             Some(_) => None,
         };
+
         // Skip quiesced replicas, because they do no work that could fail.
         let failed = || replicas.values().filter(|it| !it.is_asleep()).find_map(why);
         self.log.failure().or_else(failed).or_else(|| self.meta_restart_reason())

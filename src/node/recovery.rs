@@ -89,6 +89,7 @@ impl Recovery {
             let message = "none of these nodes has received the cluster state, so there is no data to recover";
             Error::new(Reason::FailedPrecondition, message)
         })?;
+
         let find =
             |shard: ShardId| Ok(RecoverableShard { shard, from: latest(&left, GroupId(shard.0))? });
         let shards = state.serving().map(|(shard, _)| find(shard)).collect::<Result<_>>()?;

@@ -65,6 +65,7 @@ impl Node {
             let message = "the data directory holds replicas, but no replicas.json that lists them: it was written by an earlier version, or the file is lost; restore it from a backup, or empty the directory and join under a new name";
             return Err(Error::new(Reason::Corruption, message));
         }
+
         if let Some(meta) = meta {
             self.exchange_lost_meta(meta).await?;
         }
@@ -75,12 +76,15 @@ impl Node {
             }
             table.held()
         };
+
+        // Remove the data of replicas whose erasure was interrupted.
         for group in self.log.groups() {
             if !held.contains_key(&group) {
                 self.log.forget(group).await.map_err(disk)?;
             }
         }
         blocking(|| ReplicaState::remove_others(&*self.environment, &held))?;
+
         for (group, replica) in held {
             self.open_unless_corrupt(group, replica).await?;
         }
@@ -132,8 +136,11 @@ impl Node {
             blocking(|| self.restore_clock(&state, log_term));
             state.set_version_4_rules(self.has_version_4_rules());
         }
-        let (settings, mode) = (self.settings.clone(), self.start_mode(id, replica_id));
-        let replica = Replica::start(id, replica_id, log, state, settings, mode).await?;
+
+        let mode = self.start_mode(id, replica_id);
+        let replica =
+            Replica::start(id, replica_id, log, state, self.settings.clone(), mode).await?;
+
         if let Some(route) = self.route(id) {
             route.set_local_replica(Some(Arc::clone(&replica)));
         }
@@ -149,11 +156,13 @@ impl Node {
         loop {
             let version = self.meta.version();
             let outcome = self.reconcile_once(&mut work).await;
+
             let failed = outcome.err().map(|error| error.to_string()).unwrap_or_default();
             if failed != work.failed && !failed.is_empty() {
                 tracing::warn!("failed to create or erase replicas: {failed}; retrying");
             }
             work.failed = failed;
+
             let busy = !work.new_since.is_empty() || !work.leftovers.is_empty();
             let pause = if busy { BUSY_INTERVAL } else { POLL_INTERVAL };
             let changed = timeout(pause, self.meta.changed(version));
@@ -170,6 +179,7 @@ impl Node {
         self.remove_leftovers(work);
         let Some(state) = self.meta.state() else { return Ok(()) };
         self.reconcile_mode(&state).await?;
+
         let own = &self.settings.node;
         let mut unwanted = Vec::new();
         for route in &self.routes {
@@ -179,12 +189,15 @@ impl Node {
             if voters.is_none_or(|voters| *route.replicas() != *voters) {
                 route.set_replicas(voters.cloned().unwrap_or_default());
             }
+
             route.barrier().set_mixed(!state.allows(Feature::SharedBarriers));
             route.set_token_checksums(state.allows(Feature::TokenChecksums));
             if let Some(replica) = self.replica(id) {
                 replica.state().set_version_4_rules(self.has_version_4_rules());
             }
-            let (held, wanted) = (self.table.lock().replica(id), state.replica_on(shard, own));
+
+            let held = self.table.lock().replica(id);
+            let wanted = state.replica_on(shard, own);
             match (held, wanted) {
                 (Some(held), wanted) if wanted != Some(held) => unwanted.push((id, held)),
                 (None, Some(wanted)) if !work.leftovers.contains_key(&id) => {
@@ -197,7 +210,9 @@ impl Node {
             }
             self.bootstrap_shard(work, id, &state).await?;
         }
+
         if !unwanted.is_empty() {
+            // Erasure is irreversible, so confirm the cached state with a linearizable read.
             let blind = injected_bugs::is(Bug::BlindErase);
             let confirmed = if blind { Arc::clone(&state) } else { self.meta.confirmed().await? };
             for (id, held) in unwanted {
@@ -206,6 +221,7 @@ impl Node {
                 }
             }
         }
+
         self.record_runtime_corruption();
         Ok(())
     }
@@ -224,17 +240,20 @@ impl Node {
     async fn erase(&self, work: &mut ReconcileState, id: GroupId) -> Result<()> {
         blocking(|| self.table.lock().erase(id)).map_err(disk)?;
         tracing::info!(group = %id, "erasing the local replica");
+
         if let Some(route) = self.route(id) {
             route.set_local_replica(None);
         }
         let mut replicas = (**self.replicas.load()).clone();
         let replica = replicas.remove(&id);
         self.replicas.store(Arc::new(replicas));
+
         // Clear the corruption record only after the replica is removed from the node's replica
         // map, so that a consistency check cannot mark the replica as faulty again.
         let was_damaged = self.clear_corruption(id);
         work.leftovers.insert(id, was_damaged);
         work.new_since.remove(&id);
+
         if let Some(replica) = replica {
             replica.stop().await;
         }
@@ -249,6 +268,7 @@ impl Node {
                 if !keep {
                     return ReplicaState::remove(environment, *id).is_ok();
                 }
+
                 let aside = ReplicaState::set_aside(environment, *id);
                 for path in aside.iter().flatten() {
                     tracing::warn!(
@@ -268,6 +288,7 @@ impl Node {
         let (Some(founding), Some(replica)) = (&self.bootstrap, self.replica(GroupId::META)) else {
             return Ok(());
         };
+
         if replica.is_new() && founding.voters.contains_key(&replica.id()) {
             let first = founding.voters.first_key_value().map(|(replica, _)| *replica);
             if self.is_due(work, GroupId::META, first == Some(replica.id())) {
@@ -276,6 +297,7 @@ impl Node {
         } else {
             work.new_since.remove(&GroupId::META);
         }
+
         if self.meta.state().is_none() && replica.is_leader() {
             self.meta.begin(&founding.state, founding.users.as_ref()).await?;
         }

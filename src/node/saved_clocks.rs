@@ -267,13 +267,15 @@ impl Node {
 
     /// Writes the file if it is outdated or the node `is_stopping`. Returns false if that fails.
     pub(crate) fn save_clocks(&self, is_stopping: bool) -> bool {
-        let (machine, replicas) = (&self.settings.clock, self.replicas());
+        let machine = &self.settings.clock;
+        let replicas = self.replicas();
         let peers_can_sync =
             self.allows(Feature::ClockSync) || self.saved_clocks.lock().file.peers_can_sync;
 
         let mut shards = BTreeMap::new();
         for replica in &replicas {
-            let (clock, now) = (replica.state().clock(), replica.now());
+            let clock = replica.state().clock();
+            let now = replica.now();
             clock.set_peers_can_sync(peers_can_sync);
             if now != Timestamp::BEGINNING {
                 let term = replica.vote_term();

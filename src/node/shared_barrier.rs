@@ -122,21 +122,25 @@ pub(crate) async fn pause_writes(
 ) -> Result<()> {
     let terms = routes.iter().map(|route| leader_term(route)).collect::<Result<Vec<_>>>()?;
     let mut guard = ReleaseGuard { routes, id };
+
     let paused = routes.iter().zip(terms).map(async |(route, term)| {
         let barrier = route.barrier();
         barrier.state.lock().waiting.insert(id);
         let turn = barrier.wait_for_admission(route, admission, deadline).await?;
+
         // Fail if leadership changed during the wait, because the coordinator may already hold a
         // write barrier for this shard on the other leader.
         if leader_term(route)? != term {
             return Err(not_led(route.id()));
         }
+
         let settled = barrier.join(route, id, turn)?;
         if timeout_at(deadline, settled.cancelled()).await.is_ok() && barrier.is_held_by(id) {
             return Ok(());
         }
         Err(not_paused(route))
     });
+
     try_join_all(paused).await?;
     guard.routes = &[];
     Ok(())
@@ -200,6 +204,7 @@ impl SharedBarrier {
                     let locked = timeout_at(deadline, Arc::clone(&self.turn).lock_owned()).await;
                     turn = Some(locked.map_err(|_| over_budget(route, COOLDOWN_MAX))?);
                 }
+
                 let arrived = Instant::now();
                 loop {
                     let wait = self.state.lock().gate_wait(arrived);
@@ -226,15 +231,19 @@ impl SharedBarrier {
         if barrier.is_some_and(|barrier| !barrier.still_leads()) {
             state.end_pause();
         }
+
         let is_holder = state.pause.as_ref().is_some_and(|pause| pause.holders.contains_key(&id));
         if !(state.waiting.remove(&id) || is_holder) || state.interrupted.contains(&id) {
             return Err(not_paused(route));
         }
+
         if let Some(pause) = &mut state.pause {
             pause.holders.entry(id).or_insert(turn);
             return Ok(pause.settled.clone());
         }
-        let (since, ended) = (Instant::now(), CancellationToken::new());
+
+        let since = Instant::now();
+        let ended = CancellationToken::new();
         let settled = ended.child_token();
         state.pauses += 1;
         state.pause = Some(Pause {
@@ -245,6 +254,7 @@ impl SharedBarrier {
             _ended: ended.clone().drop_guard(),
         });
         let task = PauseTask { route: Arc::clone(route), number: state.pauses };
+
         // Unlock before spawning, because a runtime that is shutting down drops the task
         // immediately, and the task's destructor takes the same lock.
         drop(state);
@@ -259,7 +269,8 @@ impl BarrierState {
     /// Returns how much longer a request to pause shard 0 must wait for the rate limit, assuming
     /// that any current pause ends now. `arrived` is when the request began to wait.
     fn gate_wait(&self, arrived: Instant) -> Duration {
-        let (now, mut budget) = (Instant::now(), self.budget);
+        let now = Instant::now();
+        let mut budget = self.budget;
         match &self.pause {
             // Another request started the current pause while this request was waiting, so this
             // request can share the pause immediately.
@@ -267,6 +278,7 @@ impl BarrierState {
             Some(pause) => budget.charge(pause.since, now),
             None => {}
         }
+
         // Cap the delay that the soft rate limit imposes at `COOLDOWN_MAX`. Otherwise other
         // requests, which pause writes without waiting for the rate limit, could starve this
         // request.

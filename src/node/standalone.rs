@@ -30,10 +30,10 @@ use crate::raft::types::{GroupId, ReplicaId};
 use crate::types::ShardId;
 use crate::wal::Level;
 
-/// True if `replica` must restart to match the node's mode, which is standalone if `is_alone` is
+/// True if `replica` must restart to match the node's mode, which is standalone if `is_standalone` is
 /// true and replicated otherwise.
-fn needs_restart(replica: &Replica, is_alone: bool) -> bool {
-    if is_alone {
+fn needs_restart(replica: &Replica, is_standalone: bool) -> bool {
+    if is_standalone {
         // Also restart a stopped replica, which is left behind if a mode switch fails halfway.
         replica.could_be_standalone() || replica.is_stopped_standalone()
     } else {
@@ -44,9 +44,10 @@ fn needs_restart(replica: &Replica, is_alone: bool) -> bool {
 impl Node {
     /// Returns the mode in which to start a replica that the node is opening.
     pub(super) fn start_mode(&self, id: GroupId, replica_id: ReplicaId) -> StartMode {
-        if !self.is_alone.load(Ordering::Acquire) {
+        if !self.is_standalone.load(Ordering::Acquire) {
             return StartMode::WithOthers;
         }
+
         let is_founder = match id {
             GroupId::META => self.bootstrap.as_ref().is_some_and(|founding| {
                 founding.voters.len() == 1 && founding.voters.contains_key(&replica_id)
@@ -68,32 +69,33 @@ impl Node {
     pub(super) async fn reconcile_mode(&self, state: &ClusterState) -> Result<()> {
         // Stay in replicated mode during a shard split, because a split requires replicas that run
         // under openraft.
-        let is_alone = state.members.len() == 1 && !state.is_splitting();
-        if self.is_alone.swap(is_alone, Ordering::AcqRel) != is_alone {
+        let is_standalone = state.members.len() == 1 && !state.is_splitting();
+        if self.is_standalone.swap(is_standalone, Ordering::AcqRel) != is_standalone {
             tracing::info!(
                 "{}",
-                if is_alone {
+                if is_standalone {
                     "switching to standalone mode"
                 } else {
                     "switching to replicated mode"
                 }
             );
-            if !is_alone && self.settings.safety < Level::Sync {
+            if !is_standalone && self.settings.safety < Level::Sync {
                 tracing::warn!(
                     "kvstore.storage.sync applies only to a standalone node: every write is synced from now on"
                 );
             }
         }
+
         for replica in self.replicas.load_full().values() {
-            if needs_restart(replica, is_alone) {
-                self.restart_in_other_mode(replica, is_alone).await?;
+            if needs_restart(replica, is_standalone) {
+                self.restart_in_other_mode(replica, is_standalone).await?;
             }
         }
         Ok(())
     }
 
     /// Restarts a replica in the other mode.
-    async fn restart_in_other_mode(&self, old: &Arc<Replica>, is_alone: bool) -> Result<()> {
+    async fn restart_in_other_mode(&self, old: &Arc<Replica>, is_standalone: bool) -> Result<()> {
         let id = old.group();
         let Some(route) = self.route(id) else { return Ok(()) };
         route.divert(None);
@@ -103,18 +105,21 @@ impl Node {
             route.set_local_replica(Some(Arc::clone(old)));
             return Ok(());
         };
-        if !needs_restart(old, is_alone) {
+        if !needs_restart(old, is_standalone) {
             return Ok(());
         }
+
         old.stop().await;
-        if !is_alone {
+        if !is_standalone {
             // Sync first, because standalone mode may leave unsynced entries and Raft treats the
             // log as durable.
             blocking(|| self.log.sync()).map_err(|error| {
                 Error::new(Reason::ReadOnly, format!("the log cannot be synced: {error}"))
             })?;
         }
-        let mode = if is_alone { StartMode::AloneIfOnlyMember } else { StartMode::LeadsOthers };
+
+        let mode =
+            if is_standalone { StartMode::AloneIfOnlyMember } else { StartMode::LeadsOthers };
         let replica = Replica::start(
             id,
             old.id(),
@@ -132,6 +137,7 @@ impl Node {
                 return Err(error);
             }
         };
+
         let leads = async {
             while !replica.is_leader() {
                 sleep(RETRY_PAUSE / 10).await;
@@ -140,6 +146,7 @@ impl Node {
         // Ignore a timeout: if the election takes longer, clients wait for a leader as usual.
         let _ = timeout(self.settings.election_timeout, leads).await;
         tracing::debug!(group = %id, alone = replica.is_alone(), "restarted the local replica");
+
         let mut replicas = (**self.replicas.load()).clone();
         replicas.insert(id, Arc::clone(&replica));
         self.replicas.store(Arc::new(replicas));

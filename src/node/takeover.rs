@@ -45,8 +45,10 @@ pub fn take_over(
         .numbered()
         .filter_map(|(shard, _)| Some((GroupId(shard.0), state.replica_on(shard, node)?)))
         .collect();
+
     let groups: Vec<_> = replicas.keys().copied().collect();
     ReplicaState::raise_versions(environment, &groups, SystemClock.now())?;
+
     for (group, replica) in replicas {
         let voters = vec![BTreeSet::from([replica])];
         let members = Membership::new(voters, BTreeMap::from([(replica, node.clone())]));
@@ -56,6 +58,7 @@ pub fn take_over(
             table.hold(group, replica).map_err(failed)?;
         }
     }
+
     if let (None, Some(member)) = (table.replica(GroupId::META), state.members.get(node)) {
         table.hold(GroupId::META, member.meta).map_err(failed)?;
     }

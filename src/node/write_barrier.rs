@@ -86,19 +86,15 @@ pub async fn hold(routes: &[Arc<ShardRoute>]) -> Result<Vec<WriteBarrier>> {
         Ok((Arc::clone(route), replica.ok_or_else(|| not_led(route.id()))?))
     };
     let led = routes.iter().map(led).collect::<Result<Vec<_>>>()?;
+
     if injected_bugs::is(Bug::NoWriteBarrier) {
         let held = led.into_iter().map(|(route, replica)| {
-            let reign = replica.leader_term().ok_or_else(|| not_led(route.id()))?;
-            Ok(WriteBarrier {
-                route,
-                replica,
-                leader_term: reign,
-                since,
-                _stopped: BarrierGuard::Nothing,
-            })
+            let leader_term = replica.leader_term().ok_or_else(|| not_led(route.id()))?;
+            Ok(WriteBarrier { route, replica, leader_term, since, _stopped: BarrierGuard::Nothing })
         });
         return held.collect();
     }
+
     let committers = match led.iter().find(|(_, replica)| replica.is_alone()) {
         Some((route, _)) => Some(route.committers()?.hold().await),
         None => None,
@@ -110,9 +106,10 @@ pub async fn hold(routes: &[Arc<ShardRoute>]) -> Result<Vec<WriteBarrier>> {
             }
             _ => BarrierGuard::Route(route.pause().await.ok_or_else(|| not_led(route.id()))?),
         };
+
         // Read the leader term only after the last write was applied.
-        let reign = replica.leader_term().ok_or_else(|| not_led(route.id()))?;
-        Ok(WriteBarrier { route, replica, leader_term: reign, since, _stopped: stopped })
+        let leader_term = replica.leader_term().ok_or_else(|| not_led(route.id()))?;
+        Ok(WriteBarrier { route, replica, leader_term, since, _stopped: stopped })
     });
     try_join_all(held).await
 }

@@ -46,6 +46,7 @@ impl Node {
         let shard = self.meta.state().and_then(|state| state.client_number(ShardId(group.0)));
         let shard = (group != GroupId::META).then(|| shard.unwrap_or(ShardId(group.0)));
         let mut report = GroupReport::new(group, shard);
+
         let check = CheckId { id: new_id(), group };
         match self.replicas_to_check(group).await {
             Ok(replicas) => {
@@ -57,6 +58,7 @@ impl Node {
             }
             Err(error) => error.message().clone_into(&mut report.detail),
         }
+
         self.settings.metrics.checks.count(report.verdict.as_str());
         log(&report);
         report
@@ -91,6 +93,7 @@ impl Node {
     fn replicas_in(&self, state: &ClusterState, group: GroupId) -> Result<Vec<ReplicaReport>> {
         require_feature(state)?;
         let missing = || Error::new(Reason::FailedPrecondition, format!("{group} does not exist"));
+
         let mut replicas = Vec::new();
         if group == GroupId::META {
             let voters = self.replica(group).ok_or_else(missing)?.voters();
@@ -113,6 +116,7 @@ impl Node {
             }
             replicas.sort_by(|a, b| a.node.cmp(&b.node));
         }
+
         Ok(replicas)
     }
 
@@ -126,6 +130,7 @@ impl Node {
         if replicas.iter().all(|replica| replica.status != ReplicaStatus::Ok) {
             return;
         }
+
         let proposed = match self.propose_check(check).await {
             // A leader change can lose the entry, so propose it again. A duplicate entry is
             // harmless.
@@ -134,6 +139,7 @@ impl Node {
             }
             proposed => proposed,
         };
+
         let mut results = Vec::new();
         for replica in replicas.iter_mut().filter(|it| it.status == ReplicaStatus::Ok) {
             results.push(self.collect_result(check, replica, proposed.as_ref().err()));
@@ -154,8 +160,13 @@ impl Node {
             return Ok(Outcome::Error("the node is degraded".to_owned()));
         }
 
-        let (id, group, replica) = (check.id, check.group.0, to.replica);
-        self.call_check(&to.node, CheckRequest { id, group, replica, action: Some(action) }).await
+        let request = CheckRequest {
+            id: check.id,
+            group: check.group.0,
+            replica: to.replica,
+            action: Some(action),
+        };
+        self.call_check(&to.node, request).await
     }
 
     async fn prepare_replica(&self, check: CheckId, replica: &mut ReplicaReport) {
@@ -203,14 +214,18 @@ impl Node {
         replica: &ReplicaReport,
     ) -> Result<CheckResult, String> {
         let wait_max = self.settings.election_timeout * WAIT_TIMEOUTS;
-        let (mut responded, mut progressed) = (Instant::now(), Instant::now());
-        let (mut steps, mut pause) = (0, POLL_MIN);
+        let mut responded = Instant::now();
+        let mut progressed = Instant::now();
+        let mut steps = 0;
+        let mut pause = POLL_MIN;
+
         loop {
             match self.send(check, replica, Action::Poll(true)).await {
                 Ok(Outcome::Progress(progress)) => {
                     responded = Instant::now();
                     if progress.steps > steps {
-                        (steps, progressed) = (progress.steps, responded);
+                        steps = progress.steps;
+                        progressed = responded;
                     } else if steps == 0 && progressed.elapsed() > wait_max {
                         return Err(format!(
                             "the replica did not apply the check's log entry within {wait_max:?}; the replica lags or has installed a snapshot"
@@ -225,6 +240,7 @@ impl Node {
                 Err(reason) if responded.elapsed() > wait_max => return Err(reason),
                 Err(_) => {}
             }
+
             sleep(pause).await;
             pause = POLL_MAX.min(pause * 2);
         }
@@ -255,6 +271,7 @@ impl Node {
             Verdict::Diverged | Verdict::NoMajority => CheckOutcome::Mismatch { index, diverged },
             Verdict::Inconclusive | Verdict::Corrupt => CheckOutcome::Incomplete,
         };
+
         let recorded = self.meta.change(|state| {
             state.finish_check(report.group.0, started_ms, &outcome);
             Ok(())
@@ -290,7 +307,8 @@ fn into_result(outcome: Outcome) -> Result<CheckResult, String> {
 fn set_result(replica: &mut ReplicaReport, result: Result<CheckResult, String>) {
     match result {
         Ok(CheckResult { digest, verified_bytes, corruption }) => {
-            (replica.digest, replica.verified_bytes) = (digest, verified_bytes);
+            replica.digest = digest;
+            replica.verified_bytes = verified_bytes;
             if !corruption.is_empty() {
                 replica.fail(ReplicaStatus::Corrupt, corruption);
             }
@@ -307,8 +325,10 @@ fn log(report: &GroupReport) {
     };
     let replicas: Vec<_> = report.replicas.iter().map(describe).collect();
     let details = if replicas.is_empty() { report.detail.clone() } else { replicas.join("; ") };
+
     let name = report.shard.map_or_else(|| report.group.to_string(), |shard| shard.to_string());
-    let (index, result) = (report.index, report.verdict.as_str());
+    let index = report.index;
+    let result = report.verdict.as_str();
     match report.verdict {
         Verdict::Consistent => tracing::info!(index, result, "consistency check of {name}"),
         Verdict::Inconclusive => {

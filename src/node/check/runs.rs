@@ -114,12 +114,14 @@ impl Node {
             let message = format!("this node is already checking {scope}; wait until it is done");
             return Err(Error::new(Reason::FailedPrecondition, message));
         }
+
         if runs.len() >= RUNS_MAX {
             runs.pop_front();
         }
         let id = new_id();
         runs.push_back(Run { id, shard, reports: Vec::new(), is_done: false });
         drop(runs);
+
         let node = Arc::clone(self);
         self.spawn(async move {
             let add = |report| node.update_run(|run| run.reports.push(report));
@@ -165,6 +167,7 @@ impl Node {
             let message = format!("node {coordinator} is not a member of the cluster");
             return Err(Error::new(Reason::FailedPrecondition, message));
         }
+
         let action = Some(Action::ReportOffset(offset));
         let request = CheckRequest { id, action, ..CheckRequest::default() };
         let malformed = || Error::new(Reason::Internal, "malformed report of a consistency check");
@@ -184,6 +187,7 @@ impl Node {
     pub(crate) async fn check_on_schedule(&self, interval: Duration, start_delay: Duration) {
         let interval_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX);
         sleep(start_delay).await;
+
         loop {
             sleep(SCHEDULE_PAUSE).await;
             let now_ms = self.settings.clock.now().as_millis();
@@ -193,6 +197,7 @@ impl Node {
             if !is_due {
                 continue;
             }
+
             // Record the start of the check before running it, so that a check that never finishes
             // cannot starve the other groups.
             match self.meta.change(|state| Ok(state.claim_check(now_ms, interval_ms))).await {

@@ -95,7 +95,8 @@ impl ReplicaReport {
     }
 
     pub(super) fn fail(&mut self, status: ReplicaStatus, detail: String) {
-        (self.status, self.detail) = (status, detail);
+        self.status = status;
+        self.detail = detail;
     }
 }
 
@@ -136,6 +137,7 @@ impl GroupReport {
             };
             return;
         }
+
         let majority =
             hashes.into_iter().find(|it| self.is_majority(|replica| hash(replica) == Some(*it)));
         self.verdict = if majority.is_some() { Verdict::Diverged } else { Verdict::NoMajority };
@@ -192,6 +194,7 @@ impl GroupReport {
             }
             _ => return Vec::new(),
         };
+
         // Replace at most one meta group replica per check, because each replacement restarts a
         // node.
         let limit = if self.group == GroupId::META { 1 } else { usize::MAX };
@@ -210,6 +213,7 @@ impl GroupReport {
             verified_bytes: replica.verified_bytes,
             replacing: replica.is_replacing,
         };
+
         GroupCheck {
             shard: self.shard.map(|shard| shard.0),
             result: self.verdict.as_str().to_owned(),

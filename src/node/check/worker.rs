@@ -159,18 +159,22 @@ impl Node {
             return Ok(Outcome::Finished(CheckResult { corruption, ..CheckResult::default() }));
         }
         let local = self.replica_with_id(group, replica)?;
+
         let worker = &self.checks.worker;
-        let (now, mut jobs) = (Instant::now(), worker.jobs.lock());
+        let now = Instant::now();
+        let mut jobs = worker.jobs.lock();
         jobs.retain(|_, job| job.lease_end > now);
         let busy = || format!("the node already runs {JOBS_MAX} checks; try again later");
         if jobs.len() >= JOBS_MAX {
             return Err(busy());
         }
+
         let job = Job { id, group, replica, hasher: local.state().hasher_at_check(id) };
         worker.sender.try_send(job).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => busy(),
             mpsc::error::TrySendError::Closed(_) => "the node is stopping".to_owned(),
         })?;
+
         let progress = CheckProgress::default();
         jobs.insert(id, JobStatus { lease_end: self.lease_end(), progress, outcome: None });
         Ok(Outcome::Progress(progress))
@@ -210,6 +214,7 @@ impl Node {
             }
             Err(JobError::Aborted(reason)) => Outcome::Error(reason),
         };
+
         if let Some(status) = worker.jobs.lock().get_mut(&job.id) {
             status.outcome = Some(outcome);
         }
@@ -228,8 +233,8 @@ impl Node {
             }
         };
         self.run_steps(job, || hasher.step()).await?;
-        let (index, keys) = (hasher.index(), hasher.keys());
-        result.digest = Some(StateDigest { index, keys, hash: hasher.finish() });
+        result.digest =
+            Some(StateDigest { index: hasher.index(), keys: hasher.keys(), hash: hasher.finish() });
 
         let replica = self.replica_with_id(job.group, job.replica).map_err(JobError::Aborted)?;
         let scrub = replica.state().engine().scrub();

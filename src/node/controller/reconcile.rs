@@ -44,6 +44,7 @@ pub(crate) async fn reconcile_cluster(node: Arc<Node>) {
     loop {
         let version = node.meta().version();
         announcer.update(&node).await;
+
         let replica = node.meta().route().local_replica().filter(|replica| replica.is_leader());
         let mut pause = POLL_INTERVAL;
         match (replica, node.meta().state()) {
@@ -57,6 +58,7 @@ pub(crate) async fn reconcile_cluster(node: Arc<Node>) {
             }
             _ => watch = FailureDetector::default(),
         }
+
         let _ = timeout(pause, node.meta().changed(version)).await;
     }
 }
@@ -154,10 +156,13 @@ async fn reconcile_once(
     let answers = state.members.iter().filter(|(_, member)| answering.contains(&member.meta));
     let reached: BTreeSet<NodeName> = answers.map(|(name, _)| name.clone()).collect();
     watch.note(state, &reached);
+
     let absent = watch.silent_for(election_timeout * ABSENT_TIMEOUTS);
+    // Try each change on a copy first, so that a pass without changes proposes nothing.
     if state.clone().note_absence(&reached, &absent) {
         node.meta().change(|state| Ok(state.note_absence(&reached, &absent))).await?;
     }
+
     tracing::trace!(?reached, lag = ?replica.status().lag, "reconciling the cluster");
     give_up(node, state, &reached, watch).await?;
     if watch.is_upgrade_due(state) {
@@ -170,9 +175,11 @@ async fn reconcile_once(
     healthy.retain(|name| !node.meta().route().avoids(name));
 
     let gone = watch.silent_for(election_timeout * GONE_TIMEOUTS);
-    let (policy, epoch) = (node.split_policy(), state.placement.epoch);
+    let policy = node.split_policy();
+    let epoch = state.placement.epoch;
     let is_split_due = watch.split.is_due(policy, state, &healthy)
         && watch.split_space.is_open(node, state, &reached).await;
+
     let plan = |state: &mut ClusterState| {
         // The grace period is void if the members have changed since this pass read the state.
         let has_begun = is_split_due
@@ -219,10 +226,12 @@ async fn give_up(
         tracing::info!("node {name} is reachable again");
         node.meta().change(|state| state.restore(name)).await?;
     }
+
     let patience = Duration::from_secs(state.settings.replace_after_seconds);
     if patience.is_zero() {
         return Ok(());
     }
+
     for name in watch.replaceable_for(patience) {
         match state.clone().give_up(&name) {
             Ok(()) if is_lost(&&name) => {}

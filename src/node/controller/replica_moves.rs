@@ -37,6 +37,7 @@ pub(crate) async fn move_replicas(node: Arc<Node>) {
                 }
             }
         }
+
         if busy {
             sleep(STEP_INTERVAL).await;
         } else {
@@ -78,6 +79,7 @@ async fn advance_change(node: &Node, replica: &Replica) -> Result<()> {
     let Some(membership) = replica.committed_membership().filter(|_| reached) else {
         return Ok(());
     };
+
     let (voters, learners) = replicas(&membership);
     let as_of = index_of(&membership);
     if as_of > shard.as_of || shard.change.is_some() {
@@ -115,10 +117,12 @@ fn goal(replica: &Replica, shard: &Shard) -> Option<TargetMembership> {
     let membership = replica.committed_membership()?;
     let (voters, _) = replicas(&membership);
     let mut goal = TargetMembership { voters: voters.keys().copied().collect(), nodes: voters };
+
     let Some(ReplicaChange { add, remove, cancelled }) = &shard.change else { return Some(goal) };
     if *cancelled && add.is_none() {
         return Some(goal);
     }
+
     if let Some((replica, node)) = add {
         let votes = goal.voters.contains(replica);
         if *cancelled && !votes {

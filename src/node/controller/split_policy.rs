@@ -44,10 +44,12 @@ impl SplitTimer {
         state: &ClusterState,
         reached: &BTreeSet<NodeName>,
     ) -> bool {
-        let (delay, epoch) = (policy.delay(state), state.placement.epoch);
+        let delay = policy.delay(state);
+        let epoch = state.placement.epoch;
         let is_running = state.has_outgrown_one_shard()
             && (delay.is_zero() || state.is_settled())
             && state.clone().split_automatically(policy.preference, reached);
+
         self.0 = match self.0 {
             _ if !is_running => None,
             Some((known, since)) if known == epoch => Some((known, since)),
@@ -108,6 +110,7 @@ impl SplitAnnouncer {
             }
             self.logged = notice;
         }
+
         if state.lacks_split_preference(node.name(), policy.preference) {
             let published = node.meta().change(|state| {
                 state.publish_split_preference(node.name(), policy.preference);
@@ -123,7 +126,8 @@ impl SplitAnnouncer {
 /// Describes an upcoming or blocked split, or a setting that contradicts the cluster's layout.
 fn notice(policy: SplitPolicy, state: &ClusterState) -> Option<String> {
     if !state.awaits_split() {
-        let (configured, layout) = (policy.preference.key_groups, state.layout());
+        let configured = policy.preference.key_groups;
+        let layout = state.layout();
         return (configured.is_some() && configured != layout.key_groups).then(|| format!(
             "this node is configured for {}, but uses the cluster's layout, which is fixed at {layout}; correct or remove kvstore.hash-ring.key-group-segments and key-group-delimiter, or restore a backup into a new cluster",
             describe_key_groups(configured)
@@ -132,6 +136,7 @@ fn notice(policy: SplitPolicy, state: &ClusterState) -> Option<String> {
     if !state.has_outgrown_one_shard() {
         return None;
     }
+
     let delay = policy.delay(state);
     match state.automatic_layout(policy.preference) {
         // The node that copies the data logs the effects of an immediate split.

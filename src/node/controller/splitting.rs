@@ -300,6 +300,7 @@ impl<'a> Attempt<'a> {
                 "splitting a shard below cluster version 3: a key that expires during the split may reappear, because the time taken to copy the key extends its TTL"
             );
         }
+
         attempt.copy_all(&notes).await?;
         for _ in 0..ROUNDS_MAX {
             if notes.bytes() <= FEW_BYTES {
@@ -307,6 +308,8 @@ impl<'a> Attempt<'a> {
             }
             attempt.copy_again(notes.take()?).await?;
         }
+
+        // Clients wait while the source is closed, so the last phase has a timeout.
         let last = async {
             attempt.step(source, Split::Close { attempt: number }).await?;
             // Wait until this replica has applied the step that closes the source. It may have to
@@ -320,6 +323,7 @@ impl<'a> Attempt<'a> {
                 let elapsed_ms = millis_between(origin, clock);
                 attempt.step_all(|| Split::AlignClock { attempt: number, elapsed_ms }).await?;
             }
+
             let last_version = replica.state().last_version();
             attempt.step_all(|| Split::Serve { attempt: number, last_version }).await?;
             node.meta().change(|state| state.end_split(number)).await
@@ -339,11 +343,13 @@ impl<'a> Attempt<'a> {
             self.check_leader()?;
             let (rows, next) = blocking(|| self.read(&start))?;
             self.send(rows).await?;
+
             if notes.bytes() > NOTES_BYTES_MAX {
                 // Writes outpace the copy, so pause them.
                 let _paused = timeout(self.step_timeout, self.source.pause()).await;
                 self.copy_again(notes.take()?).await?;
             }
+
             match next {
                 Some(next) => start = next,
                 None => return Ok(()),
@@ -356,11 +362,13 @@ impl<'a> Attempt<'a> {
         if injected_bugs::is(Bug::CopyOnce) {
             return Ok(());
         }
+
         let mut keys = keys.into_iter().peekable();
         while keys.peek().is_some() {
             self.check_leader()?;
             let rows = blocking(|| {
-                let (mut rows, mut bytes) = (Vec::new(), 0);
+                let mut rows = Vec::new();
+                let mut bytes = 0;
                 while bytes < CHUNK_BYTES
                     && let Some(key) = keys.next()
                 {
@@ -387,7 +395,8 @@ impl<'a> Attempt<'a> {
     /// Reads a chunk of rows starting at `start`, and returns the start key of the next chunk.
     fn read(&self, start: &[u8]) -> Result<(Vec<NeededRow>, Option<Bytes>)> {
         self.replica.state().with_engine(|engine: &dyn StorageEngine| {
-            let (mut rows, mut bytes) = (Vec::new(), 0);
+            let mut rows = Vec::new();
+            let mut bytes = 0;
             let mut scan = engine.scan(KeyRange::new(start, None), Direction::Forward)?;
             while let Some(entry) = scan.next()? {
                 if bytes >= CHUNK_BYTES {
@@ -448,6 +457,7 @@ impl<'a> Attempt<'a> {
                 RowDestination::Nowhere => {}
             }
         }
+
         let steps = of_shards.into_iter().enumerate().filter(|(_, rows)| !rows.is_empty());
         let steps = steps.map(|(shard, rows)| {
             let number = self.parts[shard];

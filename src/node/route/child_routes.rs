@@ -28,6 +28,7 @@ impl ChildRoutes {
             // once it learns of the split.
             return queued.refuse(ended());
         };
+
         let slices: BTreeSet<usize> = match &command.change {
             // The key's child shard may not be the lease's home, and would report a live lease as
             // missing. The router verifies the lease and retries.
@@ -54,6 +55,7 @@ impl ChildRoutes {
             // keep such a write atomic, using two-phase commit.
             return queued.refuse(apart());
         }
+
         self.0[slices.first().copied().unwrap_or(0)].queue(queued);
     }
 

@@ -64,10 +64,12 @@ impl LeaderHint {
         let was_named = self.leader.as_ref() == Some(node) && !self.has_led;
         if hint.as_ref().is_some_and(|hint| hint != node) {
             if self.leader != hint {
-                (self.leader, self.has_led) = (hint, false);
+                self.leader = hint;
+                self.has_led = false;
             }
             return !was_named;
         }
+
         if self.leader.as_ref() == Some(node) {
             self.leader = None;
         }

@@ -154,21 +154,21 @@ impl ShardRoute {
         if let (Some(replica), Some(health)) = (&replica, self.health.get()) {
             replica.set_health_table(health);
         }
-        let alone = replica.clone().filter(|replica| replica.is_alone());
-        if alone.is_none() {
+        let standalone = replica.clone().filter(|replica| replica.is_alone());
+        if standalone.is_none() {
             self.divert(None);
         }
         self.local_replica.store(replica);
-        if alone.is_some() {
-            self.divert(alone.as_ref());
+        if standalone.is_some() {
+            self.divert(standalone.as_ref());
         }
     }
 
     /// Sends commands directly to the group commit thread of the given standalone replica. If the
     /// argument is `None`, commands wait in the proposal queue instead.
-    pub(super) fn divert(&self, alone: Option<&Arc<Replica>>) {
+    pub(super) fn divert(&self, standalone: Option<&Arc<Replica>>) {
         if let Some(active) = self.active.get() {
-            active.queue.divert(alone);
+            active.queue.divert(standalone);
         }
     }
 
@@ -328,6 +328,7 @@ impl ShardRoute {
     pub async fn move_leader(&self, node: &NodeName) -> Result<()> {
         let active = self.active()?;
         let mut why = self.no_leader();
+
         // Make one attempt per candidate node, and one more to follow the leader hint in the last
         // rejection.
         for _ in 0..=self.others(active).len() {
@@ -335,10 +336,12 @@ impl ShardRoute {
                 Target::Here(replica) => return replica.hand_over_to(node).await,
                 Target::There(leader) => leader,
             };
+
             let message = Request::MoveLeader(node.clone()).encode(&self.envelope(active));
             let Settings { transport, election_timeout, .. } = &active.settings;
             let limit = *election_timeout * 3;
             let reply = transport.call(&leader, Lane::Control, message, limit).await;
+
             let hint = match reply.map(|bytes| Reply::decode(&bytes)) {
                 Ok(Some(Reply::Transferred(true))) => return Ok(()),
                 Ok(Some(Reply::Refused(Rejection::Precondition(why)))) => {
@@ -351,6 +354,7 @@ impl ShardRoute {
                     None
                 }
             };
+
             self.not_leading(active, &leader, hint);
             sleep(RETRY_PAUSE).await;
         }
@@ -413,6 +417,7 @@ impl ShardRoute {
                 (Ok(()), None) => {}
             }
         }
+
         let candidates = self.leader_candidates(active);
         let node = active.leader_hint.lock().next_to_ask(believed.as_ref(), &candidates);
         let nobody = || failed.unwrap_or_else(|| self.no_leader());

@@ -86,11 +86,13 @@ impl Pacer {
                 let started = state.started.filter(|_| state.pending > 0);
                 started.map(|started| started + state.interval())
             };
+
             let Some(deadline) = deadline.filter(|it| *it > Instant::now()) else { break };
             if timeout_at(deadline, changed).await.is_err() {
                 break;
             }
         }
+
         // Let the routes that were woken at the same time join this round.
         yield_now().await;
         let mut state = self.state.lock();

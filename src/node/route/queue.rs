@@ -136,6 +136,7 @@ impl CommandQueue {
         if waiting.closed {
             return Some(queued);
         }
+
         // Pass the commands on while holding the lock, so that they commit in the order of the
         // calls.
         if let Some(heirs) = &waiting.children {
@@ -146,6 +147,7 @@ impl CommandQueue {
             writer.commit(queued);
             return None;
         }
+
         waiting.queue.push_back(queued);
         drop(waiting);
         self.arrived.notify_one();
@@ -154,9 +156,9 @@ impl CommandQueue {
 
     /// Bypasses the queue: sends all queued and future commands directly to the group commit thread
     /// of the given standalone replica. If the argument is `None`, commands are queued again.
-    pub(super) fn divert(&self, alone: Option<&Arc<Replica>>) {
+    pub(super) fn divert(&self, standalone: Option<&Arc<Replica>>) {
         let mut waiting = self.waiting.lock();
-        waiting.standalone = alone.and_then(StandaloneWriter::of);
+        waiting.standalone = standalone.and_then(StandaloneWriter::of);
         waiting.pass_on();
     }
 
@@ -201,12 +203,14 @@ impl CommandQueue {
     /// rejected.
     pub(super) fn take(&self, leads: bool) -> Vec<QueuedCommands> {
         let mut waiting = self.waiting.lock();
-        let (mut taken, mut bytes) = (Vec::new(), 0);
+        let mut taken = Vec::new();
+        let mut bytes = 0;
         while let Some(next) = waiting.queue.front() {
             bytes += next.size_bytes();
             if !taken.is_empty() && bytes > ENTRY_BYTES_MAX {
                 break;
             }
+
             let next = waiting.queue.pop_front().expect("the queue is not empty");
             if !leads && matches!(next.origin, Origin::Node { .. }) {
                 next.refuse(not_leading());
@@ -235,6 +239,7 @@ impl CommandQueue {
             }
         }
         drop(waiting);
+
         for queued in late {
             if queued.take() {
                 let message = format!("{}; the write was not applied", why.message());
@@ -273,6 +278,7 @@ impl CommandQueue {
         }
         waiting.pass_on();
         drop(waiting);
+
         for queued in late {
             match &queued.origin {
                 Origin::Caller { .. } => queued.refuse(why.clone()),
@@ -297,6 +303,7 @@ impl CommandQueue {
                 _ => queued.respond_unknown(why),
             }
         }
+
         if !repeatable.is_empty() {
             self.put_back(repeatable, &unknown(why));
         }

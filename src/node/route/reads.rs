@@ -81,17 +81,20 @@ impl ShardRoute {
     pub fn holders(&self) -> Result<Vec<NodeName>> {
         let active = self.active()?;
         self.check_majority()?;
+
         let mut holders = self.others(active);
         if !holders.is_empty() {
             let first = self.id.0 as usize % holders.len();
             holders.rotate_left(first);
         }
+
         let believed = self.leader_elsewhere();
         let leader = active.leader_hint.lock().leader(believed.as_ref());
         if let Some(leader) = leader {
             holders.retain(|node| *node != leader);
             holders.insert(0, leader);
         }
+
         holders.sort_by_cached_key(|node| self.avoids(node));
         Ok(holders)
     }

@@ -31,6 +31,7 @@ impl ShardRoute {
                 }),
                 Err(error) => Err(error),
             };
+
             match answer {
                 Ok(Outcome::Split { done: true }) => return Ok(()),
                 Ok(_) => {

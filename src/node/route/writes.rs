@@ -43,10 +43,12 @@ impl ShardRoute {
                 Err(error) => Reply::Refused(rejection_for(&error)),
             };
         }
+
         let (asks_for_stages, commands) = match long_entries::decode(proposal) {
             Ok((stamp, commands)) => (stamp == ASKS_FOR_STAGES, commands),
             Err(error) => return Reply::Refused(Rejection::NotHere(error.to_string())),
         };
+
         let queued = replica.check_alive().and_then(|()| self.active());
         match queued.and_then(|active| active.queue.push_forwarded(commands)) {
             Ok(answer) => match answer.await {
@@ -74,12 +76,14 @@ impl ShardRoute {
             if !has_backlog && let Ok(leader) = self.target(&active) {
                 active.pacer(&leader).next_round().await;
             }
+
             let slot = Arc::clone(&active.slots).acquire_owned().await;
             let slot = slot.expect("the semaphore is never closed");
             let leader = self.wait_leader(&active).await;
             if matches!(leader, Target::There(_)) && !active.lock_waiters.is_empty() {
                 active.queue.put_back(active.lock_waiters.take_all(), &self.no_leader());
             }
+
             let commands = active.queue.take(matches!(leader, Target::Here(_)));
             // Commands that did not fit into this batch belong to the same round.
             has_backlog = !active.queue.is_empty();
@@ -91,6 +95,7 @@ impl ShardRoute {
                     if commands.is_empty() {
                         continue;
                     }
+
                     // A round can start late, so allow for two intervals.
                     replica.expect_next_entry_within(pacer.interval() * 2);
                     let slot = (slot, pacer.track());
@@ -105,11 +110,13 @@ impl ShardRoute {
                     if commands.is_empty() {
                         continue;
                     }
+
                     let slot = (slot, pacer.track());
                     let messages = into_messages(commands).into_iter();
                     let mut replies: FuturesUnordered<_> = messages
                         .map(|commands| self.forward_and_respond(&active, commands, node.clone()))
                         .collect();
+
                     spawn(async move {
                         // Free the slot at the first reply, because the other messages may wait for
                         // locks that the next batch releases.
@@ -148,7 +155,9 @@ impl ShardRoute {
         node: NodeName,
     ) -> impl Future<Output = ()> + Send + use<> {
         let reply = self.forward(active, &commands, &node);
-        let (route, active) = (Arc::clone(self), Arc::clone(active));
+        let route = Arc::clone(self);
+        let active = Arc::clone(active);
+
         async move {
             let mut reply = reply.await;
             if let Some(full) = rejected_with_deletes(&commands, &reply) {
@@ -194,6 +203,7 @@ impl ShardRoute {
                 return active.lose(commands, &why);
             }
         };
+
         match reply {
             Some(Reply::Applied(outcomes, stages)) => {
                 active.leader_hint.lock().has_led(node);
@@ -376,6 +386,7 @@ impl ActiveRoute {
             let message = "a cross-shard transaction has locked the key; the write was not applied";
             Error::overloaded(message, RETRY_AFTER)
         };
+
         let mut outcomes = outcomes.into_iter().peekable();
         let mut waiting = Vec::new();
         for mut queued in commands {
@@ -390,6 +401,7 @@ impl ActiveRoute {
                 queued.answer(&mut outcomes, passage);
             }
         }
+
         self.queue.put_back(waiting, &why);
     }
 }
