@@ -87,9 +87,12 @@ impl Router {
     ) -> Result<impl Future<Output = Result<u32>> + use<>> {
         let fingerprint = || Fingerprint::of_many(&batch.entries, batch.ttl);
         self.claim_id(batch.request_id.as_ref(), fingerprint)?;
+
         let slices = self.slices();
+        // A split rejects the proposal, so keep a copy to propose to the child shards.
         let kept = slices.may_split().then(|| (self.clone(), batch.clone()));
         let proposed = self.propose_batch(slices, batch, &atomicity, deadline)?;
+
         Ok(async move {
             let stored = proposed.await;
             let is_not_applied = stored.as_ref().is_err_and(|it| it.kind() == Kind::Unavailable);
@@ -117,7 +120,8 @@ impl Router {
                 self.coordinate_batch(batch, deadline).boxed()
             }
             Atomicity::IfSupported(is_supported) if !is_one_shard() => {
-                let (router, is_supported) = (self.clone(), is_supported());
+                let router = self.clone();
+                let is_supported = is_supported();
                 Box::pin(async move {
                     let is_supported = timeout_at(deadline, is_supported).await.map_err(|_| {
                         let message = "the deadline passed before this node learned the cluster version; the batch was not applied";
@@ -151,6 +155,7 @@ impl Router {
             }
             parts
         };
+
         let shards = &self.all[slices.first as usize..];
         let parts = shards.iter().zip(parts).filter(|(_, entries)| !entries.is_empty());
         let mut proposed = Vec::new();
@@ -161,6 +166,7 @@ impl Router {
                 proposed.push((keys, Err(Error::clone(error))));
                 continue;
             }
+
             let change = Change::PutMany { entries, ttl };
             match shard.propose(Command { change, request_id: request_id.clone() }) {
                 Ok(ticket) => proposed.push((keys, Ok(ticket))),
@@ -171,6 +177,7 @@ impl Router {
                 }
             }
         }
+
         Ok(async move {
             let answers = proposed.into_iter().map(async |(keys, ticket)| {
                 let answer = match ticket {
@@ -221,7 +228,8 @@ impl Keys {
 fn outcome(answers: Vec<(Keys, Result<Outcome>)>, id: Option<&RequestId>) -> Result<u32> {
     let parts = answers.len();
     let mut stored = 0;
-    let (mut unknown, mut not_applied) = (Keys::default(), Keys::default());
+    let mut unknown = Keys::default();
+    let mut not_applied = Keys::default();
     let mut failure: Option<Error> = None;
     for (keys, answer) in answers {
         let error = match answer {
@@ -243,6 +251,7 @@ fn outcome(answers: Vec<(Keys, Result<Outcome>)>, id: Option<&RequestId>) -> Res
             failure = Some(error);
         }
     }
+
     match failure {
         None => Ok(stored),
         Some(error) if stored == 0 && unknown.count == 0 => Err(error),
@@ -272,6 +281,7 @@ fn partial_write_error(
         not_applied.count,
         error.message()
     );
+
     let reason = match error.reason() {
         Reason::InvalidRequestId => Reason::InvalidRequestId,
         _ => Reason::OutcomeUnknown,

@@ -52,6 +52,7 @@ impl CoverCache {
         if state.valid_until.is_none_or(|until| until <= now) {
             state.valid_until = Some(now + REFRESH_INTERVAL);
             state.avoided_until.retain(|_, until| *until > now);
+
             let hosts_of = |shard: &Shard| {
                 let is_usable = |node: &&NodeName| {
                     !state.avoided_until.contains_key(*node) && !shard.route().avoids(node)
@@ -64,6 +65,7 @@ impl CoverCache {
                 state.hosts = hosts;
             }
         }
+
         Arc::clone(&state.cover)
     }
 
@@ -81,12 +83,14 @@ fn choose(own: &NodeName, hosts: &[BTreeSet<NodeName>]) -> Cover {
     let names: Vec<_> = names.into_iter().collect();
     let number = |name: &NodeName| names.partition_point(|other| *other < name);
     let hosts: Vec<Vec<_>> = hosts.iter().map(|it| it.iter().map(number).collect()).collect();
+
     let mut hosted = vec![Vec::new(); names.len()];
     for (shard, nodes) in hosts.iter().enumerate() {
         for node in nodes {
             hosted[*node].push(shard);
         }
     }
+
     let mut planner = Planner { load: hosted.iter().map(Vec::len).collect(), hosts, hosted };
     let mut covers = vec![Requests::new(); names.len()];
     for _ in 0..PASSES {
@@ -94,6 +98,7 @@ fn choose(own: &NodeName, hosts: &[BTreeSet<NodeName>]) -> Cover {
             planner.replan(reader, requests);
         }
     }
+
     let mut cover = vec![None; planner.hosts.len()];
     for (node, shards) in &covers[number(own)] {
         for shard in shards {
@@ -122,6 +127,7 @@ impl Planner {
         for (node, shards) in requests.drain(..) {
             self.load[node] -= REQUEST_COST + shards.len();
         }
+
         let mut is_covered = vec![false; self.hosts.len()];
         // The number of uncovered shards on each node.
         let mut gains: Vec<_> = self.hosted.iter().map(Vec::len).collect();
@@ -132,14 +138,17 @@ impl Planner {
             for host in shards.iter().flat_map(|shard| &self.hosts[*shard]) {
                 gains[*host] -= 1;
             }
+
             if node != reader {
                 self.load[node] += REQUEST_COST + shards.len();
                 requests.push((node, shards));
             }
+
             // Start after the reader, so that readers break ties differently.
             let others = (reader + 1..gains.len()).chain(0..reader);
             next = others.filter(|other| gains[*other] > 0).min_by_key(|other| {
-                let (load, gain) = (self.load[*other], gains[*other]);
+                let load = self.load[*other];
+                let gain = gains[*other];
                 ((load + REQUEST_COST + gain).pow(2) - load.pow(2)) / gain
             });
         }

@@ -71,6 +71,7 @@ impl Router {
         let ReadPage { items, resume_after, .. } =
             self.read_page_per_key(&range, PAGE, deadline).await?;
         let mut slices = self.slices();
+
         // If the range fits in one page, skip the shards that have none of its keys.
         let found: BTreeSet<ShardId> =
             items.iter().map(|item| slices.shard_of(item.key.as_bytes())).collect();
@@ -78,10 +79,13 @@ impl Router {
         let part = |shard| Part { shard, commands, left: range.clone(), upto: None, deleted: 0 };
         let mut parts: Vec<Part> =
             slices.shards_in([range.range()]).into_iter().filter(has_keys).map(part).collect();
-        let (mut before, mut is_uncertain) = (0, false);
+
+        let mut before = 0;
+        let mut is_uncertain = false;
         loop {
             let work = parts.iter_mut().map(|part| self.delete_part(slices, part, deadline));
             let errors: Vec<_> = join_all(work).await.into_iter().filter_map(Result::err).collect();
+
             // The call may report "not applied" only if no shard had an unknown outcome, including
             // the parent shard before a split.
             is_uncertain |= errors.iter().any(|error| error.kind() == Kind::Unknown);
@@ -89,6 +93,7 @@ impl Router {
             let Some(error) = errors.into_iter().next() else {
                 return if is_uncertain { Err(uncounted_error(deleted)) } else { Ok(deleted) };
             };
+
             let now = self.slices();
             if now == slices {
                 return Err(if deleted > 0 || is_uncertain {
@@ -97,12 +102,14 @@ impl Router {
                     error
                 });
             }
+
             // The cluster's only shard was split during the deletion, so resume on its child
             // shards.
             let done = parts[0].clone();
             let children = now.shards_in([range.range()]).into_iter();
             parts = children.map(|shard| Part { shard, deleted: 0, ..done.clone() }).collect();
-            (slices, before) = (now, deleted);
+            slices = now;
+            before = deleted;
         }
     }
 
@@ -116,10 +123,13 @@ impl Router {
             if Instant::now() >= deadline {
                 return Err(Error::new(Reason::OutcomeUnknown, "the deadline has passed"));
             }
-            let (shards, fresh) = (BTreeSet::from([part.shard]), Freshness::Linearizable);
-            let page = self.page_of((slices, shards), part.left.clone(), PAGE, fresh, deadline);
+
+            let shards = (slices, BTreeSet::from([part.shard]));
+            let page =
+                self.page_of(shards, part.left.clone(), PAGE, Freshness::Linearizable, deadline);
             let ReadPage { items, resume_after, .. } = page.await?;
             let Some(last) = items.last().map(|item| item.key.clone()) else { return Ok(()) };
+
             let is_old = |version| part.upto.is_none_or(|upto| version <= upto);
             let old = items.into_iter().filter(|item| is_old(item.version));
             let keys: Vec<Key> = old.map(|item| item.key).collect();
@@ -130,6 +140,7 @@ impl Router {
                     None
                 }
             };
+
             if stopped_at.is_none() && resume_after.is_none() {
                 return Ok(());
             }
@@ -163,6 +174,7 @@ impl Router {
             let count = if part.upto.is_some() { PIPELINED_MAX } else { 1 };
             let propose = |key| self.propose_delete(part, vec![key], deadline);
             let outcomes = join_all(keys.by_ref().take(count).map(propose)).await;
+
             let mut failure: Option<Error> = None;
             for outcome in outcomes {
                 if let Err(error) = outcome.and_then(|outcome| part.count(outcome))

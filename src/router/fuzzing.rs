@@ -9,7 +9,8 @@ pub use super::watch::fuzzing::watch_token;
 /// Fuzzes the decoder of another node's read request.
 pub fn read_request(data: &[u8]) {
     let Some(read) = RemoteRead::decode(data) else { return };
-    let (shards, freshness, left) = (read.shards.clone(), read.freshness, read.left);
+    let RemoteRead { freshness, left, .. } = read;
+    let shards = read.shards.clone();
     let encoded = RemoteRead { request: &read.request, shards, freshness, left }.encode();
     assert_eq!(RemoteRead::decode(&encoded), Some(read));
 }

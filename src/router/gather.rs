@@ -129,18 +129,18 @@ impl Router {
             locks: BTreeSet::new(),
             why: BTreeMap::new(),
         };
-        let (request, tried) = (read.request(), BTreeMap::new());
         let search = ScatterGather {
             router: self,
             slices,
-            request,
+            request: read.request(),
             freshness,
             deadline,
             found,
-            tried,
+            tried: BTreeMap::new(),
             round: 0,
             cover,
         };
+
         let GatherResult { result, left, locks, why } = search.run().await?;
         let result = result.into_iter().map(|it| read.response(it)).collect::<Result<_>>()?;
         Ok(GatherResult { result, left, locks, why })
@@ -178,11 +178,13 @@ impl ScatterGather<'_> {
             if self.slices != self.router.slices() {
                 return Err(Error::new(Reason::NotServing, "the shard was split during the read"));
             }
+
             let round = self.plan()?;
             if round.is_empty() {
                 if self.is_unrecoverable() {
                     break;
                 }
+                // Every known replica has been tried, so pause and start over.
                 let pause = (Instant::now() + RETRY_PAUSE).min(self.deadline);
                 sleep_until(pause).await;
                 self.tried.clear();
@@ -194,6 +196,7 @@ impl ScatterGather<'_> {
                     self.record_response(&whom, &shards, answer)?;
                 }
             }
+
             if Instant::now() >= self.deadline {
                 break;
             }
@@ -230,6 +233,8 @@ impl ScatterGather<'_> {
                     round.insert(position, (whom.cloned(), shards));
                 }
             };
+
+            // Prefer the local replica, then the covering node, then any other replica.
             if untried(None)
                 && shard.read_handle(self.freshness).is_some()
                 && self.router.may_serve(&self.request, *id)
@@ -260,11 +265,13 @@ impl ScatterGather<'_> {
             ))
             .await;
         };
+
         let silent = |why: &str| {
             let message = format!("{}: {node} does not answer: {why}", shards[0]);
             Error::new(Reason::NoLeader, message)
         };
         let route = self.router.shard_of_id(shards[0])?.route();
+
         // The timeout grows with each round, in case the read is slow on every node.
         let left = self.deadline.saturating_duration_since(Instant::now());
         let mut limit = left.min(route.ask_timeout()? * self.round);
@@ -272,6 +279,7 @@ impl ScatterGather<'_> {
             // Statistics have a short deadline, so leave time for a second replica.
             limit = limit.min(left / 2);
         }
+
         let question = self.encode_request(shards, limit);
         let answer = match &*self.request {
             // A selection may examine many rows, which would delay the other reads of a batch.
@@ -283,6 +291,7 @@ impl ScatterGather<'_> {
             }
             _ => route.ask(node, question, limit)?.await,
         };
+
         let answer = answer.map_err(|failure| silent(&failure.to_string()))?;
         let answer =
             decode_response(&answer).ok_or_else(|| silent("its response is malformed"))??;
@@ -291,7 +300,8 @@ impl ScatterGather<'_> {
     }
 
     fn encode_request(&self, shards: &[ShardId], left: Duration) -> Bytes {
-        let (shards, freshness) = (shards.to_vec(), self.freshness);
+        let shards = shards.to_vec();
+        let freshness = self.freshness;
         match &*self.request {
             ReadRequest::Page { query, limits } => {
                 let bytes = limits.bytes.min(PAGE_BYTES_MAX);
@@ -319,6 +329,7 @@ impl ScatterGather<'_> {
                     }
                 }
                 self.found.result.push(result);
+
                 for UnservedShard { shard, leader } in missing {
                     if self.targets_views() {
                         // Do not retry this node, because a snapshot view exists only on the node

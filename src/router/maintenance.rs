@@ -36,10 +36,12 @@ pub(crate) async fn maintain_change_logs(
             return;
         }
     }
+
     let mut ticks = interval(HISTORY_TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
         router.end_old_views();
+
         let led = router.shards().iter().filter(|shard| {
             shard.route().local_replica().is_some_and(|replica| replica.is_leader())
         });
@@ -76,6 +78,7 @@ pub(crate) async fn advance_clocks(router: Router, stopping: CancellationToken) 
             let lag = move || shard.route().local_replica().map(|replica| replica.expiry_lag());
             Some(async move { tick.await.is_ok() && lag() > Some(TICK) })
         });
+
         // A tick waits for a quorum, which may never return if all nodes are stopping.
         let lagging = stopping.run_until_cancelled(join_all(proposed)).await;
         if lagging.is_some_and(|lagging| lagging.contains(&true)) {

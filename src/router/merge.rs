@@ -116,6 +116,7 @@ pub(super) fn page(readers: &[ShardReader], query: &Query, limits: PageLimits) -
     if let Some(selection) = query.selection() {
         return select::page(readers, query, selection, limits);
     }
+
     let mut items = Vec::with_capacity(limits.items.min(SHORT_MAX));
     let mut sources = BinaryHeap::with_capacity(readers.len());
     for reader in readers {
@@ -126,6 +127,7 @@ pub(super) fn page(readers: &[ShardReader], query: &Query, limits: PageLimits) -
             sources.extend(Source::open(Rows::Written(written.into_iter()), query)?);
         }
     }
+
     let mut bytes = 0;
     while let Some(mut source) = sources.peek_mut() {
         bytes += source.key.len() + source.value_bytes;
@@ -138,6 +140,7 @@ pub(super) fn page(readers: &[ShardReader], query: &Query, limits: PageLimits) -
             PeekMut::pop(source);
         }
     }
+
     Ok(ReadPage::plain(items, !sources.is_empty()))
 }
 
@@ -161,17 +164,20 @@ pub(super) fn join(mut pages: Vec<ReadPage>, direction: Direction, limits: PageL
     {
         return page;
     }
+
     let order = |a: &Key, b: &Key| scan_order(direction, a, b);
     let resume_after = pages.iter_mut().filter_map(|page| page.resume_after.take()).min_by(order);
     let mut prefixes: Vec<_> = pages.iter_mut().flat_map(|page| page.prefixes.drain(..)).collect();
     prefixes.sort_by(order);
     prefixes.dedup();
     let mut prefixes = prefixes.into_iter();
+
     let available: usize = pages.iter().map(|page| page.items.len()).sum();
     let items = Vec::with_capacity(available.min(limits.items));
     let mut joined = ReadPage { items, prefixes: Vec::new(), resume_after };
     let mut inputs: Vec<_> = pages.into_iter().map(|page| page.items.into_iter()).collect();
     let mut bytes = 0;
+
     // There is one input per node, so a linear search is cheaper than a heap.
     loop {
         let heads = inputs.iter().enumerate().filter_map(|(input, rest)| {
@@ -184,12 +190,14 @@ pub(super) fn join(mut pages: Vec<ReadPage>, direction: Direction, limits: PageL
         if joined.resume_after.as_ref().is_some_and(|end| order(key, end).is_gt()) {
             return joined;
         }
+
         bytes += size;
         if joined.len() > 0 && (joined.len() >= limits.items || bytes > limits.bytes) {
             let last = [joined.items.last().map(|item| &item.key), joined.prefixes.last()];
             joined.resume_after = last.into_iter().flatten().cloned().max_by(order);
             return joined;
         }
+
         match input {
             Some(input) => joined.items.extend(inputs[input].next()),
             None => joined.prefixes.extend(prefixes.next()),
@@ -243,16 +251,19 @@ impl<'a> Source<'a> {
                 self.key = key.into_string().into_bytes().into();
                 self.value = Some(document.value).filter(|_| !self.keys_only);
                 self.value_bytes = self.value.as_ref().map_or(0, |value| value.bytes().len());
-                (self.version, self.ttl_seconds) = (document.version, document.ttl_seconds);
+                self.version = document.version;
+                self.ttl_seconds = document.ttl_seconds;
                 self.lease = document.lease;
                 return Ok(true);
             }
         };
+
         loop {
             let Some(document) = scan.next()? else { return Ok(false) };
             if document.is_gone {
                 continue;
             }
+
             self.key.clear();
             self.key.extend_from_slice(document.key);
             self.value_bytes = if self.keys_only { 0 } else { document.value_bytes() };

@@ -149,6 +149,7 @@ impl Router {
         for (position, shard) in shards.iter().enumerate() {
             assert_eq!(shard.id().0 as usize, position, "shards are given in order of id");
         }
+
         Self {
             lease_censuses: shards.iter().map(|_| CensusCache::default()).collect(),
             all: shards.into(),

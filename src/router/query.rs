@@ -72,24 +72,23 @@ impl Query {
             );
             return Err(Error::new(Reason::InvalidRange, message));
         }
+
         let mut hash = xxhash_rust::xxh64::Xxh64::new(u64::from(direction == Direction::Reverse));
         for text in [start, end, prefix] {
             hash.update(&(text.len() as u64).to_le_bytes());
             hash.update(text.as_bytes());
         }
-        let mut bounds =
-            (start.as_bytes().to_vec(), (!end.is_empty()).then(|| end.as_bytes().to_vec()));
+
+        let mut start = start.as_bytes().to_vec();
+        let mut end = (!end.is_empty()).then(|| end.as_bytes().to_vec());
         if !prefix.is_empty() {
-            bounds.0 = bounds.0.max(prefix.as_bytes().to_vec());
-            let beyond = beyond_prefix(prefix.as_bytes());
-            bounds.1 = match (bounds.1, beyond) {
-                (Some(end), Some(beyond)) => Some(end.min(beyond)),
-                (end, beyond) => end.or(beyond),
-            };
+            start = start.max(prefix.as_bytes().to_vec());
+            end = end.into_iter().chain(beyond_prefix(prefix.as_bytes())).min();
         }
+
         Ok(Self {
-            start: bounds.0,
-            end: bounds.1,
+            start,
+            end,
             direction,
             keys_only,
             fingerprint: hash.digest(),
@@ -186,12 +185,14 @@ impl Query {
                 format!("page_token {why}; pass the previous page's next_page_token unchanged"),
             )
         };
+
         if token.len() > TOKEN_TEXT_MAX {
             return Err(invalid("is too long"));
         }
         let bytes = URL_SAFE_NO_PAD.decode(token).map_err(|_| invalid("is malformed"))?;
         let TokenFields { fingerprint, snapshot, last } =
             decode(&bytes).ok_or_else(|| invalid("is malformed"))?;
+
         if fingerprint != self.fingerprint {
             return Err(invalid(
                 "belongs to a query with other bounds or another order, filter, projection or delimiter",

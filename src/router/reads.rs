@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::task::Poll;
 
 use futures::future::try_join_all;
 use tokio::time::{Instant, timeout_at};
@@ -27,6 +28,12 @@ use crate::types::{Key, ShardId};
 
 /// Reads of up to this many documents or changes run inline instead of on the blocking thread pool.
 pub(super) const SHORT_MAX: usize = 16;
+
+/// True if a cross-shard transaction has locked `key`. Stale reads ignore locks.
+#[inline]
+fn is_locked(handle: &ReadHandle, key: &[u8], freshness: Freshness) -> Result<bool> {
+    Ok(freshness != Freshness::Stale && !handle.locks_on([key].into_iter())?.is_empty())
+}
 
 impl Router {
     /// Returns the document under `key`, or `None` if there is none.
@@ -62,19 +69,21 @@ impl Router {
         if let Some(handle) = shard.read_handle(freshness) {
             let read = async {
                 prepared(shard, &handle, freshness, deadline).await?;
-                let is_free =
-                    freshness == Freshness::Stale || handle.locks_on([key].into_iter())?.is_empty();
-                let found = if is_free { Some(shard.read_key(&handle, key)?) } else { None };
-                handle.check_open(freshness).map(|()| found)
+                if is_locked(&handle, key, freshness)? {
+                    return handle.check_open(freshness).map(|()| Poll::Pending);
+                }
+                let found = shard.read_key(&handle, key)?;
+                handle.check_open(freshness).map(|()| Poll::Ready(found))
             };
             match read.await {
-                Ok(Some(found)) => return Ok(found),
+                Ok(Poll::Ready(found)) => return Ok(found),
                 // The key is locked, so a cross-shard transaction may have changed it.
-                Ok(None) => {}
+                Ok(Poll::Pending) => {}
                 Err(error) if should_try_elsewhere(shard, &handle, &error) => {}
                 Err(error) => return Err(error),
             }
         }
+
         let Some(key) = key_text(key) else {
             return Err(Error::new(
                 Reason::Internal,
@@ -85,6 +94,7 @@ impl Router {
         let wanted = KeyBatch { keys: vec![key], positions, bytes_max: usize::MAX };
         let request = Read::documents(wanted);
         let shards = (slices, BTreeSet::from([shard.id()]));
+
         // Boxed, so that the fast path above does not pay for this large future.
         let found = Box::pin(self.gather_resolved(&request, &shards, freshness, deadline)).await?;
         Ok(found.into_iter().flatten().next().map(|(_, document)| document))
@@ -96,32 +106,31 @@ impl Router {
         outcome.is_err() && slices != self.slices()
     }
 
-    /// Non-waiting fast path of [`Self::read_key`]. Returns `None` if the read would have to wait.
+    /// Non-waiting fast path of [`Self::read_key`]. Returns `Pending`, without scheduling a wakeup,
+    /// if the read would have to wait.
     ///
     /// # Errors
     ///
     /// As [`Self::read_key`].
     #[inline]
-    #[expect(clippy::option_option, reason = "the outer `None` selects the slow path")]
     pub(crate) fn read_key_now(
         &self,
         key: &[u8],
         freshness: Freshness,
-    ) -> Result<Option<Option<ReadDocument>>> {
+    ) -> Result<Poll<Option<ReadDocument>>> {
         let shard = self.shard(key);
         if let Some(found) = shard.read_key_alone(key) {
-            return Ok(Some(found));
+            return Ok(Poll::Ready(found));
         }
-        let Some(handle) = shard.read_handle(freshness) else { return Ok(None) };
-        if !shard.is_prepared(&handle, freshness)? {
-            return Ok(None);
+
+        let Some(handle) = shard.read_handle(freshness) else { return Ok(Poll::Pending) };
+        if !shard.is_prepared(&handle, freshness)? || is_locked(&handle, key, freshness)? {
+            return Ok(Poll::Pending);
         }
-        if freshness != Freshness::Stale && !handle.locks_on([key].into_iter())?.is_empty() {
-            return Ok(None);
-        }
+
         match shard.read_key(&handle, key) {
-            Err(error) if should_try_elsewhere(shard, &handle, &error) => Ok(None),
-            found => found.map(Some),
+            Err(error) if should_try_elsewhere(shard, &handle, &error) => Ok(Poll::Pending),
+            found => found.map(Poll::Ready),
         }
     }
 
@@ -133,12 +142,11 @@ impl Router {
     /// As [`Self::read_key`]; LIMIT_EXCEEDED if the keys and values exceed `bytes_max` bytes.
     pub(crate) async fn read_keys(
         &self,
-        keys: Vec<Key>,
+        mut keys: Vec<Key>,
         bytes_max: usize,
         freshness: Freshness,
         deadline: Instant,
     ) -> Result<Vec<ReadItem>> {
-        let mut keys = keys;
         loop {
             let slices = self.slices();
             let found = self.batch_get_by(slices, &mut keys, bytes_max, freshness, deadline).await;
@@ -164,7 +172,9 @@ impl Router {
         }
         let shards = (slices, positions.keys().copied().collect());
         let is_point_in_time = positions.len() == 1 && unread.len() > 1;
-        let (keys, positions) = (std::mem::take(unread), positions.into_iter().collect());
+
+        let keys = std::mem::take(unread);
+        let positions = positions.into_iter().collect();
         let request = Read::documents(KeyBatch { keys, positions, bytes_max });
         let result = if is_point_in_time {
             self.gather_at_one_time(&request, &shards, freshness, deadline).await
@@ -184,6 +194,7 @@ impl Router {
             check_bytes(bytes, bytes_max)?;
             found[position] = Some(document);
         }
+
         let items = keys
             .drain(..)
             .zip(found)
@@ -245,7 +256,8 @@ impl Router {
         freshness: Freshness,
         deadline: Instant,
     ) -> Result<ReadPage> {
-        let (direction, joined) = (query.direction(), merge::join_limits(&query, limits));
+        let direction = query.direction();
+        let joined = merge::join_limits(&query, limits);
         let request = Read::page(query, limits);
         let pages = self.gather_resolved(&request, &shards, freshness, deadline).await?;
         Ok(merge::join(pages, direction, joined))
@@ -269,7 +281,9 @@ impl Router {
         {
             return Box::pin(self.snapshot_step(*id, step, shards, deadline)).await;
         }
-        let (mut handles, mut missing) = (Vec::with_capacity(shards.len()), Vec::new());
+
+        let mut handles = Vec::with_capacity(shards.len());
+        let mut missing = Vec::new();
         for id in shards {
             let handle = self.shard_of_id(*id)?.read_handle(freshness);
             match handle.filter(|_| self.may_serve(request, *id)) {
@@ -277,6 +291,7 @@ impl Router {
                 None => missing.push(self.missing(*id)),
             }
         }
+
         // Statistics are served even without a quorum.
         if !matches!(**request, ReadRequest::Figures | ReadRequest::Counts) {
             for id in self.prepare_local(&handles, freshness, deadline).await? {
@@ -284,6 +299,7 @@ impl Router {
                 missing.push(self.missing(id));
             }
         }
+
         if let ReadRequest::Changes { from: Some(from), .. } = **request {
             // Long-poll for half of the remaining time, leaving the rest for the response.
             let until = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
@@ -294,12 +310,11 @@ impl Router {
                 }
             }
         }
+
         let read = async {
             if matches!(**request, ReadRequest::Counts) {
-                return Ok((
-                    Box::pin(self.read_counts(request, &handles, deadline)).await?,
-                    Vec::new(),
-                ));
+                let counts = Box::pin(self.read_counts(request, &handles, deadline)).await?;
+                return Ok((counts, Vec::new()));
             }
             let (result, mut locks) = self.read_handles(request, &handles).await?;
             if freshness == Freshness::Stale {
@@ -308,6 +323,8 @@ impl Router {
             Ok::<_, Error>((result, locks))
         };
         let read = read.await;
+
+        // If a replica was closed or replaced during the read, the caller must read elsewhere.
         let was_closed = handles.iter().any(|(_, handle)| handle.check_open(freshness).is_err());
         let (result, locks) = match read {
             read if was_closed
@@ -339,12 +356,14 @@ impl Router {
         if let [only] = handles {
             return Ok(self.prepare_one(only, freshness, deadline).await?.into_iter().collect());
         }
+
         let mut confirmed = Vec::new();
         if freshness == Freshness::Linearizable {
             let handles: Vec<_> = handles.iter().map(|(_, handle)| handle).collect();
             confirmed =
                 timeout_at(deadline, Shard::prepare_all(&handles)).await.unwrap_or_default();
         }
+
         let mut remaining = Vec::new();
         for (position, handle) in handles.iter().enumerate() {
             if confirmed.get(position) != Some(&true) {
@@ -394,9 +413,12 @@ impl Router {
         if request.is_short(handles.iter().map(|(_, handle)| handle.next_change())) {
             return self.read_now(request, handles);
         }
+
         let parses =
             matches!(&**request, ReadRequest::Page { query, .. } if query.parses_documents());
-        let (router, request, handles) = (self.clone(), Arc::clone(request), handles.to_vec());
+        let router = self.clone();
+        let request = Arc::clone(request);
+        let handles = handles.to_vec();
         blocking(parses, move || router.read_now(&request, &handles)).await
     }
 
@@ -460,6 +482,7 @@ impl Router {
                 self.take_local_views(*id, held, handles).map(ReadResult::Taken)
             }
         };
+
         Ok((result?, locks))
     }
 
@@ -475,6 +498,7 @@ impl Router {
             let positions = wanted.positions_in(&[*id]);
             let keys: Vec<&[u8]> =
                 positions.iter().map(|&position| wanted.keys[position].as_bytes()).collect();
+
             let shard = self.shard_of_id(*id)?;
             let of_shard = shard.read_keys(handle, &keys, &mut |index, document| {
                 bytes += keys[index].len() + document.value.bytes().len();

@@ -1,6 +1,8 @@
 //! The read functions and result types that earlier releases made public. A public struct cannot
 //! gain a field such as the lease, so these are adapters over the internal types.
 
+use std::task::Poll;
+
 use tokio::time::Instant;
 
 use super::{Freshness, PageLimits, Query, ReadItem, Router, WatchMessage, Watcher};
@@ -106,7 +108,10 @@ impl Router {
 
     /// As [`Self::read_key_now`], without the lease.
     pub fn get_now(&self, key: &[u8], freshness: Freshness) -> Result<Option<Option<Document>>> {
-        Ok(self.read_key_now(key, freshness)?.map(|found| found.map(document)))
+        Ok(match self.read_key_now(key, freshness)? {
+            Poll::Ready(found) => Some(found.map(document)),
+            Poll::Pending => None,
+        })
     }
 
     /// As [`Self::read_keys`], without the leases.

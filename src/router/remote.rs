@@ -279,6 +279,7 @@ impl RemoteRead<&ReadRequest> {
         };
         buffer.extend_from_slice(&[VERSION, kind, freshness]);
         put_varint(&mut buffer, u64::try_from(self.left.as_millis()).unwrap_or(u64::MAX));
+
         match self.request {
             ReadRequest::Documents(KeyBatch { keys, positions, bytes_max }) => {
                 let asked = || positions.iter().filter(|(shard, _)| self.shards.contains(shard));
@@ -317,6 +318,7 @@ impl RemoteRead<&ReadRequest> {
                 put_step(&mut buffer, *id, step);
             }
         }
+
         buffer.into()
     }
 }
@@ -328,6 +330,7 @@ impl RemoteRead<ReadRequest> {
         if cursor.u8()? != VERSION {
             return None;
         }
+
         let kind = cursor.u8()?;
         let freshness = match cursor.u8()? {
             0 => Freshness::Linearizable,
@@ -336,6 +339,7 @@ impl RemoteRead<ReadRequest> {
             _ => return None,
         };
         let left = Duration::from_millis(cursor.varint()?);
+
         let (request, shards) = match kind {
             DOCUMENTS => {
                 let wanted = read_wanted(&mut cursor)?;
@@ -372,6 +376,7 @@ impl RemoteRead<ReadRequest> {
             }
             _ => return None,
         };
+
         cursor.is_empty().then_some(Self { request, shards, freshness, left })
     }
 }
@@ -397,6 +402,7 @@ pub(super) fn encode_response(answer: &Result<ReadResponse>) -> Bytes {
                 ReadResult::Taken(_) => SNAPSHOT,
             };
             buffer.push(if locks.is_empty() { kind } else { kind | WITH_LOCKS });
+
             put_count(&mut buffer, missing.len());
             for UnservedShard { shard, leader } in missing {
                 put_varint(&mut buffer, shard.0.into());
@@ -432,6 +438,7 @@ pub(super) fn decode_response(bytes: &Bytes) -> Option<Result<ReadResponse>> {
     if cursor.u8()? != VERSION {
         return None;
     }
+
     let answer = match cursor.u8()? {
         ERROR => Err(read_error(&mut cursor)?),
         kind => {
@@ -511,7 +518,9 @@ fn read_result(kind: u8, bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadR
             })
         })?),
         CHANGES => ReadResult::Changes(read_many(cursor, |cursor| {
-            let (shard, next, from) = (read_shard(cursor)?, cursor.varint()?, cursor.varint()?);
+            let shard = read_shard(cursor)?;
+            let next = cursor.varint()?;
+            let from = cursor.varint()?;
             let rows = read_many(cursor, |cursor| Some(bytes.slice_ref(cursor.slice()?)))?;
             let changes = if from > 0 {
                 Some(Changes { from, rows })
@@ -534,6 +543,7 @@ fn put_page(buffer: &mut Vec<u8>, page: &ReadPage) {
         None => LAST_PAGE,
     };
     buffer.push(form);
+
     put_count(buffer, page.items.len());
     for ReadItem { key, value, version, ttl_seconds, lease } in &page.items {
         put_slice(buffer, key.as_bytes());
@@ -541,6 +551,7 @@ fn put_page(buffer: &mut Vec<u8>, page: &ReadPage) {
         put_varint(buffer, ttl_seconds.unwrap_or(0).into());
         put_value(buffer, value.as_ref(), *lease);
     }
+
     if form == EXTENDED_PAGE {
         put_count(buffer, page.prefixes.len());
         for prefix in &page.prefixes {
@@ -558,6 +569,7 @@ fn read_page(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadPage> {
         let (value, lease) = read_value(bytes, cursor)?;
         Some(ReadItem { key, value, version, ttl_seconds: ttl(seconds), lease })
     })?;
+
     match form {
         LAST_PAGE => Some(ReadPage::plain(items, false)),
         MORE_ITEMS if !items.is_empty() => Some(ReadPage::plain(items, true)),
@@ -621,8 +633,10 @@ fn read_error(cursor: &mut Cursor<'_>) -> Option<Error> {
     } else {
         Error::new(reason, message)
     };
+
     for _ in 0..cursor.varint()? {
-        let (name, value) = (read_text(cursor)?, read_text(cursor)?);
+        let name = read_text(cursor)?;
+        let value = read_text(cursor)?;
         if let Some(name) = METADATA_KEYS.iter().find(|known| **known == name) {
             error = error.with(name, value);
         }
@@ -651,9 +665,11 @@ fn read_query(cursor: &mut Cursor<'_>) -> Option<Query> {
     if flags > (REVERSE | KEYS_ONLY | BOUNDED | SELECTED) {
         return None;
     }
+
     let has = |flag: u8| flags & flag != 0;
     let direction = if has(REVERSE) { Direction::Reverse } else { Direction::Forward };
-    let (start, end) = (cursor.slice()?.to_vec(), cursor.slice()?.to_vec());
+    let start = cursor.slice()?.to_vec();
+    let end = cursor.slice()?.to_vec();
     let end = if has(BOUNDED) { Some(end) } else { end.is_empty().then_some(None)? };
     let selection = if has(SELECTED) { Some(Arc::new(Selection::decode(cursor)?)) } else { None };
     Some(Query::of_bounds(start, end, direction, has(KEYS_ONLY)).selecting(selection))

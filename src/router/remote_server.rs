@@ -77,6 +77,7 @@ impl RequestHandler for RemoteReadServer {
             if answer.len() <= RESPONSE_BYTES_MAX {
                 return answer;
             }
+
             let what = "a read response from another node";
             let limit = "size limit for messages between nodes";
             encode_response(&Err(Error::limit(
@@ -99,6 +100,7 @@ impl Inner {
         };
         let RemoteRead { request, shards, freshness, left } = question;
         let deadline = Instant::now() + left.min(TIMEOUT_MAX);
+
         let kibibytes = size_bytes(&request, shards.len()).min(self.bytes_max).div_ceil(1024);
         let room = self.kibibytes.acquire_many(u32::try_from(kibibytes).unwrap_or(u32::MAX));
         let _room = timeout_at(deadline, room).await.map_err(|_| {
@@ -108,6 +110,7 @@ impl Inner {
             );
             Error::overloaded(message, RETRY_AFTER)
         })?;
+
         self.router.read_local(&Arc::new(request), &shards, freshness, deadline).await
     }
 }

@@ -45,20 +45,26 @@ pub(super) fn page(
         frozen = readers.iter().map(ShardReader::frozen).collect::<Result<_>>()?;
         &frozen
     };
+
     let mut sources = BinaryHeap::with_capacity(readers.len());
     for reader in readers {
         let scan = reader.scan(query.range(), query.direction())?;
         let written = reader.written(query.range(), query.direction())?;
         for rows in [Rows::Scanned(reader, scan), Rows::Written(written.into_iter())] {
-            let (key, head, work) = (Vec::new(), Head::Unmatched, Work::default());
+            let key = Vec::new();
+            let head = Head::Unmatched;
+            let work = Work::default();
             let mut source = Box::new(Source { rows, query, selection, key, head, work });
             if source.advance()? {
                 sources.push(source);
             }
         }
     }
+
     let budget = Work { rows: selection.rows_max, bytes: PAGE_BYTES_MAX };
-    let (mut page, mut spent, mut bytes) = (ReadPage::default(), Work::default(), 0);
+    let mut page = ReadPage::default();
+    let mut spent = Work::default();
+    let mut bytes = 0;
     let mut last = Vec::new();
     while let Some(mut source) = sources.peek_mut() {
         // Several sources may have the same common prefix.
@@ -66,6 +72,7 @@ pub(super) fn page(
             if !last.is_empty() && (spent.reaches(budget) || page.len() >= limits.items) {
                 break;
             }
+
             let item = source.take_item();
             let is_prefix = matches!(source.head, Head::Prefix);
             if is_prefix || item.is_some() {
@@ -74,18 +81,21 @@ pub(super) fn page(
                     break;
                 }
             }
+
             page.items.extend(item);
             if is_prefix {
                 page.prefixes.push(stored_key(&source.key)?);
             }
             last.clone_from(&source.key);
         }
+
         spent.rows += source.work.rows;
         spent.bytes += source.work.bytes;
         if !source.advance()? {
             PeekMut::pop(source);
         }
     }
+
     if !sources.is_empty() {
         page.resume_after = Some(stored_key(&last)?);
     }
@@ -140,7 +150,9 @@ impl Source<'_> {
     /// Moves to the next head. Returns false at the end.
     fn advance(&mut self) -> Result<bool> {
         let Self { rows, query, selection, key, head, work } = self;
-        let (passes, text_bytes) = (selection.passes(), selection.text_bytes());
+        let passes = selection.passes();
+        let text_bytes = selection.text_bytes();
+
         let (reader, scan) = match rows {
             Rows::Scanned(reader, scan) => (*reader, scan),
             Rows::Written(documents) => {
@@ -155,6 +167,7 @@ impl Source<'_> {
                 return Ok(true);
             }
         };
+
         let run = Work { rows: RUN.rows.min(selection.rows_max), ..RUN };
         *work = Work::default();
         loop {
@@ -162,6 +175,7 @@ impl Source<'_> {
             if row.is_gone {
                 continue;
             }
+
             work.rows += 1;
             if let Some(prefix) = selection.common_prefix(row.key) {
                 work.bytes += row.value_bytes();
@@ -180,6 +194,7 @@ impl Source<'_> {
                 }
                 continue;
             }
+
             let cost = row.key.len() + row.value_bytes() * passes + text_bytes;
             work.bytes += cost;
             // Copying a large document is much cheaper than testing it for a page that may end

@@ -118,7 +118,8 @@ impl Selection {
 
     /// Decodes a selection. Returns `None` if it is malformed.
     pub(super) fn decode(cursor: &mut Cursor<'_>) -> Option<Self> {
-        let (mut tests, mut fields) = (Vec::new(), Vec::new());
+        let mut tests = Vec::new();
+        let mut fields = Vec::new();
         for _ in 0..cursor.varint()? {
             let pointer = Pointer::parse(read_text(cursor)?).ok()?;
             let test = Test::from_code(cursor.u8()?)?;
@@ -127,6 +128,7 @@ impl Selection {
         for _ in 0..cursor.varint()? {
             fields.push(Pointer::parse(read_text(cursor)?).ok()?);
         }
+
         Some(Self {
             tests,
             fields,

@@ -133,7 +133,8 @@ impl Router {
     pub async fn snapshot(&self, deadline: Instant) -> Result<Snapshot> {
         let mut backoff = FIRST_BACKOFF;
         loop {
-            let (id, slices) = (new_id(), self.slices());
+            let id = new_id();
+            let slices = self.slices();
             let mut unclaimed = SnapshotGuard { router: self, id: Some(id) };
             let mut budget_wait = None;
             let taken = if slices.count == 1 {
@@ -147,8 +148,10 @@ impl Router {
                     }
                 }
             };
+
             let is_unavailable = taken.as_ref().is_err_and(|it| it.kind() == Kind::Unavailable);
             self.snapshots.has_failed.store(is_unavailable, Ordering::Relaxed);
+
             let error = match taken {
                 Ok(taken) if taken.len() == slices.count as usize => {
                     let has_logs = taken.values().all(|view| view.next_change > 0);
@@ -169,6 +172,7 @@ impl Router {
                 ),
                 Err(error) => error,
             };
+
             drop(unclaimed);
             let wait = budget_wait.or((error.kind() == Kind::Unavailable).then_some(backoff));
             match wait {
@@ -187,10 +191,12 @@ impl Router {
         limits: PageLimits,
         deadline: Instant,
     ) -> Result<ReadPage> {
-        let (slices, direction) = (self.slices(), query.direction());
+        let slices = self.slices();
+        let direction = query.direction();
         let limits = PageLimits { bytes: limits.bytes.min(PAGE_BYTES_MAX), ..limits };
         let only = slices.shard_of_group(query.range());
         let joined = merge::join_limits(&query, limits);
+
         let read = Read::snapshot_page(id, query, limits);
         let pages = self.read_views(&read, slices, only, deadline).await;
         if slices != self.slices() {
@@ -219,11 +225,12 @@ impl Router {
     /// As [`Self::read_keys`].
     pub(crate) async fn read_keys_atomically(
         &self,
-        keys: Vec<Key>,
+        mut keys: Vec<Key>,
         bytes_max: usize,
         deadline: Instant,
     ) -> Result<Vec<ReadItem>> {
-        let (mut keys, fresh) = (keys, Freshness::Linearizable);
+        let fresh = Freshness::Linearizable;
+
         // Keys in a single shard are always read at one point in time. Loop, because a concurrent
         // split can spread the keys over several shards.
         let mut slices = self.slices();
@@ -237,6 +244,7 @@ impl Router {
             }
             slices = self.slices();
         }
+
         self.read_keys_in_txn(keys, bytes_max, deadline).await
     }
 
@@ -245,17 +253,20 @@ impl Router {
         let router = self.clone();
         spawn(async move {
             let after_ms = u64::try_from(after.as_millis()).unwrap_or(u64::MAX);
-            let (step, shards) = (Step::End { after_ms }, router.slices().shards().collect());
+            let step = Step::End { after_ms };
+            let shards = router.slices().shards().collect();
+
             let holders = router.shards().iter().filter_map(|shard| shard.route().holders().ok());
             let others: BTreeSet<NodeName> = holders.flatten().collect();
             let request = ReadRequest::Snapshot { id, step: step.clone() };
-            let (freshness, left) = (Freshness::Stale, END_WITHIN);
-            let question = RemoteRead { request: &request, shards, freshness, left };
-            let (question, shards) = (question.encode(), question.shards);
+            let left = END_WITHIN;
+            let read = RemoteRead { request: &request, shards, freshness: Freshness::Stale, left };
+            let question = read.encode();
+
             let route = router.shards()[0].route();
             let asked =
                 others.iter().filter_map(|node| route.ask(node, question.clone(), left).ok());
-            let here = router.snapshot_step(id, &step, &shards, Instant::now() + left);
+            let here = router.snapshot_step(id, &step, &read.shards, Instant::now() + left);
             let _ = futures::future::join(here, join_all(asked)).await;
         });
     }
@@ -298,7 +309,8 @@ impl Router {
         slices: ShardMap,
         deadline: Instant,
     ) -> Result<BTreeMap<ShardId, ViewInfo>> {
-        let (read, all) = (Read::take_views(id, held), (slices, slices.shards().collect()));
+        let read = Read::take_views(id, held);
+        let all = (slices, slices.shards().collect());
         let views =
             self.gather(&read, all, Freshness::Linearizable, deadline).await?.into_complete()?;
         Ok(views.into_iter().flatten().collect())
@@ -330,6 +342,7 @@ impl Router {
         let gate = self.shard_of_id(GATE)?.route();
         let slot = timeout_at(deadline, self.snapshots.slots.acquire()).await;
         let slot = slot.map_err(|_| busy())?.expect("the semaphore is never closed");
+
         let mut mixed_budget = None;
         if gate.barrier().is_mixed() {
             let budget = timeout_at(deadline, self.snapshots.mixed_budget.lock()).await;
@@ -339,8 +352,9 @@ impl Router {
                 timeout_at(deadline, sleep(wait)).await.map_err(|_| busy())?;
             }
         }
-        let (fresh, mut shards) =
-            (Freshness::Linearizable, slices.shards().collect::<BTreeSet<_>>());
+
+        let fresh = Freshness::Linearizable;
+        let mut shards = slices.shards().collect::<BTreeSet<_>>();
         if self.snapshots.has_failed.load(Ordering::Relaxed) {
             // The previous snapshot attempt failed, so first check that every shard has a quorum.
             // Otherwise this attempt would pause writes to the healthy shards until it times out.
@@ -350,14 +364,17 @@ impl Router {
                 .await?
                 .into_complete()?;
         }
+
         // Pause shard 0 (`GATE`) first, because only its leader may delay a snapshot to rate-limit
         // write pauses. If that leader does not respond, start again with a new snapshot id,
         // because the write barrier may have expired.
-        let (pause, until) = (Read::pause_writes(id), Instant::now() + gate.ask_timeout()?);
+        let pause = Read::pause_writes(id);
+        let until = Instant::now() + gate.ask_timeout()?;
         self.gather(&pause, (slices, [GATE].into()), fresh, until.min(deadline))
             .await?
             .into_complete()?;
         let turn = BarrierTurn { _slot: slot, mixed_budget, paused_since: Instant::now() };
+
         shards.remove(&GATE);
         let until = deadline.min(turn.paused_since + PAUSE_MAX);
         self.gather(&pause, (slices, shards), fresh, until).await?.into_complete()?;
@@ -393,11 +410,13 @@ impl Router {
         for (txn, home, _) in taken.values().flat_map(|taken| &taken.held) {
             homes.entry(*home).or_default().push(*txn);
         }
+
         let told = homes.into_iter().map(async |(home, ids)| {
             self.read_views(&Read::snapshot_decisions(id, ids), slices, Some(home), deadline).await
         });
         let told: Vec<Decisions> =
             try_join_all(told).await?.into_iter().flatten().flatten().collect();
+
         let holding = taken.clone().into_iter().filter(|(_, taken)| !taken.held.is_empty());
         let decided = holding.map(async |(shard, taken)| {
             let picked = |(txn, home, vote): &(TxnId, ShardId, u64)| {
@@ -407,6 +426,7 @@ impl Router {
                 // the Prepare that took the lock.
                 votes.contains(&(shard, *vote)).then_some((*txn, *picked))
             };
+
             let committed = taken.held.iter().filter_map(picked).collect();
             let read = Read::resolve_intents(id, committed);
             self.read_views(&read, slices, Some(shard), deadline).await
@@ -434,13 +454,16 @@ impl Router {
             }
             return Ok(ReadResponse::empty());
         }
-        let (mut views, mut answer) = (Vec::new(), ReadResponse::empty());
+
+        let mut views = Vec::new();
+        let mut answer = ReadResponse::empty();
         for shard in shards {
             match self.shard_of_id(*shard)?.view(id) {
                 Some(view) => views.push((*shard, view)),
                 None => answer.missing.push(self.missing(*shard)),
             }
         }
+
         match step {
             Step::Decisions(ids) => {
                 let told = views.iter().map(|(shard, view)| {
@@ -470,11 +493,13 @@ impl Router {
                 if limits.items == 1 {
                     answer.locks = key_group::unresolved_locks(&views, query.range())?;
                 }
+
                 let readers = views
                     .into_iter()
                     .map(|(shard, view)| Ok(self.shard_of_id(shard)?.reader_of(view)));
                 let readers = readers.collect::<Result<Vec<_>>>()?;
-                let (query, limits) = (query.clone(), *limits);
+                let query = query.clone();
+                let limits = *limits;
                 let page = if merge::is_short(&query, limits) {
                     merge::page(&readers, &query, limits)
                 } else {
@@ -487,6 +512,7 @@ impl Router {
             }
             Step::Hold | Step::Take { .. } | Step::End { .. } => {}
         }
+
         Ok(answer)
     }
 

@@ -45,6 +45,7 @@ pub(super) fn validate_response(
     if !answer.locks.iter().all(|lock| served.contains(&lock.shard)) {
         return Err("a lock belongs to a shard that was not requested or not served");
     }
+
     let serves = |key: &Key| served.contains(&slices.shard_of(key.as_bytes()));
     match (&mut answer.result, request) {
         (ReadResult::Documents(documents), ReadRequest::Documents(wanted)) => {
@@ -79,24 +80,21 @@ pub(super) fn validate_response(
             }
         }
         (ReadResult::Figures(figures), ReadRequest::Figures) => {
-            let seen: BTreeSet<_> = figures.iter().map(|figures| figures.shard).collect();
-            if seen != served || seen.len() != figures.len() {
+            if !is_one_per_shard(figures.iter().map(|figures| figures.shard), &served) {
                 return Err(
                     "the node did not return exactly one set of statistics for each shard that it read",
                 );
             }
         }
         (ReadResult::Counts(counts), ReadRequest::Counts) => {
-            let seen: BTreeSet<_> = counts.iter().map(|count| count.statistics.shard).collect();
-            if seen != served || seen.len() != counts.len() {
+            if !is_one_per_shard(counts.iter().map(|count| count.statistics.shard), &served) {
                 return Err(
                     "the node did not return exactly one count for each shard that it read",
                 );
             }
         }
         (ReadResult::Changes(told), ReadRequest::Changes { from, .. }) => {
-            let seen: BTreeSet<_> = told.iter().map(|told| told.shard).collect();
-            if seen != served || seen.len() != told.len() {
+            if !is_one_per_shard(told.iter().map(|told| told.shard), &served) {
                 return Err(
                     "the node did not return exactly one change log result for each shard that it read",
                 );
@@ -110,16 +108,14 @@ pub(super) fn validate_response(
             ReadResult::Decisions(told),
             ReadRequest::Decisions(_) | ReadRequest::Snapshot { step: Step::Decisions(_), .. },
         ) => {
-            let seen: BTreeSet<_> = told.iter().map(|told| told.shard).collect();
-            if seen != served || seen.len() != told.len() {
+            if !is_one_per_shard(told.iter().map(|told| told.shard), &served) {
                 return Err(
                     "the node did not return exactly one list of transaction decisions for each shard that it read",
                 );
             }
         }
         (ReadResult::Taken(taken), ReadRequest::Snapshot { step: Step::Take { .. }, .. }) => {
-            let seen: BTreeSet<_> = taken.iter().map(|(shard, _)| *shard).collect();
-            if seen != served || seen.len() != taken.len() {
+            if !is_one_per_shard(taken.iter().map(|(shard, _)| *shard), &served) {
                 return Err(
                     "the node did not return exactly one snapshot for each shard that it read",
                 );
@@ -131,7 +127,12 @@ pub(super) fn validate_response(
         ) if taken.is_empty() => {}
         _ => return Err("the result type does not match the request type"),
     }
+
     Ok(answer)
+}
+
+fn is_one_per_shard(ids: impl ExactSizeIterator<Item = ShardId>, all: &BTreeSet<ShardId>) -> bool {
+    ids.len() == all.len() && ids.collect::<BTreeSet<_>>() == *all
 }
 
 fn check_page(page: &ReadPage, query: &Query, limits: PageLimits) -> Result<(), &'static str> {
@@ -146,6 +147,7 @@ fn check_page(page: &ReadPage, query: &Query, limits: PageLimits) -> Result<(), 
         query.common_prefix(key) == Some(key)
             && (range.contains(key) || range.start.starts_with(key))
     };
+
     if !keys().all(is_item) {
         return Err("a page item is outside the requested key range");
     }
@@ -158,6 +160,7 @@ fn check_page(page: &ReadPage, query: &Query, limits: PageLimits) -> Result<(), 
     if page.items.iter().any(|item| item.value.is_some() == query.keys_only()) {
         return Err("a page item lacks its value, or has a value in a keys-only read");
     }
+
     if let Some(end) = &page.resume_after {
         let mut last = keys().next_back().into_iter().chain(page.prefixes.last());
         let is_valid = (is_item(end) || page.prefixes.last() == Some(end))
@@ -167,6 +170,7 @@ fn check_page(page: &ReadPage, query: &Query, limits: PageLimits) -> Result<(), 
             return Err("the next page would repeat or skip keys");
         }
     }
+
     let prefixes = page.prefixes.iter().map(|prefix| prefix.as_bytes().len());
     let bytes: usize = page.items.iter().map(ReadItem::bytes).chain(prefixes).sum();
     if page.len() > 1 && (page.len() > limits.items || bytes > limits.bytes) {

@@ -25,6 +25,7 @@ use std::collections::HashMap;
 use std::future::Future;
 use std::string::FromUtf8Error;
 use std::sync::{Arc, Once};
+use std::task::Poll;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, TryFutureExt as _};
@@ -304,7 +305,7 @@ impl Api {
             let pointer = pointer.as_deref().map(|text| self.get_pointer(text)).transpose()?;
             let router = self.router(allow(caller, Permission::Read(&key))?);
             Ok(match router.read_key_now(key.as_bytes(), freshness)? {
-                Some(document) if has_memory_for(document.as_ref(), memory) => {
+                Poll::Ready(document) if has_memory_for(document.as_ref(), memory) => {
                     Ok(found(document, pointer.as_deref())?)
                 }
                 _ => Err((freshness, pointer)),
@@ -364,7 +365,7 @@ impl Api {
             let router = || allow(&call.caller, Permission::Write(&key)).map(|it| self.router(it));
             let fresh = Freshness::Linearizable;
             let now = router()?.read_key_now(key.as_bytes(), fresh)?;
-            let document = if let Some(document) = now {
+            let document = if let Poll::Ready(document) = now {
                 document
             } else {
                 router()?.read_key(key.as_bytes(), fresh, call.deadline).await?

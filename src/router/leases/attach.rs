@@ -25,11 +25,13 @@ impl Router {
         request_id: Option<RequestId>,
         deadline: Instant,
     ) -> Result<BoxFuture<'static, Result<TxnOutcome>>> {
-        let (router, slices) = (self.clone(), self.slices());
+        let router = self.clone();
+        let slices = self.slices();
         let mut proposed = None;
         if !txn.leases().any(|(key, lease)| is_foreign(slices, key, lease.id)) {
             proposed = Some(self.txn_in(slices, txn.clone(), request_id.clone(), deadline)?);
         }
+
         Ok(Box::pin(async move {
             if let Some(proposed) = proposed {
                 match proposed.await {
@@ -37,6 +39,7 @@ impl Router {
                     outcome => return outcome,
                 }
             }
+
             // The cluster is split at this point, so the map is final.
             let slices = router.slices();
             router.verify_leases(slices, &mut txn, deadline).await?;
@@ -56,11 +59,13 @@ impl Router {
                 ids.insert(lease.id);
             }
         }
+
         let reads = by_home(slices, ids.into_iter())
             .into_iter()
             .map(|(home, ids)| self.read_leases(slices, home, LeaseQuery::Find(ids), deadline));
         let mut live = merged(try_join_all(reads).await?).leases;
         live.sort_unstable_by_key(|lease| lease.id);
+
         for (key, lease) in txn.leases_mut() {
             if let Ok(position) = live.binary_search_by_key(&lease.id, |live| live.id) {
                 if !lease.user.may_use(&live[position].owner) {

@@ -58,6 +58,7 @@ impl Router {
             let change = Change::Lease(grant);
             self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
             let command = Command { change, request_id: request_id.clone() };
+
             match self.propose_lease(slices.home_of(id), command, deadline).await {
                 Ok(LeaseOutcome::Granted(id)) => return Ok(id),
                 Ok(LeaseOutcome::IdTaken) => {}
@@ -87,6 +88,7 @@ impl Router {
                 let change = Change::Lease(LeaseCommand::Renew { ids, user: user.clone() });
                 self.propose_lease(home, change.into(), deadline)
             });
+
             // Wait for all homes, so that an unavailable shard does not cancel the other renewals.
             let mut all = BTreeSet::new();
             for outcome in join_all(renewals).await {
@@ -210,6 +212,7 @@ impl Router {
             if ids.is_empty() {
                 return Ok(());
             }
+
             while Instant::now() < deadline {
                 let release = LeaseCommand::Release { ids: ids.clone(), is_revoked: true };
                 match self.lease_step(shard, release, deadline).await?.1 {
@@ -220,6 +223,7 @@ impl Router {
             }
             Err(Error::new(Reason::DeadlineExceeded, "the deadline passed"))
         };
+
         join_all(slices.shards().map(release)).await.into_iter().collect()
     }
 
@@ -232,7 +236,8 @@ impl Router {
         query: LeaseQuery,
         deadline: Instant,
     ) -> Result<LeaseReport> {
-        let (read, shards) = (Read::leases(query), (slices, BTreeSet::from([shard])));
+        let read = Read::leases(query);
+        let shards = (slices, BTreeSet::from([shard]));
         let reports = Box::pin(self.gather(&read, shards, Freshness::Linearizable, deadline));
         Ok(merged(reports.await?.into_complete()?))
     }

@@ -97,6 +97,7 @@ pub(crate) async fn maintain_leases(router: Router, stopping: CancellationToken)
     };
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+
     loop {
         tokio::select! {
             biased;
@@ -122,16 +123,21 @@ pub(crate) async fn maintain_leases(router: Router, stopping: CancellationToken)
 
 impl Scheduler<'_> {
     fn tick(&mut self) {
-        let (router, slices, now) = (self.router, self.router.slices(), Instant::now());
+        let router = self.router;
+        let slices = self.router.slices();
+        let now = Instant::now();
+
         let mut previous = std::mem::take(&mut self.tenures);
         if now.duration_since(std::mem::replace(&mut self.last_tick, now)) > STALL_MAX {
             previous.clear();
         }
+
         for shard in slices.shards() {
             let Some(replica) = router.all[shard.0 as usize].route().local_replica() else {
                 continue;
             };
             let Some(leader) = replica.serving_term() else { continue };
+
             let is_stalled =
                 replica.delays_writes(STALL_MAX) && !injected_bugs::is(Bug::ExpiryDuringStall);
             let tenure = previous.remove(&shard).filter(|it| it.leader == leader && !is_stalled);
@@ -140,11 +146,13 @@ impl Scheduler<'_> {
             let fresh =
                 Tenure { leader, copy_attempt, since: now, floor, searched: None, leases: 0 };
             let mut tenure = tenure.filter(|it| it.copy_attempt == copy_attempt).unwrap_or(fresh);
+
             if let Err(error) = self.start_batches(slices, shard, &replica, &mut tenure) {
                 tracing::error!(%shard, %error, "cannot read the lease timers");
             }
             self.tenures.insert(shard, tenure);
         }
+
         if let Ok(metrics) = router.all[slices.first as usize].route().metrics() {
             let leases: u64 = self.tenures.values().map(|tenure| tenure.leases).sum();
             metrics.leases.set(i64::try_from(leases).unwrap_or(i64::MAX));
@@ -158,19 +166,25 @@ impl Scheduler<'_> {
         replica: &Arc<Replica>,
         tenure: &mut Tenure,
     ) -> Result<()> {
-        let (applied, now) = (replica.state().applied(), replica.now());
+        let applied = replica.state().applied();
+        let now = replica.now();
         if tenure.searched.is_some_and(|(entry, earliest)| entry == applied && now < earliest) {
             return Ok(());
         }
+
         // Timers that the scan misses come from later entries, so they are not before `clock`.
         let engine = replica.state().engine();
-        let (clock, mut earliest) = (engine.clock(), Timestamp::NEVER);
-        let (mut batches, mut found, mut skipped) = (BTreeMap::<_, Vec<_>>::new(), 0, 0);
+        let clock = engine.clock();
+        let mut earliest = Timestamp::NEVER;
+        let mut batches = BTreeMap::<_, Vec<_>>::new();
+        let mut found = 0;
+        let mut skipped = 0;
         scan_timers(&*engine, tenure.floor, |timer| {
             earliest = earliest.min(timer.due);
             if timer.due > now {
                 return false;
             }
+
             let duty = match slices.home_of(timer.id) {
                 home if home != shard => Duty::Check(home),
                 _ if timer.is_revoked => Duty::Revoke,
@@ -184,10 +198,14 @@ impl Scheduler<'_> {
             }
             found < BATCH_MAX && skipped < SKIPPED_MAX
         })?;
+
         tenure.leases = lease_count(&*engine)?;
-        (tenure.floor, tenure.searched) = (clock.min(earliest), Some((applied, earliest)));
+        tenure.floor = clock.min(earliest);
+        tenure.searched = Some((applied, earliest));
+
         for (duty, timers) in batches {
-            let (router, replica) = (self.router, Arc::clone(replica));
+            let router = self.router;
+            let replica = Arc::clone(replica);
             let batch = TimerBatch { slices, shard, replica, serving_since: tenure.since, timers };
             self.busy.insert((shard, duty));
             self.running.push(Box::pin(async move {
@@ -202,7 +220,8 @@ impl Scheduler<'_> {
 impl TimerBatch {
     /// Handles the timers. Returns true if the commands left work that is ready.
     async fn run(&self, router: &Router, duty: Duty) -> Result<bool> {
-        let (ids, deadline) = (self.ids(), Instant::now() + WITHIN);
+        let ids = self.ids();
+        let deadline = Instant::now() + WITHIN;
         let commands = match duty {
             Duty::Expire => vec![self.expire(router, deadline).await?],
             Duty::Check(home) => self.check(router, home, deadline).await,
@@ -211,9 +230,11 @@ impl TimerBatch {
                 Err(error) => self.retry_later(&error),
             },
         };
+
         let deadline = Instant::now() + WITHIN;
         let steps = commands.into_iter().map(|it| router.lease_step(self.shard, it, deadline));
         let steps = try_join_all(steps).await?;
+
         let metrics = router.shard_of_id(self.shard)?.route().metrics()?;
         metrics.lease_expirations.inc_by(steps.iter().map(|(ended, _)| ended).sum());
         Ok(steps.iter().any(|(_, backlog)| *backlog == LeaseBacklog::Ready))
@@ -246,7 +267,9 @@ impl TimerBatch {
                 Ok(report) => report.leases.iter().map(|lease| (lease.id, lease.left)).collect(),
                 Err(error) => return self.retry_later(&error),
             };
-        let (mut ended, mut later) = (Vec::new(), Vec::new());
+
+        let mut ended = Vec::new();
+        let mut later = Vec::new();
         for timer in &self.timers {
             match live.get(&timer.id) {
                 // The home needs up to one tick to notice the deadline.
@@ -254,6 +277,7 @@ impl TimerBatch {
                 None => ended.push(timer.id),
             }
         }
+
         let mut commands = Vec::new();
         if !ended.is_empty() {
             commands.push(LeaseCommand::Release { ids: ended, is_revoked: false });

@@ -107,7 +107,8 @@ pub(super) fn put_taken(buffer: &mut Vec<u8>, taken: &[(ShardId, ViewInfo)]) {
 
 pub(super) fn read_taken(cursor: &mut Cursor<'_>) -> Option<Vec<(ShardId, ViewInfo)>> {
     read_many(cursor, |cursor| {
-        let (shard, next_change) = (read_shard(cursor)?, cursor.varint()?);
+        let shard = read_shard(cursor)?;
+        let next_change = cursor.varint()?;
         let held = read_many(cursor, |cursor| {
             Some((read_id(cursor)?, read_shard(cursor)?, cursor.varint()?))
         })?;

@@ -31,7 +31,9 @@ impl Router {
     pub(crate) async fn snapshot_for(&self, query: &Query, deadline: Instant) -> Result<Snapshot> {
         let slices = self.slices();
         if let Some(shard) = slices.shard_of_group(query.range()) {
-            let (mut discarded, mut backoff, mut late) = (0, FIRST_BACKOFF, BTreeSet::new());
+            let mut discarded = 0;
+            let mut backoff = FIRST_BACKOFF;
+            let mut late = BTreeSet::new();
             while discarded < ATTEMPTS {
                 match Box::pin(self.try_snapshot((slices, shard), query, &mut late, deadline)).await
                 {
@@ -42,10 +44,12 @@ impl Router {
                             && Instant::now() + backoff < deadline => {}
                     Err(error) => return Err(error),
                 }
+
                 sleep(backoff).await;
                 backoff = BACKOFF_MAX.min(backoff * 2);
             }
         }
+
         Box::pin(self.snapshot(deadline)).await
     }
 
@@ -60,14 +64,16 @@ impl Router {
     ) -> Result<Option<Snapshot>> {
         let id = new_id();
         let mut unclaimed = SnapshotGuard { router: self, id: Some(id) };
-        let (take, fresh) = (Read::take_views(id, false), Freshness::Linearizable);
-        let taken = self.gather(&take, (slices, [shard].into()), fresh, deadline).await?;
+        let take = Read::take_views(id, false);
+        let taken =
+            self.gather(&take, (slices, [shard].into()), Freshness::Linearizable, deadline).await?;
         let Some((_, view)) = taken.into_complete()?.into_iter().flatten().next() else {
             return Err(Error::new(
                 Reason::NotServing,
                 format!("no replica took a view of {shard}"),
             ));
         };
+
         if !view.held.is_empty() {
             let locks = self.locks_in_view(id, (slices, shard), query, deadline).await?;
             if self.committed(slices, &locks, late, deadline).await?.is_some() {
@@ -77,6 +83,7 @@ impl Router {
             let resolve = Read::resolve_intents(id, Vec::new());
             self.read_views(&resolve, slices, Some(shard), deadline).await?;
         }
+
         let ends = if view.next_change > 0 { vec![(shard, view.next_change)] } else { Vec::new() };
         let ends = self.end_positions(slices, ends, deadline).await?;
         let positions = ends.into_iter().map(|end| (shard, end)).collect();

@@ -161,13 +161,16 @@ impl Coordinator {
     }
 
     async fn run_attempts(&self) -> Result<TxnOutcome> {
-        let (mut age, mut pause) = (None, FIRST_PAUSE);
+        let mut age = None;
+        let mut pause = FIRST_PAUSE;
         loop {
             let mut parts = split_by_shard(&self.request.txn, self.router.slices());
             let Some((home, part)) = parts.pop_first() else {
                 return Err(Error::new(Reason::Internal, "the transaction has no keys"));
             };
+
             let id = random();
+            // Retries keep the first attempt's age, so that wait-die cannot starve them.
             if age.is_none() {
                 let millis = self.router.shard_of_id(home)?.route().wall_clock()?.as_millis();
                 // Random low bits break ties between transactions of the same millisecond.
@@ -178,6 +181,7 @@ impl Coordinator {
             if let Some(outcome) = self.try_once(this, part, parts).await? {
                 return Ok(outcome);
             }
+
             let rested = pause.mul_f64(f64::from(bits(id, 1)) / f64::from(u16::MAX));
             if Instant::now() + rested >= self.deadline || self.abandoned.is_cancelled() {
                 return Err(lock_timeout_error());
@@ -207,6 +211,7 @@ impl Coordinator {
                 return Err(error);
             }
         };
+
         let primary_reads = [&part.txn.operations, &part.txn.otherwise]
             .map(|branch| branch.iter().any(|it| matches!(it, Operation::Get { .. })));
         let votes: PrepareNumbers = others.iter().map(|other| (other.shard, other.vote)).collect();
@@ -219,6 +224,7 @@ impl Coordinator {
             rest: participant_results(&self.request.txn, &part, &others),
             part: part.txn,
         };
+
         let CommitResponse { answer, was_resent } = match self.commit(this, commit).await {
             Ok(response) => response,
             Err(error) => {
@@ -230,6 +236,7 @@ impl Coordinator {
                 return Err(error);
             }
         };
+
         if let TxnStepResult::Answered { committed: true, outcome } = answer {
             self.broadcast_commit(this, &outcome, votes);
             let reads_are_lost = was_resent && primary_reads[usize::from(!outcome.succeeded())];
@@ -239,6 +246,7 @@ impl Coordinator {
             }
             return Ok(Some(with_found(outcome, others)));
         }
+
         if let TxnStepResult::Answered { outcome, .. } = answer {
             self.abort(this.id, &shards);
             return Ok(Some(with_found(outcome, others)));
@@ -280,6 +288,7 @@ impl Coordinator {
                 _ => None,
             })
         });
+
         let mut prepared = Some(Vec::new());
         for answer in join_all(asked).await {
             match answer {
@@ -310,14 +319,18 @@ impl Coordinator {
                 Ok(ticket) => wait(ticket, self.deadline).await,
                 Err(error) => Err(error),
             };
+
             let answer = match answer {
                 Ok(Outcome::TxnStep(answer)) => Ok(*answer),
                 Ok(Outcome::Locked) => Ok(TxnStepResult::Done),
                 Ok(Outcome::PutMany { count }) if self.request.is_batch_of(count) => {
                     // The primary shard already applied this batch as a single command. Report
                     // success, without results because a batch has none.
-                    let (failed, results) = (Vec::new(), Vec::new());
-                    let outcome = TxnOutcome::Done { succeeded: true, failed, results };
+                    let outcome = TxnOutcome::Done {
+                        succeeded: true,
+                        failed: Vec::new(),
+                        results: Vec::new(),
+                    };
                     Ok(TxnStepResult::Answered { committed: false, outcome })
                 }
                 Ok(Outcome::PutMany { .. }) => {
@@ -326,6 +339,8 @@ impl Coordinator {
                 Ok(other) => Err(rejection_error(other, self.request.request_id.as_ref())),
                 Err(error) => Err(error),
             };
+
+            // After an unknown outcome, a rejection is not final: the earlier Commit may yet apply.
             let is_final = matches!(
                 answer,
                 Ok(TxnStepResult::Answered { committed: true, .. } | TxnStepResult::Over)
@@ -336,6 +351,7 @@ impl Coordinator {
             if is_final {
                 return answer;
             }
+
             if let Err(error) = &answer
                 && error.kind() == Kind::Unknown
             {
@@ -346,6 +362,7 @@ impl Coordinator {
                 // An earlier Commit may still be in flight, but the primary will now reject it.
                 return answer;
             }
+
             if Instant::now() + RETRY_PAUSE >= self.deadline {
                 return Err(doubt.unwrap_or_else(lock_timeout_error));
             }

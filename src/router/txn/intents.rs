@@ -171,13 +171,16 @@ impl Router {
         for lock in met {
             homes.entry(lock.home).or_default().push(*lock);
         }
-        let (mut committed, mut is_right) = (Vec::new(), true);
+
+        let mut committed = Vec::new();
+        let mut is_right = true;
         for (home, locks) in homes {
             let ids = locks.iter().map(|lock| lock.id).collect();
             let request = Read::decisions(ids);
             let asked = (slices, BTreeSet::from([home]));
             let told = self.gather(&request, asked, Freshness::Linearizable, deadline).await;
             let told = told.and_then(GatherResult::into_complete)?;
+
             for decisions in told.into_iter().flatten() {
                 for lock in &locks {
                     let found = decisions.committed.iter().find(|(id, ..)| *id == lock.id);
@@ -203,6 +206,7 @@ impl Router {
                 }
             }
         }
+
         Ok((!is_right).then_some(committed))
     }
 }

@@ -73,11 +73,13 @@ impl Router {
             let request = TxnRequest { txn, fingerprint, request_id, batch_fingerprint: None };
             return Ok(Either::Left(self.coordinate(request, deadline)));
         }
+
         let change = Change::Txn(Box::new(txn));
         self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
         let id = request_id.clone();
         let shard = &self.all[slices.first as usize + shard];
         let ticket = shard.propose(Command { change, request_id })?;
+
         Ok(Either::Right(async move {
             match wait(ticket, deadline).await? {
                 Outcome::Txn(outcome) => Ok(*outcome),
@@ -98,6 +100,7 @@ impl Router {
         let txn = Txn::of_batch(entries, ttl);
         let fingerprint = Fingerprint::of_txn(&txn);
         let request = TxnRequest { txn, fingerprint, request_id, batch_fingerprint };
+
         let outcome = self.coordinate(request, deadline);
         async move {
             match outcome.await? {

@@ -53,6 +53,7 @@ impl Router {
                 return;
             }
         };
+
         let unlocked =
             held.into_iter().map(|(id, held)| self.unlock(shard.id(), id, held, deadline));
         let followed = decided
@@ -60,16 +61,19 @@ impl Router {
             .map(|(id, decision)| self.finish_and_forget(shard.id(), id, decision, deadline));
         let (unlocked, followed) =
             futures::future::join(join_all(unlocked), join_all(followed)).await;
+
         for error in unlocked.into_iter().chain(followed).filter_map(Result::err) {
             tracing::debug!(shard = %shard.id(), %error, "cannot resolve an orphaned transaction yet");
         }
     }
 
     fn orphaned_decisions(&self, shard: &Shard) -> Result<Vec<(TxnId, Decision)>> {
-        let (now, next_scans) = (Instant::now(), &self.txns.next_decision_scans);
+        let now = Instant::now();
+        let next_scans = &self.txns.next_decision_scans;
         if next_scans.lock().get(&shard.id()).is_some_and(|next| now < *next) {
             return Ok(Vec::new());
         }
+
         let found = shard.decided_for(DECIDED_FOR)?;
         if found.is_empty() {
             next_scans.lock().insert(shard.id(), now + DECISION_SCAN_INTERVAL);

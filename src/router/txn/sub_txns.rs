@@ -42,6 +42,7 @@ pub(super) fn split_by_shard(txn: &Txn, slices: ShardMap) -> BTreeMap<ShardId, S
         part.txn.conditions.push(condition.clone());
         part.conditions.push(position);
     }
+
     for (list, operations) in [&txn.operations, &txn.otherwise].into_iter().enumerate() {
         for (position, operation) in (0..).zip(operations) {
             let part = parts.entry(shard(operation.key())).or_default();
@@ -50,6 +51,7 @@ pub(super) fn split_by_shard(txn: &Txn, slices: ShardMap) -> BTreeMap<ShardId, S
             part.operations[list].push(position);
         }
     }
+
     for part in parts.values_mut() {
         part.txn.found_bytes_max = txn.found_bytes_max;
     }
@@ -68,9 +70,11 @@ pub(super) fn participant_results(
         room: [txn.found_bytes_max; 2],
         lists: [vec![None; txn.operations.len()], vec![None; txn.otherwise.len()]],
     };
+
     for PreparedSubTxn { part, failed, lists, .. } in others {
         let failed = failed.iter().filter_map(|position| part.conditions.get(*position as usize));
         rest.failed.extend(failed);
+
         for (list, operations) in
             [&part.txn.operations, &part.txn.otherwise].into_iter().enumerate()
         {
@@ -97,6 +101,7 @@ pub(super) fn participant_results(
             }
         }
     }
+
     rest
 }
 

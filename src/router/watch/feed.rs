@@ -155,6 +155,7 @@ async fn follow(router: Router, slices: ShardMap, shard: ShardId, feed: Weak<Fee
         let is_cut_off =
             |error: &&Error| [Reason::NoQuorum, Reason::NoLeader].contains(&error.reason());
         *feed.failure.lock() = told.as_ref().err().filter(is_cut_off).cloned();
+
         match told {
             Ok(ShardChanges { changes: Some(changes), .. }) if !changes.rows.is_empty() => {
                 let added = feed.add(&changes);
@@ -181,6 +182,7 @@ async fn follow(router: Router, slices: ShardMap, shard: ShardId, feed: Weak<Fee
                 continue;
             }
         }
+
         feed.told.store(feed.next(), Ordering::Release);
     }
 }
@@ -255,7 +257,9 @@ impl Feed {
     fn restart(&self, next: u64) {
         let mut recent = self.recent.write();
         recent.changes.clear();
-        (recent.first, recent.preceding, recent.bytes) = (next, None, 0);
+        recent.first = next;
+        recent.preceding = None;
+        recent.bytes = 0;
     }
 }
 
@@ -293,7 +297,8 @@ impl Router {
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send,
     {
-        let (router, account) = (self.clone(), account.cloned());
+        let router = self.clone();
+        let account = account.cloned();
         let task = tokio::spawn(async move {
             let reserved = match account {
                 Some(it) => Some(it.reserve(READ_BYTES, Instant::now() + READ_WITHIN).await?),
@@ -302,6 +307,7 @@ impl Router {
             let _turn = router.hub.turns.acquire().await;
             Ok((read(router.clone()).await?, reserved))
         });
+
         let stopping = |_| Err(Error::new(Reason::NotServing, "the node is stopping"));
         AbortOnDropHandle::new(task).await.unwrap_or_else(stopping).map(|(result, _)| result)
     }

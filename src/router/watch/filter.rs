@@ -32,6 +32,7 @@ impl Filter {
             let message = format!("end_key {end:?} is not above start_key {start:?}");
             return Err(Error::new(Reason::InvalidRange, message));
         }
+
         let is_range = !start.is_empty() || !end.is_empty();
         let mut ranges: Vec<Range> = Vec::new();
         if is_range || (keys.is_empty() && prefixes.is_empty()) {
@@ -41,6 +42,7 @@ impl Filter {
         let below =
             |prefix: &String| (prefix.as_bytes().to_vec(), beyond_prefix(prefix.as_bytes()));
         ranges.extend(prefixes.iter().map(below));
+
         let only_keys = if ranges.is_empty() { keys.clone() } else { Vec::new() };
         ranges.extend(keys.iter().map(|key| {
             let start = key.as_bytes().to_vec();

@@ -141,6 +141,7 @@ impl Index {
         if changes.iter().any(|change| change.events.is_empty()) {
             return self.notify_all(shard, from);
         }
+
         let events = changes.iter().flat_map(|change| &change.events);
         let keys: BTreeSet<&[u8]> = events.map(|event| event.key.as_bytes()).collect();
         for hash in self.hashes(&keys) {
@@ -148,6 +149,7 @@ impl Index {
                 news.notify(shard, from);
             }
         }
+
         for (filter, news) in self.others.values() {
             let has_key = |range: KeyRange<'_>| {
                 keys.range::<&[u8], _>(range.start..).next().is_some_and(|key| range.contains(key))
@@ -171,9 +173,11 @@ impl Index {
         if self.places.is_empty() {
             return hashes;
         }
+
         for key in keys {
             hashes.insert(xxh64(key, KEYS));
-            let (mut prefix, mut hashed) = (Xxh64::new(PREFIXES), 0);
+            let mut prefix = Xxh64::new(PREFIXES);
+            let mut hashed = 0;
             for &length in self.lengths.keys().take_while(|length| **length <= key.len()) {
                 prefix.update(&key[hashed..length]);
                 hashed = length;

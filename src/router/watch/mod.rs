@@ -171,6 +171,7 @@ impl Router {
             Start::Token(text) => Some(Token::decode(text, fingerprint)?),
             Start::Now | Start::State => None,
         };
+
         let mut watcher = Watcher {
             listed: Registration::new(&self.hub, &filter),
             filter,
@@ -186,6 +187,7 @@ impl Router {
             account: self.account.clone(),
             is_reading: false,
         };
+
         watcher.seek_to_end(self, deadline).await?;
         if let Some(token) = token {
             watcher.seek_to_token(self, token, deadline).await?;
@@ -219,6 +221,7 @@ impl Watcher {
             // Collect notifications first, because the index does not wake the watcher again for a
             // shard whose notification is still uncollected.
             self.collect_notifications();
+
             // Large and rarely needed futures are boxed, because they would otherwise enlarge this
             // function's future, which is created for every event.
             if self.slices != router.slices() {
@@ -227,6 +230,7 @@ impl Watcher {
             if let Some(query) = self.state.front().cloned() {
                 return Box::pin(self.read_state(router, query)).await.map(WatchUpdate::Message);
             }
+
             if let Some(account) = &self.account
                 && self.cursors.iter().any(|cursor| cursor.is_unread)
                 && !account.can_reserve(MESSAGE_BYTES)
@@ -238,11 +242,13 @@ impl Watcher {
                 let deadline = until.unwrap_or_else(|| Instant::now() + MEMORY_WITHIN);
                 drop(Box::pin(account.reserve(MESSAGE_BYTES, deadline)).await?);
             }
+
             self.is_reading = true;
             let Some(mut batch) = self.read_changes(router).await? else {
                 return Box::pin(self.reset(router)).await.map(WatchUpdate::Message);
             };
             self.is_reading = false;
+
             let now = Instant::now();
             let is_over = until.is_some_and(|until| now >= until);
             let is_due = is_over || now >= self.token_due;
@@ -254,6 +260,7 @@ impl Watcher {
                 }
                 return Ok(WatchUpdate::Changes(batch));
             }
+
             let due = until.map_or(self.token_due, |until| until.min(self.token_due));
             // If a resume token is due but cannot be issued yet, poll until the changes made before
             // the watch started or during the initial scan have been read.
@@ -283,6 +290,7 @@ impl Watcher {
                 let ends = shards.iter().copied().zip(next).collect();
                 router.end_positions(slices, ends, deadline).await
             };
+
             let ends = ends.await;
             match ends {
                 Ok(ends) if !ends.contains(&Position::INVALID) => {
@@ -328,9 +336,12 @@ impl Watcher {
             });
             verified = try_join_all(checks).await?.into_iter().collect();
         }
+
         let positions = verified.unwrap_or_else(|| vec![Position::INVALID; self.cursors.len()]);
         for (cursor, position) in self.cursors.iter_mut().zip(positions) {
-            (cursor.next, cursor.resume_at, cursor.token_safe_from) = (position.next, position, 0);
+            cursor.next = position.next;
+            cursor.resume_at = position;
+            cursor.token_safe_from = 0;
         }
         Ok(())
     }
@@ -360,13 +371,15 @@ impl Watcher {
         let ReadPage { items, resume_after, .. } = page.await?;
         let deadline = Instant::now() + READ_WITHIN;
         let rest = resume_after.map(|last| query.after(last.as_bytes()));
+
         if rest.is_none() && self.state.len() == 1 && !injected_bugs::is(Bug::EarlyToken) {
-            let shards: Vec<_> = self.cursors.iter().map(|stand| stand.shard).collect();
+            let shards: Vec<_> = self.cursors.iter().map(|cursor| cursor.shard).collect();
             let next = router.next_changes(self.slices, &shards, deadline).await?;
-            for (stand, next) in self.cursors.iter_mut().zip(next) {
-                stand.token_safe_from = next;
+            for (cursor, next) in self.cursors.iter_mut().zip(next) {
+                cursor.token_safe_from = next;
             }
         }
+
         self.token_due = Instant::now();
         self.state.pop_front();
         if let Some(rest) = rest {
@@ -380,13 +393,13 @@ impl Watcher {
     fn collect_notifications(&mut self) {
         let news = std::mem::take(&mut *self.listed.news.from.lock());
         for (shard, from) in news {
-            let position = self.cursors.binary_search_by_key(&shard, |stand| stand.shard);
+            let position = self.cursors.binary_search_by_key(&shard, |cursor| cursor.shard);
             // The watcher may have no cursor in this shard.
-            if let Some(stand) = position.ok().and_then(|it| self.cursors.get_mut(it)) {
-                if !stand.is_unread {
-                    stand.next = stand.next.max(from);
+            if let Some(cursor) = position.ok().and_then(|it| self.cursors.get_mut(it)) {
+                if !cursor.is_unread {
+                    cursor.next = cursor.next.max(from);
                 }
-                stand.is_unread = true;
+                cursor.is_unread = true;
             }
         }
     }
@@ -396,12 +409,12 @@ impl Watcher {
         // A feed notifies watchers before it advances `notified_up_to`. Holding this lock blocks
         // notifications, so no matching change can be skipped.
         let news = self.listed.news.from.lock();
-        for stand in self.cursors.iter_mut().filter(|stand| !stand.is_unread) {
-            let from = match news.binary_search_by_key(&stand.shard, |entry| entry.0) {
+        for cursor in self.cursors.iter_mut().filter(|cursor| !cursor.is_unread) {
+            let from = match news.binary_search_by_key(&cursor.shard, |entry| entry.0) {
                 Ok(index) => news[index].1,
-                Err(_) => stand.feed.notified_up_to(),
+                Err(_) => cursor.feed.notified_up_to(),
             };
-            stand.next = stand.next.max(from);
+            cursor.next = cursor.next.max(from);
         }
     }
 
@@ -412,10 +425,11 @@ impl Watcher {
         let bytes_max = MESSAGE_BYTES / self.selection.as_deref().map_or(1, Selection::passes);
         let count = self.cursors.len();
         self.turn = (self.turn + 1) % count.max(1);
+
         for position in 0..count {
-            let stand = &mut self.cursors[(self.turn + position) % count];
-            while stand.is_unread && batch.bytes < bytes_max {
-                let read = stand
+            let cursor = &mut self.cursors[(self.turn + position) % count];
+            while cursor.is_unread && batch.bytes < bytes_max {
+                let read = cursor
                     .read(router, self.account.as_ref(), self.slices, bytes_max - batch.bytes)
                     .await;
                 let changes = match read {
@@ -425,14 +439,15 @@ impl Watcher {
                     Err(_) if batch.events > 0 => return Ok(Some(batch)),
                     Err(error) => return Err(error),
                 };
-                stand.is_unread = !changes.is_empty();
+
+                cursor.is_unread = !changes.is_empty();
                 for change in changes {
                     if change.events.is_empty() {
                         return Ok(None);
                     }
-                    stand.next += 1;
-                    stand.resume_at =
-                        Position { next: stand.next, checksum: Some(change.checksum) };
+                    cursor.next += 1;
+                    cursor.resume_at =
+                        Position { next: cursor.next, checksum: Some(change.checksum) };
                     batch.push(change);
                 }
             }
@@ -445,7 +460,7 @@ impl Watcher {
     fn can_issue_token(&mut self) -> bool {
         self.skip_unmatched();
         self.state.is_empty()
-            && self.cursors.iter().all(|stand| stand.next >= stand.token_safe_from)
+            && self.cursors.iter().all(|cursor| cursor.next >= cursor.token_safe_from)
     }
 
     /// True if all changes from before the start of the watch were delivered. A resumed watch delays
@@ -511,7 +526,9 @@ impl Cursor {
             }
             return Ok(Some(changes));
         }
-        let (shard, next) = (self.shard, self.next);
+
+        let shard = self.shard;
+        let next = self.next;
         let told = Box::pin(router.with_read_permit(account, move |router| async move {
             router.changes_of(slices, shard, next, READ_WITHIN).await
         }));

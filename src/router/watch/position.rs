@@ -107,6 +107,7 @@ impl Router {
         if let Some(position) = self.cached_position(shard, next) {
             return Ok(position);
         }
+
         // Read in a separate task, because a watcher whose client has stalled is not polled and
         // would hold its permit indefinitely.
         let router = self.clone();
@@ -120,6 +121,7 @@ impl Router {
                 None => router.read_position(slices, shard, next, deadline).await,
             }
         });
+
         let stopping = |_| Err(Error::new(Reason::NotServing, "the node is stopping"));
         AbortOnDropHandle::new(task).await.unwrap_or_else(stopping)
     }

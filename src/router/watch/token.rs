@@ -56,6 +56,7 @@ impl Token {
         bytes.extend_from_slice(&self.fingerprint.to_le_bytes());
         put_varint(&mut bytes, self.slices.first.into());
         put_varint(&mut bytes, self.slices.count.into());
+
         put_varint(&mut bytes, self.positions.len() as u64);
         for position in &self.positions {
             put_varint(&mut bytes, position.next);
@@ -65,6 +66,7 @@ impl Token {
                 bytes.extend(position.checksum.map_or(0, NonZeroU32::get).to_le_bytes());
             }
         }
+
         let check = crc32c::crc32c(&bytes);
         bytes.extend_from_slice(&check.to_le_bytes());
         URL_SAFE_NO_PAD.encode(bytes)
@@ -80,6 +82,7 @@ impl Token {
             let message = format!("the token {why}; pass a token from an earlier watch unchanged");
             Error::new(Reason::InvalidToken, message)
         };
+
         let bytes = Some(text).filter(|text| text.len() <= TEXT_MAX);
         let bytes = bytes.and_then(|text| URL_SAFE_NO_PAD.decode(text).ok());
         let bytes = bytes.unwrap_or_default();
@@ -89,6 +92,7 @@ impl Token {
         else {
             return Err(invalid("is malformed"));
         };
+
         let format = match body.first() {
             Some(1) => Format::Plain,
             Some(2) => Format::WithChecksums,
@@ -107,6 +111,7 @@ impl Token {
         let fingerprint = cursor.u64()?;
         let mut number = || u32::try_from(cursor.varint()?).ok();
         let slices = ShardMap::ungrouped(number()?, number()?);
+
         let mut positions = SmallVec::<[Position; 1]>::new();
         for _ in 0..cursor.varint()? {
             positions.push(Position { next: cursor.varint()?, checksum: None });
@@ -116,6 +121,7 @@ impl Token {
                 position.checksum = NonZeroU32::new(cursor.u32()?);
             }
         }
+
         cursor.is_empty().then_some(Self { format, cluster, fingerprint, slices, positions })
     }
 }
