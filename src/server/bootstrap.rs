@@ -33,11 +33,13 @@ pub(super) fn local(identity: &Identity, config: &Config) -> Result<Arc<LocalPee
         ClusterRole::Member(standing) => standing.clone(),
         ClusterRole::Alone(_) => MembershipState::Formed(identity.single_node_cluster()),
     };
+
     let mut addresses = Addresses::new();
     for member in &config.cluster.members {
         let endpoint = endpoint("kvstore.cluster.members", &member.address)?;
         addresses.insert(NodeName(member.node.clone()), endpoint);
     }
+
     let who = PeerIdentity {
         node: NodeName(identity.node.clone()),
         incarnation: identity.incarnation,
@@ -149,6 +151,7 @@ fn why_closed(config: &Config) -> Option<String> {
             "node {node} keeps its data in memory and cannot persist Raft votes; to let other nodes join it, start it with kvstore.storage.engine: lsm"
         ));
     }
+
     let is_open = !config.server.address.is_loopback() && !config.security.keeps_out();
     (is_open && cluster.secret.is_empty() && !cluster.insecure).then(|| {
         format!(
@@ -162,7 +165,8 @@ async fn make_durable(
     fs: &Arc<dyn FileSystem>,
     formed: &ClusterIdentity,
 ) -> Result<DataDirectory, Error> {
-    let (formed, fs) = (formed.clone(), Arc::clone(fs));
+    let formed = formed.clone();
+    let fs = Arc::clone(fs);
     tokio::task::spawn_blocking(move || data.set_formed(&*fs, formed).map(|()| data))
         .await
         .unwrap_or_else(|error| Err(Error::Storage(error.to_string())))

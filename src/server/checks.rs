@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use prometheus::{IntGauge, IntGaugeVec, Opts};
 use tokio_util::sync::CancellationToken;
 
+use super::metrics::{int_gauge, int_gauges};
 use super::storage::Storage;
 use super::{Error, Server};
 use crate::access::Access;
@@ -40,16 +40,21 @@ pub(super) fn register(
     );
     let environment = Arc::clone(&storage.environment);
     health.works_unless(Box::new(move || environment.failure()));
+
     let [shards, ready, works] = [(); 3].map(|()| Arc::clone(&storage.cluster));
     health.register("shards", Box::new(move || shards.health()));
     health.ready_unless(Box::new(move || ready.why_not_ready()));
     health.works_unless(Box::new(move || works.failure()));
-    let (watching, stopping) = (Health::watch(Arc::downgrade(health)), stopping.clone());
+
+    let watching = Health::watch(Arc::downgrade(health));
+    let stopping = stopping.clone();
     tokio::spawn(async move {
         // Stop polling at shutdown, because the components are about to be closed.
         let _ = stopping.run_until_cancelled(watching).await;
     });
-    let (directory, free_min) = (config.storage.data_dir.clone(), config.storage.disk_free_min);
+
+    let directory = config.storage.data_dir.clone();
+    let free_min = config.storage.disk_free_min;
     if storage.environment.kind() != "memory" {
         health.register(
             "diskSpace",
@@ -74,7 +79,8 @@ pub(super) fn register(
 impl Server {
     /// Returns a future that resolves with the error when the node fails fatally.
     pub(super) fn broken(&self) -> impl Future<Output = Error> + use<> {
-        let (broken, cluster) = (self.health.broken(), Arc::downgrade(&self.storage.cluster));
+        let broken = self.health.broken();
+        let cluster = Arc::downgrade(&self.storage.cluster);
         async move {
             let why = broken.await;
             let is_removed = cluster.upgrade().is_some_and(|cluster| cluster.is_removed());
@@ -98,27 +104,35 @@ pub(super) fn watch(
 ) {
     let is_open = !config.server.address.is_loopback() && !config.security.keeps_out();
     watch_node_state(metrics, health, storage, is_open);
+
     let environment = Arc::clone(&storage.environment);
-    let (requests, bytes) = (metrics.inflight_requests.clone(), metrics.inflight_bytes.clone());
-    let (cache, memtable) = (metrics.memory_usage("cache"), metrics.memory_usage("memtable"));
+    let requests = metrics.inflight_requests.clone();
+    let bytes = metrics.inflight_bytes.clone();
+    let cache = metrics.memory_usage("cache");
+    let memtable = metrics.memory_usage("memtable");
     let disk = ["log", "snapshots", "tables"].map(|kind| (kind, metrics.disk_usage(kind)));
     let data = storage.data.clone();
-    let (fsync, group) = (metrics.wal_fsync.clone(), metrics.wal_group_size.clone());
+    let fsync = metrics.wal_fsync.clone();
+    let group = metrics.wal_group_size.clone();
     let in_flight = Arc::clone(in_flight);
     let cluster = Arc::clone(&storage.cluster);
-    let (messages, files) = (metrics.peer_sent("messages"), metrics.peer_sent("files"));
+    let messages = metrics.peer_sent("messages");
+    let files = metrics.peer_sent("files");
     let counting = Mutex::new(());
     let gauge = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
+
     metrics.on_scrape(Box::new(move || {
         let status = environment.status();
         let part = |name: &str| status.figures.get(name).map_or(0, |&figure| figure as u64);
         let memtable_bytes = part("memtable_bytes");
         memtable.set(gauge(memtable_bytes));
         cache.set(gauge(status.memory_bytes.saturating_sub(memtable_bytes)));
+
         let usage = data.as_deref().map(disk_usage_by_kind).unwrap_or_default();
         for (kind, gauge_of_kind) in &disk {
             gauge_of_kind.set(gauge(usage.get(kind).copied().unwrap_or_default()));
         }
+
         requests.set(gauge(in_flight.requests() as u64));
         bytes.set(gauge(in_flight.bytes() as u64));
         {
@@ -127,11 +141,14 @@ pub(super) fn watch(
             messages.inc_by(sent.messages().saturating_sub(messages.get()));
             files.inc_by(sent.files().saturating_sub(files.get()));
         }
+
         let counts = cluster.log().counts;
         fsync.set(&counts.sync_micros.buckets, counts.sync_micros.sum);
         group.set(&counts.sync_group.buckets, counts.sync_group.sum);
     }));
-    let (environment, cluster) = (Arc::clone(&storage.environment), Arc::clone(&storage.cluster));
+
+    let environment = Arc::clone(&storage.environment);
+    let cluster = Arc::clone(&storage.cluster);
     let figures = EngineCollector::new(Box::new(move || {
         let mut figures = environment.status().figures;
         if !figures.is_empty() {
@@ -185,30 +202,28 @@ fn watch_node_state(
     storage: &Storage,
     is_open: bool,
 ) {
-    let named = "metric names are valid and unique";
     let help = "1 if this node is ready to serve requests, otherwise 0";
-    let ready = IntGauge::new("kvstore_ready", help).expect(named);
+    let ready = int_gauge(metrics, "kvstore_ready", help);
     let help = "1 if other machines can access this node without credentials, otherwise 0";
-    let open = IntGauge::new("kvstore_open", help).expect(named);
-    open.set(is_open.into());
-    metrics.register(Box::new(open)).expect(named);
+    int_gauge(metrics, "kvstore_open", help).set(is_open.into());
     let help = "Shards on this node by state; at_risk, moving and asleep (quiesced) overlap with the other states";
-    let shards = IntGaugeVec::new(Opts::new("kvstore_shards", help), &["state"]).expect(named);
-    metrics.register(Box::new(ready.clone())).expect(named);
-    metrics.register(Box::new(shards.clone())).expect(named);
+    let shards = int_gauges(metrics, "kvstore_shards", help, &["state"]);
+
     let help = "Start time of the latest scheduled backup, in seconds since 1970";
-    let backup = IntGauge::new("kvstore_backup_timestamp_seconds", help).expect(named);
+    let backup = int_gauge(metrics, "kvstore_backup_timestamp_seconds", help);
     let help = "1 if the last scheduled backup failed, otherwise 0";
-    let backup_failed = IntGauge::new("kvstore_backup_failed", help).expect(named);
-    metrics.register(Box::new(backup.clone())).expect(named);
-    metrics.register(Box::new(backup_failed.clone())).expect(named);
-    let (health, cluster) = (Arc::downgrade(health), Arc::clone(&storage.cluster));
+    let backup_failed = int_gauge(metrics, "kvstore_backup_failed", help);
+
+    let health = Arc::downgrade(health);
+    let cluster = Arc::clone(&storage.cluster);
     metrics.on_scrape(Box::new(move || {
         let is_ready = health.upgrade().is_some_and(|health| health.readiness() == Status::Up);
         ready.set(is_ready.into());
+
         let backups = cluster.backups().unwrap_or_default();
         backup.set(i64::try_from(backups.made_ms / 1_000).unwrap_or(i64::MAX));
         backup_failed.set(backups.trouble.is_some().into());
+
         for (state, count) in cluster.shards_by_state() {
             let count = i64::try_from(count).unwrap_or(i64::MAX);
             shards.with_label_values(&[state]).set(count);

@@ -132,12 +132,14 @@ impl Protocol {
         if !self.http1 {
             builder = builder.http2_only();
         }
+
         let timer = HeadTimer { state: Arc::clone(state), idle: self.idle_timeout };
         builder
             .http1()
             .timer(timer)
             .header_read_timeout(self.idle_timeout)
             .max_buf_size(HTTP1_BUFFER_BYTES);
+
         let http2 = &self.http2;
         builder
             .http2()
@@ -190,17 +192,20 @@ where
         traffic: Arc::clone(&protocol.traffic),
         keep_alive: HeaderValue::from_str(&idle).expect("digits are legal in a header"),
     };
+
     let builder = protocol.builder(&state);
     let resets = Resets::new(protocol.resets());
     let io =
         TokioIo::new(CountingStream { stream, state: Arc::clone(&state), resets, linger: None });
     let mut connection = pin!(builder.serve_connection(io, service));
+
     let mut stopped = pin!(stopping.cancelled());
     let mut look = pin!(sleep(FIRST_BYTES_TIMEOUT));
     let mut rejected = pin!(client.rejected());
     let mut degraded = pin!(state.interrupted_by(&protocol.traffic, stopping));
     let mut failover = pin!(state.failover.notified());
     let mut check = pin!(sleep(backlog::CHECK_INTERVAL));
+
     let mut stage = Stage::Silent;
     loop {
         tokio::select! {

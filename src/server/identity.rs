@@ -145,6 +145,7 @@ impl Record {
             }
             _ => return None,
         };
+
         let Self { incarnation, node, engine, shards, secured: is_secured, layout, .. } = self;
         let cluster_version = self.cluster_version.unwrap_or(1);
         Some(Identity {
@@ -170,6 +171,7 @@ impl Record {
             cluster_version,
             layout,
         } = identity.clone();
+
         let mut record = Self {
             magic: MAGIC.to_owned(),
             version: match cluster_version {
@@ -190,6 +192,7 @@ impl Record {
             cluster_version: Some(cluster_version).filter(|version| *version > 1),
             layout,
         };
+
         match place {
             ClusterRole::Alone(cluster) => record.cluster = Some(cluster),
             ClusterRole::Member(MembershipState::Forming(names)) => record.forming = Some(names),
@@ -225,6 +228,7 @@ impl DataDirectory {
     pub(super) fn open(fs: &dyn FileSystem, config: &Config) -> Result<Self, Error> {
         let path = &config.storage.data_dir;
         fs.create_dir_all(path).map_err(|source| Error::file("create", path, source))?;
+
         // Check before locking, so that no lock file is created in an unrelated directory.
         let identity = path.join(FILE);
         if !fs.exists(&identity).map_err(|source| Error::file("find", &identity, source))? {
@@ -237,6 +241,7 @@ impl DataDirectory {
             )),
             _ => Error::file("lock", path, source),
         })?;
+
         let identity = match Identity::read(fs, path)? {
             Some(found) => {
                 found.check(path, config)?;
@@ -317,8 +322,8 @@ impl Identity {
         directory: &Path,
         layout: Option<ShardLayout>,
     ) -> Result<(), Error> {
-        let (incarnation, place) =
-            (Incarnation(Uuid::new_v4()), ClusterRole::Alone(Uuid::new_v4()));
+        let incarnation = Incarnation(Uuid::new_v4());
+        let place = ClusterRole::Alone(Uuid::new_v4());
         Self { incarnation, place, ..self.clone() }.with_layout(layout).write(fs, directory)
     }
 
@@ -340,6 +345,7 @@ impl Identity {
             let formed = ClusterIdentity::new(own.into(), config.hash_ring.shards);
             ClusterRole::Member(MembershipState::Formed(formed))
         };
+
         Self {
             incarnation,
             node: config.node.id.clone(),
@@ -409,11 +415,13 @@ impl Identity {
                 )));
             }
         }
+
         if self.is_secured && config.security.dir.is_none() {
             return Err(Error::Foreign(format!(
                 "{directory} belongs to a secured node; set kvstore.security.dir. To disable authentication, start it once with that setting and kvstore.security.required: false"
             )));
         }
+
         let program = Release::this(config.cluster.version_max);
         if !program.speaks(self.cluster_version) {
             return Err(Error::Foreign(format!(
@@ -421,6 +429,7 @@ impl Identity {
                 self.cluster_version, program.oldest, program.newest
             )));
         }
+
         self.check_cluster_role(&directory, config)
     }
 
@@ -434,6 +443,7 @@ impl Identity {
         let refuse =
             |is: &str, todo: &str| Err(Error::Foreign(format!("{directory} {is}; {todo}")));
         let nothing_yet = "or empty the directory: nothing is stored in it yet";
+
         match &self.place {
             ClusterRole::Member(MembershipState::Forming(names))
                 if *names != member_names(config) =>
@@ -463,6 +473,7 @@ impl Identity {
                 path.display()
             ))
         };
+
         let json = match read_sealed(fs, directory, FILE, FILE_BYTES_MAX) {
             Ok(Some(json)) => json,
             Ok(None) => return Ok(None),
@@ -471,14 +482,17 @@ impl Identity {
             }
             Err(source) => return Err(Error::file("read", &path, source)),
         };
+
         let record: Record =
             serde_json::from_slice(&json).map_err(|error| damaged(&error.to_string()))?;
         if record.magic != MAGIC || !(VERSION_MIN..=VERSION_UPGRADED).contains(&record.version) {
-            let (path, version) = (path.display(), record.version);
+            let path = path.display();
+            let version = record.version;
             return Err(Error::Foreign(format!(
                 "{path} has version {version}; this release reads versions {VERSION_MIN} to {VERSION_UPGRADED}"
             )));
         }
+
         let identity = record.into_identity();
         identity.map(Some).ok_or_else(|| damaged("its fields contradict each other"))
     }

@@ -96,6 +96,7 @@ impl Listener {
         let spare = if protocol.http1 || shared.tls.is_none() { 0 } else { PEER_CONNECTIONS };
         let spare = Arc::new(Semaphore::new(spare));
         let protocol = Arc::new(protocol);
+
         let mut queues = Vec::new();
         let mut serving = Vec::new();
         for worker in shared.workers.handles() {
@@ -104,12 +105,14 @@ impl Listener {
             let work = work(accepted, service.clone(), Arc::clone(&protocol), shared.clone());
             serving.push(worker.spawn(work));
         }
+
         let shared = shared.clone();
         tokio::spawn(async move {
             tokio::select! {
                 () = accept(&self.listener, &shared, &spare, &queues) => {}
                 () = shared.stopping.cancelled() => {}
             }
+
             // Close the port now instead of after the last call, so that new connections are
             // refused during shutdown.
             drop((self, queues));
@@ -117,6 +120,7 @@ impl Listener {
                 // The panic hook has already reported any panic.
                 let _ = worker.await;
             }
+
             let unfinished = shared.in_flight.take_unfinished();
             if unfinished > 0 {
                 let after = connection::DRAIN_TIMEOUT;
@@ -149,20 +153,24 @@ async fn work<M, S>(
                 continue;
             }
         };
+
         let service = service.clone();
-        let (protocol, shared) = (Arc::clone(&protocol), shared.clone());
+        let protocol = Arc::clone(&protocol);
+        let shared = shared.clone();
         connections.spawn(async move {
             let (slot, spare) = match slot {
                 Slot::Client(charge) => (Some(charge), None),
                 Slot::Spare(permit) => (None, Some(permit)),
             };
             let is_spare = spare.is_some();
+
             let greeted = greet(stream, peer, &protocol, &shared).await;
             let Some((mut stream, arrived)) = greeted.filter(|(_, it)| !is_spare || it.is_peer())
             else {
                 return;
             };
             let _counted = shared.held.connection(matches!(stream, Stream::Right(_)));
+
             // Peers only connect to the gRPC port.
             if !protocol.http1 {
                 let looked = timeout(
@@ -175,6 +183,7 @@ async fn work<M, S>(
                     _ => return,
                 }
             }
+
             let service = service(&arrived);
             // A node without security does not need the client's identity.
             let caller = shared.tls.is_some().then_some(arrived.connection);
@@ -188,6 +197,7 @@ async fn work<M, S>(
             }
         });
     }
+
     connections.close();
     connections.wait().await;
 }
@@ -223,7 +233,8 @@ async fn accept(
     spare: &Arc<Semaphore>,
     queues: &[mpsc::Sender<AcceptedConnection>],
 ) {
-    let (failing, full) = (Episode::new(RECOVERY_LOG_DELAY), Episode::new(RECOVERY_LOG_DELAY));
+    let failing = Episode::new(RECOVERY_LOG_DELAY);
+    let full = Episode::new(RECOVERY_LOG_DELAY);
     loop {
         if let Some(EpisodeSummary { times, .. }) = failing.unmet() {
             tracing::info!(failures = times, "connections are accepted again");
@@ -234,6 +245,7 @@ async fn accept(
                 "the connection count is below kvstore.http2.connections-max again"
             );
         }
+
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             () = sleep(RECOVERY_LOG_DELAY), if failing.is_open() || full.is_open() => continue,
@@ -249,6 +261,7 @@ async fn accept(
                 continue;
             }
         };
+
         let account = shared.connections.account(&ClientId::of_address(peer.ip()));
         let slot = if let Ok(charge) = account.charge(1, Share::SevenEighths) {
             Slot::Client(charge)
@@ -259,6 +272,7 @@ async fn accept(
             let Ok(permit) = Arc::clone(spare).try_acquire_owned() else { continue };
             Slot::Spare(permit)
         };
+
         let accepted = stream.set_nodelay(true).and_then(|()| stream.into_std());
         match accepted {
             Ok(stream) => {

@@ -32,6 +32,7 @@ pub(super) fn open(
     if !has_others {
         return Err(Error::Foreign(format!("{damage}; {}", node::RESTORE)));
     }
+
     node::lose_log(fs, data).map_err(storage)?;
     let aside = data.join(format!("{LOG}{DAMAGED}"));
     remove_directory(&aside).map_err(|source| Error::file("remove", &aside, source))?;

@@ -83,9 +83,11 @@ impl Membership {
             elsewhere = vec![format!("{host}:{grpc_port}"), here];
             elsewhere.retain(|address| *address != own.address);
         }
-        let (config, local, seeds) = (config.clone(), Arc::clone(local), seeds(config)?);
+
+        let seeds = seeds(config)?;
         let fs = Arc::clone(fs);
-        Ok(Self { config, fs, about, elsewhere, seeds, local, initial_layout })
+        let local = Arc::clone(local);
+        Ok(Self { config: config.clone(), fs, about, elsewhere, seeds, local, initial_layout })
     }
 
     /// Bootstraps the cluster with the other initial members, or requests admission. This happens
@@ -97,11 +99,12 @@ impl Membership {
     /// When the configuration prevents this node from being a member, or the disk fails.
     pub(super) async fn bootstrap_or_join(
         &self,
-        directory: DataDirectory,
+        mut directory: DataDirectory,
     ) -> Result<(DataDirectory, ClusterIdentity, Origin), Error> {
-        let (mut directory, mut formed) = (directory, None);
         let lost_meta = node::lost_meta(&self.fs, &self.config.storage.data_dir);
         let lost_meta = lost_meta.map_err(|error| Error::Foreign(error.to_string()))?;
+
+        let mut formed = None;
         if self.local.standing() != MembershipState::Joining {
             let rejoins = self.config.cluster.renew == Renew::Auto;
             (directory, formed) = form(directory, &self.fs, &self.local, rejoins).await?;
@@ -115,6 +118,7 @@ impl Membership {
                 return Ok((directory, formed, Origin::Member));
             }
         }
+
         // An earlier start may have been interrupted while joining. Joining again is idempotent.
         let about = JoinInfo { lost_meta, ..self.about.clone() };
         let (directory, joined) =
@@ -125,7 +129,8 @@ impl Membership {
     /// Returns this node's role in bootstrapping the cluster, or `None` if the bootstrap is known
     /// to be complete.
     fn founder(&self, formed: &ClusterIdentity) -> Result<Option<Origin>, Error> {
-        let (own, founders) = (NodeName(self.config.node.id.clone()), formed.members.keys());
+        let own = NodeName(self.config.node.id.clone());
+        let founders = formed.members.keys();
         let Some(meta) = ClusterState::first_meta_replica(founders.clone(), &own) else {
             return Ok(None);
         };
@@ -133,6 +138,7 @@ impl Membership {
         if formed.revision != 0 {
             return Ok(None);
         }
+
         let users = restore::users(&*self.fs, &self.config.storage.data_dir)?;
         Ok(Some(Origin::Founder {
             meta,
@@ -158,8 +164,11 @@ impl Membership {
         stopping: &CancellationToken,
     ) -> [JoinHandle<()>; 2] {
         let this = Arc::new(self);
-        let (announcer, announced) = (Arc::clone(&this), Arc::clone(&node));
-        let (stops, ends) = (stopping.clone(), stopping.clone());
+        let announcer = Arc::clone(&this);
+        let announced = Arc::clone(&node);
+        let stops = stopping.clone();
+        let ends = stopping.clone();
+
         [
             tokio::spawn(async move { this.follow(cluster, directory, &node, &stops).await }),
             tokio::spawn(async move {
@@ -202,6 +211,7 @@ impl Membership {
         if *self.local.addresses() != addresses {
             self.local.set_addresses(addresses);
         }
+
         let is_newer = match self.local.standing() {
             MembershipState::Formed(known) => known.revision < formed.revision,
             MembershipState::Forming(_) | MembershipState::Joining => true,
@@ -209,7 +219,8 @@ impl Membership {
         let layout = state.custom_layout();
         let is_new_layout = layout.is_some() && layout != directory.identity.layout;
         if is_newer || is_new_layout || state.version > directory.identity.cluster_version {
-            let (durable, fs) = (is_newer.then(|| formed.clone()), Arc::clone(&self.fs));
+            let durable = is_newer.then(|| formed.clone());
+            let fs = Arc::clone(&self.fs);
             let version = state.version;
             let stored = tokio::task::spawn_blocking(move || {
                 let stored = directory.set_version(&*fs, version);
@@ -218,12 +229,14 @@ impl Membership {
                 let stored = stored.and_then(|()| members());
                 (directory, stored)
             });
+
             let (kept, stored) = stored.await.expect("saving the membership does not panic");
             directory = kept;
             if let Err(error) = stored {
                 tracing::error!(%error, "cannot save the cluster membership in the data directory");
             }
         }
+
         if is_newer {
             self.local.set_formed(formed);
         }
@@ -242,6 +255,7 @@ impl Membership {
         if self.elsewhere.is_empty() || leads_here(&about.address).await != Some(false) {
             return about;
         }
+
         for address in &self.elsewhere {
             // Skip loopback addresses, which peers on other machines cannot reach.
             let is_far = is_loopback(address) && !is_loopback(&about.address);
@@ -272,9 +286,11 @@ impl Membership {
         // Limit the wait for the cluster state, because the meta group may have no quorum until the
         // peers learn this node's address.
         let _ = timeout(PAUSE, meta.changed(0)).await;
+
         let mut was_listed = false;
         loop {
-            let (version, state) = (meta.version(), meta.state());
+            let version = meta.version();
+            let state = meta.state();
             let known = state.as_ref().and_then(|state| state.members.get(&own.name));
             let known =
                 known.map(|known| (&known.address, known.weight, &known.zone, &known.program));
@@ -285,6 +301,7 @@ impl Membership {
                 meta.changed(version).await;
                 continue;
             }
+
             tokio::select! {
                 joined = join(&self.local, &self.seeds, &about) => match joined {
                     Ok(joined) => {
@@ -300,6 +317,7 @@ impl Membership {
                 },
                 () = is_led_here(meta) => {}
             }
+
             if let Err(error) = meta.change(|state| state.admit(own.clone())).await {
                 tracing::debug!(%error, "cannot announce this node to the cluster yet");
                 sleep(PAUSE).await;
@@ -347,6 +365,7 @@ pub(super) fn first_state(
         lost_meta: None,
         returns: false,
     };
+
     let Config { hash_ring: ring, cluster, .. } = config;
     let settings = Settings {
         replication_factor: ring.replication_factor,
@@ -354,6 +373,7 @@ pub(super) fn first_state(
         replace_after_seconds: cluster.replace_after.map_or(0, |after| after.as_secs()),
         ..Settings::default()
     };
+
     let founders = formed.members.iter().map(founder).collect();
     match layout {
         Some(layout) => ClusterState::found_split(founders, ring.shards, layout, settings),
@@ -404,6 +424,7 @@ impl AdmissionHandler for Admission {
     ) -> BoxFuture<'static, Result<AdmissionResult, PeerRejection>> {
         let node = Arc::clone(&self.node);
         let name = newcomer.name.clone();
+
         // Record a member's new address right away. Updating the cluster state needs a quorum, and
         // the quorum may depend on this address.
         if let MembershipState::Formed(formed) = self.local.standing()
@@ -412,6 +433,7 @@ impl AdmissionHandler for Admission {
         {
             self.local.names_itself(&name, endpoint);
         }
+
         let renew = self.renew;
         Box::pin(async move {
             let mut is_wiped = false;
@@ -422,6 +444,7 @@ impl AdmissionHandler for Admission {
                     state.renew(&name)?;
                 }
                 state.admit(newcomer.clone())?;
+
                 let members = state.members.iter();
                 let members = members
                     .map(|(name, node)| (name.clone(), (node.incarnation, node.address.clone())));
@@ -429,12 +452,14 @@ impl AdmissionHandler for Admission {
                 let members: BTreeMap<_, _> = members.collect();
                 Ok(AdmissionResult { revision: state.revision, members, meta_replica })
             });
+
             admitted.await.map_err(|error| {
                 let reason = match error.reason() {
                     Reason::FailedPrecondition if is_wiped => peers::Reason::AnotherIncarnation,
                     Reason::FailedPrecondition => peers::Reason::NotAdmitted,
                     _ => peers::Reason::NotReady,
                 };
+
                 let mut message = error.message().to_owned();
                 // Add this node's address as `--endpoint` to the suggested `kvstore node renew`
                 // command, because the node that is waiting to join cannot serve that command.

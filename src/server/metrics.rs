@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use prometheus::core::Collector;
-use prometheus::{Gauge, IntCounter, IntGauge, Opts};
+use prometheus::{Gauge, IntCounter, IntGauge, IntGaugeVec, Opts};
 
 use super::storage::Storage;
 use crate::cluster::BackupPlan;
@@ -41,7 +41,9 @@ pub(super) fn watch(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Stor
     build.set(1);
     register(metrics, build);
     storage.cluster.metrics().register(metrics).expect(NAMED);
-    let (cluster, router) = (Arc::clone(&storage.cluster), storage.router.clone());
+
+    let cluster = Arc::clone(&storage.cluster);
+    let router = storage.router.clone();
     let shards = ExternalGauges::new(OF_SHARD, "shard", move || {
         let few = router.shard_count() <= SHARDS_MAX;
         let shards = if few { cluster.shards() } else { Vec::new() };
@@ -82,10 +84,30 @@ pub(super) fn watch(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Stor
                 .collect()
         }),
     );
+
     watch_state(metrics, health, storage);
     watch_backups(metrics, storage);
     watch_checks(metrics, storage);
     watch_peer_traffic(metrics, storage);
+}
+
+/// Creates and registers a gauge.
+pub(super) fn int_gauge(metrics: &Metrics, name: &str, help: &str) -> IntGauge {
+    let gauge = IntGauge::new(name, help).expect(NAMED);
+    register(metrics, gauge.clone());
+    gauge
+}
+
+/// Creates and registers a gauge with labels.
+pub(super) fn int_gauges(
+    metrics: &Metrics,
+    name: &str,
+    help: &str,
+    labels: &[&str],
+) -> IntGaugeVec {
+    let gauges = IntGaugeVec::new(Opts::new(name, help), labels).expect(NAMED);
+    register(metrics, gauges.clone());
+    gauges
 }
 
 /// Exports the message counts of the connections that this node opened, so that the sum over all
@@ -108,8 +130,7 @@ fn watch_peer_traffic(metrics: &Metrics, storage: &Storage) {
 /// Exports the time since which every Raft group has passed a consistency check.
 fn watch_checks(metrics: &Metrics, storage: &Storage) {
     let help = "Time since which every shard has passed a consistency check, in seconds since 1970";
-    let passed = IntGauge::new("kvstore_check_last_success_timestamp_seconds", help).expect(NAMED);
-    register(metrics, passed.clone());
+    let passed = int_gauge(metrics, "kvstore_check_last_success_timestamp_seconds", help);
     let cluster = Arc::clone(&storage.cluster);
     metrics.on_scrape(Box::new(move || {
         let state = cluster.node().and_then(|node| node.meta().state());
@@ -121,17 +142,17 @@ fn watch_checks(metrics: &Metrics, storage: &Storage) {
 /// Registers the gauges for writability and free disk space.
 fn watch_state(metrics: &Metrics, health: &Arc<Health>, storage: &Storage) {
     let help = "1 if this node accepts writes, otherwise 0";
-    let writable = IntGauge::new("kvstore_writable", help).expect(NAMED);
-    register(metrics, writable.clone());
-    let (environment, health) = (Arc::clone(&storage.environment), Arc::downgrade(health));
+    let writable = int_gauge(metrics, "kvstore_writable", help);
+    let environment = Arc::clone(&storage.environment);
+    let health = Arc::downgrade(health);
     metrics.on_scrape(Box::new(move || {
         let is_up = || health.upgrade().is_some_and(|it| it.overall().status == Status::Up);
         writable.set((environment.status().writable && is_up()).into());
     }));
+
     if let Some(data) = storage.data.clone() {
         let help = "Bytes that are free on the disk of the data directory";
-        let free = IntGauge::new("kvstore_disk_free_bytes", help).expect(NAMED);
-        register(metrics, free.clone());
+        let free = int_gauge(metrics, "kvstore_disk_free_bytes", help);
         metrics.on_scrape(Box::new(move || {
             if let Ok(space) = RealFileSystem.space(&data) {
                 free.set(i64::try_from(space.available).unwrap_or(i64::MAX));
@@ -157,19 +178,22 @@ fn watch_backups(metrics: &Metrics, storage: &Storage) {
     let help = "Failed scheduled backups";
     let failures = IntCounter::new("kvstore_backup_failures_total", help).expect(NAMED);
     register(metrics, failures.clone());
-    let (cluster, counting) = (Arc::clone(&storage.cluster), Mutex::new(()));
+
+    let cluster = Arc::clone(&storage.cluster);
+    let counting = Mutex::new(());
     metrics.on_scrape(Box::new(move || {
         let known = cluster.backups().unwrap_or_default();
         let BackupPlan { made_ms, took_ms, added_bytes, .. } = known;
         ended.set(made_ms.saturating_add(took_ms) as f64 / 1e3);
         took.set(took_ms as f64 / 1e3);
         added.set(added_bytes as f64);
+
         let _one_at_a_time = counting.lock();
         failures.inc_by(known.failures.saturating_sub(failures.get()));
     }));
 }
 
-fn register(metrics: &Metrics, collector: impl Collector + 'static) {
+pub(super) fn register(metrics: &Metrics, collector: impl Collector + 'static) {
     metrics.register(Box::new(collector)).expect(NAMED);
 }
 

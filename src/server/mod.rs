@@ -159,8 +159,10 @@ impl Server {
         ports::check(&config)?;
         let tls = Tls::open(&config, &metrics)?;
         let (tracer, exporter) = traces::start(&config, &metrics)?;
+
         let stopping = CancellationToken::new();
-        let (opened, stopped) = (config.clone(), stopping.clone());
+        let opened = config.clone();
+        let stopped = stopping.clone();
         let storage = tokio::task::spawn_blocking(move || Storage::open(&opened, &stopped))
             .await
             .unwrap_or_else(|error| Err(Error::Storage(error.to_string())))?;
@@ -186,6 +188,7 @@ impl Server {
         checks::watch(&metrics, &health, &storage, &in_flight, &config);
         let monitor = Monitor::new(&config, &storage, tls.as_ref(), &health, &metrics);
         metrics::watch(&metrics, &health, &storage);
+
         let held = metrics.held.clone();
         let grpc_port = grpc.as_ref().map_or(http.address.port(), |grpc| grpc.address.port());
         let api = Api::new(
@@ -203,6 +206,7 @@ impl Server {
             agent: storage.cluster.agent(),
             observer: storage.cluster.observer(),
         };
+
         let routes = api::grpc_routes(&api, AdminApi::new(api.clone(), operations));
         let actuator = api::actuator::router(metrics, Arc::clone(&health), actuator_info(&config));
         let web = api::http_router(&api, routes.clone(), actuator);
@@ -221,19 +225,23 @@ impl Server {
                 runtime: Handle::current(),
             },
         };
-        let (http_address, grpc_address) = (http.address, grpc.as_ref().map(|grpc| grpc.address));
+
+        let http_address = http.address;
+        let grpc_address = grpc.as_ref().map(|grpc| grpc.address);
         let protocol = |http1| Protocol::new(http1, &config, api.traffic_gate());
         let gate = Stack::new(api.gate(), traced.clone());
         let web = move |arrived: &AcceptedStream| traced.layer(web.connection(arrived.on_loopback));
         let mut ports = vec![http.serve(web, protocol(true), &shared)];
         let routes = grpc_service(&gate, routes, storage.cluster.service(), &shared.in_flight);
         ports.extend(grpc.map(|grpc| grpc.serve(routes, protocol(false), &shared)));
+
         let mut tasks = storage.start_tasks(&config, &stopping);
         tasks.push(tokio::spawn(monitor.run(stopping.clone())));
         tasks.push(tokio::spawn(api.clone().follow_node_health()));
         tasks.extend(tls.map(|tls| tokio::spawn(tls.watch(stopping.clone()))));
+
         let joining = tokio::spawn(Arc::clone(&storage.cluster).join(grpc_port));
-        let is_alone = storage.cluster.is_standalone();
+        let is_standalone = storage.cluster.is_standalone();
         let mut server = Self {
             http_address,
             grpc_address,
@@ -248,7 +256,7 @@ impl Server {
             joining: Some(joining),
             stopping,
         };
-        if is_alone && let Err(error) = server.joined().await {
+        if is_standalone && let Err(error) = server.joined().await {
             // Ignore a shutdown error, because nothing has been stored yet.
             let _ = server.stop().await;
             return Err(error);
@@ -269,7 +277,9 @@ impl Server {
         self.joining = None;
         joined.unwrap_or_else(|error| Err(Error::Storage(error.to_string())))?;
         self.health.set_accepting(true);
-        let (cluster, workers) = (Arc::clone(&self.storage.cluster), Arc::clone(&self.workers));
+
+        let cluster = Arc::clone(&self.storage.cluster);
+        let workers = Arc::clone(&self.workers);
         let stopping = self.stopping.clone();
         self.tasks.push(tokio::spawn(async move {
             let threads = Threads::new();
@@ -279,8 +289,10 @@ impl Server {
             };
             let _ = stopping.run_until_cancelled(cluster.watch_has_peers(share)).await;
         }));
+
         let cluster = Arc::clone(&self.storage.cluster);
-        let (api, stopping) = (self.api.clone(), self.stopping.clone());
+        let api = self.api.clone();
+        let stopping = self.stopping.clone();
         self.tasks.push(tokio::spawn(async move {
             if let Some(why) = stopping.run_until_cancelled(cluster.gone()).await {
                 tracing::warn!("{why}");

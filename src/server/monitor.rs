@@ -18,7 +18,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use prometheus::{IntGaugeVec, Opts};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
@@ -28,6 +27,7 @@ use self::recorder::{Recorder, follower_lags};
 use self::skew::SkewDetector;
 use self::stalls::StallMeter;
 use super::cluster::Cluster;
+use super::metrics::int_gauges;
 use super::readiness::lag;
 use super::storage::Storage;
 use super::tls::Tls;
@@ -84,6 +84,7 @@ impl Monitor {
         let observer = storage.cluster.observer();
         expose_alarms(&observer, health, metrics);
         node_health::expose(Arc::clone(&storage.cluster), metrics);
+
         Self {
             observer,
             cluster: Arc::clone(&storage.cluster),
@@ -119,6 +120,7 @@ impl Monitor {
         let mut monitor = self;
         let mut ticks = interval(SAMPLE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         let mut running = true;
         while running {
             running = stopping.run_until_cancelled(ticks.tick()).await.is_some();
@@ -127,6 +129,7 @@ impl Monitor {
             if !running && !monitor.is_read_only() {
                 return;
             }
+
             let look = move || {
                 monitor.sample(Instant::now());
                 monitor
@@ -166,6 +169,7 @@ impl Monitor {
             stall_seconds: self.stalls.take().as_secs_f64(),
             ..load
         };
+
         let history = self.observer.history();
         history.set_operations(self.recorder.operations());
         history.push(ended, sample);
@@ -197,6 +201,7 @@ impl Monitor {
         });
         let certificates = self.security.as_ref().map(|it| it.current().overdue(SystemClock.now()));
         let offsets = self.cluster.clock_offsets().into_iter();
+
         let mut figures = ExtendedInputs::from(AlarmInputs {
             now: SystemClock.now(),
             is_read_only: self.is_read_only(),
@@ -219,6 +224,7 @@ impl Monitor {
         let Some(state) = node.meta().state().filter(|state| !state.has_gone(node.name())) else {
             return (figures, 0);
         };
+
         let is_up = |name: &NodeName| self.cluster.is_up(name);
         let leads = shards::describe(&mut figures, node, &state, &is_up);
         self.leaderless.retain_persistent(&mut figures.leaderless, now);
@@ -242,11 +248,9 @@ fn expose_alarms(observer: &Observer, health: &Health, metrics: &Metrics) {
                 .fold(up, |health, alarm| health.detail(alarm.name, alarm.severity.as_str()))
         }),
     );
-    let named = "metric names are valid and unique";
+
     let help = "1 while an alarm is raised, otherwise 0, by name and severity";
-    let gauges = Opts::new("kvstore_alarms", help);
-    let gauges = IntGaugeVec::new(gauges, &["name", "severity"]).expect(named);
-    metrics.register(Box::new(gauges.clone())).expect(named);
+    let gauges = int_gauges(metrics, "kvstore_alarms", help, &["name", "severity"]);
     let observer = observer.clone();
     metrics.on_scrape(Box::new(move || {
         let observed = observer.newest();

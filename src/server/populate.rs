@@ -101,6 +101,7 @@ pub(super) fn fill(
     let failed = |error| Error::file("write", &scratch, error);
     RealFileSystem.create_dir_all(&scratch).map_err(failed)?;
     RealFileSystem.sync_dir(data).map_err(failed)?;
+
     // Remove the leftovers of an interrupted attempt.
     unused::clear(data)?;
     clear(&scratch).map_err(failed)?;
@@ -110,6 +111,7 @@ pub(super) fn fill(
         }
         _ => {}
     }
+
     shards(&*open_environment(config)?, &scratch).map_err(Error::Storage)?;
     if let Some(users) = users {
         write_users(data, users)?;

@@ -52,6 +52,7 @@ pub fn run(loaded: &LoadedConfig) -> Result<(), Error> {
     ShardId(loaded.config.hash_ring.shards).declare_unsplit();
     let metrics = Arc::new(Metrics::new());
     log.watch(&metrics);
+
     let runtime = runtime::Builder::new_multi_thread()
         .worker_threads(Threads::new().main)
         .enable_all()
@@ -63,6 +64,7 @@ pub fn run(loaded: &LoadedConfig) -> Result<(), Error> {
         signals::handle(log.file().cloned(), watchdog.clone(), time_limit(&loaded.config))
             .map_err(Error::Thread)?
     };
+
     for note in &loaded.notes {
         tracing::info!("{note}");
     }
@@ -70,25 +72,27 @@ pub fn run(loaded: &LoadedConfig) -> Result<(), Error> {
         tracing::warn!("{warning}");
     }
     allow_open_files(loaded.config.storage.open_files_max as u64);
+
     let sync = loaded.config.storage.sync;
     if sync != SyncMode::Always {
         tracing::warn!(
             "kvstore.storage.sync is {sync}: a power failure may lose acknowledged writes"
         );
     }
+
+    let address = loaded.config.server.address;
     let cluster = &loaded.config.cluster;
     if cluster.insecure && cluster.secret.is_empty() {
-        let address = loaded.config.server.address;
         tracing::warn!(
             "INSECURE CLUSTER: kvstore.cluster.insecure is true and there is no kvstore.cluster.secret: anyone who can reach {address} can impersonate a node of this cluster, and read and change all its data"
         );
     }
-    let address = loaded.config.server.address;
     if !address.is_loopback() && !loaded.config.security.keeps_out() {
         tracing::warn!(
             "anyone who can reach {address} can read and change everything on this node; set kvstore.security.dir to require authentication"
         );
     }
+
     runtime.block_on(serve(loaded, metrics, stop, &watchdog))
 }
 
@@ -121,6 +125,7 @@ async fn serve(
     // Notify systemd before joining, because an initial member may wait a long time for the others,
     // and systemd would kill it.
     notify_systemd(&[NotifyState::Ready]);
+
     let announce = |server: &Server, message: &str| {
         let config = &loaded.config;
         tracing::info!(
@@ -134,6 +139,7 @@ async fn serve(
             "{message}"
         );
     };
+
     let mut broken = pin!(server.broken());
     let cluster = &loaded.config.cluster;
     if !(cluster.members.is_empty() && cluster.join.is_empty()) {
@@ -150,6 +156,7 @@ async fn serve(
                 let _ = server.stop().await;
                 return Err(error);
             }
+
             announce(&server, "ready");
             tokio::select! {
                 () = wait_for_shutdown(&mut stop) => {}
@@ -157,6 +164,7 @@ async fn serve(
             }
         }
     }
+
     server.stop().await?;
     tracing::info!("stopped");
     Ok(())

@@ -34,6 +34,7 @@ pub(super) fn by_state(node: &Node) -> Vec<(&'static str, usize)> {
         let id = ShardId(replica.group().0);
         let place = state.as_ref().and_then(|state| state.shard(id));
         moving += usize::from(place.is_some_and(|place| place.change.is_some()));
+
         let status = replica.status();
         let count = match (status.failed.is_some(), status.leader.is_some(), lag(&status)) {
             (true, _, _) => &mut failed,
@@ -45,6 +46,7 @@ pub(super) fn by_state(node: &Node) -> Vec<(&'static str, usize)> {
         asleep += usize::from(replica.is_asleep());
         at_risk += usize::from(status.leader.is_some() && replica.is_at_risk());
     }
+
     vec![
         ("led", led),
         ("leaderless", leaderless),
@@ -74,6 +76,7 @@ pub(super) fn health(node: &Node, state: &ClusterState) -> ComponentHealth {
         replicas.map(|replica| (ShardId(replica.group().0).to_string(), replica_health(&replica)));
     let meta = node.replica(GroupId::META).map(|replica| replica_health(&replica));
     let meta = meta.map(|health| (META.to_owned(), health));
+
     let damaged = state.numbered().filter(|(id, _)| node.does_without(GroupId(id.0)));
     let damaged = damaged.map(|(id, _)| {
         let health = ComponentHealth::new(Status::Down);
@@ -104,6 +107,7 @@ pub(super) fn leader_counts(node: &Node, state: &ClusterState) -> LeaderCounts {
             standing.add(node.replica(group).as_deref());
         }
     }
+
     if standing == LeaderCounts::default() {
         standing.add(node.replica(GroupId::META).as_deref());
     }
@@ -139,6 +143,7 @@ fn shard_health(status: raft::Status) -> ComponentHealth {
     } else {
         Status::Up
     };
+
     let mut health = ComponentHealth::new(how)
         .detail("role", if status.leads && status.leader.is_some() { "leader" } else { "follower" })
         .detail("term", status.term)
@@ -212,6 +217,7 @@ impl LeaderCounts {
         } else {
             None
         };
+
         serves.store(why.is_none(), Ordering::Release);
         why
     }

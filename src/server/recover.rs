@@ -65,6 +65,7 @@ pub fn recover(
                 directory.display()
             )));
         }
+
         let parts = (directory.join(Engine::Lsm.as_str()), directory.join(LOG));
         nodes.push(node::SurvivingNode::open(&fs, directory, parts, name).map_err(failed)?);
     }
@@ -73,6 +74,7 @@ pub fn recover(
             "no data directory to recover from was specified".to_owned(),
         ));
     };
+
     let recovery = Recovery::plan(nodes).map_err(failed)?;
     let left = SurvivingCluster {
         nodes: recovery.nodes().cloned().collect(),
@@ -82,6 +84,7 @@ pub fn recover(
         damaged: recovery.damaged(),
         uncertain: recovery.uncertain(),
     };
+
     let data = &config.storage.data_dir;
     let room = populate::classify(data)?;
     if room == DirectoryState::Taken {
@@ -90,6 +93,7 @@ pub fn recover(
             data.display()
         )));
     }
+
     if is_confirmed {
         if room == DirectoryState::Free {
             fill(&recovery, &identity, config)?;
@@ -111,6 +115,7 @@ fn member(directory: &Path) -> Result<(Uuid, Identity), Error> {
             "{shown} belongs to a node that is not a member of a cluster"
         )));
     };
+
     if formed.members.len() == 1 {
         return Err(Error::Foreign(format!(
             "{shown} belongs to node {}, the only member of its cluster: start that node with this directory",
@@ -123,6 +128,7 @@ fn member(directory: &Path) -> Result<(Uuid, Identity), Error> {
             identity.engine
         )));
     }
+
     Ok((formed.cluster, identity))
 }
 

@@ -53,12 +53,14 @@ pub fn restore(path: &Path, config: &Config) -> Result<Manifest, Error> {
             manifest.engine, manifest.engine
         )));
     }
+
     let needed = Feature::Leases.since();
     if manifest.has_leases && config.cluster.version_max.is_some_and(|version| version < needed) {
         return Err(Error::Foreign(format!(
             "the backup has leases, which need cluster version {needed}; unset kvstore.cluster.version-max"
         )));
     }
+
     // An unsplit shard can be split into any number of shards.
     let slices = config.hash_ring.shards;
     if manifest.shards != slices && manifest.shards != 1 {
@@ -67,12 +69,14 @@ pub fn restore(path: &Path, config: &Config) -> Result<Manifest, Error> {
             manifest.shards, manifest.shards
         )));
     }
+
     if populate::classify(directory)? != DirectoryState::Free {
         return Err(Error::Foreign(format!(
             "{} is not empty; a backup must be restored into an empty data directory",
             directory.display()
         )));
     }
+
     let first = if manifest.shards == slices { 0 } else { slices };
     populate::fill(config, manifest.users.as_ref(), |environment, _| {
         let install = |shard| {
@@ -80,6 +84,7 @@ pub fn restore(path: &Path, config: &Config) -> Result<Manifest, Error> {
         };
         (0..manifest.shards).try_for_each(install).map_err(|error| error.to_string())
     })?;
+
     let layout =
         manifest.key_groups.map(|rule| ShardLayout { shards: slices, key_groups: Some(rule) });
     Identity::restored(&RealFileSystem, directory, config, layout)?;

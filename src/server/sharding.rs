@@ -26,10 +26,12 @@ pub(super) fn initial_layout(
     identity: &Identity,
     environment: &dyn Environment,
 ) -> Result<Option<ShardLayout>, Error> {
-    let (ring, shards) = (&config.hash_ring, config.hash_ring.shards);
+    let ring = &config.hash_ring;
+    let shards = config.hash_ring.shards;
     let engines = environment.list().map_err(|error| Error::Storage(error.to_string()))?;
     let has_engine =
         |shard: u32| engines.iter().any(|name| node::is_engine_of(GroupId(shard), name));
+
     Ok(if identity.layout.is_some() {
         identity.layout
     } else if shards == 1 || (0..shards).any(has_engine) {

@@ -47,7 +47,8 @@ impl Server {
     ///
     /// When the engines cannot be flushed, or not in time. Acknowledged writes are still safe.
     pub async fn stop(self) -> Result<(), Error> {
-        let (started, limit) = (Instant::now(), time_limit(&self.config));
+        let started = Instant::now();
+        let limit = time_limit(&self.config);
         let steps = Box::pin(self.stop_in_steps(started, limit));
         timeout_at(started + limit, steps).await.unwrap_or_else(|_| {
             Err(Error::Storage(format!(
@@ -63,13 +64,16 @@ impl Server {
             // Ignore the result, because the task was aborted or has already ended.
             let _ = joining.await;
         }
+
         let cluster = Arc::clone(&self.storage.cluster);
         if timeout_at(started + limit / 4, cluster.hand_over()).await.is_err() {
             tracing::warn!("leadership transfer timed out; the other nodes will hold an election");
         }
+
         self.stopping.cancel();
         drain(self.ports, &cluster, started + self.config.shutdown.timeout * 3 / 4).await;
         self.api.close();
+
         let workers = self.workers;
         // This only fails if joining a thread panics.
         let _ = spawn_blocking(move || workers.stop()).await;
@@ -77,6 +81,7 @@ impl Server {
         join_or_abort(self.tasks, started + limit * 7 / 8).await;
         cluster.stop().await;
         drop((cluster, self.api));
+
         let storage = self.storage;
         let closed = spawn_blocking(move || storage.close());
         if let Some(exporter) = self.exporter {
@@ -105,6 +110,7 @@ async fn drain(ports: Vec<JoinHandle<()>>, cluster: &Cluster, mut deadline: Inst
             () = sleep_until(deadline) => break,
             probed = probed => probed,
         };
+
         if let Some((node, responding)) = probed
             && node.stop_groups_without_quorum(&responding).await
         {
@@ -112,6 +118,7 @@ async fn drain(ports: Vec<JoinHandle<()>>, cluster: &Cluster, mut deadline: Inst
             cause = "no shard has a quorum";
         }
     }
+
     tracing::warn!("requests were still running and were aborted, because {cause}");
 }
 

@@ -59,13 +59,15 @@ impl Storage {
     ) -> Vec<JoinHandle<()>> {
         let limits =
             ChangeLogLimits { time: config.watch.history_time, bytes: config.watch.history_size };
-        let (cluster, router) = (Arc::clone(&self.cluster), self.router.clone());
+        let cluster = Arc::clone(&self.cluster);
+        let router = self.router.clone();
         if matches!(config.storage.engine, Engine::Lsm) {
             // Snapshot reads may pin as much memory as the live memtables are allowed to use.
             router.limit_snapshot_memory((4 * config.storage.memtable_max_size).max(16 << 20));
         }
         let allows = move |feature| cluster.allows(feature);
         let history = maintain_change_logs(router, allows, limits, stopping.clone());
+
         let scheduler = Scheduler {
             agent: self.cluster.agent(),
             engine: config.storage.engine.as_str().to_owned(),
@@ -79,8 +81,10 @@ impl Storage {
             tokio::spawn(resolve_orphaned_transactions(self.router.clone(), stopping.clone())),
             tokio::spawn(scheduler.run(stopping.clone())),
         ];
+
         if config.storage.sync == SyncMode::Interval {
-            let (cluster, every) = (Arc::clone(&self.cluster), config.storage.sync_interval);
+            let cluster = Arc::clone(&self.cluster);
+            let every = config.storage.sync_interval;
             let stopping = stopping.clone();
             tasks.push(tokio::spawn(async move {
                 let _ = stopping.run_until_cancelled(cluster.sync_at_intervals(every)).await;
@@ -134,6 +138,7 @@ fn lsm_options(config: &Config) -> LsmOptions {
     let usual = PickerOptions::default();
     let table_bytes = usual.table_bytes.min(storage.sstable_max_size as u64);
     let base_bytes = usual.base_bytes.min((4 * table_bytes).max(storage.memtable_max_size as u64));
+
     LsmOptions {
         picker: PickerOptions { base_bytes, table_bytes, ..usual },
         memtable_bytes: storage.memtable_max_size,

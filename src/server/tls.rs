@@ -13,6 +13,7 @@
 
 mod expiry;
 mod jwks;
+mod key_source;
 #[cfg(test)]
 mod node_tests;
 #[cfg(test)]
@@ -30,7 +31,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use prometheus::{IntGauge, IntGaugeVec, Opts};
+use prometheus::{IntGauge, IntGaugeVec};
 use rustls::ServerConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -43,10 +44,12 @@ use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
 use self::expiry::{ExpiryNotice, Urgency};
-use self::jwks::{JwksUrl, KeyFetcher};
+use self::jwks::KeyFetcher;
+use self::key_source::KeySource;
 use super::Error;
-use crate::access::{Access, Certificate, Connection, Issuer, IssuerKeys, LastToken, Secrets};
-use crate::config::{Config, Jwt};
+use super::metrics::{int_gauge, int_gauges};
+use crate::access::{Access, Certificate, Connection, LastToken, Secrets};
+use crate::config::Config;
 use crate::net::tls::{
     CERTIFICATE, Files, ISSUER_KEYS, KEY, NodeFiles, NodeRequirements, NodeSecurity, PEER_PROTOCOL,
     Revocable, SECRET, SecurityDirError, TrustWatch, channel_key, facts,
@@ -117,56 +120,6 @@ pub(super) struct Tls {
     gauges: Gauges,
 }
 
-/// Where the JWT issuer's public keys come from.
-#[derive(Clone)]
-enum KeySource {
-    /// No issuer is configured.
-    Disabled,
-    File(Issuer),
-    Url(Issuer, Box<JwksUrl>),
-}
-
-impl KeySource {
-    fn new(config: &Config) -> Result<Self, Error> {
-        let Jwt { issuer: name, audience, roles_claim } = config.security.jwt.clone();
-        if name.is_empty() {
-            return Ok(Self::Disabled);
-        }
-        let issuer = Issuer { name, audience, roles_claim };
-        if config.security.jwks_url.is_empty() {
-            return Ok(Self::File(issuer));
-        }
-        let url = JwksUrl::parse(&config.security.jwks_url)
-            .map_err(|why| Error::Unsupported(format!("kvstore.security.jwt.jwks-url: {why}")))?;
-        Ok(Self::Url(issuer, Box::new(url)))
-    }
-
-    /// Parses `jwks.json`, or returns `None` if the keys do not come from that file. A missing or
-    /// empty file has no keys, so it revokes all JWTs.
-    fn read(&self, files: &NodeFiles) -> Result<Option<IssuerKeys>, String> {
-        let Self::File(issuer) = self else { return Ok(None) };
-        let keys = files.issuer_keys().filter(|keys| !keys.trim_ascii().is_empty());
-        IssuerKeys::parse(issuer.clone(), keys.unwrap_or(br#"{"keys": []}"#)).map(Some)
-    }
-
-    /// Checks `jwks.json` at startup, when a missing file is most likely a configuration mistake.
-    fn check(&self, files: &NodeFiles) -> Result<(), String> {
-        match (self, files.issuer_keys()) {
-            (Self::File(_), None) => {
-                let why = "is missing; kvstore.security.jwt.issuer needs the issuer's public keys there, or kvstore.security.jwt.jwks-url";
-                return Err(why.to_owned());
-            }
-            (Self::Url(..), Some(_)) => {
-                tracing::warn!(
-                    "{ISSUER_KEYS} is not used, because kvstore.security.jwt.jwks-url is set"
-                );
-            }
-            _ => {}
-        }
-        self.read(files).map(drop)
-    }
-}
-
 /// The TLS configurations of both ports, built from one load of the security directory.
 struct Ports {
     http: Arc<ServerConfig>,
@@ -204,18 +157,14 @@ struct Gauges {
 
 impl Gauges {
     fn new(metrics: &Metrics) -> Self {
-        let named = "metric names are valid and unique";
         let help = "1 while the files in kvstore.security.dir are invalid and the previous ones remain in use";
-        let reload_failed = IntGauge::new("kvstore_security_reload_failed", help).expect(named);
+        let reload_failed = int_gauge(metrics, "kvstore_security_reload_failed", help);
         let help = "Expiry time of the certificates in a file in kvstore.security.dir";
-        let ends = Opts::new("kvstore_certificate_end_timestamp_seconds", help);
-        let ends = IntGaugeVec::new(ends, &["file"]).expect(named);
-        metrics.register(Box::new(ends.clone())).expect(named);
-        metrics.register(Box::new(reload_failed.clone())).expect(named);
+        let ends =
+            int_gauges(metrics, "kvstore_certificate_end_timestamp_seconds", help, &["file"]);
         let help =
             "1 while the JWT issuer's keys cannot be fetched from kvstore.security.jwt.jwks-url";
-        let fetch_failed = IntGauge::new("kvstore_jwks_fetch_failed", help).expect(named);
-        metrics.register(Box::new(fetch_failed.clone())).expect(named);
+        let fetch_failed = int_gauge(metrics, "kvstore_jwks_fetch_failed", help);
         Self { reload_failed, fetch_failed, ends }
     }
 }
@@ -254,10 +203,12 @@ impl Tls {
         let opened = NodeSecurity::open(&directory, expected);
         let (security, used) = opened.map_err(|unfit| refuse(unfit.to_string()))?;
         let ports = Ports::new(&security.current()).map_err(refuse)?;
+
         let key_source = KeySource::new(config)?;
         key_source
             .check(&security.current())
             .map_err(|why| refuse(format!("{}: {why}", directory.join(ISSUER_KEYS).display())))?;
+
         let watched = DirectoryWatch {
             used,
             unfit: None,
@@ -275,6 +226,7 @@ impl Tls {
             watched: Mutex::new(watched),
             gauges: Gauges::new(metrics),
         };
+
         tls.warn_world_readable();
         tls.report_expiry(SystemClock.now());
         Ok(Some(Arc::new(tls)))
@@ -289,22 +241,16 @@ impl Tls {
     /// reload. Must be called only once, before [`Self::watch`].
     pub(super) fn authenticate(&self, access: Arc<Access>) {
         if let KeySource::Url(issuer, url) = self.key_source.clone() {
-            let (security, failed) = (Arc::clone(&self.security), self.gauges.fetch_failed.clone());
+            let security = Arc::clone(&self.security);
+            let failed = self.gauges.fetch_failed.clone();
             *self.fetcher.lock() =
                 Some(KeyFetcher::new(*url, issuer, security, Arc::clone(&access), failed));
         }
+
         let source = self.key_source.clone();
         self.security.listen(move |files| {
             access.trust(Secrets::new(files.secrets().iter().map(String::as_str)));
-            // Errors cannot occur here, because the files are validated before they are used.
-            if let Ok(Some(keys)) = source.read(files) {
-                if keys.is_empty() {
-                    tracing::warn!(
-                        "{ISSUER_KEYS} has no supported signing key, so all JWTs are rejected"
-                    );
-                }
-                access.trust_issuer(keys);
-            }
+            source.install(files, &access);
         });
     }
 
@@ -342,6 +288,7 @@ impl Tls {
         if stream.peek(&mut first).await? == 0 {
             return Ok(None);
         }
+
         let is_required = self.security.expected().is_required;
         let connection = |channel, certificate| {
             Arc::new(Connection {
@@ -352,6 +299,7 @@ impl Tls {
                 last_token: LastToken::default(),
             })
         };
+
         if first[0] != TLS_HANDSHAKE {
             if is_required && !address.ip().to_canonical().is_loopback() {
                 refuse_plain(&mut stream).await?;
@@ -361,10 +309,12 @@ impl Tls {
             let arrived = AcceptedStream { on_loopback, connection: connection(None, None), kind };
             return Ok(Some((Either::Left(stream), arrived)));
         }
+
         let trust = TrustWatch::new(&self.security);
         let ports = self.ports.load_full();
         let config = if http1 { &ports.http } else { &ports.grpc };
         let stream = Box::pin(TlsAcceptor::from(Arc::clone(config)).accept(stream)).await?;
+
         let session = stream.get_ref().1;
         let channel = channel_key(session);
         let shown = session.peer_certificates().and_then(<[_]>::first);
@@ -377,6 +327,7 @@ impl Tls {
         } else {
             Kind::Caller
         };
+
         let certificate = shown.map(|facts| Certificate {
             made: facts.made(),
             ends: facts.ends,
@@ -389,7 +340,8 @@ impl Tls {
 
     /// Keeps the files and the issuer's keys up to date, until `stopping` is cancelled.
     pub(super) async fn watch(self: Arc<Self>, stopping: CancellationToken) {
-        let (fetcher, requested) = (self.fetcher.lock().take(), Notify::new());
+        let fetcher = self.fetcher.lock().take();
+        let requested = Notify::new();
         let fetch = async {
             if let Some(fetcher) = fetcher {
                 stopping.run_until_cancelled(Box::pin(fetcher.run(&requested))).await;
@@ -407,6 +359,7 @@ impl Tls {
                 return;
             }
         };
+
         let mut wait = RELOAD_INTERVAL;
         loop {
             let is_hangup = tokio::select! {
@@ -414,6 +367,7 @@ impl Tls {
                 () = sleep(wait) => false,
                 _ = hangup.recv() => true,
             };
+
             let this = Arc::clone(self);
             let looked = tokio::task::spawn_blocking(move || this.reload(SystemClock.now())).await;
             wait = if looked.unwrap_or(true) { RELOAD_INTERVAL } else { RELOAD_RETRY_DELAY };
@@ -428,6 +382,7 @@ impl Tls {
     fn reload(&self, now: Timestamp) -> bool {
         let read = Files::read(&self.directory);
         let mut watched = self.watched.lock();
+
         // An empty `ca.crt` or `jwks.json` revokes all the CAs or keys that it held, but a file is
         // also briefly empty while it is overwritten. Read the file a second time before revoking
         // anything.
@@ -436,6 +391,7 @@ impl Tls {
         if is_emptied && !was_emptied {
             return false;
         }
+
         let is_settled =
             match read.and_then(|files| self.take(&files, now, &watched).map(|()| files)) {
                 Ok(files) => {
@@ -450,7 +406,9 @@ impl Tls {
                             self.directory.display()
                         );
                     }
-                    (watched.used, watched.unfit, watched.is_reported) = (files, None, false);
+                    watched.used = files;
+                    watched.unfit = None;
+                    watched.is_reported = false;
                     watched.was_emptied = false;
                     self.gauges.reload_failed.set(0);
                     true
@@ -464,11 +422,13 @@ impl Tls {
                     true
                 }
                 Err(unfit) => {
-                    (watched.unfit, watched.is_reported) = (Some(unfit), false);
+                    watched.unfit = Some(unfit);
+                    watched.is_reported = false;
                     false
                 }
             };
         drop(watched);
+
         self.report_expiry(now);
         is_settled
     }
@@ -483,10 +443,12 @@ impl Tls {
         if *files == watched.used {
             return Ok(());
         }
+
         let checked = NodeFiles::check(files, self.security.expected())?;
         let facts = checked.facts();
         let issuer = self.key_source.read(&checked);
         issuer.map_err(|why| SecurityDirError { path: self.directory.join(ISSUER_KEYS), why })?;
+
         let unfit = |why: &str| SecurityDirError {
             path: self.directory.join(CERTIFICATE),
             why: why.into(),
@@ -502,6 +464,7 @@ impl Tls {
         if self.security.expected().peer_certificates && !checked.trusts_itself(now) {
             return Err(unfit("is not signed by a CA in ca.crt, so peers would reject this node"));
         }
+
         let ports = Ports::new(&checked).map_err(|why| unfit(&why))?;
         // Replace the ports' TLS configurations first. A connection whose handshake starts after
         // the call to `exchange` is not verified again, so that handshake must already use the new
@@ -518,12 +481,15 @@ impl Tls {
         for (file, certificate) in files.earliest() {
             let seconds = i64::try_from(certificate.ends.as_millis() / 1_000).unwrap_or(i64::MAX);
             self.gauges.ends.with_label_values(&[file]).set(seconds);
+
             let Some(notice) = ExpiryNotice::of(certificate, now) else { continue };
             if watched.warned.insert(file, notice) == Some(notice) {
                 continue;
             }
+
             let path = self.directory.join(file);
-            let (path, left) = (path.display(), notice.time_left(now));
+            let path = path.display();
+            let left = notice.time_left(now);
             match notice.urgency {
                 Urgency::Warning => tracing::warn!("{path} expires in {left}; see `kvstore cert`"),
                 Urgency::Error => tracing::error!("{path} expires in {left}; see `kvstore cert`"),
@@ -532,6 +498,7 @@ impl Tls {
                 ),
             }
         }
+
         if files.is_guessable() && !watched.has_warned_of_secret {
             watched.has_warned_of_secret = true;
             let path = self.directory.join(SECRET);

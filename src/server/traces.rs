@@ -72,6 +72,7 @@ pub(super) fn start(
     let Some(url) = settings.endpoint.as_ref().filter(|_| is_on) else {
         return Ok((Tracer::default(), None));
     };
+
     let transport = Transport::new(url, settings).map_err(Error::Unsupported)?;
     let (ratio, is_parent_based) = match settings.sampler {
         Sampler::Always => (u64::MAX, false),
@@ -81,10 +82,11 @@ pub(super) fn start(
         Sampler::ParentOrNever => (0, true),
         Sampler::ParentOrRatio => (settings.sampled, true),
     };
+
     let help = "Trace spans dropped because the collector did not accept them in time";
     let dropped = IntCounter::new("kvstore_spans_dropped_total", help).expect("the name is valid");
-    let registered = metrics.register(Box::new(dropped.clone()));
-    registered.expect("the metric name is unique");
+    metrics.register(Box::new(dropped.clone())).expect("the metric name is unique");
+
     let (tracer, queue) = Tracer::with_sampler(ratio, is_parent_based, dropped.clone());
     let stopping = CancellationToken::new();
     let collector = Collector {
@@ -144,6 +146,7 @@ impl Collector {
                     }
                     Err(error) => error,
                 };
+
                 self.lose(count, &error.message);
                 if is_last {
                     return;
@@ -176,14 +179,17 @@ impl Collector {
         stopping: &CancellationToken,
     ) -> Result<u64, ExportError> {
         let request = self.request(spans);
-        let (limit, started) = (self.timeout, Instant::now());
+        let limit = self.timeout;
+        let started = Instant::now();
         let remaining = || limit.saturating_sub(started.elapsed());
+
         let mut backoff = BACKOFF_FIRST;
         loop {
             let error = match timeout(remaining(), self.transport.export(&request)).await {
                 Ok(Ok(response)) => {
                     let partial = response.partial_success.unwrap_or_default();
-                    let (rejected, why) = (partial.rejected_spans, partial.error_message);
+                    let rejected = partial.rejected_spans;
+                    let why = partial.error_message;
                     if rejected == 0 && why.is_empty() {
                         let _ = self.rejecting.unmet();
                     } else if self.rejecting.met() {
@@ -198,6 +204,7 @@ impl Collector {
                     retry_after: None,
                 },
             };
+
             let Some(requested) = error.retry_after else { return Err(error) };
             let delay =
                 backoff.mul_f64(rand::random_range(0.5..1.0)).max(requested).min(BACKOFF_MAX);
@@ -211,11 +218,13 @@ impl Collector {
     }
 
     fn request(&self, spans: Vec<traces::Span>) -> ExportRequest {
-        let (now, unix) = (Instant::now(), unix_nanos());
+        let now = Instant::now();
+        let unix = unix_nanos();
         let nanos = |at: Instant| {
             let ago = now.saturating_duration_since(at).as_nanos();
             unix.saturating_sub(u64::try_from(ago).unwrap_or(u64::MAX))
         };
+
         let scope = Scope { name: "kvstore".to_owned(), version: VERSION.to_owned() };
         let spans = spans.into_iter().map(|span| encode(span, nanos)).collect();
         let scope_spans = vec![ScopeSpans { scope: Some(scope), spans }];

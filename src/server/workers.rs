@@ -61,9 +61,11 @@ impl Workers {
             next: AtomicUsize::new(0),
             taking: AtomicUsize::new(count),
         };
+
         for number in 0..count {
             let runtime = Builder::new_current_thread().enable_all().build()?;
             workers.handles.push(runtime.handle().clone());
+
             let stopping = workers.stopping.clone();
             let run = move || {
                 runtime.spawn(super::relay::run());

@@ -54,6 +54,7 @@ impl Resets {
                     let rest = &PREFACE[*came..];
                     let taken = rest.len().min(bytes.len());
                     *came += taken;
+
                     if rest[..taken] != bytes[..taken] {
                         self.place = FramePosition::Other;
                     } else if taken == rest.len() {
@@ -66,6 +67,7 @@ impl Resets {
                     let taken = rest.len().min(bytes.len());
                     rest[..taken].copy_from_slice(&bytes[..taken]);
                     *came += taken;
+
                     if *came == head.len() {
                         let length = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
                         let cancels = head[3] == RESET;
@@ -86,6 +88,7 @@ impl Resets {
                     taken
                 }
             };
+
             bytes = &bytes[taken..];
         }
         true

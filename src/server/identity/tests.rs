@@ -104,15 +104,15 @@ fn store(world: &World) {
 
 #[test]
 fn empty_standalone_directory_is_reinitialized_for_a_cluster() {
-    let alone = World::new();
-    let first = alone.open().expect("a fresh directory");
-    let joining = alone.but(join).expect("nothing is stored in it");
+    let standalone = World::new();
+    let first = standalone.open().expect("a fresh directory");
+    let joining = standalone.but(join).expect("nothing is stored in it");
     assert_eq!(joining.place, ClusterRole::Member(MembershipState::Joining));
     assert_ne!(joining.incarnation, first.incarnation, "it gets a new incarnation");
 
-    let alone = World::new();
-    alone.open().expect("a fresh directory");
-    let members = alone.members(&["n1", "n2"]);
+    let standalone = World::new();
+    standalone.open().expect("a fresh directory");
+    let members = standalone.members(&["n1", "n2"]);
     let names = ["n1", "n2"].into_iter().map(NodeName::from).collect();
     let forming = members.open().expect("nothing is stored in it");
     assert_eq!(forming.place, ClusterRole::Member(MembershipState::Forming(names)));
@@ -120,18 +120,18 @@ fn empty_standalone_directory_is_reinitialized_for_a_cluster() {
 
 #[test]
 fn standalone_node_with_data_cannot_join_a_cluster() {
-    let alone = World::new();
-    let first = alone.open().expect("a fresh directory");
-    store(&alone);
-    let refusal = alone.refusal(join);
+    let standalone = World::new();
+    let first = standalone.open().expect("a fresh directory");
+    store(&standalone);
+    let refusal = standalone.refusal(join);
     assert_eq!(
         refusal,
         " holds data that node n1 stored while standalone; with kvstore.cluster.join that data would be abandoned. To keep the data, start this node without kvstore.cluster.join, and the others with kvstore.cluster.join: 127.0.0.1:9090. To start without the data, set another kvstore.storage.data-dir"
     );
-    assert_eq!(alone.open().expect("it is as it was"), first);
-    let alone = alone.members(&["n1"]);
-    assert_eq!(alone.open().expect("it names nobody else"), first);
-    let refusal = alone.members(&["n1", "n2"]).refusal(|_| {});
+    assert_eq!(standalone.open().expect("it is as it was"), first);
+    let standalone = standalone.members(&["n1"]);
+    assert_eq!(standalone.open().expect("it names nobody else"), first);
+    let refusal = standalone.members(&["n1", "n2"]).refusal(|_| {});
     assert!(
         refusal.contains("with kvstore.cluster.members that data would be abandoned"),
         "{refusal}"

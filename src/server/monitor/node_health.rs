@@ -2,24 +2,24 @@
 
 use std::sync::Arc;
 
-use prometheus::core::Collector;
-use prometheus::{GaugeVec, IntGauge, IntGaugeVec, Opts};
+use prometheus::{GaugeVec, Opts};
 
 use crate::raft::health::Degradation;
 use crate::server::cluster::Cluster;
+use crate::server::metrics::{int_gauge, int_gauges, register};
 use crate::telemetry::Metrics;
 
 pub(super) fn expose(cluster: Arc<Cluster>, metrics: &Metrics) {
     let help = "1 while this node is degraded relative to its peers, otherwise 0, by reason";
-    let degraded = IntGaugeVec::new(Opts::new("kvstore_node_degraded", help), &["reason"]);
-    let degraded = register(metrics, degraded);
+    let degraded = int_gauges(metrics, "kvstore_node_degraded", help, &["reason"]);
 
     let help = "1 while this node is cordoned, otherwise 0";
-    let cordoned = register(metrics, IntGauge::new("kvstore_node_cordoned", help));
+    let cordoned = int_gauge(metrics, "kvstore_node_cordoned", help);
 
     let help = "The delays that this node compares with its peers, by kind: sync, apply or scheduling; 0 on a standalone node";
-    let delays = GaugeVec::new(Opts::new("kvstore_node_delay_seconds", help), &["kind"]);
-    let delays = register(metrics, delays);
+    let delays = GaugeVec::new(Opts::new("kvstore_node_delay_seconds", help), &["kind"])
+        .expect("the metric name is valid");
+    register(metrics, delays.clone());
 
     metrics.on_scrape(Box::new(move || {
         let Some(node) = cluster.node() else { return };
@@ -39,10 +39,4 @@ pub(super) fn expose(cluster: Arc<Cluster>, metrics: &Metrics) {
             delays.with_label_values(&[kind]).set(delay.as_secs_f64());
         }
     }));
-}
-
-fn register<C: Collector + Clone + 'static>(metrics: &Metrics, gauge: prometheus::Result<C>) -> C {
-    let gauge = gauge.expect("the metric name is valid");
-    metrics.register(Box::new(gauge.clone())).expect("the metric name is unique");
-    gauge
 }

@@ -60,7 +60,8 @@ struct Counters {
 impl Counters {
     /// Returns the latency histogram and the error count of `op` since `earlier`.
     fn since(&self, earlier: &Self, op: Op) -> (Vec<u64>, u64) {
-        let (now, then) = (&self.operations[op as usize], &earlier.operations[op as usize]);
+        let now = &self.operations[op as usize];
+        let then = &earlier.operations[op as usize];
         (increase(&now.0, &then.0), now.1.saturating_sub(then.1))
     }
 }
@@ -95,6 +96,7 @@ impl Recorder {
         }
         let operations = Op::ALL.map(|op| metrics.operation(op).times());
         self.readings.push_back(Counters { at: now, operations, syncs: syncs.to_vec() });
+
         let [.., previous, current] = &*self.readings.make_contiguous() else { return None };
         let mut sample = MetricsSample {
             millis: now.duration_since(previous.at).as_millis().try_into().ok()?,
@@ -121,6 +123,7 @@ impl Recorder {
         let (Some(first), Some(last)) = (self.readings.front(), self.readings.back()) else {
             return Vec::new();
         };
+
         let seconds = last.at.duration_since(first.at).as_secs_f64().max(f64::EPSILON);
         let describe = |op: Op| {
             let total: u64 = last.operations[op as usize].0.iter().sum();
@@ -134,6 +137,7 @@ impl Recorder {
                 total: total as f64,
             })
         };
+
         let mut operations: Vec<_> = Op::ALL.into_iter().filter_map(describe).collect();
         operations.sort_unstable_by(|left, right| left.op.cmp(&right.op));
         operations

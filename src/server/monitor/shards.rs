@@ -52,6 +52,7 @@ pub(super) fn describe(
             figures.inconsistent.push(name);
         }
     }
+
     let programs = state.members.values().map(|member| member.program.as_ref());
     let releases: BTreeSet<String> =
         programs.map(|it| it.map(release).unwrap_or_default()).collect();

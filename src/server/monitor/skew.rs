@@ -40,12 +40,15 @@ impl SkewDetector {
         let replicas = self.router.shards().iter().filter_map(|shard| {
             let bytes = shard.read_handle(Freshness::Stale)?.document_count().bytes;
             let status = shard.status().ok()?;
-            let (writes, reads, is_leader) = (status.writes, status.reads, status.group.leads);
-            Some((shard.id(), Usage { bytes, writes, reads, is_leader }))
+            let is_leader = status.group.leads;
+            let usage = Usage { bytes, writes: status.writes, reads: status.reads, is_leader };
+            Some((shard.id(), usage))
         });
         let current = replicas.collect();
+
         let skew = largest_skew(&self.previous, &current, now.duration_since(self.sampled_at));
-        (self.previous, self.sampled_at) = (current, now);
+        self.previous = current;
+        self.sampled_at = now;
         skew
     }
 }
@@ -53,7 +56,10 @@ impl SkewDetector {
 fn largest_skew(previous: &Sample, current: &Sample, elapsed: Duration) -> Option<(u64, String)> {
     let millis = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX).max(1);
     let rate = |before: u64, after: u64| after.saturating_sub(before) * 1_000 / millis;
-    let (mut sizes, mut writes, mut reads) = (Vec::new(), Vec::new(), [Vec::new(), Vec::new()]);
+
+    let mut sizes = Vec::new();
+    let mut writes = Vec::new();
+    let mut reads = [Vec::new(), Vec::new()];
     for (&shard, usage) in current {
         sizes.push((usage.bytes >> 20, shard));
         let Some(before) = previous.get(&shard) else { continue };
@@ -61,6 +67,7 @@ fn largest_skew(previous: &Sample, current: &Sample, elapsed: Duration) -> Optio
         // Leaders and followers are compared separately, because some clients read only from leaders.
         reads[usize::from(usage.is_leader)].push((rate(before.reads, usage.reads), shard));
     }
+
     let reads = reads.iter().filter_map(|reads| outlier(reads, RATE_MIN, "reads/s"));
     reads
         .chain(outlier(&writes, RATE_MIN, "writes/s"))

@@ -52,6 +52,7 @@ pub(super) fn handle(
     let mut hangup = listen(Known::HUP)?;
     let [(terminate, _), (interrupt, _), (quit, _)] = STOPS;
     let mut stops = [listen(terminate)?, listen(interrupt)?, listen(quit)?];
+
     // A signal handler stays installed until the process exits, even if its listener is dropped.
     for known in IDLE {
         drop(listen(known)?);
@@ -60,17 +61,20 @@ pub(super) fn handle(
         // Ignore errors, because some C libraries reserve a real-time signal.
         let _ = signal(SignalKind::from_raw(number));
     }
+
     tokio::spawn(async move {
         while hangup.recv().await.is_some() {
             hung_up(log.clone()).await;
         }
     });
+
     let (stop, stopping) = watch::channel(false);
     tokio::spawn(async move {
         let name = next(&mut stops).await;
         watchdog.arm(limit, 1);
         tracing::info!(signal = name, "stopping");
         stop.send_replace(true);
+
         let first = Instant::now();
         loop {
             let name = next(&mut stops).await;
@@ -92,6 +96,7 @@ async fn hung_up(log: Option<LogFile>) {
         );
         return;
     };
+
     let opened = tokio::task::spawn_blocking(move || log.reopen().map(|()| log)).await;
     match opened.map_err(io::Error::other).flatten() {
         Ok(log) => {

@@ -27,6 +27,7 @@ impl Watchdog {
                     Err(RecvTimeoutError::Timeout) => break,
                 }
             }
+
             tracing::error!(
                 "the shutdown did not finish within {limit:?}, so the process exits now; the next start recovers from the log; check the disk, or raise kvstore.shutdown.timeout"
             );

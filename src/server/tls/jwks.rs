@@ -59,6 +59,7 @@ impl JwksUrl {
         else {
             return Err("must begin with https://".to_owned());
         };
+
         let port = match (authority.as_str() == authority.host(), scheme) {
             (false, _) => "",
             (true, "https") => ":443",
@@ -86,6 +87,7 @@ impl JwksUrl {
         let opened = hyper::client::conn::http1::handshake(io).await;
         let (mut sender, connection) = opened.map_err(|error| error.to_string())?;
         let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+
         let request = Request::get(self.uri.path_and_query().map_or("/", |path| path.as_str()))
             .header(header::HOST, self.uri.authority().map_or("", |host| host.as_str()))
             .header(header::ACCEPT, "application/jwk-set+json, application/json")
@@ -93,6 +95,7 @@ impl JwksUrl {
             .body(Empty::<Bytes>::new())
             .map_err(|error| error.to_string())?;
         let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
+
         match response.status() {
             StatusCode::OK => {}
             status if status.is_redirection() => {
@@ -158,6 +161,7 @@ impl KeyFetcher {
         let fetched = self.fetch(now).await;
         let had_failed = self.failed.get() > 0;
         self.failed.set(fetched.is_err().into());
+
         let url = &self.url.uri;
         let Err(why) = fetched else {
             if had_failed {
@@ -165,11 +169,13 @@ impl KeyFetcher {
             }
             return;
         };
+
         if self.current.take_if(|(_, fetched)| now >= *fetched + STALE_MAX).is_some() {
             self.access.trust_issuer(IssuerKeys::unavailable(self.issuer.clone()));
         } else if had_failed {
             return;
         }
+
         let failure = format!("cannot fetch the JWT issuer's keys from {url}: {why}");
         if self.current.is_some() {
             let hours = STALE_MAX.as_secs() / 3_600;
@@ -182,6 +188,7 @@ impl KeyFetcher {
     async fn fetch(&mut self, now: Instant) -> Result<(), String> {
         let body = timeout(FETCH_TIMEOUT, self.url.get(&self.security)).await;
         let body = body.map_err(|_| format!("no response within {FETCH_TIMEOUT:?}"))??;
+
         // Installing keys clears the cache of verified tokens, so skip an unchanged set.
         if self.current.as_ref().is_none_or(|(current, _)| *current != body) {
             let keys = IssuerKeys::parse(self.issuer.clone(), &body);
@@ -194,6 +201,7 @@ impl KeyFetcher {
             }
             self.access.trust_issuer(keys);
         }
+
         self.current = Some((body, now));
         Ok(())
     }

@@ -137,6 +137,7 @@ impl Transport {
             Some(hint) => ExportError::permanent(hint.to_owned()),
             None => ExportError::transient(error.to_string()),
         })?;
+
         if self.uses_http() {
             let (sender, task) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
             return Ok(Connection::Http {
@@ -144,6 +145,7 @@ impl Transport {
                 _task: AbortOnDropHandle::new(tokio::spawn(task)),
             });
         }
+
         let channel = open_over(&self.endpoint, KEEP_ALIVE, stream).await;
         let mut client = TraceServiceClient::new(channel.map_err(ExportError::transient)?);
         if self.settings.gzip {
@@ -166,6 +168,7 @@ impl Transport {
             if let Some(cause) = status.source() {
                 return ExportError::transient(root(cause));
             }
+
             let requested = status.get_details_retry_info().and_then(|info| info.retry_delay);
             let retry_after = match status.code() {
                 Code::Cancelled
@@ -198,6 +201,7 @@ impl Transport {
             // The status confirms the export. The body only adds the number of rejected spans.
             return Ok(ExportResponse::decode(body).unwrap_or_default());
         }
+
         let detail = tonic_types::Status::decode(body).unwrap_or_default().message;
         let message = format!("{} {detail:.200}", head.status).trim_end().to_owned();
         let requested = head
@@ -215,6 +219,7 @@ impl Transport {
             .header(header::HOST, self.url.uri.authority().map_or("", |host| host.as_str()))
             .header(header::CONTENT_TYPE, PROTOBUF)
             .header(header::USER_AGENT, concat!("kvstore/", env!("CARGO_PKG_VERSION")));
+
         if self.settings.gzip {
             let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
             body = encoder
@@ -223,6 +228,7 @@ impl Transport {
                 .expect("writing to memory cannot fail");
             head = head.header(header::CONTENT_ENCODING, "gzip");
         }
+
         let mut request = head.body(Full::from(body)).expect("the parts come from a valid URL");
         request.headers_mut().extend(self.headers.clone());
         request
@@ -259,6 +265,7 @@ fn tls_config(settings: &Traces) -> Result<ClientConfig, String> {
             CallerSecurity::of_system().map_err(|why| format!("kvstore.traces.ca-file {why}"))?;
         ClientConfig::clone(system.client())
     };
+
     match (&settings.certificate_file, &settings.key_file) {
         (None, None) => {}
         (Some(chain), Some(key)) => config.client_auth_cert_resolver = identity(chain, key)?,
