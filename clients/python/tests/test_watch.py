@@ -178,7 +178,7 @@ def test_waits_between_streams_grow(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_watch_leaves_a_silent_node(
     open_client: Open, serve: Serve, monkeypatch: pytest.MonkeyPatch, sent: list[kv_pb2.WatchResponse]
 ) -> None:
-    for module in ("_client", "_aio_client", "_watch"):
+    for module in ("_transport", "_aio_transport", "_watch"):
         monkeypatch.setattr(f"kvstore.{module}.SILENCE_SECONDS", 0.2)
     released = threading.Event()
 

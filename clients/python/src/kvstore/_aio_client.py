@@ -3,55 +3,51 @@
 from __future__ import annotations
 
 import asyncio
-import math
 import os
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, TypeVar
 
-import grpc
-import grpc.aio
-
+from kvstore import _aio_transport as transport
 from kvstore import _arguments as arguments
 from kvstore import _leases as leases
 from kvstore import _operations as operations
 from kvstore._aio_lock import AsyncElection, AsyncLock, acquire
 from kvstore._aio_session import AsyncSession
+from kvstore._aio_transport import Interceptor
 from kvstore._arguments import Ttl
 from kvstore._cache import AsyncCache
 from kvstore._channels import LOOP_INTERCEPTORS, LoopConnector, certificates
-from kvstore._fork import FORKS
 from kvstore._keep_alive import AsyncLease, BaseLease
 from kvstore._leases import LeaseInfo
-from kvstore._locking import Acquisition, advertised_ttl
+from kvstore._locking import Acquisition
 from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions
-from kvstore._operations import Consistency, CountPages, Entry, FolderPages, Operation, Pages, Stats, Walk
-from kvstore._retry import Attempts
+from kvstore._operations import Consistency, CountPages, Entry, FolderPages, Operation, Stats, Walk
 from kvstore._routing import LoopRouter
 from kvstore._security import security_of
 from kvstore._streams import Slot, StreamPool
 from kvstore._transact import AsyncTransaction, Runs
 from kvstore._txn import TxnResult, txn
 from kvstore._version import CLUSTER_VERSION, REQUIRED_VERSION, VersionCheck
-from kvstore._watch import SILENCE_SECONDS, Change, Watching
-from kvstore._watchdog import LoopWatchdog
-from kvstore.errors import DeadlineExceeded, KvError, VersionMismatch, from_rpc, from_transport, metadata_of
-from kvstore.v1.kv_pb2 import Condition, FieldTest, ScanRequest
+from kvstore._watch import Change, Watching
+from kvstore.errors import VersionMismatch
+from kvstore.v1.kv_pb2 import Condition, FieldTest
 from kvstore.v1.kv_pb2 import Operation as TxnOperation
-from kvstore.v1.kv_pb2_grpc import KvServiceStub
 
 if TYPE_CHECKING:
     from kvstore.v1.kv_pb2_grpc import KvServiceAsyncStub
 
 T = TypeVar("T")
 
-#: The longest time that a range may block the event loop while it yields the entries of a page.
-TURN_SECONDS = 0.001
-
 
 class AsyncClient:
-    """The asyncio version of `Client`, for use on one event loop. Call `close`, or use `async with`."""
+    """The asyncio version of `Client`, for use on one event loop. Call `close`, or use `async with`.
+
+    Every call has a deadline that covers its retries: the `timeout` of the call or the client, in seconds. Every
+    write carries a `request_id`, so a retried write is applied only once. A failed call raises `KvError`, and an
+    invalid argument raises `TypeError` or `ValueError`.
+    """
 
     def __init__(
         self,
@@ -62,7 +58,7 @@ class AsyncClient:
         security: str | os.PathLike[str] | None = None,
         root_certificates: bytes | None = None,
         headers: Mapping[str, str | bytes] | None = None,
-        interceptors: Sequence[grpc.aio.ClientInterceptor] | None = None,
+        interceptors: Sequence[Interceptor] | None = None,
     ) -> None:
         """Creates a client. It does not connect until the first call.
 
@@ -85,12 +81,12 @@ class AsyncClient:
         self._endpoints = LoopRouter(
             endpoints,
             connect,
-            _stub,
+            transport.new_stub,
             route=arguments.flag("route", route),
             headers=arguments.headers(headers),
             security=directory,
         )
-        self._streams = StreamPool(connect.for_streams, _stub)
+        self._streams = StreamPool(connect.for_streams, transport.new_stub)
         self._version_checked = False
         #: The leases that are being renewed.
         self._leases: set[BaseLease] = set()
@@ -111,8 +107,7 @@ class AsyncClient:
         for lease in self._leases.copy():
             lease._stop()
         for channel in channels:
-            await channel.close()
-            FORKS.left(channel)
+            await transport.close(channel)
 
     async def put(
         self,
@@ -408,7 +403,7 @@ class AsyncClient:
         timeout: the time limit in seconds for each page.
         """
         walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, page_size, filter=filter, fields=fields)
-        return self._items(walk, self._call_timeout(timeout))
+        return transport.items(self, walk, self._call_timeout(timeout))
 
     def list_folder(
         self,
@@ -432,7 +427,7 @@ class AsyncClient:
         delimiter. Prefixes count towards `limit`, and `filter` applies only to entries.
         """
         walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, page_size, filter=filter, fields=fields)
-        return self._items(FolderPages(walk, delimiter), self._call_timeout(timeout))
+        return transport.items(self, FolderPages(walk, delimiter), self._call_timeout(timeout))
 
     async def count(
         self,
@@ -449,17 +444,6 @@ class AsyncClient:
         while not pages.finished:
             total += await self._run(pages.page(), timeout)
         return total
-
-    async def _items(self, pages: Pages[T], timeout: float) -> AsyncGenerator[T, None]:
-        while not pages.finished:
-            page = await self._run(pages.page(), timeout)
-            turn = Turn()
-            for item in page:
-                self._endpoints.check()
-                if turn.is_over():
-                    await asyncio.sleep(0)
-                    turn = Turn()
-                yield item
 
     def scan(
         self,
@@ -484,54 +468,8 @@ class AsyncClient:
         """
         walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, filter=filter, fields=fields)
         if not walk.streamable:
-            return self._items(walk, self._call_timeout(timeout))
-        return self._scan(walk, None if timeout is None else arguments.timeout(timeout))
-
-    async def _scan(self, walk: Walk, timeout: float | None) -> AsyncGenerator[Entry, None]:
-        wait = self._timeout if timeout is None else timeout
-        attempts = Attempts(wait, endpoints=len(self._endpoints), renewed=timeout is None)
-        if walk.needs_v3:
-            await self._check_version(wait)
-        while True:
-            number, slot = self._stream_slot()
-            operation = walk.stream()
-            whole = None if timeout is None else attempts.time_left()
-            request = cast(ScanRequest, operation.request)
-            call = slot.stub.Scan(request, timeout=whole, metadata=self._endpoints.headers)
-            answers = aiter(call)
-            cancels = _cancels()
-            with LoopWatchdog(wait, call.cancel, first=attempts.time_left()) as watchdog:
-                try:
-                    while True:
-                        # Guard only the wait: an exception thrown in at the `yield` belongs to the consumer.
-                        try:
-                            answer = await anext(answers, None)
-                        except grpc.RpcError as failure:
-                            error = from_rpc(failure, write=False)
-                            break
-                        except asyncio.CancelledError:
-                            if _cancels() > cancels or not (watchdog.barked or self._endpoints.closed):
-                                raise
-                            closed = from_transport("the client was closed", write=False)
-                            error = watchdog.error() if watchdog.barked else closed
-                            break
-                        if answer is None:
-                            return
-                        watchdog.resting()
-                        entry = operation.decode(answer)
-                        if entry is not None:
-                            yield entry
-                            attempts.step()
-                        if walk.finished:
-                            return
-                        watchdog.waiting(attempts.time_left())
-                finally:
-                    call.cancel()
-                    slot.release()
-            self._endpoints.failed(number, error)
-            if self._endpoints.closed:
-                raise error
-            await asyncio.sleep(attempts.wait_after(error, number))
+            return transport.items(self, walk, self._call_timeout(timeout))
+        return transport.scan(self, walk, None if timeout is None else arguments.timeout(timeout))
 
     def watch(
         self,
@@ -566,65 +504,8 @@ class AsyncClient:
             Watching(keys, prefix, start, end, token, state, keys_only, progress, filter=filter, fields=fields)
         )
 
-    async def _watch(self, watching: Watching) -> AsyncGenerator[Change, None]:
-        if watching.needs_v3:
-            try:
-                await self._check_version(watching.timeout)
-            except (KvError, RuntimeError):
-                if self._endpoints.closed:
-                    return
-                raise
-        watching.begins(len(self._endpoints), self._timeout)
-        while True:
-            timeout = watching.time_left()
-            try:
-                number, slot = self._stream_slot()
-            except RuntimeError:
-                if self._endpoints.closed:
-                    return
-                raise
-            watching.endpoint = number
-            call = slot.stub.Watch(watching.request(), timeout=timeout, metadata=self._endpoints.headers)
-            answers = aiter(call)
-            with LoopWatchdog(SILENCE_SECONDS, call.cancel, first=watching.limit()) as watchdog:
-                try:
-                    while True:
-                        cancels = _cancels()
-                        # Guard only the wait: an exception thrown in at the `yield` belongs to the consumer.
-                        try:
-                            answer = await anext(answers, None)
-                        except grpc.RpcError as failure:
-                            error = from_rpc(failure, write=False)
-                            break
-                        except asyncio.CancelledError:
-                            # gRPC reports a cancelled call in the same way as a cancelled task.
-                            if _cancels() > cancels or not (watchdog.barked or self._endpoints.closed):
-                                raise
-                            if self._endpoints.closed:
-                                return
-                            error = watching.timed_out()
-                            break
-                        if answer is None:
-                            error = from_transport("the node has ended the watch", write=False)
-                            break
-                        watchdog.resting()
-                        turn = Turn()
-                        for change in watching.received(answer):
-                            if turn.is_over():
-                                await asyncio.sleep(0)
-                                turn = Turn()
-                            yield change
-                        watchdog.waiting(watching.limit())
-                finally:
-                    call.cancel()
-                    slot.release()
-            left = (
-                watching.time_left() or math.inf
-            )  # Raises first, because the caller's timeout is no reason to fail over.
-            self._endpoints.failed(number, error)
-            if self._endpoints.closed:
-                return
-            await asyncio.sleep(min(watching.wait_after(error, number), left))
+    def _watch(self, watching: Watching) -> AsyncGenerator[Change, None]:
+        return transport.watch(self, watching)
 
     async def cache(
         self,
@@ -665,7 +546,7 @@ class AsyncClient:
         self, *, page_size: int | None = None, timeout: float | None = None
     ) -> AsyncGenerator[LeaseInfo, None]:
         """Iterates over the user's leases, or all leases for an administrator. `timeout` applies to each page."""
-        return self._items(leases.LeasePages(page_size), self._call_timeout(timeout))
+        return transport.items(self, leases.LeasePages(page_size), self._call_timeout(timeout))
 
     async def lease(self, ttl: Ttl, *, timeout: float | None = None) -> AsyncLease:
         """Grants a lease, and renews it in the background until it is closed or lost."""
@@ -740,64 +621,4 @@ class AsyncClient:
         if operation.needs_v3:
             timeout = await self._check_version(timeout)
         with self._endpoints.spreading(operation) as spread:
-            return await self._retry(operation, timeout, spread)
-
-    async def _retry(self, operation: Operation[T], timeout: float | None, spread: bool) -> T:
-        # Only the version check is so cheap that a slow response suggests a frozen node.
-        failover = operation is CLUSTER_VERSION
-        attempts = Attempts(
-            self._timeout if timeout is None else timeout, endpoints=len(self._endpoints), failover=failover
-        )
-        key = operation.key
-        while True:
-            asked, stub, follower = self._endpoints.target(key, spread)
-            # After a follower, retry at the leader, and after the leader at the endpoints.
-            key, spread = key if follower else None, False
-            # Keep half of the time for the leader, so that a frozen or lagging follower fails no call.
-            limit = attempts.time_left() / 2 if follower else attempts.limit()
-            try:
-                sent = {"timeout": limit, "metadata": self._endpoints.metadata()}
-                call = getattr(stub, operation.method)(operation.request, **sent)
-                answer = await call
-                self._endpoints.heard(await call.initial_metadata())
-                if operation is CLUSTER_VERSION:
-                    self._endpoints.lock_ttl = advertised_ttl(await call.initial_metadata())
-                return operation.decode(answer)
-            except grpc.RpcError as failure:
-                self._endpoints.heard(*metadata_of(failure))
-                error = from_rpc(failure, write=operation.write)
-            except asyncio.CancelledError:
-                # Closing the client makes its calls fail as if their tasks were cancelled.
-                if not self._endpoints.closed:
-                    raise
-                error = from_transport("the client was closed", write=operation.write)
-            if (error.reason or error.code) == operation.missing:
-                return operation.decode(None)
-            self._endpoints.failed(asked, error)
-            if self._endpoints.closed:
-                raise error
-            if not (follower and isinstance(error, DeadlineExceeded)):
-                await asyncio.sleep(attempts.wait_after(error, asked))
-
-
-class Turn:
-    """Tracks how long a task has run without yielding to the event loop, which delays cancellation and timeouts."""
-
-    def __init__(self) -> None:
-        self._end = time.monotonic() + TURN_SECONDS
-        self._cancels = _cancels()
-
-    def is_over(self) -> bool:
-        """True if the task should yield: periodically, and immediately after it was cancelled."""
-        return time.monotonic() >= self._end or _cancels() > self._cancels
-
-
-def _cancels() -> int:
-    """Returns the running task's cancellation count, which Python 3.10 does not expose."""
-    task: Any = asyncio.current_task()
-    return task.cancelling() if hasattr(task, "cancelling") else 0
-
-
-def _stub(channel: grpc.aio.Channel) -> KvServiceAsyncStub:
-    # The sync and async stubs are one class at run time, but two in the type stubs.
-    return cast("KvServiceAsyncStub", KvServiceStub(channel))
+            return await transport.retry(self, operation, timeout, spread)

@@ -3,20 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import grpc
 
-from kvstore import _arguments as arguments
-from kvstore import _leases as leases
-from kvstore import _operations as operations
-from kvstore._arguments import Ttl
+from kvstore._aio_session_operations import AsyncSessionOperations
 from kvstore._endpoints import Headers
-from kvstore._leases import LeaseInfo
 from kvstore._liveness import PROBE_MAX_SECONDS, Liveness
-from kvstore._operations import Consistency, Entry, Operation
+from kvstore._operations import Operation
 from kvstore._session import broken, refusal, request, result, unchecked
 from kvstore.errors import KvError
 from kvstore.v1.kv_pb2 import SessionRequest, SessionResponse
@@ -27,7 +23,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class AsyncSession:
+class AsyncSession(AsyncSessionOperations):
     """A stream of pipelined operations. Use it as `async with client.session() as session:`.
 
     The methods mirror those of `AsyncClient`. When they run concurrently (tasks, `asyncio.gather`), at most `window`
@@ -84,156 +80,6 @@ class AsyncSession:
         await self._reader
         if self._broken is not None:
             raise self._broken
-
-    async def put(
-        self,
-        key: str,
-        value: object,
-        *,
-        ttl: Ttl | None = None,
-        keep_ttl: bool = False,
-        lease: int | None = None,
-        if_version: int | None = None,
-        request_id: str | None = None,
-    ) -> int:
-        """Stores a JSON-serializable value, like `AsyncClient.put`. Returns the key's new version."""
-        return await self._run(
-            operations.put(
-                key, value, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
-            )
-        )
-
-    async def put_text(
-        self,
-        key: str,
-        text: str,
-        *,
-        ttl: Ttl | None = None,
-        keep_ttl: bool = False,
-        lease: int | None = None,
-        if_version: int | None = None,
-        request_id: str | None = None,
-    ) -> int:
-        """Stores encoded JSON text, like `AsyncClient.put_text`. Returns the key's new version."""
-        return await self._run(
-            operations.put_text(
-                key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
-            )
-        )
-
-    async def put_raw(
-        self,
-        key: str,
-        raw: bytes,
-        *,
-        ttl: Ttl | None = None,
-        keep_ttl: bool = False,
-        lease: int | None = None,
-        if_version: int | None = None,
-        request_id: str | None = None,
-    ) -> int:
-        """Stores arbitrary bytes, like `AsyncClient.put_raw`. Returns the key's new version."""
-        return await self._run(
-            operations.put_raw(
-                key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
-            )
-        )
-
-    async def get(
-        self, key: str, *, pointer: str | None = None, consistency: Consistency = "linearizable"
-    ) -> Entry | None:
-        """Reads one key, like `AsyncClient.get`. Returns its entry, or `None` if it does not exist."""
-        return await self._run(operations.get(key, consistency, pointer))
-
-    async def touch(
-        self, key: str, ttl: Ttl | None, *, if_version: int | None = None, request_id: str | None = None
-    ) -> int:
-        """Sets a key's TTL, or removes it with `None`, like `AsyncClient.touch`."""
-        return await self._run(operations.touch(key, ttl, if_version, request_id))
-
-    async def merge_patch(
-        self,
-        key: str,
-        patch: object,
-        *,
-        create: bool = False,
-        if_version: int | None = None,
-        request_id: str | None = None,
-    ) -> int:
-        """Atomically applies a JSON Merge Patch (RFC 7396), like `AsyncClient.merge_patch`."""
-        text = arguments.json_text("patch", patch)
-        return await self._run(operations.patch(key, "merge", text, create, if_version, request_id))
-
-    async def merge_patch_text(
-        self, key: str, text: str, *, create: bool = False, if_version: int | None = None, request_id: str | None = None
-    ) -> int:
-        """Applies an already encoded JSON Merge Patch (RFC 7396), like `AsyncClient.merge_patch_text`."""
-        return await self._run(operations.patch(key, "merge", text, create, if_version, request_id))
-
-    async def json_patch(
-        self,
-        key: str,
-        patch: Sequence[Mapping[str, object]],
-        *,
-        create: bool = False,
-        if_version: int | None = None,
-        request_id: str | None = None,
-    ) -> int:
-        """Atomically applies a JSON Patch (RFC 6902), like `AsyncClient.json_patch`."""
-        text = arguments.json_text("patch", patch)
-        return await self._run(operations.patch(key, "json_patch", text, create, if_version, request_id))
-
-    async def json_patch_text(
-        self, key: str, text: str, *, create: bool = False, if_version: int | None = None, request_id: str | None = None
-    ) -> int:
-        """Applies an already encoded JSON Patch (RFC 6902), like `AsyncClient.json_patch_text`."""
-        return await self._run(operations.patch(key, "json_patch", text, create, if_version, request_id))
-
-    async def delete(self, key: str, *, if_version: int | None = None, request_id: str | None = None) -> bool:
-        """Deletes one key, like `AsyncClient.delete`. Returns whether it existed."""
-        return await self._run(operations.delete(key, if_version=if_version, request_id=request_id))
-
-    async def batch_put(
-        self,
-        values: Mapping[str, object],
-        *,
-        ttl: Ttl | None = None,
-        request_id: str | None = None,
-        per_shard: bool = False,
-    ) -> int:
-        """Stores multiple values, like `AsyncClient.batch_put`. Returns the number stored."""
-        return await self._run(operations.batch_put(values, ttl=ttl, request_id=request_id, per_shard=per_shard))
-
-    async def batch_put_text(
-        self,
-        texts: Mapping[str, str],
-        *,
-        ttl: Ttl | None = None,
-        request_id: str | None = None,
-        per_shard: bool = False,
-    ) -> int:
-        """Stores multiple JSON texts, like `AsyncClient.batch_put_text`. Returns the number stored."""
-        return await self._run(operations.batch_put_text(texts, ttl=ttl, request_id=request_id, per_shard=per_shard))
-
-    async def batch_get(self, keys: Iterable[str], *, consistency: Consistency = "linearizable") -> list[Entry]:
-        """Reads multiple keys, like `AsyncClient.batch_get`. Returns their entries in request order."""
-        return await self._run(operations.batch_get(keys, consistency))
-
-    async def grant_lease(self, ttl: Ttl, *, request_id: str | None = None) -> int:
-        """Creates a lease that the caller must renew, like `AsyncClient.grant_lease`."""
-        return await self._run(leases.grant(ttl, request_id))
-
-    async def renew_leases(self, ids: Iterable[int]) -> list[int]:
-        """Restarts the TTLs of leases, like `AsyncClient.renew_leases`."""
-        return await self._run(leases.renew(ids))
-
-    async def revoke_lease(self, id: int) -> bool:
-        """Ends a lease and deletes its keys, like `AsyncClient.revoke_lease`."""
-        return await self._run(leases.revoke(id))
-
-    async def get_lease(self, id: int, *, keys: bool = False) -> LeaseInfo | None:
-        """Describes a lease, like `AsyncClient.get_lease`."""
-        return await self._run(leases.get(id, keys))
 
     async def _run(self, operation: Operation[T]) -> T:
         await self._admit(operation)

@@ -1,48 +1,44 @@
+# Generated from _aio_client.py by clients/python/generate. Do not edit.
 """The blocking client."""
 
 from __future__ import annotations
 
-import math
 import os
 import time
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from types import TracebackType
-from typing import Any, TypeVar, cast
-
-import grpc
+from typing import TYPE_CHECKING, TypeVar
 
 from kvstore import _arguments as arguments
 from kvstore import _leases as leases
 from kvstore import _operations as operations
+from kvstore import _transport as transport
 from kvstore._arguments import Ttl
 from kvstore._cache import Cache
 from kvstore._channels import THREAD_INTERCEPTORS, ThreadConnector, certificates
-from kvstore._fork import FORKS
 from kvstore._keep_alive import BaseLease, Lease
 from kvstore._leases import LeaseInfo
 from kvstore._lock import Election, Lock, acquire
-from kvstore._locking import Acquisition, advertised_ttl
+from kvstore._locking import Acquisition
 from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions
-from kvstore._operations import Consistency, CountPages, Entry, FolderPages, Operation, Pages, Stats, Walk
-from kvstore._retry import Attempts
+from kvstore._operations import Consistency, CountPages, Entry, FolderPages, Operation, Stats, Walk
 from kvstore._routing import ThreadRouter
 from kvstore._security import security_of
 from kvstore._session import Session
 from kvstore._streams import Slot, StreamPool
 from kvstore._transact import Runs, Transaction
+from kvstore._transport import Interceptor
 from kvstore._txn import TxnResult, txn
 from kvstore._version import CLUSTER_VERSION, REQUIRED_VERSION, VersionCheck
-from kvstore._watch import SILENCE_SECONDS, Change, Watching
-from kvstore._watchdog import ThreadWatchdog
-from kvstore.errors import DeadlineExceeded, KvError, VersionMismatch, from_rpc, from_transport, metadata_of
-from kvstore.v1.kv_pb2 import Condition, FieldTest, ScanRequest
+from kvstore._watch import Change, Watching
+from kvstore.errors import VersionMismatch
+from kvstore.v1.kv_pb2 import Condition, FieldTest
 from kvstore.v1.kv_pb2 import Operation as TxnOperation
-from kvstore.v1.kv_pb2_grpc import KvServiceStub
+
+if TYPE_CHECKING:
+    from kvstore.v1.kv_pb2_grpc import KvServiceStub
 
 T = TypeVar("T")
-
-#: A gRPC client interceptor.
-Interceptor = grpc.UnaryUnaryClientInterceptor | grpc.UnaryStreamClientInterceptor | grpc.StreamStreamClientInterceptor
 
 
 class Client:
@@ -85,12 +81,12 @@ class Client:
         self._endpoints = ThreadRouter(
             endpoints,
             connect,
-            KvServiceStub,
+            transport.new_stub,
             route=arguments.flag("route", route),
             headers=arguments.headers(headers),
             security=directory,
         )
-        self._streams = StreamPool(connect.for_streams, KvServiceStub)
+        self._streams = StreamPool(connect.for_streams, transport.new_stub)
         self._version_checked = False
         #: The leases that are being renewed.
         self._leases: set[BaseLease] = set()
@@ -111,7 +107,7 @@ class Client:
         for lease in self._leases.copy():
             lease._stop()
         for channel in channels:
-            channel.close()
+            transport.close(channel)
 
     def put(
         self,
@@ -371,7 +367,7 @@ class Client:
             time.sleep(runs.wait())
 
     def _counts(self, ended: Operation[TxnResult] | None, runs: Runs) -> bool:
-        return ended is None or self._run(ended, runs.time_left()).succeeded
+        return ended is None or (self._run(ended, runs.time_left())).succeeded
 
     def range(
         self,
@@ -401,7 +397,7 @@ class Client:
         timeout: the time limit in seconds for each page.
         """
         walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, page_size, filter=filter, fields=fields)
-        return self._items(walk, self._call_timeout(timeout))
+        return transport.items(self, walk, self._call_timeout(timeout))
 
     def list_folder(
         self,
@@ -425,7 +421,7 @@ class Client:
         delimiter. Prefixes count towards `limit`, and `filter` applies only to entries.
         """
         walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, page_size, filter=filter, fields=fields)
-        return self._items(FolderPages(walk, delimiter), self._call_timeout(timeout))
+        return transport.items(self, FolderPages(walk, delimiter), self._call_timeout(timeout))
 
     def count(
         self,
@@ -442,12 +438,6 @@ class Client:
         while not pages.finished:
             total += self._run(pages.page(), timeout)
         return total
-
-    def _items(self, pages: Pages[T], timeout: float) -> Generator[T, None, None]:
-        while not pages.finished:
-            for item in self._run(pages.page(), timeout):
-                self._endpoints.check()
-                yield item
 
     def scan(
         self,
@@ -472,56 +462,8 @@ class Client:
         """
         walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, filter=filter, fields=fields)
         if not walk.streamable:
-            return self._items(walk, self._call_timeout(timeout))
-        return self._scan(walk, None if timeout is None else arguments.timeout(timeout))
-
-    def _scan(self, walk: Walk, timeout: float | None) -> Generator[Entry, None, None]:
-        wait = self._timeout if timeout is None else timeout
-        attempts = Attempts(wait, endpoints=len(self._endpoints), renewed=timeout is None)
-        if walk.needs_v3:
-            self._check_version(wait)
-        while True:
-            with FORKS:
-                forks = FORKS.count
-                number, slot = self._stream_slot()
-                operation = walk.stream()
-                whole = None if timeout is None else attempts.time_left()
-                request = cast(ScanRequest, operation.request)
-                call = slot.stub.Scan(request, timeout=whole, metadata=self._endpoints.headers)
-                answers = iter(call)
-                # Interceptors such as OpenTelemetry's may return a plain generator, which only the reading thread can
-                # close.
-                cancel = getattr(call, "cancel", None)
-                if cancel is not None:
-                    FORKS.ends(call)
-            with ThreadWatchdog(wait, cancel or time.monotonic, first=attempts.time_left()) as watchdog:
-                try:
-                    while True:
-                        with FORKS:
-                            if FORKS.count != forks:
-                                break
-                            answer = next(answers, None)
-                        if answer is None:
-                            return
-                        watchdog.resting()
-                        entry = operation.decode(answer)
-                        if entry is not None:
-                            yield entry
-                            attempts.step()
-                        if walk.finished:
-                            return
-                        watchdog.waiting(attempts.time_left())
-                except grpc.RpcError as failure:
-                    error = watchdog.error() if watchdog.barked else from_rpc(failure, write=False)
-                finally:
-                    (cancel or cast(Any, call).close)()
-                    slot.release()
-            if FORKS.count != forks and not watchdog.barked:
-                continue  # A fork has ended the stream.
-            self._endpoints.failed(number, error)
-            if self._endpoints.closed:
-                raise error
-            time.sleep(attempts.wait_after(error, number))
+            return transport.items(self, walk, self._call_timeout(timeout))
+        return transport.scan(self, walk, None if timeout is None else arguments.timeout(timeout))
 
     def watch(
         self,
@@ -557,63 +499,7 @@ class Client:
         )
 
     def _watch(self, watching: Watching) -> Generator[Change, None, None]:
-        if watching.needs_v3:
-            try:
-                self._check_version(watching.timeout)
-            except (KvError, RuntimeError):
-                if self._endpoints.closed:
-                    return
-                raise
-        watching.begins(len(self._endpoints), self._timeout)
-        while not watching.stopped:
-            timeout = watching.time_left()
-            with FORKS:
-                forks = FORKS.count
-                try:
-                    number, slot = self._stream_slot()
-                    watching.endpoint = number
-                    call = slot.stub.Watch(watching.request(), timeout=timeout, metadata=self._endpoints.headers)
-                except (RuntimeError, ValueError):
-                    if self._endpoints.closed:
-                        return
-                    raise
-                answers = iter(call)
-                # As in a scan, interceptors may return a plain generator.
-                cancel = getattr(call, "cancel", None)
-                if cancel is not None:
-                    FORKS.ends(call)
-                    watching.opened(cancel)
-                elif watching.needs_cancel:
-                    cast(Any, call).close()
-                    slot.release()
-                    raise KvError("an interceptor returned a stream that cannot be cancelled", "FAILED_PRECONDITION")
-            with ThreadWatchdog(SILENCE_SECONDS, cancel or time.monotonic, first=watching.limit()) as watchdog:
-                try:
-                    while True:
-                        with FORKS:
-                            if FORKS.count != forks:
-                                break
-                            answer = next(answers, None)
-                        if answer is None:
-                            error: KvError = from_transport("the node has ended the watch", write=False)
-                            break
-                        watchdog.resting()
-                        yield from watching.received(answer)
-                        watchdog.waiting(watching.limit())
-                except grpc.RpcError as failure:
-                    error = watching.timed_out() if watchdog.barked else from_rpc(failure, write=False)
-                finally:
-                    (cancel or cast(Any, call).close)()
-                    slot.release()
-            if watching.stopped or (FORKS.count != forks and not watchdog.barked):
-                continue  # `stop` or a fork has ended the stream, which is no reason to fail over.
-            left = (
-                watching.time_left() or math.inf
-            )  # Raises first, because the caller's timeout is no reason to fail over.
-            self._endpoints.failed(number, error)
-            if self._endpoints.closed:
-                return
-            time.sleep(min(watching.wait_after(error, number), left))
+        return transport.watch(self, watching)
 
     def cache(
         self,
@@ -654,7 +540,7 @@ class Client:
         self, *, page_size: int | None = None, timeout: float | None = None
     ) -> Generator[LeaseInfo, None, None]:
         """Iterates over the user's leases, or all leases for an administrator. `timeout` applies to each page."""
-        return self._items(leases.LeasePages(page_size), self._call_timeout(timeout))
+        return transport.items(self, leases.LeasePages(page_size), self._call_timeout(timeout))
 
     def lease(self, ttl: Ttl, *, timeout: float | None = None) -> Lease:
         """Grants a lease, and renews it in the background until it is closed or lost."""
@@ -727,42 +613,4 @@ class Client:
         if operation.needs_v3:
             timeout = self._check_version(timeout)
         with self._endpoints.spreading(operation) as spread:
-            return self._retry(operation, timeout, spread)
-
-    def _retry(self, operation: Operation[T], timeout: float | None, spread: bool) -> T:
-        # Only the version check is so cheap that a slow response suggests a frozen node.
-        failover = operation is CLUSTER_VERSION
-        attempts = Attempts(
-            self._timeout if timeout is None else timeout, endpoints=len(self._endpoints), failover=failover
-        )
-        key = operation.key
-        while True:
-            with FORKS:
-                asked, stub, follower = self._endpoints.target(key, spread)
-                # After a follower, retry at the leader, and after the leader at the endpoints.
-                key, spread = key if follower else None, False
-                # Keep half of the time for the leader, so that a frozen or lagging follower fails no call.
-                limit = attempts.time_left() / 2 if follower else attempts.limit()
-                try:
-                    method = getattr(stub, operation.method).with_call
-                    sent = {"timeout": limit, "metadata": self._endpoints.metadata()}
-                    answer, call = method(operation.request, **sent)
-                    self._endpoints.heard(call.initial_metadata())
-                    if operation is CLUSTER_VERSION:
-                        self._endpoints.lock_ttl = advertised_ttl(call.initial_metadata())
-                    return operation.decode(answer)
-                except grpc.RpcError as failure:
-                    self._endpoints.heard(*metadata_of(failure))
-                    error = from_rpc(failure, write=operation.write)
-                except ValueError as failure:
-                    if self._endpoints.closed:
-                        # The client was closed just now, before anything was sent.
-                        raise RuntimeError("the client is closed") from failure
-                    raise
-            if (error.reason or error.code) == operation.missing:
-                return operation.decode(None)
-            self._endpoints.failed(asked, error)
-            if self._endpoints.closed:
-                raise error
-            if not (follower and isinstance(error, DeadlineExceeded)):
-                time.sleep(attempts.wait_after(error, asked))
+            return transport.retry(self, operation, timeout, spread)

@@ -1,3 +1,4 @@
+# Generated from _aio_lock.py by clients/python/generate. Do not edit.
 """Locks and leader elections for the blocking client."""
 
 from __future__ import annotations

@@ -1,0 +1,226 @@
+"""The I/O of `AsyncClient`. Unlike `_transport`, it handles task cancellation and yields to the event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import AsyncGenerator
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+import grpc
+import grpc.aio
+
+from kvstore._fork import FORKS
+from kvstore._locking import advertised_ttl
+from kvstore._operations import Entry, Operation, Pages, Walk
+from kvstore._retry import Attempts
+from kvstore._version import CLUSTER_VERSION
+from kvstore._watch import SILENCE_SECONDS, Change, Watching
+from kvstore._watchdog import LoopWatchdog
+from kvstore.errors import DeadlineExceeded, KvError, from_rpc, from_transport, metadata_of
+from kvstore.v1.kv_pb2 import ScanRequest
+from kvstore.v1.kv_pb2_grpc import KvServiceStub
+
+if TYPE_CHECKING:
+    from kvstore._aio_client import AsyncClient
+    from kvstore.v1.kv_pb2_grpc import KvServiceAsyncStub
+
+T = TypeVar("T")
+
+#: The longest time that a range may block the event loop while it yields the entries of a page.
+TURN_SECONDS = 0.001
+
+
+#: A gRPC client interceptor.
+Interceptor = grpc.aio.ClientInterceptor
+
+
+async def retry(client: AsyncClient, operation: Operation[T], timeout: float | None, spread: bool) -> T:
+    """Sends a unary call until it succeeds or the retry policy gives up."""
+    # Only the version check is so cheap that a slow response suggests a frozen node.
+    failover = operation is CLUSTER_VERSION
+    attempts = Attempts(
+        client._timeout if timeout is None else timeout, endpoints=len(client._endpoints), failover=failover
+    )
+    key = operation.key
+    while True:
+        asked, stub, follower = client._endpoints.target(key, spread)
+        # After a follower, retry at the leader, and after the leader at the endpoints.
+        key, spread = key if follower else None, False
+        # Keep half of the time for the leader, so that a frozen or lagging follower fails no call.
+        limit = attempts.time_left() / 2 if follower else attempts.limit()
+        try:
+            sent = {"timeout": limit, "metadata": client._endpoints.metadata()}
+            call = getattr(stub, operation.method)(operation.request, **sent)
+            answer = await call
+            client._endpoints.heard(await call.initial_metadata())
+            if operation is CLUSTER_VERSION:
+                client._endpoints.lock_ttl = advertised_ttl(await call.initial_metadata())
+            return operation.decode(answer)
+        except grpc.RpcError as failure:
+            client._endpoints.heard(*metadata_of(failure))
+            error = from_rpc(failure, write=operation.write)
+        except asyncio.CancelledError:
+            # Closing the client makes its calls fail as if their tasks were cancelled.
+            if not client._endpoints.closed:
+                raise
+            error = from_transport("the client was closed", write=operation.write)
+        if (error.reason or error.code) == operation.missing:
+            return operation.decode(None)
+        client._endpoints.failed(asked, error)
+        if client._endpoints.closed:
+            raise error
+        if not (follower and isinstance(error, DeadlineExceeded)):
+            await asyncio.sleep(attempts.wait_after(error, asked))
+
+
+async def items(client: AsyncClient, pages: Pages[T], timeout: float) -> AsyncGenerator[T, None]:
+    """Yields the items of each page, and fetches pages on demand."""
+    while not pages.finished:
+        page = await client._run(pages.page(), timeout)
+        turn = Turn()
+        for item in page:
+            client._endpoints.check()
+            if turn.is_over():
+                await asyncio.sleep(0)
+                turn = Turn()
+            yield item
+
+
+async def scan(client: AsyncClient, walk: Walk, timeout: float | None) -> AsyncGenerator[Entry, None]:
+    """Yields the entries of a scan, and resumes its stream after a failure."""
+    wait = client._timeout if timeout is None else timeout
+    attempts = Attempts(wait, endpoints=len(client._endpoints), renewed=timeout is None)
+    if walk.needs_v3:
+        await client._check_version(wait)
+    while True:
+        number, slot = client._stream_slot()
+        operation = walk.stream()
+        whole = None if timeout is None else attempts.time_left()
+        request = cast(ScanRequest, operation.request)
+        call = slot.stub.Scan(request, timeout=whole, metadata=client._endpoints.headers)
+        answers = aiter(call)
+        cancels = _cancels()
+        with LoopWatchdog(wait, call.cancel, first=attempts.time_left()) as watchdog:
+            try:
+                while True:
+                    # Guard only the wait: an exception thrown in at the `yield` belongs to the consumer.
+                    try:
+                        answer = await anext(answers, None)
+                    except grpc.RpcError as failure:
+                        error = from_rpc(failure, write=False)
+                        break
+                    except asyncio.CancelledError:
+                        if _cancels() > cancels or not (watchdog.barked or client._endpoints.closed):
+                            raise
+                        closed = from_transport("the client was closed", write=False)
+                        error = watchdog.error() if watchdog.barked else closed
+                        break
+                    if answer is None:
+                        return
+                    watchdog.resting()
+                    entry = operation.decode(answer)
+                    if entry is not None:
+                        yield entry
+                        attempts.step()
+                    if walk.finished:
+                        return
+                    watchdog.waiting(attempts.time_left())
+            finally:
+                call.cancel()
+                slot.release()
+        client._endpoints.failed(number, error)
+        if client._endpoints.closed:
+            raise error
+        await asyncio.sleep(attempts.wait_after(error, number))
+
+
+async def watch(client: AsyncClient, watching: Watching) -> AsyncGenerator[Change, None]:
+    """Yields the changes of a watch, and resumes its stream after a failure."""
+    if watching.needs_v3:
+        try:
+            await client._check_version(watching.timeout)
+        except (KvError, RuntimeError):
+            if client._endpoints.closed:
+                return
+            raise
+    watching.begins(len(client._endpoints), client._timeout)
+    while True:
+        timeout = watching.time_left()
+        try:
+            number, slot = client._stream_slot()
+        except RuntimeError:
+            if client._endpoints.closed:
+                return
+            raise
+        watching.endpoint = number
+        call = slot.stub.Watch(watching.request(), timeout=timeout, metadata=client._endpoints.headers)
+        answers = aiter(call)
+        with LoopWatchdog(SILENCE_SECONDS, call.cancel, first=watching.limit()) as watchdog:
+            try:
+                while True:
+                    cancels = _cancels()
+                    # Guard only the wait: an exception thrown in at the `yield` belongs to the consumer.
+                    try:
+                        answer = await anext(answers, None)
+                    except grpc.RpcError as failure:
+                        error = from_rpc(failure, write=False)
+                        break
+                    except asyncio.CancelledError:
+                        # gRPC reports a cancelled call in the same way as a cancelled task.
+                        if _cancels() > cancels or not (watchdog.barked or client._endpoints.closed):
+                            raise
+                        if client._endpoints.closed:
+                            return
+                        error = watching.timed_out()
+                        break
+                    if answer is None:
+                        error = from_transport("the node has ended the watch", write=False)
+                        break
+                    watchdog.resting()
+                    turn = Turn()
+                    for change in watching.received(answer):
+                        if turn.is_over():
+                            await asyncio.sleep(0)
+                            turn = Turn()
+                        yield change
+                    watchdog.waiting(watching.limit())
+            finally:
+                call.cancel()
+                slot.release()
+        # Raises first, because the caller's timeout is no reason to fail over.
+        left = watching.time_left() or math.inf
+        client._endpoints.failed(number, error)
+        if client._endpoints.closed:
+            return
+        await asyncio.sleep(min(watching.wait_after(error, number), left))
+
+
+async def close(channel: grpc.aio.Channel) -> None:
+    """Closes a channel."""
+    await channel.close()
+    FORKS.left(channel)
+
+
+class Turn:
+    """Tracks how long a task has run without yielding to the event loop, which delays cancellation and timeouts."""
+
+    def __init__(self) -> None:
+        self._end = time.monotonic() + TURN_SECONDS
+        self._cancels = _cancels()
+
+    def is_over(self) -> bool:
+        """True if the task should yield: periodically, and immediately after it was cancelled."""
+        return time.monotonic() >= self._end or _cancels() > self._cancels
+
+
+def _cancels() -> int:
+    """Returns the running task's cancellation count, which Python 3.10 does not expose."""
+    task: Any = asyncio.current_task()
+    return task.cancelling() if hasattr(task, "cancelling") else 0
+
+
+def new_stub(channel: grpc.aio.Channel) -> KvServiceAsyncStub:
+    # The sync and async stubs are one class at run time, but two in the type stubs.
+    return cast("KvServiceAsyncStub", KvServiceStub(channel))

@@ -1,0 +1,195 @@
+"""The I/O of `Client`. Unlike `_aio_transport`, it delays forks during calls and reopens streams after a fork."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Generator
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+import grpc
+
+from kvstore._fork import FORKS
+from kvstore._locking import advertised_ttl
+from kvstore._operations import Entry, Operation, Pages, Walk
+from kvstore._retry import Attempts
+from kvstore._version import CLUSTER_VERSION
+from kvstore._watch import SILENCE_SECONDS, Change, Watching
+from kvstore._watchdog import ThreadWatchdog
+from kvstore.errors import DeadlineExceeded, KvError, from_rpc, from_transport, metadata_of
+from kvstore.v1.kv_pb2 import ScanRequest
+from kvstore.v1.kv_pb2_grpc import KvServiceStub
+
+if TYPE_CHECKING:
+    from kvstore._client import Client
+
+T = TypeVar("T")
+
+#: A gRPC client interceptor.
+Interceptor = grpc.UnaryUnaryClientInterceptor | grpc.UnaryStreamClientInterceptor | grpc.StreamStreamClientInterceptor
+
+
+new_stub = KvServiceStub
+
+
+def retry(client: Client, operation: Operation[T], timeout: float | None, spread: bool) -> T:
+    """Sends a unary call until it succeeds or the retry policy gives up."""
+    # Only the version check is so cheap that a slow response suggests a frozen node.
+    failover = operation is CLUSTER_VERSION
+    attempts = Attempts(
+        client._timeout if timeout is None else timeout, endpoints=len(client._endpoints), failover=failover
+    )
+    key = operation.key
+    while True:
+        with FORKS:
+            asked, stub, follower = client._endpoints.target(key, spread)
+            # After a follower, retry at the leader, and after the leader at the endpoints.
+            key, spread = key if follower else None, False
+            # Keep half of the time for the leader, so that a frozen or lagging follower fails no call.
+            limit = attempts.time_left() / 2 if follower else attempts.limit()
+            try:
+                method = getattr(stub, operation.method).with_call
+                sent = {"timeout": limit, "metadata": client._endpoints.metadata()}
+                answer, call = method(operation.request, **sent)
+                client._endpoints.heard(call.initial_metadata())
+                if operation is CLUSTER_VERSION:
+                    client._endpoints.lock_ttl = advertised_ttl(call.initial_metadata())
+                return operation.decode(answer)
+            except grpc.RpcError as failure:
+                client._endpoints.heard(*metadata_of(failure))
+                error = from_rpc(failure, write=operation.write)
+            except ValueError as failure:
+                if client._endpoints.closed:
+                    # The client was closed just now, before anything was sent.
+                    raise RuntimeError("the client is closed") from failure
+                raise
+        if (error.reason or error.code) == operation.missing:
+            return operation.decode(None)
+        client._endpoints.failed(asked, error)
+        if client._endpoints.closed:
+            raise error
+        if not (follower and isinstance(error, DeadlineExceeded)):
+            time.sleep(attempts.wait_after(error, asked))
+
+
+def items(client: Client, pages: Pages[T], timeout: float) -> Generator[T, None, None]:
+    """Yields the items of each page, and fetches pages on demand."""
+    while not pages.finished:
+        for item in client._run(pages.page(), timeout):
+            client._endpoints.check()
+            yield item
+
+
+def scan(client: Client, walk: Walk, timeout: float | None) -> Generator[Entry, None, None]:
+    """Yields the entries of a scan, and resumes its stream after a failure."""
+    wait = client._timeout if timeout is None else timeout
+    attempts = Attempts(wait, endpoints=len(client._endpoints), renewed=timeout is None)
+    if walk.needs_v3:
+        client._check_version(wait)
+    while True:
+        with FORKS:
+            forks = FORKS.count
+            number, slot = client._stream_slot()
+            operation = walk.stream()
+            whole = None if timeout is None else attempts.time_left()
+            request = cast(ScanRequest, operation.request)
+            call = slot.stub.Scan(request, timeout=whole, metadata=client._endpoints.headers)
+            answers = iter(call)
+            # Interceptors such as OpenTelemetry's may return a plain generator, which only the reading thread can
+            # close.
+            cancel = getattr(call, "cancel", None)
+            if cancel is not None:
+                FORKS.ends(call)
+        with ThreadWatchdog(wait, cancel or time.monotonic, first=attempts.time_left()) as watchdog:
+            try:
+                while True:
+                    with FORKS:
+                        if FORKS.count != forks:
+                            break
+                        answer = next(answers, None)
+                    if answer is None:
+                        return
+                    watchdog.resting()
+                    entry = operation.decode(answer)
+                    if entry is not None:
+                        yield entry
+                        attempts.step()
+                    if walk.finished:
+                        return
+                    watchdog.waiting(attempts.time_left())
+            except grpc.RpcError as failure:
+                error = watchdog.error() if watchdog.barked else from_rpc(failure, write=False)
+            finally:
+                (cancel or cast(Any, call).close)()
+                slot.release()
+        if FORKS.count != forks and not watchdog.barked:
+            continue  # A fork has ended the stream.
+        client._endpoints.failed(number, error)
+        if client._endpoints.closed:
+            raise error
+        time.sleep(attempts.wait_after(error, number))
+
+
+def watch(client: Client, watching: Watching) -> Generator[Change, None, None]:
+    """Yields the changes of a watch, and resumes its stream after a failure."""
+    if watching.needs_v3:
+        try:
+            client._check_version(watching.timeout)
+        except (KvError, RuntimeError):
+            if client._endpoints.closed:
+                return
+            raise
+    watching.begins(len(client._endpoints), client._timeout)
+    while not watching.stopped:
+        timeout = watching.time_left()
+        with FORKS:
+            forks = FORKS.count
+            try:
+                number, slot = client._stream_slot()
+                watching.endpoint = number
+                call = slot.stub.Watch(watching.request(), timeout=timeout, metadata=client._endpoints.headers)
+            except (RuntimeError, ValueError):
+                if client._endpoints.closed:
+                    return
+                raise
+            answers = iter(call)
+            # As in a scan, interceptors may return a plain generator.
+            cancel = getattr(call, "cancel", None)
+            if cancel is not None:
+                FORKS.ends(call)
+                watching.opened(cancel)
+            elif watching.needs_cancel:
+                cast(Any, call).close()
+                slot.release()
+                raise KvError("an interceptor returned a stream that cannot be cancelled", "FAILED_PRECONDITION")
+        with ThreadWatchdog(SILENCE_SECONDS, cancel or time.monotonic, first=watching.limit()) as watchdog:
+            try:
+                while True:
+                    with FORKS:
+                        if FORKS.count != forks:
+                            break
+                        answer = next(answers, None)
+                    if answer is None:
+                        error: KvError = from_transport("the node has ended the watch", write=False)
+                        break
+                    watchdog.resting()
+                    yield from watching.received(answer)
+                    watchdog.waiting(watching.limit())
+            except grpc.RpcError as failure:
+                error = watching.timed_out() if watchdog.barked else from_rpc(failure, write=False)
+            finally:
+                (cancel or cast(Any, call).close)()
+                slot.release()
+        if watching.stopped or (FORKS.count != forks and not watchdog.barked):
+            continue  # `stop` or a fork has ended the stream, which is no reason to fail over.
+        # Raises first, because the caller's timeout is no reason to fail over.
+        left = watching.time_left() or math.inf
+        client._endpoints.failed(number, error)
+        if client._endpoints.closed:
+            return
+        time.sleep(min(watching.wait_after(error, number), left))
+
+
+def close(channel: grpc.Channel) -> None:
+    """Closes a channel."""
+    channel.close()
