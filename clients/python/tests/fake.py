@@ -26,7 +26,8 @@ def status(code: str, reason: str = "", *, retry_after: float = 0.0, **metadata:
     if reason:
         details.append(error_details_pb2.ErrorInfo(reason=reason, domain="kvstore", metadata=metadata))
     if retry_after:
-        details.append(error_details_pb2.RetryInfo(retry_delay=Duration(nanos=int(retry_after * 1e9))))
+        seconds, nanos = divmod(int(retry_after * 1e9), 10**9)
+        details.append(error_details_pb2.RetryInfo(retry_delay=Duration(seconds=seconds, nanos=nanos)))
     for detail in details:
         packed = AnyMessage()
         packed.Pack(detail)

@@ -166,13 +166,15 @@ def test_a_child_that_cannot_work_says_so(run, inside: str) -> None:  # type: ig
             async with AsyncClient(endpoints) as client:
                 await client.get(key)
 
-        began = time.monotonic()
-        print(forked(fresh), forked(lambda: asyncio.run(wait())), time.monotonic() - began < 5)
+        # Waiting cannot help here. A fork that waits anyway hangs the case.
+        from kvstore import _fork
+        _fork.WAIT_SECONDS = 3600
+        print(forked(fresh), forked(lambda: asyncio.run(wait())))
         sys.stdout.flush()
         os._exit(0)
     """)
     )
-    assert printed == ["256 256 True"], errors
+    assert printed == ["256 256"], errors
     assert errors.count("RuntimeError: this process was forked while its parent was inside gRPC") == 2, errors
 
 
@@ -181,8 +183,9 @@ def test_a_fork_waits_for_slow_calls_only_so_long(run) -> None:  # type: ignore[
         import socket
         from kvstore import _fork
         _fork.WAIT_SECONDS = 0.2
+        timeout = 1.5 if _fork.GRPC_FORK_SUPPORT else 3600
         listener = socket.create_server(("127.0.0.1", 0))
-        client = Client(f"127.0.0.1:{listener.getsockname()[1]}", timeout=1.5, route=False)
+        client = Client(f"127.0.0.1:{listener.getsockname()[1]}", timeout=timeout, route=False)
 
         def get():
             try:
@@ -196,13 +199,12 @@ def test_a_fork_waits_for_slow_calls_only_so_long(run) -> None:  # type: ignore[
         connection.sendall(bytes([0, 0, 0, 4, 0, 0, 0, 0, 0]))
         while b"KvService" not in connection.recv(4096):
             pass
-        began = time.monotonic()
-        print(forked(fresh), time.monotonic() - began < 1)
+        print(forked(fresh), _fork.GRPC_FORK_SUPPORT)
         sys.stdout.flush()
         os._exit(0)
     """)
     # gRPC's fork support hangs in a child forked during a call, so the fork waits for the call to finish.
-    assert printed in (["256 True"], ["0 False"]), errors
+    assert printed in (["256 False"], ["0 True"]), errors
 
 
 def test_garbage_of_a_closed_asyncio_client_does_not_break_a_child(run) -> None:  # type: ignore[no-untyped-def]

@@ -23,6 +23,7 @@ from kvstore import (
     Unavailable,
     VersionMismatch,
 )
+from kvstore._retry import Attempts
 from kvstore.v1 import kv_pb2
 
 Open = Callable[..., Any]
@@ -184,14 +185,31 @@ def test_a_reason_of_somebody_else_is_no_reason(open_client: Open, serve: Serve)
     assert caught.value.reason == ""
 
 
-def test_the_deadline_ends_the_retries(open_client: Open, serve: Serve) -> None:
-    server = serve(refuse("UNAVAILABLE", "NO_LEADER", retry_after=0.3))
-    began = time.monotonic()
+@pytest.fixture
+def waits(monkeypatch: pytest.MonkeyPatch) -> list[float]:
+    """Runs retries on a virtual clock that only backoff advances, and records each backoff."""
+    recorded: list[float] = []
+
+    class VirtualAttempts(Attempts):
+        def __init__(self, timeout: float, **options: Any) -> None:
+            super().__init__(timeout, **options, clock=lambda: sum(recorded), jitter=lambda: 0.5)
+
+        def wait_after(self, error: KvError, asked: int | str = 0) -> float:
+            recorded.append(super().wait_after(error, asked))
+            return 0.0
+
+    for module in ("_transport", "_aio_transport"):
+        monkeypatch.setattr(f"kvstore.{module}.Attempts", VirtualAttempts)
+    return recorded
+
+
+def test_the_deadline_ends_the_retries(open_client: Open, serve: Serve, waits: list[float]) -> None:
+    server = serve(refuse("UNAVAILABLE", "NO_LEADER", retry_after=30))
     with pytest.raises(Unavailable) as caught:
-        open_client(server, timeout=0.89).put("a", 1)
-    assert time.monotonic() - began < 5
+        open_client(server, timeout=89).put("a", 1)
+    assert waits == [30, 30]
     assert caught.value.reason == "NO_LEADER"
-    assert 1 < len(server.requests) < 6
+    assert len(server.requests) == 3
 
 
 def test_every_attempt_gets_what_is_left_of_the_deadline(open_client: Open, serve: Serve) -> None:
@@ -236,19 +254,23 @@ def test_a_bare_failure_of_the_transport_is_one_whatever_it_is_called(
         assert (caught.value.code, caught.value.reason) == (called, "")
 
 
-def test_nobody_at_any_endpoint_is_told_within_a_second(open_client: Open) -> None:
+def test_unreachable_endpoints_are_retried_for_under_a_second(open_client: Open, waits: list[float]) -> None:
     client = open_client(nobody(), nobody())
     for call in (lambda: client.put("a", 1), lambda: list(client.scan())):
-        began = time.monotonic()
+        waits.clear()
         with pytest.raises(Unavailable, match="no node can be reached, nothing was sent") as caught:
             call()
-        assert 0.8 < time.monotonic() - began < 1.0
+        assert 0.8 < sum(waits) < 1.0
         assert (caught.value.code, caught.value.reason) == ("UNAVAILABLE", "")
 
 
-def test_a_name_that_does_not_resolve_is_nobody(open_client: Open) -> None:
-    with pytest.raises(Unavailable, match="nothing was sent"):
-        open_client("no-such-host.invalid:9090").put("a", 1)
+def test_a_name_that_does_not_resolve_is_unreachable(open_client: Open, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("grpc_proxy", "https_proxy", "http_proxy"):
+        monkeypatch.delenv(name, raising=False)
+
+    # A DNS query cannot encode a label of over 63 bytes, so resolution fails without contacting a name server.
+    with pytest.raises(Unavailable, match=r"nothing was sent.*(DNS resolution failed|errors resolving)"):
+        open_client(f"{'x' * 64}.invalid:9090").put("a", 1)
 
 
 def test_a_write_that_was_cut_off_stays_unknown_when_nobody_is_there(open_client: Open) -> None:
@@ -320,14 +342,23 @@ def test_overload_to_the_end_is_overload(open_client: Open, serve: Serve) -> Non
         open_client(serve(refuse("RESOURCE_EXHAUSTED", "OVERLOADED"))).get("a")
 
 
-def test_the_callers_own_deadline_is_not_retried(open_client: Open, silent: str) -> None:
+def test_the_callers_own_deadline_is_not_retried(
+    open_client: Open, silent: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    limits: list[float] = []
+    limit = Attempts.limit
+
+    def record(attempts: Attempts) -> float:
+        limits.append(limit(attempts))
+        return limits[-1]
+
+    monkeypatch.setattr(Attempts, "limit", record)
     client = open_client(silent)
-    began = time.monotonic()
     with pytest.raises(OutcomeUnknown):
         client.put("a", 1, timeout=0.3)
     with pytest.raises(DeadlineExceeded):
         client.get("a", timeout=0.3)
-    assert time.monotonic() - began < 5
+    assert 0 < sum(limits) < 0.7, "the attempts of each call share its 0.3 s"
 
 
 def test_an_endpoint_that_never_says_hello_is_passed_over(open_client: Open, serve: Serve, silent: str) -> None:

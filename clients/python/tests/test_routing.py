@@ -1,6 +1,7 @@
 """Writes are routed to the shard leader. Calls never wait for routing or depend on it."""
 
 import json
+import select
 import socket
 import threading
 import time
@@ -13,6 +14,7 @@ import pytest
 from fake import Fake, answer, refuse
 
 import kvstore
+from kvstore._channels import OPTIONS
 from kvstore._routing import (
     NODES_MAX,
     PAUSE_MAX_SECONDS,
@@ -213,7 +215,17 @@ def test_an_overloaded_leader_stays_the_leader(open_client: Open, serve: Serve) 
     assert first.rings == asked
 
 
-def test_a_leader_that_cannot_be_reached_costs_no_call_anything(open_client: Open, serve: Serve) -> None:
+@pytest.mark.parametrize("connecting", ["times out", "hangs"])
+def test_a_leader_that_cannot_be_reached_costs_no_call_anything(
+    open_client: Open, serve: Serve, monkeypatch: pytest.MonkeyPatch, connecting: str
+) -> None:
+    # Without retries, a call that is sent to the leader fails.
+    monkeypatch.setattr("kvstore._retry.RETRIES_MAX", 0)
+    if connecting == "hangs":
+        options = dict(OPTIONS) | {"grpc.min_reconnect_backoff_ms": 60_000}
+        monkeypatch.setattr("kvstore._channels.OPTIONS", list(options.items()))
+        monkeypatch.setattr("kvstore._routing.CONNECT_SECONDS", 60)
+
     with socket.socket() as silent:
         # Accepts connections but never responds, like a network that drops packets.
         silent.bind(("127.0.0.1", 0))
@@ -222,16 +234,17 @@ def test_a_leader_that_cannot_be_reached_costs_no_call_anything(open_client: Ope
         told = ring(1, [first.endpoint, f"127.0.0.1:{silent.getsockname()[1]}"])
         first.ring = answer(told)
         client = open_client(first)
-        slowest = 0.0
 
         def call() -> None:
-            nonlocal slowest
-            started = time.monotonic()
             assert client.put(key_of(1), 1) == 7
-            slowest = max(slowest, time.monotonic() - started)
 
-        until(lambda: first.rings == 3, call)
-        assert slowest < 0.4, "connecting takes 0.5 s"
+        if connecting == "hangs":
+            until(lambda: bool(select.select([silent], [], [], 0)[0]), call)
+            for _ in range(10):
+                call()
+            assert first.rings == 1, "the calls complete while the first refresh is still connecting"
+        else:
+            until(lambda: first.rings >= 3, call)
 
 
 @pytest.mark.parametrize(
