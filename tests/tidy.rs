@@ -24,10 +24,11 @@ const SINGLE_MODULE_CRATES: [&str; 4] = ["bench", "config", "json", "peers"];
 
 /// Modules and their ranks (layer numbers). A module may import only modules of a lower rank.
 /// `lib.rs` and `main.rs` are exempt.
-const RANKS: [(&str, u32); 28] = [
+const RANKS: [(&str, u32); 29] = [
     ("util", 0),
     ("proto", 0),
     ("json", 0),
+    ("operations", 0),
     ("types", 1),
     ("telemetry", 1),
     ("wal", 1),

@@ -5,6 +5,7 @@
 //! * `grpc` and `rest`: thin transports over those methods, so gRPC, gRPC-Web and REST cannot
 //!   differ in what they allow or return. Most REST routes are generated from the proto
 //!   annotations.
+//! * `operations`: connects the operation table to those methods.
 //! * `admin`: the admin service.
 //! * `actuator`: health, build information and metrics.
 //! * `memory`, `elements` and `decompress`: the memory that a call may use.
@@ -32,6 +33,7 @@ pub(crate) mod json_syntax;
 mod kv;
 mod memory;
 mod middleware;
+mod operations;
 mod rest;
 mod status;
 #[cfg(test)]
@@ -43,6 +45,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
+use kvstore_core::operations::Rpc;
 use tokio_util::sync::CancellationToken;
 
 pub use self::admin::cluster::{ClusterAdmin, ClusterFuture, UserChangeResult, UserMutation};
@@ -106,7 +109,7 @@ struct Inner {
     router: Protected<Router>,
     limits: RequestLimits,
     metrics: Arc<Metrics>,
-    slow: SlowList,
+    slow: SlowList<Rpc>,
     node: NodeContext,
     audit: Arc<Audit>,
     cluster: Arc<dyn ClusterAdmin>,
@@ -137,7 +140,7 @@ impl Api {
             router,
             limits,
             metrics,
-            slow: SlowList::new(node.slow),
+            slow: SlowList::with_threshold(node.slow),
             node,
             audit,
             cluster,

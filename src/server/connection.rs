@@ -33,6 +33,7 @@ use http::{HeaderName, HeaderValue, Request, Response, Version, header};
 use hyper::body::{Body as _, Incoming};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use kvstore_core::operations::is_service_path;
 use pin_project_lite::pin_project;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
@@ -62,9 +63,6 @@ pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long running key/value calls may take once the node is degraded. They may be waiting for a
 /// hung disk, and closing their connection lets the client retry elsewhere before its deadline.
 const DEGRADED_GRACE: Duration = Duration::from_secs(1);
-
-/// The path prefix of key/value calls over gRPC.
-const KV_CALLS: &str = "/kvstore.v1.KvService/";
 
 /// How often a draining connection is rechecked during shutdown.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -465,7 +463,7 @@ where
         if request.uri().path() == api::SESSION {
             request.extensions_mut().insert(ConnectionDraining(self.state.old.clone()));
         }
-        if request.version() == Version::HTTP_2 && request.uri().path().starts_with(KV_CALLS) {
+        if request.version() == Version::HTTP_2 && is_service_path(request.uri().path()) {
             self.state.has_kv_calls.store(true, Ordering::Relaxed);
         }
         let failover =

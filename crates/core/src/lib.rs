@@ -8,6 +8,8 @@ pub mod cluster;
 pub mod command;
 mod compat;
 pub mod error;
+#[doc(hidden)]
+pub mod operations;
 pub mod telemetry;
 pub mod ticket;
 pub mod types;

@@ -1,5 +1,7 @@
 //! The admin view of this node's slow request log.
 
+use kvstore_core::operations::Rpc;
+
 use crate::api::Api;
 use crate::proto::admin::{self, ListSlowResponse};
 use crate::telemetry::{SlowCall, Stages};
@@ -12,9 +14,9 @@ impl Api {
     }
 }
 
-fn encode_call(call: SlowCall) -> admin::SlowCall {
+fn encode_call(call: SlowCall<Rpc>) -> admin::SlowCall {
     admin::SlowCall {
-        op: call.op.as_str().to_owned(),
+        op: call.op.label().to_owned(),
         key: call.key,
         more_keys: u32::try_from(call.more_keys).unwrap_or(u32::MAX),
         began_ms: call.began.as_millis(),

@@ -1,9 +1,11 @@
 //! The gRPC transport, built on tonic.
 //!
-//! This file implements `KvService` as a thin adapter over [`Api`]. `routes` assembles the services
-//! of the gRPC port, `session` multiplexes requests over a bidirectional stream, and `health`
-//! implements `grpc.health.v1`. `messages` and `buffers` bound the memory that tonic uses, and
-//! `encoded` sends responses that are already encoded. `ordering` orders a session's operations.
+//! This file generates thin adapters over [`Api`] from the operation table.
+//!
+//! `routes` assembles the services of the gRPC port, `session` multiplexes requests over a
+//! bidirectional stream, and `health` implements `grpc.health.v1`. `messages` and `buffers` bound
+//! the memory that tonic uses, and `encoded` sends responses that are already encoded. `ordering`
+//! orders a session's operations.
 
 pub(super) mod buffers;
 pub(super) mod encoded;
@@ -15,6 +17,7 @@ pub(super) mod routes;
 pub(super) mod session;
 
 use futures::TryStreamExt as _;
+use kvstore_core::operations::Rpc;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::buffers::{RequestStream, ResponseStream, streaming};
@@ -22,23 +25,19 @@ use self::encoded::streaming_encoded;
 use self::session::Session;
 use super::call::{self, Call};
 use super::memory::CallMemory;
+use super::operations::Unary as _;
 use super::{Api, status};
 use crate::error::Error;
-use crate::proto::v1::kv_service_server::KvService;
 use crate::proto::v1::{
-    BatchGetRequest, BatchGetResponse, BatchPutRequest, BatchPutResponse, CountRequest,
-    CountResponse, DeleteRangeRequest, DeleteRangeResponse, DeleteRequest, DeleteResponse,
-    GetLeaseRequest, GetLeaseResponse, GetRequest, GetResponse, GetRingRequest, GetRingResponse,
-    GrantLeaseRequest, GrantLeaseResponse, ListLeasesRequest, ListLeasesResponse, PatchRequest,
-    PatchResponse, PollRequest, PollResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    RenewLeasesRequest, RenewLeasesResponse, RevokeLeaseRequest, RevokeLeaseResponse, ScanRequest,
-    ScanResponse, SessionRequest, SessionResponse, StatsRequest, StatsResponse, TouchRequest,
-    TouchResponse, TxnRequest, TxnResponse, WatchRequest, WatchResponse,
+    self, ScanRequest, ScanResponse, SessionRequest, SessionResponse, WatchRequest, WatchResponse,
 };
 
 /// The largest buffer that a scan or a session keeps between messages. It is large enough for a
 /// full frame of small messages.
 pub(super) const STREAM_BUFFER_BYTES: usize = 64 << 10;
+
+/// The result of a gRPC handler.
+pub(super) type Reply<T> = Result<Response<T>, Status>;
 
 impl Api {
     /// Splits a complete request into its message and its context. The caller is authenticated
@@ -59,189 +58,66 @@ fn to_status(error: Error) -> Status {
     status::to_tonic(&error)
 }
 
-fn answer<T>(result: crate::error::Result<T>) -> Result<Response<T>, Status> {
-    result.map(Response::new).map_err(to_status)
+macro_rules! implement_services {
+    ($(service $module:ident::$service:ident {
+        unary { $($rpc:ident $handler:ident($request:ident) -> $response:ident $class:tt $($start:ident)?;)* }
+        streaming { $($name:ident $adapter:ident($input:ty) -> $item:ident $stream_class:tt $stream:ident;)* }
+    })*) => {$(
+        #[tonic::async_trait]
+        #[deny(clippy::missing_trait_methods, reason = "a default method would hide a missing row")]
+        impl v1::$module::$service for Api {
+            $(async fn $handler(&self, request: Request<v1::$request>) -> Reply<v1::$response> {
+                let (message, call) = self.call(request)?;
+                let response = message.run(self, call).await.map_err(to_status)?;
+                Ok(with_headers(self, Rpc::$rpc, response))
+            })*
+
+            $(type $stream = ResponseStream<v1::$item>;
+
+            async fn $adapter(&self, request: Request<$input>) -> Reply<Self::$stream> {
+                $adapter(self, request).await
+            })*
+        }
+    )*};
 }
 
-#[tonic::async_trait]
-impl KvService for Api {
-    async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        let (message, call) = self.call(request)?;
-        answer(Api::put(self, message, call).await)
+kvstore_core::operation_table!(implement_services);
+
+/// Wraps the response message of a unary RPC, and adds the RPC's headers.
+fn with_headers<T>(api: &Api, rpc: Rpc, message: T) -> Response<T> {
+    let mut response = Response::new(message);
+    if rpc == Rpc::GetRing
+        && let Some(election_timeout) = api.0.cluster.election_timeout()
+    {
+        let ttl = lock_ttl::seconds(election_timeout);
+        response.metadata_mut().insert(lock_ttl::HEADER, ttl.into());
     }
+    response
+}
 
-    async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
-        let (message, call) = self.call(request)?;
-        answer(Api::get(self, message, call).await)
-    }
+#[expect(clippy::unused_async, reason = "all streaming adapters return a future")]
+async fn scan(api: &Api, request: Request<ScanRequest>) -> Reply<ResponseStream<ScanResponse>> {
+    let (message, call) = api.call(request)?;
+    let items = api.scan(message, call).map_err(to_status)?;
+    Ok(streaming(api.counted("grpc", items).map_err(to_status), STREAM_BUFFER_BYTES))
+}
 
-    async fn delete(
-        &self,
-        request: Request<DeleteRequest>,
-    ) -> Result<Response<DeleteResponse>, Status> {
-        let (message, call) = self.call(request)?;
-        answer(Api::delete(self, message, call).await)
-    }
+async fn watch(api: &Api, request: Request<WatchRequest>) -> Reply<ResponseStream<WatchResponse>> {
+    let (message, call) = api.call(request)?;
+    let messages = api.watch_as::<bytes::Bytes>(message, call).await.map_err(to_status)?;
+    Ok(streaming_encoded(api.counted("grpc", messages).map_err(to_status)))
+}
 
-    async fn batch_put(
-        &self,
-        request: Request<BatchPutRequest>,
-    ) -> Result<Response<BatchPutResponse>, Status> {
-        let (message, call) = self.call(request)?;
-        answer(Api::batch_put(self, message, call).await)
-    }
+#[expect(clippy::unused_async, reason = "all streaming adapters return a future")]
+async fn session(
+    api: &Api,
+    request: Request<Streaming<SessionRequest>>,
+) -> Reply<ResponseStream<SessionResponse>> {
+    api.check_serving().map_err(to_status)?;
 
-    async fn batch_get(
-        &self,
-        request: Request<BatchGetRequest>,
-    ) -> Result<Response<BatchGetResponse>, Status> {
-        let (message, call) = self.call(request)?;
-        answer(Api::batch_get(self, message, call).await)
-    }
-
-    async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        let (message, call) = self.call(request)?;
-        answer(Api::txn(self, message, call).await)
-    }
-
-    async fn delete_range(
-        &self,
-        request: Request<DeleteRangeRequest>,
-    ) -> Result<Response<DeleteRangeResponse>, Status> {
-        let (message, call) = self.call(request)?;
-        answer(Api::delete_range(self, message, call).await)
-    }
-
-    async fn range(
-        &self,
-        request: Request<RangeRequest>,
-    ) -> Result<Response<RangeResponse>, Status> {
-        let (message, call) = self.call(request)?;
-        answer(Api::range(self, message, call).await)
-    }
-
-    type ScanStream = ResponseStream<ScanResponse>;
-
-    async fn scan(
-        &self,
-        request: Request<ScanRequest>,
-    ) -> Result<Response<Self::ScanStream>, Status> {
-        let (message, call) = self.call(request)?;
-        let items = Api::scan(self, message, call).map_err(to_status)?;
-        Ok(streaming(self.counted("grpc", items).map_err(to_status), STREAM_BUFFER_BYTES))
-    }
-
-    type WatchStream = ResponseStream<WatchResponse>;
-
-    async fn watch(
-        &self,
-        request: Request<WatchRequest>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
-        let (message, call) = self.call(request)?;
-        let messages = self.watch_as::<bytes::Bytes>(message, call).await.map_err(to_status)?;
-        Ok(streaming_encoded(self.counted("grpc", messages).map_err(to_status)))
-    }
-
-    async fn poll(&self, request: Request<PollRequest>) -> Result<Response<PollResponse>, Status> {
-        let (message, call) = self.call(request)?;
-        answer(Api::poll(self, message, call).await)
-    }
-
-    async fn touch(
-        &self,
-        request: Request<TouchRequest>,
-    ) -> Result<Response<TouchResponse>, Status> {
-        let (message, call) = self.call(request)?;
-        answer(Api::touch(self, message, call).await)
-    }
-
-    async fn patch(
-        &self,
-        request: Request<PatchRequest>,
-    ) -> Result<Response<PatchResponse>, Status> {
-        let (message, call) = self.call(request)?;
-        answer(Api::patch(self, message, call).await)
-    }
-
-    async fn count(
-        &self,
-        request: Request<CountRequest>,
-    ) -> Result<Response<CountResponse>, Status> {
-        let (message, call) = self.call(request)?;
-        answer(Api::count(self, message, call).await)
-    }
-
-    async fn grant_lease(
-        &self,
-        request: Request<GrantLeaseRequest>,
-    ) -> Result<Response<GrantLeaseResponse>, Status> {
-        let (message, call) = self.call(request)?;
-        answer(Api::grant_lease(self, message, call).await)
-    }
-
-    async fn renew_leases(
-        &self,
-        request: Request<RenewLeasesRequest>,
-    ) -> Result<Response<RenewLeasesResponse>, Status> {
-        let (message, call) = self.call(request)?;
-        answer(Api::renew_leases(self, message, call).await)
-    }
-
-    async fn revoke_lease(
-        &self,
-        request: Request<RevokeLeaseRequest>,
-    ) -> Result<Response<RevokeLeaseResponse>, Status> {
-        let (message, call) = self.call(request)?;
-        answer(Api::revoke_lease(self, message, call).await)
-    }
-
-    async fn get_lease(
-        &self,
-        request: Request<GetLeaseRequest>,
-    ) -> Result<Response<GetLeaseResponse>, Status> {
-        let (message, call) = self.call(request)?;
-        answer(Api::get_lease(self, message, call).await)
-    }
-
-    async fn list_leases(
-        &self,
-        request: Request<ListLeasesRequest>,
-    ) -> Result<Response<ListLeasesResponse>, Status> {
-        let (message, call) = self.call(request)?;
-        answer(Api::list_leases(self, message, call).await)
-    }
-
-    type SessionStream = ResponseStream<SessionResponse>;
-
-    async fn session(
-        &self,
-        request: Request<Streaming<SessionRequest>>,
-    ) -> Result<Response<Self::SessionStream>, Status> {
-        self.check_serving().map_err(to_status)?;
-        let caller = call::caller(request.extensions());
-        let memory = CallMemory::of(request.extensions());
-        let asked = request.extensions().get().cloned();
-        let session =
-            Session::new(self.clone(), caller, memory, asked, RequestStream::new(request));
-        Ok(streaming(session, STREAM_BUFFER_BYTES))
-    }
-
-    async fn stats(
-        &self,
-        request: Request<StatsRequest>,
-    ) -> Result<Response<StatsResponse>, Status> {
-        answer(Api::stats(self, &self.call(request)?.1.caller).await)
-    }
-
-    async fn get_ring(
-        &self,
-        request: Request<GetRingRequest>,
-    ) -> Result<Response<GetRingResponse>, Status> {
-        let mut response = answer(self.ring(&self.call(request)?.1.caller))?;
-        if let Some(election_timeout) = self.0.cluster.election_timeout() {
-            let ttl = lock_ttl::seconds(election_timeout);
-            response.metadata_mut().insert(lock_ttl::HEADER, ttl.into());
-        }
-        Ok(response)
-    }
+    let caller = call::caller(request.extensions());
+    let memory = CallMemory::of(request.extensions());
+    let asked = request.extensions().get().cloned();
+    let session = Session::new(api.clone(), caller, memory, asked, RequestStream::new(request));
+    Ok(streaming(session, STREAM_BUFFER_BYTES))
 }

@@ -46,7 +46,7 @@ const OPERATION_OVERHEAD_BYTES: usize = 512;
 /// Number of consecutive responses after which the task yields to the runtime.
 const RESPONSES_PER_YIELD: u32 = 256;
 
-type ResponseFuture = Result<session_response::Result>;
+type OperationResult = Result<session_response::Result>;
 
 /// An operation that is being started.
 struct RunningOperation {
@@ -60,7 +60,7 @@ struct CompletedOperation {
     id: u64,
     bytes: usize,
     keys: Keys,
-    answer: ResponseFuture,
+    answer: OperationResult,
     /// Counts the response against the client's memory budget until the transport takes it.
     _memory: CallMemory,
 }
@@ -177,8 +177,6 @@ impl Session {
 
     /// Starts an operation. Returns its response if it completes immediately.
     fn start(&mut self, request: SessionRequest) -> Option<SessionResponse> {
-        use session_response::Result as Response;
-
         let SessionRequest { id, operation } = request;
         // Permissions may have changed since the last operation.
         let renewed = self.api.renew(&mut self.caller);
@@ -202,62 +200,12 @@ impl Session {
             }
         };
         let bytes = decoded_bytes(&operation);
-        let api = self.api.clone();
         let call = match self.call(bytes) {
             Ok(call) => call,
             Err(error) => return Some(self.reject(id, error)),
         };
         let running = RunningOperation { id, bytes, memory: call.memory.clone() };
-        let keys = Keys::of(&operation);
-        match operation {
-            Operation::Get(get) => return self.start_get(id, get),
-            Operation::Put(request) => {
-                self.wait_for(running, keys, api.put(request, call).map_ok(Response::Put));
-            }
-            Operation::Delete(request) => {
-                self.wait_for(running, keys, api.delete(request, call).map_ok(Response::Delete));
-            }
-            Operation::BatchPut(request) => {
-                self.wait_for(
-                    running,
-                    keys,
-                    api.batch_put(request, call).map_ok(Response::BatchPut),
-                );
-            }
-            Operation::Txn(request) => {
-                self.wait_for(running, keys, api.txn(request, call).map_ok(Response::Txn));
-            }
-            Operation::BatchGet(request) => self.wait_for(running, keys, async move {
-                api.batch_get(request, call).await.map(Response::BatchGet)
-            }),
-            Operation::Range(request) => self.wait_for(running, keys, async move {
-                api.range(request, call).await.map(Response::Range)
-            }),
-            Operation::Touch(request) => self.wait_for(running, keys, async move {
-                api.touch(request, call).await.map(Response::Touch)
-            }),
-            Operation::Patch(request) => self.wait_for(running, keys, async move {
-                api.patch(request, call).await.map(Response::Patch)
-            }),
-            Operation::Count(request) => self.wait_for(running, keys, async move {
-                api.count(request, call).await.map(Response::Count)
-            }),
-            Operation::GrantLease(request) => self.wait_for(running, keys, async move {
-                api.grant_lease(request, call).await.map(Response::GrantLease)
-            }),
-            Operation::RenewLeases(request) => self.wait_for(running, keys, async move {
-                api.renew_leases(request, call).await.map(Response::RenewLeases)
-            }),
-            Operation::RevokeLease(request) => self.wait_for(running, keys, async move {
-                api.revoke_lease(request, call).await.map(Response::RevokeLease)
-            }),
-            Operation::GetLease(request) => self.wait_for(running, keys, async move {
-                api.get_lease(request, call).await.map(Response::GetLease)
-            }),
-            Operation::ListLeases(request) => self.wait_for(running, keys, async move {
-                api.list_leases(request, call).await.map(Response::ListLeases)
-            }),
-        }
+        self.dispatch(running, operation, call);
         None
     }
 
@@ -301,7 +249,7 @@ impl Session {
         &mut self,
         RunningOperation { id, bytes, memory }: RunningOperation,
         keys: Keys,
-        answer: impl Future<Output = ResponseFuture> + Send + 'static,
+        answer: impl Future<Output = OperationResult> + Send + 'static,
     ) {
         self.bytes_in_flight += bytes;
         self.keys.add(&keys);
@@ -321,13 +269,47 @@ impl Session {
     }
 
     #[inline]
-    fn respond(&self, id: u64, answer: ResponseFuture) -> SessionResponse {
+    fn respond(&self, id: u64, answer: OperationResult) -> SessionResponse {
         if let (Err(error), Some(asked)) = (&answer, &self.asked) {
             self.api.0.audit.refused(Some(&self.caller), asked, error);
         }
         respond(id, answer)
     }
 }
+
+/// Turns a call of a handler into a future that owns its arguments.
+macro_rules! start {
+    (eager, $call:expr) => {
+        $call
+    };
+    (lazy, $call:expr) => {
+        async move { $call.await }
+    };
+}
+
+macro_rules! define_dispatch {
+    ($(service $module:ident::$service:ident {
+        unary { $($rpc:ident $handler:ident $request:tt -> $response:ident $class:tt $($start:ident)?;)* }
+        streaming $streaming:tt
+    })*) => {
+        impl Session {
+            /// Passes an operation to its handler, and adds it to the operations in flight.
+            fn dispatch(&mut self, running: RunningOperation, operation: Operation, call: Call) {
+                let api = self.api.clone();
+                let keys = Keys::of(&operation);
+
+                match operation {
+                    $($($(Operation::$rpc(request) => {
+                        let response = start!($start, api.$handler(request, call));
+                        self.wait_for(running, keys, response.map_ok(session_response::Result::$rpc));
+                    })?)*)*
+                }
+            }
+        }
+    };
+}
+
+kvstore_core::operation_table!(define_dispatch);
 
 impl Stream for Session {
     type Item = Result<SessionResponse, Status>;
@@ -372,7 +354,7 @@ impl Stream for Session {
 }
 
 #[inline]
-fn respond(id: u64, answer: ResponseFuture) -> SessionResponse {
+fn respond(id: u64, answer: OperationResult) -> SessionResponse {
     let result =
         answer.unwrap_or_else(|error| session_response::Result::Status(status::to_rpc(&error)));
     SessionResponse { id, result: Some(result) }
@@ -387,15 +369,7 @@ fn decoded_bytes(operation: &Operation) -> usize {
         Operation::Range(range) => range.filter.len() + range.fields.len(),
         Operation::Count(count) => count.filter.len(),
         Operation::RenewLeases(renewal) => renewal.ids.len(),
-        Operation::Get(_)
-        | Operation::Put(_)
-        | Operation::Delete(_)
-        | Operation::Patch(_)
-        | Operation::Touch(_)
-        | Operation::GrantLease(_)
-        | Operation::RevokeLease(_)
-        | Operation::GetLease(_)
-        | Operation::ListLeases(_) => 0,
+        _ => 0,
     };
     operation.encoded_len() + elements * ELEMENT_BYTES + OPERATION_OVERHEAD_BYTES
 }

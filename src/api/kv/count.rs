@@ -4,6 +4,7 @@
 //! key, and only the keys up to the earliest stop may be counted. A page token is therefore a single
 //! key, which stays valid when shards move or split.
 
+use kvstore_core::operations::Rpc;
 use tokio::time::Instant;
 
 use super::selection;
@@ -13,7 +14,7 @@ use crate::api::memory::ELEMENT_BYTES;
 use crate::error::Result;
 use crate::proto::v1::{CountRequest, CountResponse};
 use crate::router::{PageLimits, Selection};
-use crate::telemetry::{Op, Subject};
+use crate::telemetry::Subject;
 
 /// The keys that each node returns in one step.
 const STEP: PageLimits = PageLimits { items: 10_000, bytes: 512 << 10 };
@@ -29,7 +30,7 @@ impl Api {
         call: Call,
     ) -> Result<CountResponse> {
         let subject = request.prefix.as_deref().unwrap_or(&request.start_key);
-        self.observed(Op::Count, Subject::of(subject), async {
+        self.observed(Rpc::Count, Subject::of(subject), async {
             let CountRequest { start_key, end_key, prefix, filter, page_token, consistency } =
                 request;
             let query = self.query(&start_key, &end_key, prefix.as_deref(), false, true)?;

@@ -1,12 +1,14 @@
 //! The `DeleteRange` operation. The caller needs write permission for the entire range.
 
+use kvstore_core::operations::Rpc;
+
 use crate::access::{Permission, allow};
 use crate::api::{Api, call::Call};
 use crate::cluster::Feature;
 use crate::error::{Error, Reason, Result};
 use crate::proto::v1::{DeleteRangeRequest, DeleteRangeResponse};
 use crate::router::DeleteCommands;
-use crate::telemetry::{Op, Subject};
+use crate::telemetry::Subject;
 
 impl Api {
     /// Deletes the keys that currently exist in a range.
@@ -18,7 +20,7 @@ impl Api {
         let DeleteRangeRequest { start_key, end_key, prefix, all } = request;
         let prefix = prefix.unwrap_or_default();
         let first = if prefix.is_empty() { &start_key } else { &prefix };
-        self.observed(Op::DeleteRange, Subject::of(first), async {
+        self.observed(Rpc::DeleteRange, Subject::of(first), async {
             if !all && [&start_key, &end_key, &prefix].into_iter().all(String::is_empty) {
                 let message = "no bound is set, which would delete every key; set prefix, start_key or end_key, or set all to confirm";
                 return Err(Error::new(Reason::InvalidRequest, message).with("field", "all"));

@@ -1,6 +1,8 @@
 //! The lease operations. Granting, renewing and revoking need write permission for at least one key.
 //! The home shard checks that the caller owns the lease.
 
+use kvstore_core::operations::Rpc;
+
 use super::validate;
 use crate::access::{Caller, Grant, Permission, allow, principal_name};
 use crate::api::{Api, call::Call};
@@ -14,7 +16,7 @@ use crate::proto::v1::{
 };
 use crate::router::{LeaseLimit, Router};
 use crate::shard::leases::{KEYS_MAX, LISTED_BYTES, LiveLease};
-use crate::telemetry::{Op, Subject};
+use crate::telemetry::Subject;
 use crate::types::{Key, LeaseId};
 
 /// Requires write permission for any key.
@@ -27,7 +29,7 @@ impl Api {
         request: GrantLeaseRequest,
         call: Call,
     ) -> Result<GrantLeaseResponse> {
-        self.observed(Op::GrantLease, Subject::of(""), async {
+        self.observed(Rpc::GrantLease, Subject::of(""), async {
             let router = self.lease_router(allow(&call.caller, WRITER)?)?;
             let ttl = TtlSeconds::new(request.ttl).ok_or_else(|| {
                 Error::new(
@@ -50,7 +52,7 @@ impl Api {
         request: RenewLeasesRequest,
         call: Call,
     ) -> Result<RenewLeasesResponse> {
-        self.observed(Op::RenewLeases, Subject::of(""), async {
+        self.observed(Rpc::RenewLeases, Subject::of(""), async {
             let router = self.lease_router(allow(&call.caller, WRITER)?)?;
             validate::batch_entries(request.ids.len(), self.0.limits.batch_entries)?;
             let ids: Vec<_> =
@@ -67,7 +69,7 @@ impl Api {
         request: RevokeLeaseRequest,
         call: Call,
     ) -> Result<RevokeLeaseResponse> {
-        self.observed(Op::RevokeLease, Subject::of(""), async {
+        self.observed(Rpc::RevokeLease, Subject::of(""), async {
             let router = self.lease_router(allow(&call.caller, WRITER)?)?;
             let (id, user) = (validate::lease_id(request.id)?, lease_user(&call.caller));
             Ok(RevokeLeaseResponse {
@@ -83,7 +85,7 @@ impl Api {
         request: GetLeaseRequest,
         call: Call,
     ) -> Result<GetLeaseResponse> {
-        self.observed(Op::GetLease, Subject::of(""), async {
+        self.observed(Rpc::GetLease, Subject::of(""), async {
             let router = self.lease_router(allow(&call.caller, Permission::Known)?)?;
             let (id, user) = (validate::lease_id(request.id)?, lease_user(&call.caller));
             let Lease { granted_ttl, ttl, owner, .. } =
@@ -109,7 +111,7 @@ impl Api {
         request: ListLeasesRequest,
         call: Call,
     ) -> Result<ListLeasesResponse> {
-        self.observed(Op::ListLeases, Subject::of(""), async {
+        self.observed(Rpc::ListLeases, Subject::of(""), async {
             let router = self.lease_router(allow(&call.caller, Permission::Known)?)?;
             let limit = validate::page_limits(request.limit, &self.0.limits)?.items;
             let from = validate::lease_page_token(&request.page_token)?;

@@ -29,6 +29,7 @@ use std::task::Poll;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, TryFutureExt as _};
+use kvstore_core::operations::Rpc;
 use kvstore_json::Pointer;
 
 use super::memory::{COVERED_BYTES, CallMemory};
@@ -39,8 +40,8 @@ use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::proto::v1::{
     self, BatchGetRequest, BatchGetResponse, BatchPutRequest, BatchPutResponse, DeleteRequest,
-    DeleteResponse, GetRequest, GetResponse, GetRingResponse, PutRequest, PutResponse,
-    StatsResponse, get_response, item, put_request,
+    DeleteResponse, GetRequest, GetResponse, GetRingRequest, GetRingResponse, PutRequest,
+    PutResponse, StatsRequest, StatsResponse, get_response, item, put_request,
 };
 use crate::router::{
     Atomicity, Batch, ClusterCounts, Freshness, Item, Put, Query, ReadItem, ShardStatistics,
@@ -48,13 +49,13 @@ use crate::router::{
 use crate::shard::ReadDocument;
 use crate::storage::Direction;
 use crate::telemetry::slow::FinishedCall;
-use crate::telemetry::{Op, Outcome, Stages, Subject, stages};
+use crate::telemetry::{Outcome, Stages, Subject, stages};
 use crate::types::{Key, LeaseId, Value, Version};
 
 /// A call in progress, for metrics and the slow request log.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RunningCall {
-    op: Op,
+    op: Rpc,
     subject: Subject,
     at: std::time::Instant,
 }
@@ -62,7 +63,7 @@ pub(super) struct RunningCall {
 impl RunningCall {
     /// Starts timing a call. `subject` identifies its keys.
     #[inline]
-    pub(super) fn now(op: Op, subject: Subject) -> Self {
+    pub(super) fn now(op: Rpc, subject: Subject) -> Self {
         Self { op, subject, at: std::time::Instant::now() }
     }
 }
@@ -71,7 +72,7 @@ impl Api {
     /// Runs `work` and records its outcome and latency. `subject` identifies its keys.
     pub(super) fn observed<'a, T: Send + 'a>(
         &'a self,
-        op: Op,
+        op: Rpc,
         subject: Subject,
         work: impl Future<Output = Result<T>> + Send + 'a,
     ) -> impl Future<Output = Result<T>> + 'a {
@@ -111,7 +112,7 @@ impl Api {
     #[inline]
     fn record_of(
         &self,
-        op: Op,
+        op: Rpc,
         started: std::time::Instant,
         stages: Option<Stages>,
         error: Option<&Error>,
@@ -124,12 +125,12 @@ impl Api {
             Some(_) => Outcome::Error,
         };
         let took = started.elapsed();
-        self.0.metrics.operation(op).record(outcome, took);
+        self.0.metrics.rpc(op).record(outcome, took);
         if let Some(error) = error.filter(|_| outcome != Outcome::Ok) {
             self.0.metrics.rejected(error.reason().as_str());
         }
         // Poll blocks by design, so it does not count as slow.
-        if op != Op::Poll {
+        if op != Rpc::Poll {
             let reason = error.map(|error| error.reason().as_str());
             self.0.slow.note(&FinishedCall { op, started, took, stages, reason }, subject);
         }
@@ -141,7 +142,7 @@ impl Api {
         request: PutRequest,
         call: Call,
     ) -> impl Future<Output = Result<PutResponse>> + use<> {
-        let started = RunningCall::now(Op::Put, Subject::of(&request.key));
+        let started = RunningCall::now(Rpc::Put, Subject::of(&request.key));
         let proposed = if request.keep_ttl || request.lease.is_some() {
             self.put_with_lifetime(request, &call)
         } else {
@@ -187,7 +188,7 @@ impl Api {
         request: DeleteRequest,
         call: Call,
     ) -> impl Future<Output = Result<DeleteResponse>> + use<> {
-        let started = RunningCall::now(Op::Delete, Subject::of(&request.key));
+        let started = RunningCall::now(Rpc::Delete, Subject::of(&request.key));
         let proposed = self.check_serving().and_then(|()| {
             let DeleteRequest { key, if_version, request_id } = request;
             let key = validate::key(key, &self.0.limits)?;
@@ -210,7 +211,7 @@ impl Api {
     ) -> impl Future<Output = Result<BatchPutResponse>> + use<> {
         let BatchPutRequest { entries, ttl, request_id, per_shard } = request;
         let subject = Subject::first_of(entries.keys().next().map(String::as_str), entries.len());
-        let started = RunningCall::now(Op::BatchPut, subject);
+        let started = RunningCall::now(Rpc::BatchPut, subject);
         let proposed = self.check_serving().and_then(|()| {
             let entries = self.checked_entries(entries)?;
             let ttl = validate::ttl(ttl)?;
@@ -298,7 +299,7 @@ impl Api {
         let GetRequest { key, consistency, pointer } = request;
         let key = self.check_serving().and_then(|()| validate::key(key, &self.0.limits));
         let key = key.inspect_err(|error| {
-            self.record_of(Op::Get, started, None, Some(error), || Subject::of(""));
+            self.record_of(Rpc::Get, started, None, Some(error), || Subject::of(""));
         })?;
         let read = || {
             let freshness = validate::freshness(consistency, &self.0.limits)?;
@@ -351,7 +352,7 @@ impl Api {
         response: Result<GetResponse>,
     ) -> Result<GetResponse> {
         let error = response.as_ref().err();
-        self.record_of(Op::Get, started, None, error, || Subject::of(key.as_str()));
+        self.record_of(Rpc::Get, started, None, error, || Subject::of(key.as_str()));
         let mut response = response?;
         response.key = key.into_string();
         Ok(response)
@@ -360,7 +361,7 @@ impl Api {
     /// Returns a key's current version for a conditional write, or [`Version::ABSENT`] if the key
     /// does not exist. Requires write permission, not read permission.
     pub(super) async fn version(&self, key: String, call: Call) -> Result<Version> {
-        self.observed(Op::Get, Subject::of(&key), async {
+        self.observed(Rpc::Get, Subject::of(&key), async {
             let key = validate::key(key, &self.0.limits)?;
             let router = || allow(&call.caller, Permission::Write(&key)).map(|it| self.router(it));
             let fresh = Freshness::Linearizable;
@@ -383,7 +384,7 @@ impl Api {
     ) -> Result<BatchGetResponse> {
         let first = request.keys.first().map(String::as_str);
         let subject = Subject::first_of(first, request.keys.len());
-        self.observed(Op::BatchGet, subject, async {
+        self.observed(Rpc::BatchGet, subject, async {
             let limits = &self.0.limits;
             let bytes = request.keys.iter().map(String::len).sum();
             validate::batch_size(request.keys.len(), bytes, limits)?;
@@ -432,15 +433,16 @@ impl Api {
     }
 
     /// Returns this node's view of which node leads each shard.
-    pub(super) fn ring(&self, caller: &Caller) -> Result<GetRingResponse> {
+    #[expect(clippy::unused_async, reason = "all unary handlers return a future")]
+    pub(super) async fn get_ring(&self, _: GetRingRequest, call: Call) -> Result<GetRingResponse> {
         self.check_running()?;
-        allow(caller, Permission::Known).map(drop)?;
+        allow(&call.caller, Permission::Known).map(drop)?;
         Ok(GetRingResponse::clone(&self.0.cluster.ring()))
     }
 
     /// Returns storage and operation statistics.
-    pub(super) async fn stats(&self, caller: &Caller) -> Result<StatsResponse> {
-        let router = self.router(allow(caller, Permission::Observe)?);
+    pub(super) async fn stats(&self, _: StatsRequest, call: Call) -> Result<StatsResponse> {
+        let router = self.router(allow(&call.caller, Permission::Observe)?);
         let peers_can_count = self.0.cluster.check_feature(Feature::ExactCounts).is_ok();
         let counts = router.counts(peers_can_count).await?;
         let api = self.clone();

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use kvstore_core::operations::Rpc;
+
 use super::{selection, snapshots, validate};
 use crate::access::{Permission, allow};
 use crate::api::Api;
@@ -11,7 +13,7 @@ use crate::cluster::Feature;
 use crate::error::{Error, Reason, Result};
 use crate::proto::v1::{self, RangeRequest, RangeResponse};
 use crate::router::{Filter, Freshness, PageLimits, Query, ReadPage, Router, Snapshot};
-use crate::telemetry::{Op, Subject};
+use crate::telemetry::Subject;
 use crate::types::Key;
 
 /// How long a snapshot is kept after its last page, so that a client that lost the response can
@@ -39,7 +41,7 @@ impl Api {
         call: Call,
     ) -> Result<RangeResponse> {
         let subject = request.prefix.as_deref().unwrap_or(&request.start_key);
-        self.observed(Op::Range, Subject::of(subject), async {
+        self.observed(Rpc::Range, Subject::of(subject), async {
             let RangeRequest {
                 start_key,
                 end_key,

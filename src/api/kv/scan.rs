@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 
 use futures::Stream;
 use futures::stream;
+use kvstore_core::operations::Rpc;
 use tokio::time::{Duration, Instant};
 
 use crate::access::{Caller, Permission, allow};
@@ -19,7 +20,7 @@ use crate::cluster::Feature;
 use crate::error::{Error, Reason, Result};
 use crate::proto::v1::{ScanRequest, ScanResponse, item, scan_response};
 use crate::router::{Freshness, Item, PageLimits, Query, ReadItem, Selection};
-use crate::telemetry::{Op, Subject};
+use crate::telemetry::Subject;
 
 /// Page limits: large enough to amortize the cost of a page, and small enough to buffer a page for
 /// each of thousands of slow readers.
@@ -57,7 +58,7 @@ impl Api {
         call: Call,
     ) -> Result<impl Stream<Item = Result<ScanResponse>> + Send + use<>> {
         let subject = request.prefix.as_deref().unwrap_or(&request.start_key);
-        let started = RunningCall::now(Op::Scan, Subject::of(subject));
+        let started = RunningCall::now(Rpc::Scan, Subject::of(subject));
         let state = self.begin_scan(request, call);
         self.record(&started, None, state.as_ref().err());
         Ok(stream::unfold(Some(state?), |state| async {

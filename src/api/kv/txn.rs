@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::future::Future;
 
 use futures::future::Either;
+use kvstore_core::operations::Rpc;
 
 use crate::access::{Caller, Permission, allow};
 use crate::api::kv::RunningCall;
@@ -21,7 +22,7 @@ use crate::proto::v1::{
     TxnRequest, TxnResponse, condition, operation, operation_result, put_operation,
 };
 use crate::router::{ReadItem, Router};
-use crate::telemetry::{Op, Subject};
+use crate::telemetry::Subject;
 use crate::types::{Key, RequestLimits, Version};
 
 /// The request field names of a transaction's two branches, each of which is a list of operations.
@@ -36,7 +37,7 @@ impl Api {
         call: Call,
     ) -> impl Future<Output = Result<TxnResponse>> + use<> {
         let subject = Subject::first_of(written(&request).next(), written(&request).count());
-        let started = RunningCall::now(Op::Txn, subject);
+        let started = RunningCall::now(Rpc::Txn, subject);
         let proposed = self.checked_txn(request, &call);
         let api = self.clone();
         async move {

@@ -3,6 +3,7 @@
 use std::future::Future;
 
 use futures::future::BoxFuture;
+use kvstore_core::operations::Rpc;
 
 use super::RunningCall;
 use super::operation_errors::operation_error;
@@ -15,7 +16,7 @@ use crate::proto::v1::{
     PatchOperation, PatchRequest, PatchResponse, PutOperation, PutRequest, TouchOperation,
     TouchRequest, TouchResponse, patch_operation, patch_request, put_operation, put_request,
 };
-use crate::telemetry::{Op, Subject};
+use crate::telemetry::Subject;
 use crate::types::Version;
 
 /// A proposed write, which resolves to the key's version.
@@ -28,7 +29,7 @@ impl Api {
         request: TouchRequest,
         call: Call,
     ) -> impl Future<Output = Result<TouchResponse>> + use<> {
-        let started = RunningCall::now(Op::Touch, Subject::of(&request.key));
+        let started = RunningCall::now(Rpc::Touch, Subject::of(&request.key));
         let TouchRequest { key, ttl, if_version, request_id } = request;
         let touch = Kind::Touch(TouchOperation { key, ttl });
         let proposed = self.propose_update(touch, if_version, request_id.as_deref(), &call);
@@ -45,7 +46,7 @@ impl Api {
         request: PatchRequest,
         call: Call,
     ) -> impl Future<Output = Result<PatchResponse>> + use<> {
-        let started = RunningCall::now(Op::Patch, Subject::of(&request.key));
+        let started = RunningCall::now(Rpc::Patch, Subject::of(&request.key));
         let PatchRequest { key, if_version, request_id, create, patch } = request;
         let patch = patch.map(|patch| match patch {
             patch_request::Patch::Merge(text) => patch_operation::Patch::Merge(text),

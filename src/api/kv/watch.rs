@@ -19,6 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{Either, select};
 use futures::{Stream, StreamExt as _, stream};
+use kvstore_core::operations::Rpc;
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
@@ -36,7 +37,7 @@ use crate::cluster::Feature;
 use crate::error::{Error, Reason, Result};
 use crate::proto::v1::{PollRequest, PollResponse, WatchRequest, WatchResponse};
 use crate::router::{ChangeBatch, Filter, Start, WatchMessage, WatchUpdate, Watcher};
-use crate::telemetry::{Op, OpenResourceGuard, Subject};
+use crate::telemetry::{OpenResourceGuard, Subject};
 
 /// Bytes of keys and values after which a response is split.
 const MESSAGE_BYTES: usize = 1 << 20;
@@ -149,7 +150,7 @@ impl Api {
     ) -> Result<impl Stream<Item = Result<T>> + Send + use<T>> {
         let names = request.keys.iter().chain(&request.prefixes).chain([&request.start_key]);
         let first = names.clone().next().map(String::as_str);
-        let started = RunningCall::now(Op::Watch, Subject::first_of(first, names.count() - 1));
+        let started = RunningCall::now(Rpc::Watch, Subject::first_of(first, names.count() - 1));
         let heartbeats = request.heartbeats;
         let state = self.begin_watch(request, call).await;
         self.record(&started, None, state.as_ref().err());
@@ -208,7 +209,7 @@ impl Api {
         request: PollRequest,
         call: Call,
     ) -> Result<PollResponse> {
-        self.observed(Op::Poll, Subject::of(&request.start_key), async {
+        self.observed(Rpc::Poll, Subject::of(&request.start_key), async {
             let PollRequest { keys, prefixes, start_key, end_key, token, keys_only, wait, filter, fields } =
                 request;
             let wait = wait.map_or(POLL_WAIT, |seconds| Duration::from_secs(seconds.into()));

@@ -17,6 +17,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, header};
 use http_body::Body as HttpBody;
+use kvstore_core::operations::{OperationClass, Rpc, is_service_path};
 use pin_project_lite::pin_project;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
@@ -37,10 +38,6 @@ use crate::error::Error;
 
 /// The gRPC path of `Session`.
 pub const SESSION: &str = "/kvstore.v1.KvService/Session";
-
-/// The paths of Watch and Poll, in gRPC and REST.
-const WATCHING: [&str; 4] =
-    ["/kvstore.v1.KvService/Watch", "/kvstore.v1.KvService/Poll", paths::WATCH, paths::POLL];
 
 /// Memory that a stream of requests, such as a session, may use for buffers: its HTTP/2 receive
 /// window, which fills up when the node stops reading, and the buffers of its encoder and decoder.
@@ -177,9 +174,11 @@ impl Class {
     /// Classifies a call by its path. The authentication layer has already checked that the caller
     /// may use it. Returns `None` for peer traffic.
     fn of(path: &str) -> Option<Self> {
-        if path.starts_with("/kvstore.v1.KvService/") || path.starts_with("/api/") {
+        if is_service_path(path) || path.starts_with("/api/") {
+            let class = Rpc::from_path(path).map(Rpc::class);
             return Some(match path {
-                _ if path == SESSION || WATCHING.contains(&path) => Self::Uncounted,
+                SESSION | paths::WATCH | paths::POLL => Self::Uncounted,
+                _ if class == Some(OperationClass::Waiting) => Self::Uncounted,
                 _ if paths::is_for_admins(path) => Self::Administration,
                 _ => Self::Counted,
             });

@@ -31,6 +31,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::Either;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use kvstore_core::operations::{Audience, Rpc};
 use pin_project_lite::pin_project;
 use tonic::body::Body;
 use tower::{Layer, Service};
@@ -63,14 +64,10 @@ enum RequiredRole {
 
 impl RequiredRole {
     fn of(path: &str) -> Self {
-        if let Some(method) = path.strip_prefix("/kvstore.v1.KvService/") {
-            return match method {
-                "Get" | "Put" | "Delete" | "BatchGet" | "BatchPut" | "Txn" | "DeleteRange"
-                | "Range" | "Scan" | "Watch" | "Poll" | "Session" | "GetRing" | "Touch"
-                | "Patch" | "Count" | "GrantLease" | "RenewLeases" | "RevokeLease" | "GetLease"
-                | "ListLeases" => Self::Known,
-                "Stats" => Self::Observe,
-                _ => Self::Admin,
+        if let Some(rpc) = Rpc::from_path(path) {
+            return match rpc.audience() {
+                Audience::Known => Self::Known,
+                Audience::Observers => Self::Observe,
             };
         }
         if let Some(method) = admin_method(path) {

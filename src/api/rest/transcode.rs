@@ -330,16 +330,20 @@ impl KvService for Handlers {
         self.0.list_leases(request, call).await.map_err(refuse)
     }
 
-    async fn stats(&self, _: StatsRequest, _: &mut Context) -> Result<StatsResponse, Status> {
-        self.0.stats(&self.1).await.map_err(refuse)
+    async fn stats(
+        &self,
+        request: StatsRequest,
+        context: &mut Context,
+    ) -> Result<StatsResponse, Status> {
+        self.0.stats(request, self.call(context)).await.map_err(refuse)
     }
 
     async fn get_ring(
         &self,
-        _: GetRingRequest,
-        _: &mut Context,
+        request: GetRingRequest,
+        context: &mut Context,
     ) -> Result<GetRingResponse, Status> {
-        self.0.ring(&self.1).map_err(refuse)
+        self.0.get_ring(request, self.call(context)).await.map_err(refuse)
     }
 }
 

@@ -6,12 +6,14 @@ use std::iter::repeat;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use kvstore_core::operations::{OperationClass, Rpc};
+
 use super::RATE_SAMPLES;
 use crate::api::add_histogram;
 use crate::proto::admin::OperationMetrics;
 use crate::proto::raft::{FollowerLag, MetricsSample};
 use crate::raft::Status;
-use crate::telemetry::{Metrics, Op, quantile};
+use crate::telemetry::{Metrics, quantile};
 use crate::util::fs::disk_usage;
 
 /// The data directory is measured again after this multiple of the time that the last measurement
@@ -20,46 +22,17 @@ const DISK_PAUSE_FACTOR: u32 = 1_000;
 const DISK_PAUSE_MIN: Duration = Duration::from_secs(10);
 const DISK_PAUSE_MAX: Duration = Duration::from_mins(2);
 
-enum LoadKind {
-    Read,
-    Write,
-}
-
-/// Returns `None` for operations that wait for changes or only serve monitoring.
-const fn load_kind(op: Op) -> Option<LoadKind> {
-    match op {
-        Op::Get
-        | Op::BatchGet
-        | Op::Range
-        | Op::Scan
-        | Op::Count
-        | Op::GetLease
-        | Op::ListLeases => Some(LoadKind::Read),
-        Op::Put
-        | Op::Delete
-        | Op::BatchPut
-        | Op::Txn
-        | Op::DeleteRange
-        | Op::Patch
-        | Op::Touch
-        | Op::GrantLease
-        | Op::RenewLeases
-        | Op::RevokeLease => Some(LoadKind::Write),
-        Op::Watch | Op::Poll | Op::Stats => None,
-    }
-}
-
 /// The cumulative counters at one time.
 struct Counters {
     at: Instant,
-    /// The latency histogram and the error count of each operation in [`Op::ALL`].
-    operations: [(Vec<u64>, u64); Op::ALL.len()],
+    /// The latency histogram and the error count of each operation in [`Rpc::ALL`].
+    operations: Vec<(Vec<u64>, u64)>,
     syncs: Vec<u64>,
 }
 
 impl Counters {
     /// Returns the latency histogram and the error count of `op` since `earlier`.
-    fn since(&self, earlier: &Self, op: Op) -> (Vec<u64>, u64) {
+    fn since(&self, earlier: &Self, op: Rpc) -> (Vec<u64>, u64) {
         let now = &self.operations[op as usize];
         let then = &earlier.operations[op as usize];
         (increase(&now.0, &then.0), now.1.saturating_sub(then.1))
@@ -94,7 +67,7 @@ impl Recorder {
         if self.readings.len() == RATE_SAMPLES {
             self.readings.pop_front();
         }
-        let operations = Op::ALL.map(|op| metrics.operation(op).times());
+        let operations = Rpc::ALL.iter().map(|op| metrics.rpc(*op).times()).collect();
         self.readings.push_back(Counters { at: now, operations, syncs: syncs.to_vec() });
 
         let [.., previous, current] = &*self.readings.make_contiguous() else { return None };
@@ -103,11 +76,11 @@ impl Recorder {
             syncs: increase(syncs, &previous.syncs),
             ..MetricsSample::default()
         };
-        for op in Op::ALL {
-            let calls = match load_kind(op) {
-                Some(LoadKind::Read) => &mut sample.reads,
-                Some(LoadKind::Write) => &mut sample.writes,
-                None => continue,
+        for op in Rpc::metered() {
+            let calls = match op.class() {
+                OperationClass::Read => &mut sample.reads,
+                OperationClass::Write => &mut sample.writes,
+                _ => continue,
             };
             let (latencies, errors) = current.since(previous, op);
             *calls += latencies.iter().sum::<u64>();
@@ -125,11 +98,12 @@ impl Recorder {
         };
 
         let seconds = last.at.duration_since(first.at).as_secs_f64().max(f64::EPSILON);
-        let describe = |op: Op| {
+        let describe = |op: Rpc| {
             let total: u64 = last.operations[op as usize].0.iter().sum();
             let (latencies, errors) = last.since(first, op);
-            (total > 0 && load_kind(op).is_some()).then(|| OperationMetrics {
-                op: op.as_str().to_owned(),
+            let is_load = matches!(op.class(), OperationClass::Read | OperationClass::Write);
+            (total > 0 && is_load).then(|| OperationMetrics {
+                op: op.label().to_owned(),
                 calls: latencies.iter().sum::<u64>() as f64 / seconds,
                 errors: errors as f64 / seconds,
                 p50_seconds: quantile(&latencies, 0.5).map(|time| time.as_secs_f64()),
@@ -138,7 +112,7 @@ impl Recorder {
             })
         };
 
-        let mut operations: Vec<_> = Op::ALL.into_iter().filter_map(describe).collect();
+        let mut operations: Vec<_> = Rpc::metered().filter_map(describe).collect();
         operations.sort_unstable_by(|left, right| left.op.cmp(&right.op));
         operations
     }
@@ -172,13 +146,13 @@ mod tests {
     #[test]
     fn samples_count_new_client_requests_only() {
         let (metrics, mut recorder, start) = (Metrics::new(), Recorder::default(), Instant::now());
-        let record = |op, outcome| metrics.operation(op).record(outcome, Duration::from_micros(4));
-        record(Op::Put, Outcome::Error);
+        let record = |op, outcome| metrics.rpc(op).record(outcome, Duration::from_micros(4));
+        record(Rpc::Put, Outcome::Error);
         assert_eq!(recorder.sample(&metrics, &[5], start), None);
 
-        record(Op::Get, Outcome::Ok);
-        record(Op::Get, Outcome::Invalid);
-        for op in [Op::Put, Op::Stats, Op::Watch, Op::Poll] {
+        record(Rpc::Get, Outcome::Ok);
+        record(Rpc::Get, Outcome::Invalid);
+        for op in [Rpc::Put, Rpc::Stats, Rpc::Watch, Rpc::Poll] {
             record(op, Outcome::Error);
         }
         let sample = recorder.sample(&metrics, &[5, 1, 0], start + Duration::from_secs(2));

@@ -20,90 +20,15 @@ use super::external::ExternalHistogram;
 use super::open_resources::OpenResources;
 use super::process::ProcessCollector;
 use super::timings::Timings;
+#[doc(inline)]
+pub use crate::operations::Op;
+use crate::operations::Rpc;
 
 /// Number of finite buckets for sync latency. The last bound is 2^26 us, or 67 s.
 const FSYNC_BOUNDED: usize = 27;
 
 /// Number of finite buckets for the group commit size. The last bound is 2^11.
 const GROUP_BOUNDED: usize = 12;
-
-/// An operation of the public API: the label `op`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the operations of the public API by name")]
-pub enum Op {
-    Put,
-    Get,
-    Delete,
-    BatchPut,
-    BatchGet,
-    Range,
-    Scan,
-    Stats,
-    Txn,
-    Watch,
-    Poll,
-    DeleteRange,
-    Patch,
-    Touch,
-    Count,
-    GrantLease,
-    RenewLeases,
-    RevokeLease,
-    GetLease,
-    ListLeases,
-}
-
-impl Op {
-    /// All operations, in discriminant order.
-    pub const ALL: [Self; 20] = [
-        Self::Put,
-        Self::Get,
-        Self::Delete,
-        Self::BatchPut,
-        Self::BatchGet,
-        Self::Range,
-        Self::Scan,
-        Self::Stats,
-        Self::Txn,
-        Self::Watch,
-        Self::Poll,
-        Self::DeleteRange,
-        Self::Patch,
-        Self::Touch,
-        Self::Count,
-        Self::GrantLease,
-        Self::RenewLeases,
-        Self::RevokeLease,
-        Self::GetLease,
-        Self::ListLeases,
-    ];
-
-    /// The value of the label.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Put => "put",
-            Self::Get => "get",
-            Self::Delete => "delete",
-            Self::BatchPut => "batch_put",
-            Self::BatchGet => "batch_get",
-            Self::Range => "range",
-            Self::Scan => "scan",
-            Self::Stats => "stats",
-            Self::Txn => "txn",
-            Self::Watch => "watch",
-            Self::Poll => "poll",
-            Self::DeleteRange => "delete_range",
-            Self::Patch => "patch",
-            Self::Touch => "touch",
-            Self::Count => "count",
-            Self::GrantLease => "grant_lease",
-            Self::RenewLeases => "renew_leases",
-            Self::RevokeLease => "revoke_lease",
-            Self::GetLease => "get_lease",
-            Self::ListLeases => "list_leases",
-        }
-    }
-}
 
 /// The outcome of an operation: the label `outcome`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -151,7 +76,7 @@ pub type OnScrape = Box<dyn Fn() + Send + Sync>;
 /// All metrics of one server. Thread-safe.
 pub struct Metrics {
     registry: Registry,
-    operations: Arc<[Operation; Op::ALL.len()]>,
+    operations: Arc<[Operation]>,
     on_scrape: Mutex<Vec<Arc<OnScrape>>>,
     rejected: IntCounterVec,
     memory_usage: IntGaugeVec,
@@ -185,7 +110,7 @@ impl Metrics {
     /// Creates all metrics at zero, in a registry of their own.
     pub fn new() -> Self {
         let registry = Registry::new();
-        let operations: Arc<[Operation; Op::ALL.len()]> = Arc::default();
+        let operations: Arc<[Operation]> = Rpc::ALL.iter().map(|_| Operation::default()).collect();
         let inflight_requests =
             gauges(&registry, "kvstore_inflight_requests", "Requests currently in flight", "hop");
         let inflight_bytes = gauges(
@@ -267,15 +192,22 @@ impl Metrics {
     /// Returns the histograms of `op`. The caller may keep the reference.
     #[inline]
     pub fn operation(&self, op: Op) -> &Operation {
-        &self.operations[op as usize]
+        self.rpc(op.into())
+    }
+
+    /// Like [`Self::operation`], for any operation in the table.
+    #[doc(hidden)]
+    #[inline]
+    pub fn rpc(&self, rpc: Rpc) -> &Operation {
+        &self.operations[rpc as usize]
     }
 
     /// Returns the number of calls of each operation, regardless of outcome.
     pub fn operations(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        Op::ALL.into_iter().map(|op| {
-            let cells = self.operation(op);
+        Rpc::metered().map(|rpc| {
+            let cells = self.rpc(rpc);
             let count = cells.ok.count() + cells.invalid.count() + cells.error.count();
-            (op.as_str(), count)
+            (rpc.label(), count)
         })
     }
 
@@ -376,13 +308,13 @@ pub(super) fn labelled(labels: &[(&str, &str)]) -> proto::Metric {
 /// Exports the [`Operation`] histograms as two metrics: a counter labelled by `op` and `outcome`,
 /// and a latency histogram labelled by `op`.
 struct OperationsCollector {
-    operations: Arc<[Operation; Op::ALL.len()]>,
+    operations: Arc<[Operation]>,
     total: Desc,
     duration: Desc,
 }
 
 impl OperationsCollector {
-    fn new(operations: Arc<[Operation; Op::ALL.len()]>) -> Self {
+    fn new(operations: Arc<[Operation]>) -> Self {
         let total = ("kvstore_operations_total", "API calls, by operation and outcome");
         let duration =
             ("kvstore_operation_duration_seconds", "API call latency on this node, by operation");
@@ -403,18 +335,19 @@ impl Collector for OperationsCollector {
     fn collect(&self) -> Vec<proto::MetricFamily> {
         let mut counts = Vec::new();
         let mut durations = Vec::new();
-        for (op, cells) in Op::ALL.iter().zip(self.operations.iter()) {
+        for rpc in Rpc::metered() {
+            let cells = &self.operations[rpc as usize];
             let ok = cells.ok.totals();
             let invalid = cells.invalid.totals();
             let error = cells.error.totals();
             for (outcome, totals) in [("error", &error), ("invalid", &invalid), ("ok", &ok)] {
                 let mut counter = proto::Counter::default();
                 counter.set_value(totals.count() as f64);
-                let mut metric = labelled(&[("op", op.as_str()), ("outcome", outcome)]);
+                let mut metric = labelled(&[("op", rpc.label()), ("outcome", outcome)]);
                 metric.set_counter(counter);
                 counts.push(metric);
             }
-            let mut metric = labelled(&[("op", op.as_str())]);
+            let mut metric = labelled(&[("op", rpc.label())]);
             metric.set_histogram(ok.and(&invalid).and(&error).to_proto());
             durations.push(metric);
         }

@@ -6,12 +6,9 @@
 use std::time::Duration;
 
 use super::Alarm;
-use super::metrics::{Metrics, Op};
+use super::metrics::Metrics;
+use crate::operations::{OperationClass, Rpc};
 use crate::util::fs::Space;
-
-/// Operations that wait for changes. They are excluded because their duration does not reflect the
-/// node's performance.
-const WAITING: [Op; 2] = [Op::Watch, Op::Poll];
 
 /// The quantile of [`RecentRates::p99`].
 const P99: f64 = 0.99;
@@ -54,8 +51,8 @@ impl Counts {
     /// Samples the call counts from `metrics`. `syncs` is the latency histogram of log syncs.
     pub fn new(metrics: &Metrics, syncs: &[u64]) -> Self {
         let mut counts = Self { syncs: syncs.to_vec(), ..Self::default() };
-        for op in Op::ALL.into_iter().filter(|op| !WAITING.contains(op)) {
-            let (times, errors) = metrics.operation(op).times();
+        for rpc in Rpc::metered().filter(|rpc| rpc.class() != OperationClass::Waiting) {
+            let (times, errors) = metrics.rpc(rpc).times();
             counts.calls.resize(times.len(), 0);
             for (count, more) in counts.calls.iter_mut().zip(times) {
                 *count += more;
@@ -111,7 +108,7 @@ pub fn quantile(counts: &[u64], part: f64) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::telemetry::Outcome;
+    use crate::telemetry::{Op, Outcome};
 
     #[test]
     fn quantile_lies_in_the_bucket_of_its_rank() {

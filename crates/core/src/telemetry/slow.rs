@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use super::metrics::Op;
 use super::stages::Stages;
 pub use crate::compat::telemetry_slow::*;
+use crate::operations::Rpc;
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// Maximum number of retained calls.
@@ -58,9 +59,9 @@ impl Subject {
 
 /// A completed call.
 #[derive(Debug, Clone, Copy)]
-pub struct FinishedCall {
+pub struct FinishedCall<O = Op> {
     /// The operation.
-    pub op: Op,
+    pub op: O,
     /// The start time.
     pub started: Instant,
     /// The duration on this node.
@@ -73,9 +74,9 @@ pub struct FinishedCall {
 
 /// An entry in the slow call log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SlowCall {
+pub struct SlowCall<O = Op> {
     /// The operation.
-    pub op: Op,
+    pub op: O,
     /// The first key. A truncated key ends with `…`.
     pub key: String,
     /// The number of keys in the call in addition to the first key.
@@ -90,8 +91,8 @@ pub struct SlowCall {
     pub reason: Option<&'static str>,
 }
 
-/// The slowest calls on a node. Thread-safe.
-pub struct SlowList {
+/// The slowest calls on a node, whose operations are of type `O`. Thread-safe.
+pub struct SlowList<O = Op> {
     /// The instant from which the seconds in `outdated_at` are counted.
     origin: Instant,
     /// The duration in nanoseconds that a call must exceed to enter the list.
@@ -99,14 +100,14 @@ pub struct SlowList {
     /// The time at which the oldest retained call expires, in seconds after `origin`.
     outdated_at: AtomicU64,
     /// The retained calls, slowest first.
-    kept: Mutex<Vec<RetainedCalls>>,
+    kept: Mutex<Vec<RetainedCall<O>>>,
     /// Calls that take at least this long are logged.
     line_from: Option<Duration>,
     lines: Mutex<Lines>,
 }
 
-struct RetainedCalls {
-    call: SlowCall,
+struct RetainedCall<O> {
+    call: SlowCall<O>,
     ended: Instant,
 }
 
@@ -134,6 +135,14 @@ impl SlowList {
     /// Creates an empty list. Calls that take at least `line_from` are logged, and `None` disables
     /// logging.
     pub fn new(line_from: Option<Duration>) -> Self {
+        Self::with_threshold(line_from)
+    }
+}
+
+impl<O: Copy + Into<Rpc>> SlowList<O> {
+    /// Like [`SlowList::new`], for any operation type.
+    #[doc(hidden)]
+    pub fn with_threshold(line_from: Option<Duration>) -> Self {
         Self {
             origin: Instant::now(),
             shortest: AtomicU64::new(0),
@@ -147,7 +156,7 @@ impl SlowList {
     /// Records a finished call. If the call is among the slowest, it is retained together with its
     /// keys, which the `subject` callback supplies.
     #[inline]
-    pub fn note(&self, call: &FinishedCall, subject: impl FnOnce() -> Subject) {
+    pub fn note(&self, call: &FinishedCall<O>, subject: impl FnOnce() -> Subject) {
         if self.line_from.is_some_and(|least| call.took >= least) {
             self.log_call(call);
         }
@@ -159,14 +168,14 @@ impl SlowList {
     }
 
     /// Returns the slowest calls of the last hour, the slowest first.
-    pub fn calls(&self) -> Vec<SlowCall> {
+    pub fn calls(&self) -> Vec<SlowCall<O>> {
         let mut kept = self.kept.lock();
         self.evict_expired(&mut kept, Instant::now());
         kept.iter().map(|kept| kept.call.clone()).collect()
     }
 
     #[cold]
-    fn keep(&self, call: &FinishedCall, subject: &Subject) {
+    fn keep(&self, call: &FinishedCall<O>, subject: &Subject) {
         let ended = call.started + call.took;
         let mut kept = self.kept.lock();
         self.evict_expired(&mut kept, ended);
@@ -186,13 +195,13 @@ impl SlowList {
             reason: call.reason,
         };
         kept.truncate(KEPT_MAX - 1);
-        kept.insert(position, RetainedCalls { call, ended });
+        kept.insert(position, RetainedCall { call, ended });
         self.evict_expired(&mut kept, ended);
     }
 
     /// Removes the calls that have expired at `now`. Also updates `shortest` and `outdated_at`,
     /// which let most calls skip the lock.
-    fn evict_expired(&self, kept: &mut Vec<RetainedCalls>, now: Instant) {
+    fn evict_expired(&self, kept: &mut Vec<RetainedCall<O>>, now: Instant) {
         kept.retain(|kept| now.saturating_duration_since(kept.ended) < KEPT_FOR);
         let last = kept.last().filter(|_| kept.len() == KEPT_MAX);
         self.shortest.store(last.map_or(0, |last| nanos(last.call.took)), Ordering::Relaxed);
@@ -203,13 +212,13 @@ impl SlowList {
 
     /// Logs the call, unless a line was logged within the last second.
     #[cold]
-    fn log_call(&self, call: &FinishedCall) {
+    fn log_call(&self, call: &FinishedCall<O>) {
         let Some(passed_over) = self.lines.lock().next(call.started + call.took) else { return };
         let stage = |time: fn(&Stages) -> Duration| {
             call.stages.as_ref().map(|stages| tracing::field::debug(time(stages)))
         };
         tracing::warn!(
-            op = call.op.as_str(),
+            op = Into::<Rpc>::into(call.op).label(),
             took = ?call.took,
             queue = stage(|stages| stages.queue),
             log = stage(|stages| stages.log),

@@ -18,7 +18,7 @@ use crate::node::sim::{GrayFault, NodeIndex, PATIENCE, Shape, seeds, shape, simu
 use crate::proto::admin::ListNodesRequest;
 use crate::proto::admin::admin_service_server::AdminService as _;
 use crate::proto::v1::{
-    Consistency, GetRequest, PutRequest, RangeRequest, WatchRequest, put_request,
+    Consistency, GetRequest, GetRingRequest, PutRequest, RangeRequest, WatchRequest, put_request,
 };
 use crate::raft::types::GroupId;
 use crate::shard::ChangeLogLimits;
@@ -99,7 +99,7 @@ fn degraded_node_turns_clients_away_until_it_recovers() {
                 assert_eq!(error.reason(), Reason::NotServing);
                 assert!(error.message().contains("degraded"), "{error}");
             }
-            api.ring(&Caller::OPEN).expect("the ring is served");
+            api.get_ring(GetRingRequest::default(), call(&api)).await.expect("the ring is served");
             let nodes = admin.list_nodes(tonic::Request::new(ListNodesRequest {}));
             nodes.await.expect("admin calls are served");
 

@@ -1,0 +1,189 @@
+//! The table of the key/value API's operations.
+//!
+//! [`Rpc`] is generated from the table here, and the server generates its gRPC, session and REST
+//! adapters from the same rows. A row that disagrees with the protobuf service or with its handler
+//! does not compile.
+
+/// Invokes the macro `$generate` with the table. The columns of a row are:
+///
+/// 1. The name of the RPC.
+/// 2. The handler and its messages. The handler's name is also the metrics label `op`.
+/// 3. The [`Audience`] and the [`OperationClass`].
+/// 4. For a unary RPC that sessions offer, how a session starts it. An `eager` handler proposes its
+///    write before it returns its future, and a `lazy` handler is called when it is first polled.
+///    For a streaming RPC, the name of its stream type in the service's trait.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! operation_table {
+    ($generate:ident) => {
+        $generate! {
+            service kv_service_server::KvService {
+                unary {
+                    Put         put(PutRequest) -> PutResponse                          [Known, Write] eager;
+                    Get         get(GetRequest) -> GetResponse                          [Known, Read]  lazy;
+                    Delete      delete(DeleteRequest) -> DeleteResponse                 [Known, Write] eager;
+                    Patch       patch(PatchRequest) -> PatchResponse                    [Known, Write] lazy;
+                    Touch       touch(TouchRequest) -> TouchResponse                    [Known, Write] lazy;
+                    BatchPut    batch_put(BatchPutRequest) -> BatchPutResponse          [Known, Write] eager;
+                    BatchGet    batch_get(BatchGetRequest) -> BatchGetResponse          [Known, Read]  lazy;
+                    Txn         txn(TxnRequest) -> TxnResponse                          [Known, Write] eager;
+                    Range       range(RangeRequest) -> RangeResponse                    [Known, Read]  lazy;
+                    Count       count(CountRequest) -> CountResponse                    [Known, Read]  lazy;
+                    DeleteRange delete_range(DeleteRangeRequest) -> DeleteRangeResponse [Known, Write];
+                    GrantLease  grant_lease(GrantLeaseRequest) -> GrantLeaseResponse    [Known, Write] lazy;
+                    RenewLeases renew_leases(RenewLeasesRequest) -> RenewLeasesResponse [Known, Write] lazy;
+                    RevokeLease revoke_lease(RevokeLeaseRequest) -> RevokeLeaseResponse [Known, Write] lazy;
+                    GetLease    get_lease(GetLeaseRequest) -> GetLeaseResponse          [Known, Read]  lazy;
+                    ListLeases  list_leases(ListLeasesRequest) -> ListLeasesResponse    [Known, Read]  lazy;
+                    Poll        poll(PollRequest) -> PollResponse                       [Known, Waiting];
+                    Stats       stats(StatsRequest) -> StatsResponse                    [Observers, Monitoring];
+                    GetRing     get_ring(GetRingRequest) -> GetRingResponse             [Known, Unmetered];
+                }
+                streaming {
+                    Scan        scan(ScanRequest) -> ScanResponse                       [Known, Read]      ScanStream;
+                    Watch       watch(WatchRequest) -> WatchResponse                    [Known, Waiting]   WatchStream;
+                    Session     session(Streaming<SessionRequest>) -> SessionResponse   [Known, Unmetered] SessionStream;
+                }
+            }
+        }
+    };
+}
+
+/// The callers whose requests reach an operation's handler, which then authorizes the keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Audience {
+    /// Every authenticated caller.
+    Known,
+    /// Callers with the `observe` permission.
+    Observers,
+}
+
+/// How metrics and admission control count an operation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OperationClass {
+    /// Part of the node's read load.
+    Read,
+    /// Part of the node's write load.
+    Write,
+    /// Waits for changes. It does not count as a request in flight, and its duration does not
+    /// reflect the node's performance.
+    Waiting,
+    /// Has metrics, but is not part of the load.
+    Monitoring,
+    /// Has no metrics.
+    Unmetered,
+}
+
+macro_rules! define_rpcs {
+    ($(service $module:ident::$service:ident { $($group:ident { $(
+        $rpc:ident $handler:ident $request:tt -> $response:ident
+            [$audience:ident, $class:ident] $($adapter:ident)?;
+    )* })* })*) => {
+        /// An operation of the key/value API.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum Rpc {
+            $($($($rpc,)*)*)*
+        }
+
+        impl Rpc {
+            /// All operations, in discriminant order.
+            pub const ALL: &[Self] = &[$($($(Self::$rpc,)*)*)*];
+
+            /// Returns the operation that has exactly this gRPC path.
+            pub fn from_path(path: &str) -> Option<Self> {
+                match path {
+                    $($($(concat!("/kvstore.v1.", stringify!($service), "/", stringify!($rpc)) => {
+                        Some(Self::$rpc)
+                    })*)*)*
+                    _ => None,
+                }
+            }
+
+            /// Returns the value of the metrics label `op`.
+            pub const fn label(self) -> &'static str {
+                match self { $($($(Self::$rpc => stringify!($handler),)*)*)* }
+            }
+
+            /// Returns who may call the operation.
+            pub const fn audience(self) -> Audience {
+                match self { $($($(Self::$rpc => Audience::$audience,)*)*)* }
+            }
+
+            /// Returns how the operation is counted.
+            pub const fn class(self) -> OperationClass {
+                match self { $($($(Self::$rpc => OperationClass::$class,)*)*)* }
+            }
+        }
+
+        /// True if a gRPC path belongs to a service in the table, even if its method is unknown.
+        pub fn is_service_path(path: &str) -> bool {
+            $(path.starts_with(concat!("/kvstore.v1.", stringify!($service), "/")))||*
+        }
+    };
+}
+
+operation_table!(define_rpcs);
+
+impl Rpc {
+    /// Returns the operations that have metrics.
+    pub fn metered() -> impl Iterator<Item = Self> {
+        Self::ALL.iter().copied().filter(|rpc| rpc.class() != OperationClass::Unmetered)
+    }
+}
+
+macro_rules! define_released_ops {
+    ($($op:ident)*) => {
+        /// An operation of release 0.3.0: the label `op`. Later operations are not added, because
+        /// programs may match this enum exhaustively.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum Op {
+            $(#[doc = concat!("The `", stringify!($op), "` RPC.")] $op,)*
+        }
+
+        impl Op {
+            /// All variants, in discriminant order.
+            pub const ALL: [Self; 20] = [$(Self::$op,)*];
+
+            /// The value of the label.
+            pub const fn as_str(self) -> &'static str {
+                match self { $(Self::$op => Rpc::$op.label(),)* }
+            }
+        }
+
+        impl From<Op> for Rpc {
+            fn from(op: Op) -> Self {
+                match op { $(Op::$op => Self::$op,)* }
+            }
+        }
+    };
+}
+
+define_released_ops! {
+    Put Get Delete BatchPut BatchGet Range Scan Stats Txn Watch Poll DeleteRange Patch Touch Count
+    GrantLease RenewLeases RevokeLease GetLease ListLeases
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn released_operations_keep_their_labels_and_classes() {
+        let labels = |class| {
+            let ops = Op::ALL.into_iter().filter(|op| Rpc::from(*op).class() == class);
+            ops.map(Op::as_str).collect::<Vec<_>>().join(" ")
+        };
+
+        assert_eq!(
+            labels(OperationClass::Read),
+            "get batch_get range scan count get_lease list_leases"
+        );
+        assert_eq!(
+            labels(OperationClass::Write),
+            "put delete batch_put txn delete_range patch touch grant_lease renew_leases revoke_lease"
+        );
+        assert_eq!(labels(OperationClass::Waiting), "watch poll");
+        assert_eq!(labels(OperationClass::Monitoring), "stats");
+    }
+}
