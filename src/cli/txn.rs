@@ -12,7 +12,7 @@ use super::output::{Content, Item, Output, print_message};
 use crate::net::Client;
 use crate::proto::v1::{
     Condition, GetRequest, Operation, OperationResult, PatchResponse, PutResponse, TouchResponse,
-    TxnRequest, TxnResponse, condition, operation, operation_result,
+    TxnRequest, TxnResponse, condition, operation_result,
 };
 
 /// Maximum size of a transaction read from standard input. No node accepts a larger one.
@@ -123,16 +123,7 @@ fn read(input: impl io::Read) -> Result<TxnRequest> {
 
 /// Formats a result for display: the key, a tab, and the effect.
 fn to_text(operation: &Operation, result: OperationResult) -> String {
-    use operation::Kind;
-    let key = match &operation.kind {
-        Some(Kind::Put(put)) => &put.key,
-        Some(Kind::Delete(delete)) => &delete.key,
-        Some(Kind::Get(get)) => &get.key,
-        Some(Kind::Add(add)) => &add.key,
-        Some(Kind::Patch(patch)) => &patch.key,
-        Some(Kind::Touch(touch)) => &touch.key,
-        None => "",
-    };
+    let key = operation.key().unwrap_or_default();
     let absent = Item { key: key.to_owned(), content: None, version: 0, ttl: None, lease: None };
     let shown = absent.to_text();
     match result.kind {

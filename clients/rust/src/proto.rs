@@ -2,6 +2,7 @@
 
 #[doc(hidden)]
 pub mod codec;
+mod operation;
 
 pub use self::generated::{admin, v1};
 

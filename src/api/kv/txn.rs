@@ -133,25 +133,16 @@ fn charge_parsed(txn: &Txn, call: &Call) -> Result<()> {
 /// The keys that a request reads or writes.
 pub(in crate::api) fn touched(request: &TxnRequest) -> impl Iterator<Item = &str> {
     let operations = request.operations.iter().chain(&request.otherwise);
-    let gets = operations.filter_map(|operation| match operation.kind.as_ref()? {
-        operation::Kind::Get(get) => Some(get.key.as_str()),
-        _ => None,
-    });
     let conditions = request.conditions.iter().map(|condition| condition.key.as_str());
-    written(request).chain(gets).chain(conditions)
+    operations.filter_map(v1::Operation::key).chain(conditions)
 }
 
 /// The keys that a request may write.
 pub(in crate::api) fn written(request: &TxnRequest) -> impl Iterator<Item = &str> {
     let operations = request.operations.iter().chain(&request.otherwise);
-    operations.filter_map(|operation| match operation.kind.as_ref()? {
-        operation::Kind::Put(put) => Some(put.key.as_str()),
-        operation::Kind::Delete(delete) => Some(delete.key.as_str()),
-        operation::Kind::Add(add) => Some(add.key.as_str()),
-        operation::Kind::Patch(patch) => Some(patch.key.as_str()),
-        operation::Kind::Touch(touch) => Some(touch.key.as_str()),
-        operation::Kind::Get(_) => None,
-    })
+    operations
+        .filter(|operation| !matches!(operation.kind, Some(operation::Kind::Get(_))))
+        .filter_map(v1::Operation::key)
 }
 
 fn checked_condition(condition: v1::Condition, limits: &RequestLimits) -> Result<Condition> {

@@ -1,6 +1,5 @@
 //! Determines the key by which a request is routed, and the replicas that may receive it.
 
-use crate::proto::v1::operation::Kind;
 use crate::proto::v1::{
     BatchGetRequest, BatchPutRequest, Consistency, CountRequest, DeleteRangeRequest, DeleteRequest,
     GetRequest, PatchRequest, PutRequest, RangeRequest, TouchRequest, TxnRequest,
@@ -80,12 +79,5 @@ fn first_key(txn: &TxnRequest) -> Option<&str> {
     if let Some(condition) = txn.conditions.first() {
         return Some(&condition.key);
     }
-    Some(match txn.operations.first().or(txn.otherwise.first())?.kind.as_ref()? {
-        Kind::Put(put) => &put.key,
-        Kind::Delete(delete) => &delete.key,
-        Kind::Get(get) => &get.key,
-        Kind::Add(add) => &add.key,
-        Kind::Patch(patch) => &patch.key,
-        Kind::Touch(touch) => &touch.key,
-    })
+    txn.operations.first().or(txn.otherwise.first())?.key()
 }
