@@ -558,15 +558,14 @@ fn run_ended_error() -> Error {
 
 /// Handles backup requests from other nodes, and delegates all other requests to `R`.
 pub struct BackupHandler<R> {
-    /// Weak, to break the reference cycle Node -> handler -> Agent -> Node.
-    agent: Weak<Inner>,
+    backup: BackupServer,
     others: R,
 }
 
 impl<R> BackupHandler<R> {
     /// Creates a handler that serves backup requests for as long as the caller keeps `agent` alive.
     pub fn new(agent: &Agent, others: R) -> Self {
-        Self { agent: Arc::downgrade(&agent.0), others }
+        Self { backup: BackupServer::new(agent), others }
     }
 }
 
@@ -575,7 +574,23 @@ impl<R: RequestHandler> RequestHandler for BackupHandler<R> {
         if !rpc::is_backup_request(&question) {
             return self.others.answer(from, question);
         }
-        let agent = self.agent.upgrade().map(Agent);
+        self.backup.answer(from, question)
+    }
+}
+
+/// Handles backup requests from other nodes. The reference is weak, to break the cycle
+/// Node -> handler -> Agent -> Node.
+pub(crate) struct BackupServer(Weak<Inner>);
+
+impl BackupServer {
+    pub(crate) fn new(agent: &Agent) -> Self {
+        Self(Arc::downgrade(&agent.0))
+    }
+}
+
+impl RequestHandler for BackupServer {
+    fn answer(&self, _: &NodeName, question: Bytes) -> BoxFuture<'static, Bytes> {
+        let agent = self.0.upgrade().map(Agent);
         Box::pin(async move {
             encode_answer(match (agent, BackupRequest::decode(&question)) {
                 (Some(agent), Some(question)) => agent.answer_here(question).await,

@@ -64,6 +64,7 @@ mod throttle;
 
 use std::fmt;
 
+pub(crate) use self::agent::BackupServer;
 pub use self::agent::{Agent, BackupHandler, FilePart, PART_BYTES, ShardCheckpoint};
 pub use self::cipher::Key;
 pub use self::consistent_cut::ConsistentCut;

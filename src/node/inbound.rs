@@ -8,13 +8,16 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, Either, join_all};
 
 use super::controller::SPLIT_SPACE_REQUEST;
-use super::{Node, check, health, users};
-use crate::peers::transport::Receiver;
+use super::disk_pressure::DISK_FULL_NOTICE;
+use super::space_recovery::SIZE_REQUEST;
+use super::{Node, users};
+use crate::peers::transport::{Receiver, RequestHandler};
+use crate::raft::ask::AskKind;
 use crate::raft::blocking::blocking;
 use crate::raft::files::{directory_bytes, remove_files};
 use crate::raft::log::GroupLog;
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
-use crate::raft::replica::{Replica, is_clock_request};
+use crate::raft::replica::Replica;
 use crate::raft::state::StateLog;
 use crate::raft::types::{NodeName, ReplicaId};
 use crate::raft::{FollowerRead, confirm_followers};
@@ -72,6 +75,10 @@ impl Node {
     }
 }
 
+fn reply(reply: Reply) -> BoxFuture<'static, Bytes> {
+    Box::pin(std::future::ready(reply.encode()))
+}
+
 fn malformed() -> Reply {
     Reply::Refused(Rejection::NotHere(
         "malformed message, or a message version that this release does not support".to_owned(),
@@ -95,10 +102,86 @@ impl StateLog for GroupLog {
     }
 }
 
+/// The handlers of the peer protocols that belong to higher layers.
+pub(crate) struct PeerHandlers {
+    /// Also rejects unknown requests, with the response by which peers recognize an older release.
+    pub(crate) read: Arc<dyn RequestHandler>,
+    pub(crate) backup: Arc<dyn RequestHandler>,
+    pub(crate) observe: Arc<dyn RequestHandler>,
+    pub(crate) inspect: Arc<dyn RequestHandler>,
+}
+
 /// Receives messages from other nodes.
 pub struct Inbound(pub Arc<Node>);
 
 impl Inbound {
+    /// Passes the payload of a `Request::Ask` to the protocol that its first byte names.
+    fn handle_ask(
+        &self,
+        from: &NodeName,
+        envelope: &Envelope,
+        payload: Bytes,
+    ) -> BoxFuture<'static, Bytes> {
+        let node = &self.0;
+        let handlers = node.peer_handlers.get();
+
+        let respond = |response| reply(Reply::Told(response));
+        let reject = || {
+            let why = format!(
+                "node {} is not ready for this request, or belongs to another cluster",
+                node.settings.node
+            );
+            reply(Reply::Refused(Rejection::NotHere(why)))
+        };
+        let delegate =
+            |handler: Option<&Arc<dyn RequestHandler>>, payload| -> BoxFuture<'static, Bytes> {
+                let Some(handler) = handler else { return reject() };
+                let response = handler.answer(from, payload);
+                Box::pin(async move { Reply::Told(response.await).encode() })
+            };
+
+        match AskKind::of(&payload) {
+            // Only this request addresses a replica, so its whole envelope is validated.
+            Some(AskKind::Clock) => {
+                reply(match node.addressed(from, envelope, &Request::Ask(payload.clone())) {
+                    Ok(replica) => {
+                        replica.respond_with_clock(&payload).map_or_else(malformed, Reply::Told)
+                    }
+                    Err(rejection) => Reply::Refused(rejection),
+                })
+            }
+            _ if envelope.cluster != node.settings.cluster => reject(),
+
+            Some(AskKind::Users) => {
+                let meta = Arc::clone(&node.meta);
+                Box::pin(async move {
+                    Reply::Told(users::answer(&meta, &payload).await.unwrap_or_default()).encode()
+                })
+            }
+            Some(AskKind::ConsistencyCheck) => respond(node.respond_to_check(&payload)),
+            Some(AskKind::Health) => respond(node.respond_to_report(from, &payload)),
+            Some(AskKind::SplitSpace) if payload == SPLIT_SPACE_REQUEST => {
+                respond(node.respond_with_split_space())
+            }
+            Some(AskKind::ReplicaSize) if payload == SIZE_REQUEST => {
+                respond(node.respond_with_size(envelope.group))
+            }
+            Some(AskKind::DiskFull) if payload == DISK_FULL_NOTICE => {
+                node.settings.room.note_full_peer(from);
+                respond(Bytes::new())
+            }
+
+            Some(AskKind::Backup) => delegate(handlers.map(|it| &it.backup), payload),
+            Some(AskKind::Observe) => delegate(handlers.map(|it| &it.observe), payload),
+            Some(AskKind::Inspect) => delegate(handlers.map(|it| &it.inspect), payload),
+            // A one-byte request that has trailing bytes counts as unknown.
+            Some(
+                AskKind::Read | AskKind::SplitSpace | AskKind::ReplicaSize | AskKind::DiskFull,
+            )
+            | None => delegate(handlers.map(|it| &it.read), payload),
+        }
+    }
+
     /// Handles a batch of ReadIndex and leadership confirmation requests for a multi-group read.
     async fn handle_batched_reads(&self, from: &NodeName, questions: Vec<Bytes>) -> Reply {
         let mut reads = Vec::with_capacity(questions.len());
@@ -123,95 +206,31 @@ impl Inbound {
 
 impl Receiver for Inbound {
     fn receive(&self, from: &NodeName, message: Bytes) -> BoxFuture<'static, Bytes> {
-        let reply = |reply: Reply| -> BoxFuture<'static, Bytes> {
-            Box::pin(std::future::ready(reply.encode()))
-        };
         let Some((envelope, request)) = Request::decode(&message) else {
             return reply(malformed());
         };
-        if let Request::Ask(question) = &request
-            && users::is_request(question)
-            && envelope.cluster == self.0.settings.cluster
-        {
-            let (meta, question) = (Arc::clone(&self.0.meta), question.clone());
-            return Box::pin(async move {
-                Reply::Told(users::answer(&meta, &question).await.unwrap_or_default()).encode()
-            });
-        }
-        if let Request::Ask(request) = &request
-            && request == SPLIT_SPACE_REQUEST
-            && envelope.cluster == self.0.settings.cluster
-        {
-            return reply(Reply::Told(self.0.respond_with_split_space()));
-        }
-        if let Request::Ask(request) = &request
-            && check::is_request(request)
-            && envelope.cluster == self.0.settings.cluster
-        {
-            return reply(Reply::Told(self.0.respond_to_check(request)));
-        }
-        if let Request::Ask(payload) = &request
-            && is_clock_request(payload)
-        {
-            return reply(match self.0.addressed(from, &envelope, &request) {
-                Ok(replica) => {
-                    replica.respond_with_clock(payload).map_or_else(malformed, Reply::Told)
-                }
-                Err(rejection) => Reply::Refused(rejection),
-            });
-        }
-        if let Request::Ask(notice) = &request
-            && notice[..] == *super::disk_pressure::DISK_FULL_NOTICE
-            && envelope.cluster == self.0.settings.cluster
-        {
-            self.0.settings.room.note_full_peer(from);
-            return reply(Reply::Told(Bytes::new()));
-        }
-        if let Request::Ask(report) = &request
-            && health::is_report(report)
-            && envelope.cluster == self.0.settings.cluster
-        {
-            return reply(Reply::Told(self.0.respond_to_report(from, report)));
-        }
-        if let Request::Ask(payload) = &request
-            && payload[..] == *super::space_recovery::SIZE_REQUEST
-            && envelope.cluster == self.0.settings.cluster
-        {
-            return reply(Reply::Told(self.0.respond_with_size(envelope.group)));
-        }
-        if let Request::Ask(question) = request {
-            return match self.0.request_handler.get() {
-                Some(answers) if envelope.cluster == self.0.settings.cluster => {
-                    let answer = answers.answer(from, question);
-                    Box::pin(async move { Reply::Told(answer.await).encode() })
-                }
-                _ => {
-                    let why = format!(
-                        "node {} is not ready for this request, or belongs to another cluster",
-                        self.0.settings.node
-                    );
-                    reply(Reply::Refused(Rejection::NotHere(why)))
-                }
-            };
-        }
-        if let Request::Pulse(pulse) = &request
-            && envelope.cluster == self.0.settings.cluster
-        {
-            return reply(self.0.handle_coalesced_heartbeat(from, pulse));
-        }
-        if let Request::Together(requests) = request {
-            let (inbound, from) = (Self(Arc::clone(&self.0)), from.clone());
-            return Box::pin(async move {
-                inbound.handle_batched_reads(&from, requests).await.encode()
-            });
-        }
-        match self.0.addressed(from, &envelope, &request) {
-            Err(refusal) => reply(Reply::Refused(refusal)),
-            Ok(replica) => {
-                let route = self.0.route(replica.group()).expect("every local replica has a route");
-                let route = Arc::clone(route);
-                Box::pin(async move { route.handle(&envelope, request).await.encode() })
+
+        match request {
+            Request::Ask(payload) => self.handle_ask(from, &envelope, payload),
+            Request::Pulse(pulse) if envelope.cluster == self.0.settings.cluster => {
+                reply(self.0.handle_coalesced_heartbeat(from, &pulse))
             }
+            Request::Together(requests) => {
+                let inbound = Self(Arc::clone(&self.0));
+                let from = from.clone();
+                Box::pin(
+                    async move { inbound.handle_batched_reads(&from, requests).await.encode() },
+                )
+            }
+            request => match self.0.addressed(from, &envelope, &request) {
+                Err(rejection) => reply(Reply::Refused(rejection)),
+                Ok(replica) => {
+                    let route =
+                        self.0.route(replica.group()).expect("every local replica has a route");
+                    let route = Arc::clone(route);
+                    Box::pin(async move { route.handle(&envelope, request).await.encode() })
+                }
+            },
         }
     }
 

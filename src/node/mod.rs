@@ -86,6 +86,7 @@ pub(crate) use self::controller::SplitPolicy;
 use self::corruption::CorruptReplicas;
 pub use self::corruption::{RESTORE, check_meta, lose_log, lost_meta};
 pub use self::inbound::Inbound;
+pub(crate) use self::inbound::PeerHandlers;
 pub use self::meta::Meta;
 pub(crate) use self::pause_budget::PauseBudget;
 pub use self::recovery::{Recovery, SurvivingNode};
@@ -178,7 +179,7 @@ type ReplicaMap = BTreeMap<GroupId, Arc<Replica>>;
 pub struct Node {
     settings: Settings,
     routes: Vec<Arc<ShardRoute>>,
-    request_handler: OnceLock<Arc<dyn RequestHandler>>,
+    peer_handlers: OnceLock<PeerHandlers>,
     meta: Arc<Meta>,
     log: Arc<LogStore>,
     environment: Arc<dyn Environment>,
@@ -243,7 +244,7 @@ impl Node {
             downtime,
             settings,
             routes,
-            request_handler: OnceLock::new(),
+            peer_handlers: OnceLock::new(),
             log,
             environment,
             limits,
@@ -375,9 +376,19 @@ impl Node {
         replicas.values().filter(|replica| replica.group() != GroupId::META).cloned().collect()
     }
 
-    /// Installs the handler for `Request::Ask` messages from other nodes. Must be called only once.
+    /// Installs one handler for all peer protocols of higher layers. Must be called only once.
     pub fn answer_with(&self, answers: Arc<dyn RequestHandler>) {
-        let first = self.request_handler.set(answers).is_ok();
+        self.set_peer_handlers(PeerHandlers {
+            read: Arc::clone(&answers),
+            backup: Arc::clone(&answers),
+            observe: Arc::clone(&answers),
+            inspect: answers,
+        });
+    }
+
+    /// Like [`Self::answer_with`], with a handler for each protocol.
+    pub(crate) fn set_peer_handlers(&self, handlers: PeerHandlers) {
+        let first = self.peer_handlers.set(handlers).is_ok();
         assert!(first, "the request handler is already set");
     }
 

@@ -77,11 +77,6 @@ pub(super) async fn answer(meta: &Meta, question: &Bytes) -> Option<Bytes> {
     Some(question.clone())
 }
 
-/// Returns true if the message is a request to acknowledge a change to the users.
-pub(super) fn is_request(question: &Bytes) -> bool {
-    question.first() == Some(&QUESTION)
-}
-
 impl Node {
     /// Applies `transition` to the users and commits the result. Also returns the nodes that did
     /// not confirm the change within [`FOLLOWED_WITHIN`], including nodes that are down.

@@ -29,12 +29,12 @@ use super::sharding::{initial_layout, split_policy};
 use super::staging;
 use crate::access::Access;
 use crate::api::{Member, Observer};
-use crate::backup::{Agent, BackupHandler};
+use crate::backup::{Agent, BackupServer};
 use crate::cluster::{self, BackupPlan, Feature, NodeName};
 use crate::config::{Config, Engine, SyncMode};
 use crate::error::Reason;
 use crate::net::tls::NodeSecurity;
-use crate::node::{self, Inbound, LogLimits, Node, NodeOptions, ShardRoute};
+use crate::node::{self, Inbound, LogLimits, Node, NodeOptions, PeerHandlers, ShardRoute};
 use crate::peers::transport::Transport as _;
 use crate::peers::{LocalPeer, PeerService, PeerTransport, SentBytes};
 use crate::raft::log::LogStore;
@@ -346,10 +346,15 @@ impl Cluster {
         })?;
         node.set_split_policy(split_policy(config));
         node.set_check_rate(config.check.rate);
-        let others =
-            RemoteReadServer::scaled(self.router(), |usual| self.config.memory.share(usual));
-        let others = BackupHandler::new(&self.agent, others);
-        node.answer_with(Arc::new(self.observer.answering(others)));
+
+        let reads = RemoteReadServer::scaled(self.router(), |usual| config.memory.share(usual));
+        node.set_peer_handlers(PeerHandlers {
+            read: Arc::new(reads),
+            backup: Arc::new(BackupServer::new(&self.agent)),
+            observe: self.observer.observe_handler(),
+            inspect: self.observer.inspect_handler(),
+        });
+
         assert!(self.node.set(Arc::clone(&node)).is_ok(), "a node joins once");
         self.service.receive_with(Arc::new(Inbound(Arc::clone(&node))));
         let mut tasks = node.start_tasks();

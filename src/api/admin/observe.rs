@@ -22,7 +22,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::inspect::history::MetricsHistory;
-use super::inspect::peer::{self, Inspector};
+use super::inspect::peer::Inspector;
 use crate::cluster::NodeName;
 use crate::node::Node;
 use crate::peers::RequestHandler;
@@ -124,7 +124,15 @@ impl Observer {
     /// Returns a handler that serves observe and inspect requests from peers, and delegates all
     /// other requests to `others`.
     pub fn answering<R: RequestHandler>(&self, others: R) -> ObserveHandler<R> {
-        ObserveHandler { here: self.here.clone(), inspector: Arc::clone(&self.inspector), others }
+        ObserveHandler { observe: self.observe_handler(), inspect: self.inspect_handler(), others }
+    }
+
+    pub(crate) fn observe_handler(&self) -> Arc<dyn RequestHandler> {
+        Arc::new(self.here.clone())
+    }
+
+    pub(crate) fn inspect_handler(&self) -> Arc<dyn RequestHandler> {
+        Arc::new(InspectServer(Arc::clone(&self.inspector)))
     }
 
     /// Returns this node's metrics history.
@@ -147,7 +155,7 @@ impl Observer {
 
     /// Returns the alarms of this node.
     pub(in crate::api) fn alarms(&self) -> Vec<Alarm> {
-        self.here.answer().alarms
+        self.here.response().alarms
     }
 
     /// Collects the observations of all nodes, or returns the cached result.
@@ -177,12 +185,12 @@ impl Observer {
             })
         });
         let answers = join_all(asked).await;
-        merge(std::iter::once(Ok(self.here.answer())).chain(answers))
+        merge(std::iter::once(Ok(self.here.response())).chain(answers))
     }
 }
 
 impl LocalObservation {
-    fn answer(&self) -> ObserveResponse {
+    fn response(&self) -> ObserveResponse {
         let observed = self.newest.load();
         let alarm = |alarm: &telemetry::Alarm| Alarm {
             name: alarm.name.to_owned(),
@@ -277,21 +285,33 @@ fn shorten(mut answer: ObserveResponse) -> ObserveResponse {
 
 /// Handles observe and inspect requests from peers, and delegates all other requests to `R`.
 pub struct ObserveHandler<R> {
-    here: LocalObservation,
-    inspector: Arc<Inspector>,
+    observe: Arc<dyn RequestHandler>,
+    inspect: Arc<dyn RequestHandler>,
     others: R,
 }
 
 impl<R: RequestHandler> RequestHandler for ObserveHandler<R> {
     fn answer(&self, from: &NodeName, question: Bytes) -> BoxFuture<'static, Bytes> {
-        if question.first() == Some(&peer::KIND) {
-            return Box::pin(Arc::clone(&self.inspector).respond(question.slice(1..)));
+        match AskKind::of(&question) {
+            Some(AskKind::Observe) => self.observe.answer(from, question),
+            Some(AskKind::Inspect) => self.inspect.answer(from, question),
+            _ => self.others.answer(from, question),
         }
-        if question.first() != Some(&KIND) {
-            return self.others.answer(from, question);
-        }
+    }
+}
+
+struct InspectServer(Arc<Inspector>);
+
+impl RequestHandler for InspectServer {
+    fn answer(&self, _: &NodeName, question: Bytes) -> BoxFuture<'static, Bytes> {
+        Box::pin(Arc::clone(&self.0).respond(question.slice(1..)))
+    }
+}
+
+impl RequestHandler for LocalObservation {
+    fn answer(&self, _: &NodeName, _: Bytes) -> BoxFuture<'static, Bytes> {
         let mut answer = vec![KIND];
-        self.here.answer().encode(&mut answer).expect("encoding into a Vec cannot fail");
+        self.response().encode(&mut answer).expect("encoding into a Vec cannot fail");
         Box::pin(ready(Bytes::from(answer)))
     }
 }

@@ -31,7 +31,6 @@ use std::collections::VecDeque;
 
 use parking_lot::Mutex;
 
-pub(super) use self::rpc::is_request;
 use self::runs::Run;
 pub(crate) use self::verdict::{GroupReport, ReplicaReport, ReplicaStatus, Verdict};
 use self::worker::Worker;

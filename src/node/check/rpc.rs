@@ -18,11 +18,6 @@ const KIND: u8 = AskKind::ConsistencyCheck as u8;
 /// Time to wait for a response, in election timeouts.
 const RESPONSE_TIMEOUTS: u32 = 2;
 
-/// True if `message` is a consistency check request.
-pub(in crate::node) fn is_request(message: &[u8]) -> bool {
-    message.first() == Some(&KIND)
-}
-
 fn encode(message: &impl Message) -> Bytes {
     [&[KIND], message.encode_to_vec().as_slice()].concat().into()
 }
@@ -95,7 +90,7 @@ mod tests {
             let action = Some(Action::Replace(reason));
             let request = CheckRequest { id, group, replica, action };
             let message = encode(&request);
-            prop_assert!(is_request(&message));
+            prop_assert_eq!(AskKind::of(&message), Some(AskKind::ConsistencyCheck));
             prop_assert_eq!(decode(&message), Some(request));
             let other_kind = [&[KIND - 1], &message[1..]].concat();
             prop_assert_eq!(decode::<CheckRequest>(&other_kind), None);

@@ -24,11 +24,6 @@ use crate::util::coding::{Cursor, put_varint};
 /// Two healthy nodes exchange reports once their last exchange is this old.
 const REFRESH_AGE: Duration = Duration::from_millis(750);
 
-/// Returns true if the payload of a `Request::Ask` is a health report.
-pub(in crate::node) fn is_report(payload: &[u8]) -> bool {
-    payload.first() == Some(&(AskKind::Health as u8))
-}
-
 impl Node {
     /// Sends `own` to the members whose report is due, or to all members if `is_urgent`.
     pub(super) fn exchange_health(&self, state: &ClusterState, own: NodeHealth, is_urgent: bool) {

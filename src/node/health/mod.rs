@@ -19,7 +19,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use self::detector::Detector;
-pub(super) use self::exchange::is_report;
 use self::meters::Meters;
 use super::Node;
 use crate::cluster::{Capability, ClusterState};

@@ -64,11 +64,6 @@ pub(super) struct ClockSync {
     attempted: Notify,
 }
 
-/// True if the payload of a `Request::Ask` is a request for a clock reading.
-pub(crate) fn is_clock_request(payload: &[u8]) -> bool {
-    payload.first() == Some(&KIND)
-}
-
 impl Replica {
     /// True if this replica may serve reads and writes as the leader of `term`.
     pub(super) fn clock_is_ready(&self, term: u64) -> bool {

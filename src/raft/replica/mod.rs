@@ -92,7 +92,6 @@ use tokio::time::Instant;
 
 pub(crate) use self::batched_reads::{FollowerRead, confirm_all, confirm_followers};
 use self::clock_sync::ClockSync;
-pub(crate) use self::clock_sync::is_clock_request;
 use self::leadership::LastLeaderContact;
 pub(crate) use self::leadership::Leader;
 pub use self::leadership::Leadership;

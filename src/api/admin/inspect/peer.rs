@@ -24,7 +24,7 @@ use crate::telemetry::resident_memory_bytes;
 use crate::util::time::{Clock as _, SystemClock};
 
 /// First byte of peer requests and responses.
-pub(in crate::api::admin) const KIND: u8 = AskKind::Inspect as u8;
+pub(super) const KIND: u8 = AskKind::Inspect as u8;
 
 /// The state that a node's admin service shares with its peer handler and its monitor.
 pub(in crate::api::admin) struct Inspector {

@@ -104,7 +104,7 @@ fn oversized_response_is_truncated_but_keeps_alarms() {
             Vec::new()
         };
         observer.note(Observation { alarms, ..Observation::default() });
-        Ok(observer.here.answer())
+        Ok(observer.here.response())
     };
     let merged = merge((0..1_024).map(answer));
     assert!(merged.encoded_len() <= RESPONSE_BYTES_MAX, "{}", merged.encoded_len());
