@@ -123,7 +123,7 @@ impl InFlight {
         Accounts { requests: self.requests.account(client), memory: self.memory.account(client) }
     }
 
-    fn admit<B>(&self, class: Class, request: &Request<B>) -> Result<AdmittedCall, Error> {
+    fn admit<B>(&self, class: BudgetClass, request: &Request<B>) -> Result<AdmittedCall, Error> {
         let connection = Arc::clone(request.extensions().get().unwrap_or(&self.in_process));
         let caller = request.extensions().get::<Caller>();
         let user = caller.filter(|caller| caller.is_user()).and_then(Caller::name);
@@ -136,11 +136,11 @@ impl InFlight {
         let from_reserve =
             |reserve| CallMemory::new(&connection.account_in(reserve, user), fixed, share);
         let (slot, memory) = match class {
-            Class::Monitoring => (None, from_reserve(&self.monitoring)?),
-            Class::Administration => (None, from_reserve(&self.administration)?),
-            Class::Counted | Class::Uncounted => {
+            BudgetClass::Monitoring => (None, from_reserve(&self.monitoring)?),
+            BudgetClass::Administration => (None, from_reserve(&self.administration)?),
+            BudgetClass::Counted | BudgetClass::Uncounted => {
                 connection.with_accounts(self, user, |accounts| {
-                    let slot = (class == Class::Counted)
+                    let slot = (class == BudgetClass::Counted)
                         .then(|| accounts.requests.charge(1, Share::SevenEighths))
                         .transpose()?;
                     Ok((slot, CallMemory::new(&accounts.memory, fixed, share)?))
@@ -160,7 +160,7 @@ fn head_bytes<B>(request: &Request<B>) -> usize {
 
 /// Selects the resource budgets that a call counts against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Class {
+enum BudgetClass {
     /// A key/value call, which takes client memory and counts as an in-flight request.
     Counted,
     /// A call that uses client memory but does not count as an in-flight request. Sessions and
@@ -170,7 +170,7 @@ enum Class {
     Administration,
 }
 
-impl Class {
+impl BudgetClass {
     /// Classifies a call by its path. The authentication layer has already checked that the caller
     /// may use it. Returns `None` for peer traffic.
     fn of(path: &str) -> Option<Self> {
@@ -241,22 +241,22 @@ where
 {
     type Response = Response<Body>;
     type Error = S::Error;
-    type Future = Answer<S::Future>;
+    type Future = AdmissionFuture<S::Future>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(context)
     }
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
-        let Some(class) = Class::of(request.uri().path()) else {
+        let Some(class) = BudgetClass::of(request.uri().path()) else {
             let inner = Some(self.inner.call(request.map(Body::new)));
-            return Answer { inner, refused: None, admitted: None };
+            return AdmissionFuture { inner, refused: None, admitted: None };
         };
         let admitted = match self.in_flight.admit(class, &request) {
             Ok(admitted) => admitted,
             Err(error) => {
                 let refused = Some(refused(&error, request.headers()));
-                return Answer { inner: None, refused, admitted: None };
+                return AdmissionFuture { inner: None, refused, admitted: None };
             }
         };
         request.extensions_mut().insert(admitted.memory.clone());
@@ -276,7 +276,11 @@ where
             DrainingBody::new(request, &self.in_flight)
                 .map(|it| Body::new(DeadlineBody::new(it, deadline)))
         };
-        Answer { inner: Some(self.inner.call(request)), refused: None, admitted: Some(admitted) }
+        AdmissionFuture {
+            inner: Some(self.inner.call(request)),
+            refused: None,
+            admitted: Some(admitted),
+        }
     }
 }
 
@@ -294,7 +298,7 @@ pin_project! {
     /// The response future. When the response starts, the request stops counting as in flight, and
     /// the response body becomes responsible for releasing the call's memory to the budget.
     #[derive(Debug)]
-    pub struct Answer<F> {
+    pub struct AdmissionFuture<F> {
         #[pin]
         inner: Option<F>,
         refused: Option<Response<Body>>,
@@ -302,7 +306,7 @@ pin_project! {
     }
 }
 
-impl<F, E> Future for Answer<F>
+impl<F, E> Future for AdmissionFuture<F>
 where
     F: Future<Output = Result<Response<Body>, E>>,
 {
@@ -364,19 +368,20 @@ mod tests {
     fn more_requests_than_allowed_are_refused_until_one_leaves() {
         let in_flight = InFlight::new(1, 1 << 20, CancellationToken::new());
         let admit = |class| in_flight.admit(class, &Request::new(()));
-        let first = admit(Class::Counted).expect("no request is in flight");
-        let error = admit(Class::Counted).expect_err("full");
+        let first = admit(BudgetClass::Counted).expect("no request is in flight");
+        let error = admit(BudgetClass::Counted).expect_err("full");
         assert_eq!(error.reason(), crate::error::Reason::Overloaded);
         assert_eq!(in_flight.requests(), 1);
         drop(first);
-        assert!(admit(Class::Counted).is_ok());
+        assert!(admit(BudgetClass::Counted).is_ok());
     }
 
     #[test]
     fn monitoring_and_administration_work_when_client_memory_is_used_up() {
         let in_flight = InFlight::new(9, 1 << 20, CancellationToken::new());
         let _all = in_flight.memory.account(&ClientId::User("ada".into())).force(1 << 20);
-        let admit = |path| in_flight.admit(Class::of(path).expect(path), &Request::new(())).is_ok();
+        let admit =
+            |path| in_flight.admit(BudgetClass::of(path).expect(path), &Request::new(())).is_ok();
         for path in ["/kvstore.v1.KvService/Get", SESSION, "/kvstore.admin.v1.AdminService/Echo"] {
             assert!(!admit(path), "{path}");
         }
@@ -388,7 +393,7 @@ mod tests {
         ] {
             assert!(admit(path), "{path}");
         }
-        assert_eq!(Class::of("/kvstore.raft.v1.RaftService/Exchange"), None);
+        assert_eq!(BudgetClass::of("/kvstore.raft.v1.RaftService/Exchange"), None);
     }
 
     #[tokio::test]

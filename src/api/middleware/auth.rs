@@ -198,7 +198,7 @@ where
 {
     type Response = Response<Body>;
     type Error = S::Error;
-    type Future = Either<Answer<S::Future>, AdminFuture<S::Error>>;
+    type Future = Either<AuthFuture<S::Future>, AdminFuture<S::Error>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(context)
@@ -216,7 +216,7 @@ where
                 return Either::Right(call.run(self.inner.call(request)));
             }
             let inner = Some(self.inner.call(request));
-            return Either::Left(Answer { inner, refused: None, watched: None });
+            return Either::Left(AuthFuture { inner, refused: None, watched: None });
         };
         // The login page must load even if the browser still sends an expired or revoked credential.
         if matches!(*request.method(), Method::GET | Method::HEAD)
@@ -225,7 +225,7 @@ where
             request.headers_mut().remove(header::AUTHORIZATION);
             request.extensions_mut().insert(Caller::nobody());
             let inner = Some(self.inner.call(request));
-            return Either::Left(Answer { inner, refused: None, watched: None });
+            return Either::Left(AuthFuture { inner, refused: None, watched: None });
         }
         let required = RequiredRole::of(request.uri().path());
         let mut asked = AuditedCall::new(Some(connection.address.ip()), &request);
@@ -236,7 +236,7 @@ where
         let refuse = |caller: Option<&Caller>, error: &Error| {
             audit.refused(caller, &asked, error);
             let refused = Some(refuse(error, request.headers()));
-            Either::Left(Answer { inner: None, refused, watched: None })
+            Either::Left(AuthFuture { inner: None, refused, watched: None })
         };
         let caller = match self.layer.identify(connection, required, request.headers()) {
             Ok(caller) => caller,
@@ -258,7 +258,7 @@ where
             return Either::Right(call.run(self.inner.call(request)));
         }
         let watched = Some(AuthorizedCall { audit, caller, asked, _running: running });
-        Either::Left(Answer { inner: Some(self.inner.call(request)), refused: None, watched })
+        Either::Left(AuthFuture { inner: Some(self.inner.call(request)), refused: None, watched })
     }
 }
 
@@ -286,7 +286,7 @@ impl AuthorizedCall {
 
 pin_project! {
     /// The response future. If the response denies access, the future writes an audit log entry.
-    pub struct Answer<F> {
+    pub struct AuthFuture<F> {
         #[pin]
         inner: Option<F>,
         refused: Option<Response<Body>>,
@@ -294,7 +294,7 @@ pin_project! {
     }
 }
 
-impl<F, E> Future for Answer<F>
+impl<F, E> Future for AuthFuture<F>
 where
     F: Future<Output = Result<Response<Body>, E>>,
 {

@@ -64,7 +64,7 @@ where
 {
     type Response = Response<Body>;
     type Error = S::Error;
-    type Future = Answer<S::Future>;
+    type Future = TraceFuture<S::Future>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(context)
@@ -85,7 +85,7 @@ where
         let call = stream.clone().unwrap_or(call);
         let answer = call.run(|| self.inner.call(request));
         let inner = call.scope(answer);
-        Answer { inner, stream, running }
+        TraceFuture { inner, stream, running }
     }
 }
 
@@ -130,7 +130,7 @@ fn is_stream(path: &str) -> bool {
 
 pin_project! {
     /// The response future, which records the status in the span.
-    pub struct Answer<F> {
+    pub struct TraceFuture<F> {
         #[pin]
         inner: InCall<F>,
         // Set if the response is a stream.
@@ -139,7 +139,7 @@ pin_project! {
     }
 }
 
-impl<F, E> Future for Answer<F>
+impl<F, E> Future for TraceFuture<F>
 where
     F: Future<Output = Result<Response<Body>, E>>,
 {
