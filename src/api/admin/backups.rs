@@ -1,5 +1,4 @@
-//! Admin RPCs for cluster-wide backup and restore. Converts request messages into calls to
-//! [`Agent`].
+//! Admin RPCs for backup and restore. Converts cluster-wide requests into calls to [`Agent`].
 
 use std::pin::Pin;
 
@@ -9,19 +8,22 @@ use uuid::Uuid;
 
 use super::cluster::UserMutation;
 use super::{AdminApi, changes};
-use crate::access::{Caller, ChangeRecord, Document, Permission};
+use crate::access::{Caller, ChangeRecord, Document, Grant, Permission};
 use crate::api::kv::validate;
 use crate::api::status;
-use crate::backup::{Agent, FilePart, LoadRow, PART_BYTES, ShardCheckpoint, key_group_rule};
+use crate::backup::{
+    Agent, FilePart, LoadRow, PART_BYTES, ShardCheckpoint, create_copy, key_group_rule,
+};
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::loaded_row::Value as LoadedValue;
 use crate::proto::admin::{
     BackupFile, BackupSchedule, BackupShard, BeginBackupRequest, BeginBackupResponse,
-    BeginRestoreRequest, BeginRestoreResponse, EndBackupRequest, EndRestoreRequest, KeyGroupRule,
-    ListBackupsRequest, ListBackupsResponse, LoadRequestIdsRequest, LoadRowsRequest, LoadedRow,
-    ReadBackupRequest, ReadBackupResponse, RestoreMetadataRequest, RestoreMetadataResponse,
-    RestoredSlice, UpdateClusterSettingsRequest, VerifyBackupFileRequest, VerifyBackupFileResponse,
+    BeginRestoreRequest, BeginRestoreResponse, CreateBackupResponse, EndBackupRequest,
+    EndRestoreRequest, KeyGroupRule, ListBackupsRequest, ListBackupsResponse,
+    LoadRequestIdsRequest, LoadRowsRequest, LoadedRow, ReadBackupRequest, ReadBackupResponse,
+    RestoreMetadataRequest, RestoreMetadataResponse, RestoredSlice, UpdateClusterSettingsRequest,
+    VerifyBackupFileRequest, VerifyBackupFileResponse,
 };
 use crate::types::{Key, LeaseId, Value, Version};
 use crate::util::time::Timestamp;
@@ -219,6 +221,34 @@ fn check_last_version(last_version: u64) -> Result<()> {
 }
 
 impl AdminApi {
+    /// Copies this node's shards into its local backup directory.
+    #[expect(clippy::cast_precision_loss, reason = "the API documents precision up to 2^53")]
+    pub(super) fn create_backup_now(
+        &self,
+        granted: Grant,
+        name: Option<String>,
+    ) -> Result<CreateBackupResponse> {
+        let Some(directory) = &self.operations.backups else {
+            let message = "backups are disabled; set kvstore.backup.dir to the backup directory";
+            return Err(Error::new(Reason::FailedPrecondition, message));
+        };
+        let users = self.cluster().users()?;
+        let made = create_copy(
+            directory,
+            name,
+            self.node_id(),
+            self.api.0.node.environment.kind(),
+            self.api.router(granted).shards(),
+            &users,
+        )?;
+        Ok(CreateBackupResponse {
+            path: made.path.display().to_string(),
+            bytes: made.bytes as f64,
+            files: made.files,
+            keys: made.keys as f64,
+        })
+    }
+
     pub(super) async fn backup_page(
         &self,
         request: ListBackupsRequest,

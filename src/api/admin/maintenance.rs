@@ -1,10 +1,11 @@
 //! The maintenance service: node health, cordons, split cancellation and bulk lease revocation.
 
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use super::{AdminApi, CLUSTER, answer, split_caller};
 use crate::access::Permission::Observe;
 use crate::api::call::Call;
+use crate::api::grpc::Reply;
 use crate::api::kv::validate;
 use crate::api::middleware::admin_call::describe_change;
 use crate::cluster::{ClusterState, Feature, NodeName};
@@ -22,15 +23,12 @@ impl MaintenanceService for AdminApi {
     async fn get_cluster_health(
         &self,
         request: Request<GetClusterHealthRequest>,
-    ) -> Result<Response<GetClusterHealthResponse>, Status> {
+    ) -> Reply<GetClusterHealthResponse> {
         self.check(&request, Observe)?;
         Ok(Response::new(self.cluster().cluster_health()))
     }
 
-    async fn cordon_node(
-        &self,
-        request: Request<CordonNodeRequest>,
-    ) -> Result<Response<CordonNodeResponse>, Status> {
+    async fn cordon_node(&self, request: Request<CordonNodeRequest>) -> Reply<CordonNodeResponse> {
         let (CordonNodeRequest { id, .. }, caller) = split_caller(request);
         let done = async {
             self.begin_cluster_change(&caller, &id, "").await?;
@@ -43,7 +41,7 @@ impl MaintenanceService for AdminApi {
     async fn uncordon_node(
         &self,
         request: Request<UncordonNodeRequest>,
-    ) -> Result<Response<UncordonNodeResponse>, Status> {
+    ) -> Reply<UncordonNodeResponse> {
         let (UncordonNodeRequest { id, .. }, caller) = split_caller(request);
         let done = async {
             self.begin_cluster_change(&caller, &id, "").await?;
@@ -56,7 +54,7 @@ impl MaintenanceService for AdminApi {
     async fn cancel_split(
         &self,
         request: Request<CancelSplitRequest>,
-    ) -> Result<Response<CancelSplitResponse>, Status> {
+    ) -> Reply<CancelSplitResponse> {
         let (_, caller) = split_caller(request);
         let done = async {
             self.begin_cluster_change(&caller, CLUSTER, "").await?;
@@ -72,7 +70,7 @@ impl MaintenanceService for AdminApi {
     async fn revoke_leases(
         &self,
         request: Request<RevokeLeasesRequest>,
-    ) -> Result<Response<RevokeLeasesResponse>, Status> {
+    ) -> Reply<RevokeLeasesResponse> {
         let headers = request.metadata().clone().into_headers();
         let (RevokeLeasesRequest { owner, dry_run, page_token, .. }, caller) =
             split_caller(request);
