@@ -38,6 +38,9 @@ pub mod router;
 pub mod server;
 pub mod shard;
 pub mod state_machine;
+#[cfg(test)]
+#[path = "../tests/harness/ports.rs"]
+mod test_ports;
 
 pub use kvstore_bench as bench;
 pub use kvstore_config as config;

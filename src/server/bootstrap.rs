@@ -256,11 +256,9 @@ mod tests {
     impl World {
         /// Creates the nodes. The first `founders` of them are the initial members.
         fn new(founders: usize) -> Self {
-            let listeners: Vec<_> =
-                NAMES.iter().map(|_| TcpListener::bind("127.0.0.1:0").expect("a port")).collect();
-            let members = NAMES.iter().zip(&listeners).map(|(name, listener)| Member {
+            let members = NAMES.iter().map(|name| Member {
                 node: (*name).to_owned(),
-                address: listener.local_addr().expect("it is bound").to_string(),
+                address: crate::test_ports::free_address().to_string(),
             });
             Self {
                 members: members.collect(),
@@ -304,7 +302,7 @@ mod tests {
                 .build()
                 .expect("a runtime");
             let address = self.members[index].address.clone();
-            let listener = retry(|| TcpListener::bind(&address));
+            let listener = TcpListener::bind(&address).expect("the port is reserved");
             listener.set_nonblocking(true).expect("a socket");
             let list = Arc::clone(&self.list) as Arc<dyn AdmissionHandler>;
             let outcome = runtime.spawn(async move {
@@ -379,17 +377,6 @@ mod tests {
         Ok((data, (joined.formed, Some(joined.meta_replica))))
     }
 
-    fn retry<T>(mut work: impl FnMut() -> std::io::Result<T>) -> T {
-        let until = std::time::Instant::now() + TIMEOUT;
-        loop {
-            match work() {
-                Ok(done) => return done,
-                Err(error) if std::time::Instant::now() > until => panic!("{error}"),
-                Err(_) => std::thread::yield_now(),
-            }
-        }
-    }
-
     impl Running {
         async fn result(&mut self) -> Result<BootstrapResult, String> {
             let outcome = tokio::time::timeout(TIMEOUT, &mut self.outcome).await;
@@ -400,18 +387,17 @@ mod tests {
             self.result().await.map(|result| result.0)
         }
 
-        fn kill(mut self) {
-            let runtime = self.runtime.take().expect("it runs");
-            let ended = std::thread::spawn(move || runtime.shutdown_timeout(TIMEOUT));
-            ended.join().expect("a runtime ends");
+        fn kill(self) {
+            drop(self);
         }
     }
 
     impl Drop for Running {
+        /// Waits until the listener is closed, so that the node can restart on the same port.
         fn drop(&mut self) {
-            if let Some(runtime) = self.runtime.take() {
-                runtime.shutdown_background();
-            }
+            let runtime = self.runtime.take().expect("it runs");
+            let ended = std::thread::spawn(move || runtime.shutdown_timeout(TIMEOUT));
+            ended.join().expect("a runtime ends");
         }
     }
 

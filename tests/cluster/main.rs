@@ -15,6 +15,8 @@
 mod backup;
 mod data;
 mod faults;
+#[path = "../harness/mod.rs"]
+mod harness;
 mod membership;
 mod operations;
 mod support;
@@ -22,8 +24,7 @@ mod watch;
 
 use std::time::Duration;
 
-/// Timeout for an expected event.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+use crate::harness::WAIT_TIMEOUT;
 
 /// The reason why a run is inconclusive, for example because a fault had no effect.
 #[derive(Debug)]

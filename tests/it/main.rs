@@ -7,6 +7,8 @@ mod api;
 mod backup;
 mod cli;
 mod compatibility;
+#[path = "../harness/mod.rs"]
+mod harness;
 mod limits;
 mod monitoring;
 mod security;

@@ -3,7 +3,7 @@
 mod over_http;
 mod over_tls;
 
-use std::net::{Ipv4Addr, TcpListener as StdListener};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -25,6 +25,7 @@ use crate::proto::v1::kv_service_client::KvServiceClient;
 use crate::proto::v1::{GetRequest, GetRingRequest, PutRequest, put_request};
 use crate::server::Server;
 use crate::telemetry::traces::{Parent, SpanId, TraceContext, TraceId};
+use crate::test_ports::free_address;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -133,11 +134,7 @@ fn get(key: &str) -> GetRequest {
 
 /// Starts three nodes that send traces to `collector`. Followers forward reads to the leader.
 async fn three(collector: &str) -> Vec<(Server, TempDir)> {
-    let bound: Vec<_> =
-        (0..3).map(|_| StdListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port")).collect();
-    let address = |listener: &StdListener| listener.local_addr().expect("it is bound");
-    let addresses: Vec<_> = bound.iter().map(address).collect();
-    drop(bound);
+    let addresses: Vec<_> = (0..3).map(|_| free_address()).collect();
     let members: Vec<_> =
         (1..).zip(&addresses).map(|(number, address)| format!("n{number}={address}")).collect();
     let start = (1..).zip(&addresses).map(|(number, address)| {

@@ -4,8 +4,7 @@
 //! The drill starts its own processes, because `Cluster` connects without credentials.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::process::Command;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
@@ -20,8 +19,10 @@ use tempfile::TempDir;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::WAIT_TIMEOUT;
+use crate::harness::ports::free_address;
+use crate::harness::program;
 use crate::support::operator::POLL_INTERVAL;
-use crate::support::process::{PROGRAM, Process, free_port};
+use crate::support::process::Process;
 use crate::support::scenario::TURN;
 use crate::watch::mirror::read;
 
@@ -40,13 +41,12 @@ struct Site {
 impl Site {
     fn new() -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let mut create = Command::new(PROGRAM);
-        create.env_clear().current_dir(directory.path()).args(["cert", "create"]);
+        let mut create = program();
+        create.current_dir(directory.path()).args(["cert", "create"]);
         create.args((1..=NODES).map(|number| format!("n{number}=127.0.0.1")));
         assert!(create.output().expect("it runs").status.success());
-        let addresses: Vec<(String, SocketAddr)> = (1..=NODES)
-            .map(|number| (format!("n{number}"), (Ipv4Addr::LOCALHOST, free_port()).into()))
-            .collect();
+        let addresses: Vec<(String, SocketAddr)> =
+            (1..=NODES).map(|number| (format!("n{number}"), free_address())).collect();
         let members: Vec<_> =
             addresses.iter().map(|(name, grpc)| format!("{name}={grpc}")).collect();
         let nodes = addresses.iter().map(|(name, grpc)| {
@@ -86,8 +86,8 @@ impl Site {
 
     /// Runs a command as `user`. Returns its stdout, or its stderr if it fails.
     fn try_run(&self, user: &str, line: &str) -> Result<String, String> {
-        let mut command = Command::new(PROGRAM);
-        command.env_clear().current_dir(self.directory.path()).args(line.split(' '));
+        let mut command = program();
+        command.current_dir(self.directory.path()).args(line.split(' '));
         command.env("KVSTORE_ENDPOINTS", self.endpoints(0).join(",")).env("KVSTORE_TIMEOUT", "30s");
         let output = command.env("KVSTORE_SECURITY_DIR", format!("security/{user}")).output();
         let output = output.expect("it runs");

@@ -11,6 +11,7 @@ use kvstore::proto::v1::{PutRequest, put_request};
 
 use crate::WAIT_TIMEOUT;
 use crate::backup::under_load::until_done;
+use crate::harness::program;
 use crate::operations::readiness::{get, put};
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::scenario::TURN;
@@ -38,8 +39,8 @@ fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 fn recovery(from: &[PathBuf], to: &Path, more: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_kvstore"));
-    command.env_clear().args(["cluster", "recover", "--data-dir"]).arg(to).args(from).args(more);
+    let mut command = program();
+    command.args(["cluster", "recover", "--data-dir"]).arg(to).args(from).args(more);
     command.current_dir(to.parent().expect("it is in a directory"));
     command
 }

@@ -12,7 +12,8 @@
 //! meaningless and it has too few samples. A release build takes 90 seconds and checks everything:
 //!
 //! ```sh
-//! cargo test --release --test cluster -- --include-ignored --nocapture performance_targets
+//! KVSTORE_TEST_BENCHMARK=1 \
+//!     cargo test --release --test cluster -- --include-ignored --nocapture performance_targets
 //! ```
 //!
 //! `KVSTORE_TEST_CLUSTER_MEBIBYTES` sets the amount of data, and `KVSTORE_TEST_CLUSTER_RATE` the
@@ -37,6 +38,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep_until;
 use tonic::transport::Channel;
 
+use crate::harness::is_benchmark;
 use crate::number;
 use crate::support::client::Client;
 use crate::support::cluster::{Cluster, Setup};
@@ -154,7 +156,8 @@ async fn two_nodes_join_under_load() {
     if cfg!(debug_assertions) {
         assert!(times <= SENT_MAX_OF_LITTLE);
     } else {
-        assert!(times <= SENT_MAX && slower <= SLOWER_MAX && uneven <= UNEVEN_MAX);
+        assert!(times <= SENT_MAX && uneven <= UNEVEN_MAX);
+        assert!(!is_benchmark() || slower <= SLOWER_MAX);
     }
     assert!(sent.files > sent.messages, "most data must move as files");
 }

@@ -5,9 +5,10 @@ use rand::Rng as _;
 use rand::seq::IteratorRandom as _;
 
 use crate::Inconclusive;
+use crate::harness::ports::free_address;
 use crate::membership::members::assert_no_repeated_operation_failed;
 use crate::support::cluster::{Cluster, Setup};
-use crate::support::process::{Process, free_port};
+use crate::support::process::Process;
 use crate::support::scenario::{OPERATIONS_BETWEEN, Scene, run};
 
 const SHARDS: u32 = 4;
@@ -78,7 +79,7 @@ pub(crate) async fn renew(cluster: &mut Cluster, node: usize) {
 /// Checks that a process started on a renewed node's old directory exits with an error.
 async fn refuses_old_directory(cluster: &Cluster, node: usize, old: &std::path::Path) {
     let node = &cluster.nodes[node];
-    let grpc = (std::net::Ipv4Addr::LOCALHOST, free_port()).into();
+    let grpc = free_address();
     let mut former = Process::new(&node.name, grpc, old, node.settings());
     former.start();
     let status = former.ended().await;

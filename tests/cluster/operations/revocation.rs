@@ -6,13 +6,12 @@
 //! machine:
 //!
 //! ```sh
-//! KVSTORE_TEST_CLUSTER_ROUNDS=20 \
+//! KVSTORE_TEST_BENCHMARK=1 KVSTORE_TEST_CLUSTER_ROUNDS=20 \
 //!     cargo test --release --test cluster -- --include-ignored --nocapture revocation
 //! ```
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use futures::future::{join, join_all, join3};
@@ -33,6 +32,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
+use crate::harness::{program, report_time};
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::process::{admin, channel};
 use crate::support::scenario::TURN;
@@ -57,8 +57,8 @@ type Took = [Duration; 4];
 /// Starts three nodes with a security directory in `place`.
 async fn secured_cluster(place: &Path) -> Cluster {
     let out = place.display().to_string();
-    let mut create = Command::new(env!("CARGO_BIN_EXE_kvstore"));
-    let create = create.args(["cert", "create", "n1=127.0.0.1", "--out", &out]).env_clear();
+    let mut create = program();
+    let create = create.args(["cert", "create", "n1=127.0.0.1", "--out", &out]);
     assert!(create.output().expect("the program is built").status.success());
     // All nodes can share one directory, because they do not verify each other's certificates.
     let directory: &'static str = format!("{out}/n1").leak();
@@ -137,7 +137,10 @@ async fn revoked_token_is_rejected_on_every_node() {
     }
     println!("revoked: slowest {}", format_delays(&slowest));
     let [call, streams @ ..] = slowest;
-    assert!(call < CALLS_MAX && streams.iter().all(|took| *took < STREAMS_MAX), "{slowest:?}");
+    report_time("rejection of a new request", call, CALLS_MAX);
+    for stream in streams {
+        report_time("end of an open stream", stream, STREAMS_MAX);
+    }
 }
 
 fn format_delays([call, session, watch, scan]: &Took) -> String {

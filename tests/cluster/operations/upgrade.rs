@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use crate::Inconclusive;
+use crate::harness::PROGRAM;
 use crate::membership::members::assert_no_repeated_operation_failed;
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::mixed::MixedLoad;
-use crate::support::process::PROGRAM;
 use crate::support::scenario::{OPERATIONS_BETWEEN, Scene, TURN, run};
 use crate::support::version_gates;
 

@@ -1,7 +1,7 @@
 //! A local cluster of processes for one test. The `operator` module adds the admin commands.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
@@ -13,7 +13,9 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::sync::watch;
 
-use crate::support::process::{PROGRAM, Process, admin, free_port};
+use crate::harness::PROGRAM;
+use crate::harness::ports::free_address;
+use crate::support::process::{Process, admin};
 use crate::support::proxy::{Link, Network};
 use crate::{Inconclusive, WAIT_TIMEOUT};
 
@@ -87,8 +89,7 @@ impl Cluster {
     /// Starts all nodes and waits until they are ready.
     pub(crate) async fn start(setup: &Setup) -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let listen: Vec<SocketAddr> =
-            (0..setup.nodes).map(|_| (Ipv4Addr::LOCALHOST, free_port()).into()).collect();
+        let listen: Vec<SocketAddr> = (0..setup.nodes).map(|_| free_address()).collect();
         let network = if setup.proxied { Some(Network::start(&listen).await) } else { None };
         let reached = network.as_ref().map_or(&listen, |network| &network.addresses);
         let members = (1..).zip(reached).map(|(number, address)| format!("n{number}={address}"));
@@ -143,7 +144,7 @@ impl Cluster {
     pub(crate) async fn join(&mut self) -> usize {
         assert!(self.network.is_none(), "nodes that join have no proxies");
         let seeds = self.seeds();
-        let node = self.new_node((Ipv4Addr::LOCALHOST, free_port()).into());
+        let node = self.new_node(free_address());
         self.nodes[node].set("KVSTORE_CLUSTER_JOIN", &seeds);
         self.start_node(node);
         self.nodes[node].ready().await;
@@ -155,7 +156,7 @@ impl Cluster {
     pub(crate) fn move_node(&mut self, node: usize) {
         let seeds: Vec<String> = self.others(node).map(|other| other.grpc.to_string()).collect();
         self.nodes[node].set("KVSTORE_CLUSTER_JOIN", &seeds.join(","));
-        self.nodes[node].grpc = (Ipv4Addr::LOCALHOST, free_port()).into();
+        self.nodes[node].grpc = free_address();
         self.publish_addresses();
     }
 

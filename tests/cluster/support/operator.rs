@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use kvstore::proto::admin::{ListNodesRequest, ListShardsRequest, Node, Shard};
 use serde_json::Value;
 
+use crate::harness::program;
 use crate::support::cluster::Cluster;
-use crate::support::process::{PROGRAM, admin};
+use crate::support::process::admin;
 
 /// Timeout for every shard to reach its target placement.
 pub(crate) const SETTLES_WITHIN: Duration = Duration::from_mins(3);
@@ -67,8 +68,8 @@ impl Cluster {
         let running =
             self.nodes.iter().filter(|node| node.is_running() && !node.is_waiting_to_rejoin());
         let endpoints: Vec<String> = running.map(|node| format!("http://{}", node.grpc)).collect();
-        let mut command = Command::new(PROGRAM);
-        command.env_clear().env("KVSTORE_ENDPOINTS", endpoints.join(",")).args(arguments);
+        let mut command = program();
+        command.env("KVSTORE_ENDPOINTS", endpoints.join(",")).args(arguments);
         command
     }
 

@@ -2,21 +2,19 @@
 //! stopped, and started again on the same directory and ports.
 
 use std::fs::File;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use kvstore::proto::admin::StatusRequest;
 use kvstore::proto::admin::admin_service_client::AdminServiceClient;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::WAIT_TIMEOUT;
-
-/// The binary under test.
-pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_kvstore");
+use crate::harness::ports::{free_address, free_port};
+use crate::harness::{ChildGuard, PROGRAM};
 
 /// Timeout of the harness's own requests.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
@@ -34,7 +32,7 @@ pub(crate) struct Process {
     pub(crate) program: PathBuf,
     directory: PathBuf,
     environment: Vec<(String, String)>,
-    child: Option<Child>,
+    child: Option<ChildGuard>,
     /// How often the node has been started.
     pub(crate) starts: u32,
 }
@@ -49,7 +47,7 @@ impl Process {
     ) -> Self {
         std::fs::create_dir_all(directory).expect("a directory for the node");
         let (name, directory) = (name.to_owned(), directory.to_owned());
-        let http = (Ipv4Addr::LOCALHOST, free_port()).into();
+        let http = free_address();
         Self {
             name,
             grpc,
@@ -89,7 +87,8 @@ impl Process {
         assert!(self.child.is_none(), "{} runs already", self.name);
         self.starts += 1;
         let log = File::create(self.log()).expect("a file for the log");
-        let child = Command::new(&self.program)
+        let mut command = Command::new(&self.program);
+        command
             .arg("serve")
             .current_dir(&self.directory)
             .env_clear()
@@ -103,17 +102,16 @@ impl Process {
             .env("LOGGING_FILE_NAME", "")
             .stdout(log.try_clone().expect("a file"))
             .stderr(log)
-            .stdin(Stdio::null())
-            .spawn()
-            .expect("the program is built");
-        self.child = Some(child);
+            .stdin(Stdio::null());
+        self.child = Some(ChildGuard::spawn(&mut command));
     }
 
     /// Waits until the node is ready.
     pub(crate) async fn ready(&mut self) {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        // On a starved machine, a new cluster needs many elections.
+        let deadline = Instant::now() + 4 * WAIT_TIMEOUT;
         loop {
-            if let Some(status) = self.child.as_mut().and_then(|child| child.try_wait().ok()?) {
+            if let Some(status) = self.child.as_mut().and_then(ChildGuard::exit_status) {
                 panic!(
                     "{} ended with {status} instead of getting ready:\n{}",
                     self.name,
@@ -140,7 +138,7 @@ impl Process {
     }
 
     pub(crate) fn pid(&self) -> Option<u32> {
-        self.child.as_ref().map(Child::id)
+        self.child.as_ref().map(|child| child.id())
     }
 
     pub(crate) fn is_running(&self) -> bool {
@@ -172,7 +170,7 @@ impl Process {
     /// True if the process has exited.
     pub(crate) fn has_ended(&mut self) -> bool {
         let child = self.child.as_mut().expect("it was started");
-        child.try_wait().expect("it is ours").is_some()
+        child.exit_status().is_some()
     }
 
     /// Returns the path of a file in the node's working directory.
@@ -191,7 +189,7 @@ impl Process {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         let child = self.child.as_mut().expect("it runs");
         loop {
-            if let Some(status) = child.try_wait().expect("it is ours") {
+            if let Some(status) = child.exit_status() {
                 self.child = None;
                 return status;
             }
@@ -203,7 +201,7 @@ impl Process {
     /// Sends a signal without waiting, so that several nodes can be killed simultaneously.
     pub(crate) fn signal(&self, signal: Signal) {
         let child = self.child.as_ref().unwrap_or_else(|| panic!("{} does not run", self.name));
-        kill_process(Pid::from_child(child), signal).expect("it is ours");
+        child.signal(signal);
     }
 
     /// Waits for a killed process to exit.
@@ -235,15 +233,6 @@ impl Process {
     }
 }
 
-impl Drop for Process {
-    fn drop(&mut self) {
-        if let Some(child) = &mut self.child {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-}
-
 /// Connects to a node, or returns `None` if it is not listening. Requests on the channel time out
 /// after `ANSWER_MAX`.
 pub(crate) async fn channel(grpc: SocketAddr) -> Option<Channel> {
@@ -254,26 +243,4 @@ pub(crate) async fn channel(grpc: SocketAddr) -> Option<Channel> {
 /// Returns an admin client.
 pub(crate) async fn admin(grpc: SocketAddr) -> Option<AdminServiceClient<Channel>> {
     channel(grpc).await.map(AdminServiceClient::new)
-}
-
-/// Port range for test nodes. It is below the ephemeral range, so that a restarted node finds its
-/// port still free.
-const PORTS: (u16, u16) = (20_000, 31_999);
-
-/// Returns a free port of this machine.
-pub(crate) fn free_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let (first, last) = PORTS;
-    let count = last - first + 1;
-    for _ in 0..count {
-        // Concurrent test processes start searching at different offsets in the port range, to
-        // avoid choosing the same port.
-        let offset = std::process::id().wrapping_mul(97) % u32::from(count);
-        let offset = u16::try_from(offset).expect("it is below a u16");
-        let port = first + (offset + NEXT.fetch_add(1, Ordering::Relaxed)) % count;
-        if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
-            return port;
-        }
-    }
-    panic!("no port of {first} to {last} is free");
 }

@@ -136,7 +136,7 @@ async fn watch_leaves_a_frozen_node_and_browsers_retry_without_a_quorum() {
     watch.next().await.expect("the first token");
     cluster.nodes[0].pause();
     // Without heartbeats, HTTP/2 keepalive would take 40 seconds.
-    let resumed = timeout(Duration::from_secs(25), watch.next()).await.expect("it fails over");
+    let resumed = timeout(WAIT_TIMEOUT, watch.next()).await.expect("it fails over");
     assert!(!resumed.expect("no error").token.is_empty());
 
     cluster.kill_node(0);

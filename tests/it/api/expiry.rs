@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use kvstore::proto::v1::{BatchPutRequest, PutRequest, RangeRequest, WatchRequest};
+use rustix::process::Signal;
 use tokio::time::sleep;
 
 use crate::support::node::{TestNode, eventually, get, put};
@@ -19,7 +20,7 @@ async fn ttl_of(node: &Program, key: &str) -> u32 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_that_expired_during_a_stop_are_gone_at_the_first_read() {
-    for signal in ["-TERM", "-KILL"] {
+    for signal in [Signal::TERM, Signal::KILL] {
         let directory = tempfile::tempdir().expect("a directory");
         let node = Program::start(directory.path(), &[]);
         let (mut client, started) = (node.client().await, Instant::now());
@@ -41,9 +42,9 @@ async fn keys_that_expired_during_a_stop_are_gone_at_the_first_read() {
 
         let node = Program::start(directory.path(), &[]);
         let page = node.client().await.range(RangeRequest::default()).await.expect("a page");
-        assert_eq!(page.into_inner().items.len(), 1, "{signal}");
+        assert_eq!(page.into_inner().items.len(), 1, "{signal:?}");
         let passed = u64::from(1_000 - ttl_of(&node, "long").await);
-        assert!((2..=started.elapsed().as_secs() + 1).contains(&passed), "{signal}: {passed} s");
+        assert!((2..=started.elapsed().as_secs() + 1).contains(&passed), "{signal:?}: {passed} s");
     }
 }
 
@@ -55,7 +56,7 @@ async fn ttl_pauses_but_does_not_grow_if_downtime_is_ignored() {
     let started = Instant::now();
     node.client().await.put(put_for("k", 1_000)).await.expect("stored");
     eventually("the ttl counts down", || async { ttl_of(&node, "k").await <= 998 }).await;
-    node.signal("-TERM");
+    node.signal(Signal::TERM);
     node.wait();
     sleep(Duration::from_secs(3)).await;
 

@@ -3,7 +3,6 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::time::Duration;
 
 use reqwest::{Client, Method};
 use serde_json::{Value, json};
@@ -307,7 +306,7 @@ async fn the_description_names_servers_tags_and_operations() {
     // Every documented path without parameters is served.
     for path in paths.keys().filter(|path| !path.contains('{')) {
         let request = Client::new().request(Method::GET, node.url(path));
-        let status = request.timeout(Duration::from_secs(10)).send().await.expect(path).status();
+        let status = request.timeout(WAIT_TIMEOUT).send().await.expect(path).status();
         // A GET of a POST-only path may be interpreted as a key lookup.
         let expected = match path.as_str() {
             path if paths[path].get("get").is_some() => 200,

@@ -96,9 +96,9 @@ async fn a_scan_ends_at_its_deadline() {
         client.put(put(format!("k/{number}"), value.as_str())).await.expect("stored");
     }
     let mut request = tonic::Request::new(ScanRequest::default());
-    request.set_timeout(std::time::Duration::from_millis(300));
+    request.set_timeout(std::time::Duration::from_secs(2));
     let mut items = client.scan(request).await.expect("it begins").into_inner();
-    tokio::time::sleep(std::time::Duration::from_millis(400)).await;
+    tokio::time::sleep(std::time::Duration::from_millis(2_100)).await;
     let ended = tokio::time::timeout(WAIT_TIMEOUT, async {
         loop {
             match items.message().await {

@@ -10,6 +10,7 @@ use kvstore::proto::v1::{
 use serde_json::{Value, json};
 use tonic::Streaming;
 
+use crate::harness::ChildGuard;
 use crate::support::cli::program;
 use crate::support::node::{TestNode, WAIT_TIMEOUT, eventually, put, reason};
 
@@ -234,7 +235,7 @@ async fn command_prints_changes_and_ends_with_its_node() {
     let mut command = program();
     command.args(["watch", "--prefix", "a/", "--state", "--timeout", "2s"]);
     command.args(["--endpoint", &node.grpc_url()]).stdout(Stdio::piped()).stderr(Stdio::null());
-    let mut child = command.spawn().expect("it starts");
+    let mut child = ChildGuard::spawn(&mut command);
     let mut lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
     let mut line = || -> Value {
         loop {
@@ -251,7 +252,7 @@ async fn command_prints_changes_and_ends_with_its_node() {
     assert_eq!((&change["kind"], &change["value"]), (&json!("put"), &json!(2)));
     drop(client);
     // Open watches do not delay the shutdown.
-    tokio::time::timeout(WAIT_TIMEOUT / 2, node.stop()).await.expect("it stops soon");
+    tokio::time::timeout(WAIT_TIMEOUT, node.stop()).await.expect("it stops");
     let ended = tokio::task::spawn_blocking(move || child.wait());
     let ended = tokio::time::timeout(Duration::from_mins(1), ended).await.expect("it gives up");
     assert!(!ended.expect("no panic").expect("it ends").success());

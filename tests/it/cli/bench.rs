@@ -4,6 +4,8 @@
 use clap::Parser;
 use kvstore::bench::{self, Error};
 
+use crate::harness::ports::free_address;
+use crate::harness::program;
 use crate::support::node::{TestNode, get, put};
 
 #[derive(Parser)]
@@ -94,7 +96,8 @@ async fn unreachable_server_or_low_stream_limit_is_reported_before_the_load() {
     let error = run(&node, &["--in-flight", "6"]).await.expect_err("too many for one connection");
     assert!(error.is_usage() && error.to_string().contains("more --connections"), "{error}");
     run(&node, &["--in-flight", "6", "--connections", "2"]).await.expect("three for each");
-    let nobody = ["--endpoint", "127.0.0.1:1", "--no-preload"];
+    let address = free_address().to_string();
+    let nobody = ["--endpoint", &address, "--no-preload"];
     let args = Program::try_parse_from(["bench"].iter().chain(&nobody)).expect("legal").args;
     let measure = move || bench::run(&args, &mut Vec::new());
     let error = tokio::task::spawn_blocking(measure).await.expect("it does not panic");
@@ -103,11 +106,10 @@ async fn unreachable_server_or_low_stream_limit_is_reported_before_the_load() {
 
 #[test]
 fn one_command_starts_a_server_measures_it_and_stops_it() {
-    let words = ["bench", "--self", "--keys", "500", "--duration", "100ms", "--warmup", "0s"];
-    let output = std::process::Command::new(env!("CARGO_BIN_EXE_kvstore"))
+    let words = ["bench", "--self", "--keys", "500", "--duration", "1s", "--warmup", "0s"];
+    let output = program()
         .args(words)
         .args(["--echo", "--rounds", "1", "--output", "json", "--seed", "5"])
-        .env_clear()
         .output()
         .expect("the program is built");
     let error = String::from_utf8_lossy(&output.stderr);
@@ -121,12 +123,10 @@ fn one_command_starts_a_server_measures_it_and_stops_it() {
 
 #[test]
 fn usage_error_and_failed_run_have_different_exit_codes() {
-    let run = |words: &[&str]| {
-        let mut program = std::process::Command::new(env!("CARGO_BIN_EXE_kvstore"));
-        program.arg("bench").args(words).output().expect("the program is built")
-    };
+    let run =
+        |words: &[&str]| program().arg("bench").args(words).output().expect("the program is built");
     let usage = run(&["--transport", "rest", "--echo"]);
     assert_eq!(usage.status.code(), Some(2), "{usage:?}");
-    let failed = run(&["--endpoint", "127.0.0.1:1"]);
+    let failed = run(&["--endpoint", &free_address().to_string()]);
     assert_eq!(failed.status.code(), Some(1), "{failed:?}");
 }

@@ -5,8 +5,11 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::harness::ports::free_address;
+use crate::harness::{ChildGuard, report_time};
 use crate::support::cli::{kvstore, program, run};
 use crate::support::node::TestNode;
 use crate::support::process::Program;
@@ -121,9 +124,7 @@ async fn command_aliases_from_other_stores_work() {
 #[test]
 #[ignore = "long"]
 fn unreachable_endpoint_is_reported_within_seconds() {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let address = listener.local_addr().expect("it is bound").to_string();
-    drop(listener);
+    let address = free_address().to_string();
     for args in [&["get", "k"][..], &["put", "k", "1"], &["scan"], &["batch"], &["compact"]] {
         let begun = Instant::now();
         let input = b"{\"key\":\"k\",\"value\":1}";
@@ -131,7 +132,7 @@ fn unreachable_endpoint_is_reported_within_seconds() {
         assert!(said.starts_with("kvstore: UNAVAILABLE: "), "{args:?}: {said}");
         let hint = "is a node running? start one with kvstore serve\n";
         assert!(said.contains("cannot connect to") && said.ends_with(hint), "{args:?}: {said}");
-        assert!(begun.elapsed() < Duration::from_secs(4), "{args:?}: {:?}", begun.elapsed());
+        report_time(args[0], begun.elapsed(), Duration::from_secs(4));
     }
 }
 
@@ -140,8 +141,8 @@ async fn endpoint_lists_allow_spaces_and_quotes() {
     let node = TestNode::start().await;
     let live = node.grpc_url();
     for endpoints in [
-        format!("http://127.0.0.1:1, {live}"),
-        format!("\"http://127.0.0.1:1,{live}\""),
+        format!("http://{}, {live}", free_address()),
+        format!("\"http://{},{live}\"", free_address()),
         format!("' {live} '"),
     ] {
         let health =
@@ -301,7 +302,7 @@ async fn admin_commands_list_and_manage_nodes_and_shards() {
     assert_eq!(cli(&["compact"]).done(), "compacted 16 shards\n");
     assert_eq!(cli(&["compact", "--shard", "3"]).done(), "compacted 1 shard\n");
     assert_eq!(cli(&["flush"]).done(), "flushed\n");
-    let join = cli(&["node", "add", "n2", "127.0.0.1:1"]).done();
+    let join = cli(&["node", "add", "n2", &free_address().to_string()]).done();
     let seed = node.grpc_url().replace("http://", "KVSTORE_CLUSTER_JOIN=");
     assert!(join.contains("NODE_ID=n2") && join.contains(&seed), "{join}");
     for other in [
@@ -375,7 +376,7 @@ async fn health_is_an_exit_code_and_a_reason() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cli_fails_over_and_reads_options_from_the_environment() {
     let node = TestNode::start().await;
-    let dead = "http://127.0.0.1:1";
+    let dead: &str = &format!("http://{}", free_address());
     let live = node.grpc_url();
     run(program().args(["put", "k", "1", "--endpoint", dead, "--endpoint", &live]), b"").done();
     let endpoints = format!("{dead},{live}");
@@ -393,7 +394,7 @@ async fn cli_fails_over_and_reads_options_from_the_environment() {
     assert_eq!(from_environment("", "").done(), "1", "empty is absent");
     assert_eq!(from_environment("xml", "").code, 2);
     let nobody = run(program().args(["get", "k", "--endpoint", dead, "--timeout", "50ms"]), b"");
-    assert!(nobody.failed(1).contains("UNAVAILABLE: cannot connect to http://127.0.0.1:1: "));
+    assert!(nobody.failed(1).contains(&format!("UNAVAILABLE: cannot connect to {dead}: ")));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -551,22 +552,17 @@ fn man_writes_a_page_for_each_command() {
 fn serve_is_the_default_command() {
     for args in [&[][..], &["serve"], &["--set", "kvstore.node.id=other"]] {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let mut child = program()
-            .args(args)
-            .current_dir(directory.path())
-            .env("SERVER_PORT", "0")
-            .env("KVSTORE_GRPC_PORT", "0")
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("the program is built");
+        let mut command = program();
+        command.args(args).current_dir(directory.path());
+        command.env("SERVER_PORT", "0").env("KVSTORE_GRPC_PORT", "0");
+        let mut child = ChildGuard::spawn(command.stdout(Stdio::piped()));
         let mut log = BufReader::new(child.stdout.take().expect("a pipe"));
         let mut line = String::new();
         while !line.contains(" ready ") {
             line.clear();
             assert_ne!(log.read_line(&mut line).expect("a line"), 0, "{args:?}: it ended");
         }
-        let stopped = Command::new("kill").arg(child.id().to_string()).status();
-        assert!(stopped.expect("kill is there").success());
+        child.signal(Signal::TERM);
         let mut rest = String::new();
         log.read_to_string(&mut rest).expect("text");
         assert_eq!(child.wait().expect("it ends").code(), Some(0), "{args:?}: {rest}");

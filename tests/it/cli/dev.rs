@@ -7,11 +7,12 @@ use std::process::{Child, Command, Output, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
-use crate::support::ports::free_ports;
+use crate::harness::ports::free_ports;
+use crate::harness::program;
 
 fn kvstore(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_kvstore"));
-    command.args(arguments).env_clear();
+    let mut command = program();
+    command.args(arguments);
     command
 }
 

@@ -7,6 +7,7 @@ use std::time::{Instant, SystemTime};
 
 use kvstore::proto::v1::DeleteRequest;
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::compatibility::released_data::{RELEASES, stored, unpacked};
@@ -180,7 +181,7 @@ async fn dump_after_kill_9_has_every_acknowledged_write() {
                 assert!(Instant::now() < deadline, "the load makes no progress");
                 tokio::time::sleep(std::time::Duration::from_millis(1)).await;
             }
-            node.signal("-9");
+            node.signal(Signal::KILL);
         };
         let url = || node.grpc.clone();
         let load = |writer| store(url(), writer, &acknowledged);
@@ -222,7 +223,7 @@ async fn dump_round_trips_through_batch() {
         run(program().args(args).env("KVSTORE_ENDPOINTS", url), input)
     };
     assert_eq!(client(&node.grpc, &["batch"], lines).code, 0);
-    node.signal("-9");
+    node.signal(Signal::KILL);
     node.wait();
     let dump = engine(&["dump", directory.path().join("data").to_str().expect("text")]).done();
     assert_eq!(dump.lines().count(), 3, "{dump}");

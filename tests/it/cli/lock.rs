@@ -4,15 +4,16 @@ use std::future::{pending, ready};
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::sync::mpsc::{Receiver, sync_channel};
 
 use kvstore::net::{Client, Endpoint};
 use kvstore::proto::v1::item::Content;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tokio::time::timeout;
 
 use crate::cli::documents::cli;
+use crate::harness::{ChildGuard, PROGRAM};
 use crate::support::cli::{kvstore, program};
 use crate::support::node::{TestNode, WAIT_TIMEOUT, eventually, get};
 use crate::support::process::Program;
@@ -22,7 +23,7 @@ const DAEMON: &str = "trap '' TERM; (setsid sleep 120 & echo $!)";
 
 /// A `kvstore` command in the background. Scripts find the binary in `$KV`.
 pub(crate) struct Running {
-    child: Child,
+    child: ChildGuard,
     lines: Receiver<String>,
 }
 
@@ -34,11 +35,11 @@ impl Running {
     fn at(endpoint: &str, line: &str, more: &[&str]) -> Self {
         let mut command = program();
         command.args(["--endpoint", endpoint]).args(line.split(' ')).args(more);
-        command.env("KV", env!("CARGO_BIN_EXE_kvstore")).env("PATH", "/usr/bin:/bin");
+        command.env("KV", PROGRAM).env("PATH", "/usr/bin:/bin");
         // Nested calls must not reach the default address even if `--endpoint` is not passed on.
         command.env("KVSTORE_ENDPOINTS", "not an address");
         command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().expect("the program is built");
+        let mut child = ChildGuard::spawn(&mut command);
         let stdout = BufReader::new(child.stdout.take().expect("a pipe"));
         let (sender, lines) = sync_channel(16);
         std::thread::spawn(move || {
@@ -52,7 +53,7 @@ impl Running {
     }
 
     fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).expect("the process exists");
+        self.child.signal(signal);
     }
 
     /// Lets the script continue past `read`.
@@ -61,18 +62,8 @@ impl Running {
     }
 
     async fn code(&mut self) -> Option<i32> {
-        eventually("the process exits", || {
-            ready(self.child.try_wait().expect("a child").is_some())
-        })
-        .await;
+        eventually("the process exits", || ready(self.child.exit_status().is_some())).await;
         self.child.wait().expect("a child").code()
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -168,7 +159,7 @@ async fn command_is_stopped_when_the_node_freezes() {
         &[&format!("{DAEMON}; read go")],
     );
     let daemon = holder.line();
-    node.signal("-STOP");
+    node.signal(Signal::STOP);
     assert_eq!(holder.code().await, Some(125));
     assert!(!is_running(&daemon));
 }

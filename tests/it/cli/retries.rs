@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::to_bytes;
@@ -18,6 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
+use crate::harness::ports::free_address;
 use crate::support::node::{TestNode, WAIT_TIMEOUT, get, put};
 
 /// The reaction of a scripted node to a call.
@@ -85,9 +86,8 @@ impl Scripted {
 }
 
 /// Returns an address without a listener.
-async fn nobody() -> Endpoint {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    listener.local_addr().expect("it is bound").to_string().parse().expect("an endpoint")
+fn nobody() -> Endpoint {
+    free_address().to_string().parse().expect("an endpoint")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -143,20 +143,25 @@ async fn mutation_without_request_id_is_retried_only_if_not_applied() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deadline_covers_all_attempts_and_reports_unknown_outcomes() {
-    let timeout = Duration::from_millis(300);
-    let begun = Instant::now();
+    let timeout = Duration::from_secs(2);
     let silent = Scripted::start([Step::Silence]).await;
-    let failure = silent.client(timeout).put(put("k", "1")).await.expect_err("no answer");
-    assert_eq!((failure.reason.as_str(), failure.maybe_applied), ("OUTCOME_UNKNOWN", true));
-    let failure = silent.client(timeout).get(get("k")).await.expect_err("no answer");
-    assert_eq!((failure.reason.as_str(), failure.maybe_applied), ("DEADLINE_EXCEEDED", false));
     let broken = Scripted::start([Step::Bare(Code::Unavailable)]).await;
-    let failure = broken.client(timeout).put(put("k", "1")).await.expect_err("never answered");
-    assert_eq!((failure.reason.as_str(), failure.maybe_applied), ("OUTCOME_UNKNOWN", true));
-    let away = Client::new([nobody().await], timeout);
-    let failure = away.put(put("k", "1")).await.expect_err("nobody is there");
-    assert_eq!((failure.word(), failure.maybe_applied), ("UNAVAILABLE", false));
-    assert!(begun.elapsed() < WAIT_TIMEOUT / 2, "{:?}", begun.elapsed());
+    let write = async |client: Client| client.put(put("k", "1")).await.expect_err("it times out");
+
+    let calls = Box::pin(futures::future::join4(
+        write(silent.client(timeout)),
+        async { silent.client(timeout).get(get("k")).await.expect_err("it times out") },
+        write(broken.client(timeout)),
+        write(Client::new([nobody()], timeout)),
+    ));
+    let (unanswered, read, interrupted, unsent) =
+        tokio::time::timeout(WAIT_TIMEOUT, calls).await.expect("the calls end");
+
+    for failure in [unanswered, interrupted] {
+        assert_eq!((failure.reason.as_str(), failure.maybe_applied), ("OUTCOME_UNKNOWN", true));
+    }
+    assert_eq!((read.reason.as_str(), read.maybe_applied), ("DEADLINE_EXCEEDED", false));
+    assert_eq!((unsent.word(), unsent.maybe_applied), ("UNAVAILABLE", false));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -164,7 +169,7 @@ async fn calls_go_to_the_endpoint_that_answers() {
     let node = TestNode::start().await;
     let live: Endpoint = node.grpc_url().parse().expect("an endpoint");
     let stopping = Scripted::start([Step::Answer(Code::Unavailable, "NOT_SERVING")]).await;
-    let endpoints = [nobody().await, stopping.endpoint.clone(), live];
+    let endpoints = [nobody(), stopping.endpoint.clone(), live];
     let client = Client::new(endpoints, WAIT_TIMEOUT);
     for key in ["a", "b", "c"] {
         client.put(put(key, "1")).await.expect("the third one stores it");

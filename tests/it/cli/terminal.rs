@@ -1,32 +1,27 @@
 //! Tests the binary on a terminal: confirmation prompts, colours, escaping, and hangup.
 //!
-//! `script` (util-linux) provides the pseudo-terminal. Without it the tests are inconclusive.
+//! `script` (util-linux) provides the pseudo-terminal. The tests fail without it.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Command, Stdio};
 
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
+use rustix::process::{Pid, Signal, kill_process};
 
+use crate::harness::PROGRAM;
 use crate::server::signals::wait_for;
 use crate::support::cli::{kvstore, program};
 use crate::support::node::{TestNode, get, put};
 
-/// Starts the binary with `arguments` on a new pseudo-terminal. Returns `None` if the `script`
-/// utility is not installed.
-fn on_terminal(arguments: &str, prepare: impl FnOnce(&mut Command)) -> Option<Child> {
-    let line = format!("exec '{}' {arguments}", env!("CARGO_BIN_EXE_kvstore"));
+/// Starts the binary with `arguments` on a new pseudo-terminal.
+fn on_terminal(arguments: &str, prepare: impl FnOnce(&mut Command)) -> Child {
+    let line = format!("exec '{PROGRAM}' {arguments}");
     let mut script = Command::new("script");
     script.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
     script.env_clear().env("SHELL", "/bin/sh").env("TERM", "xterm");
     script.stdin(Stdio::piped()).stdout(Stdio::piped());
     prepare(&mut script);
-    match script.spawn() {
-        Ok(child) => Some(child),
-        Err(error) => {
-            println!("inconclusive: script (util-linux) does not run: {error}");
-            None
-        }
-    }
+    script.spawn().expect("the terminal tests need `script`; install util-linux")
 }
 
 /// Types `typed` into the terminal, and returns the command's exit code and output.
@@ -47,7 +42,7 @@ async fn prefix_delete_asks_for_confirmation() {
     }
     for (typed, code, left) in [("n\n", 1, true), ("\n", 1, true), ("y\n", 0, false)] {
         let to_node = |script: &mut Command| _ = script.env("KVSTORE_ENDPOINTS", node.grpc_url());
-        let Some(script) = on_terminal("delete --prefix a/", to_node) else { return };
+        let script = on_terminal("delete --prefix a/", to_node);
         let (ended, shown) = said(script, typed);
         assert!(shown.contains("delete 2 keys that begin with \"a/\"? [y/N] "), "{shown}");
         assert_eq!(ended, Some(code), "{typed:?}: {shown}");
@@ -66,7 +61,7 @@ fn errors_have_colours_unless_no_color_is_set() {
         for (value, coloured) in [(None, true), (Some("1"), false)] {
             let set =
                 |script: &mut Command| _ = script.envs(value.map(|value| ("NO_COLOR", value)));
-            let Some(script) = on_terminal(arguments, set) else { return };
+            let script = on_terminal(arguments, set);
             let (_, shown) = said(script, "");
             assert_eq!(shown.contains("\x1b["), coloured, "{arguments}: {shown:?}");
         }
@@ -92,7 +87,7 @@ async fn node_with_control_characters() -> TestNode {
 }
 
 /// Starts a client command for `node` on a terminal, without colours.
-fn client_on_terminal(node: &TestNode, arguments: &str) -> Option<Child> {
+fn client_on_terminal(node: &TestNode, arguments: &str) -> Child {
     on_terminal(arguments, |script| {
         script.env("KVSTORE_ENDPOINTS", node.grpc_url()).env("NO_COLOR", "1");
     })
@@ -125,7 +120,7 @@ async fn stored_control_characters_are_escaped_on_a_terminal_and_exact_in_a_pipe
         (&format!("get 'no-{HOSTILE_KEY}'"), "KEY_NOT_FOUND"),
         (&format!("put a '@{HOSTILE_KEY}'"), key),
     ] {
-        let Some(script) = client_on_terminal(&node, arguments) else { return };
+        let script = client_on_terminal(&node, arguments);
         assert_escaped(&said(script, "").1, expected);
     }
 }
@@ -147,7 +142,7 @@ async fn watch_escapes_control_characters_only_on_a_terminal() {
     let line = first_line(piped.stdout(Stdio::piped()).spawn().expect("the program is built"));
     assert!(line.contains(HOSTILE_VALUE), "{line:?}");
 
-    let Some(script) = client_on_terminal(&node, "watch --prefix k --state") else { return };
+    let script = client_on_terminal(&node, "watch --prefix k --state");
     let line = first_line(script);
     assert_escaped(&line, r#""value":"\u009b31m\u007f""#);
     let event: serde_json::Value = serde_json::from_str(&line).expect("it is still JSON");
@@ -155,19 +150,12 @@ async fn watch_escapes_control_characters_only_on_a_terminal() {
 }
 
 /// Kills the node if the test fails, because the node is orphaned once its terminal closes.
-struct Orphan(String);
-
-impl Orphan {
-    fn signal(&self, signal: &str) {
-        let sent = Command::new("kill").args([signal, self.0.trim()]).status();
-        assert!(sent.expect("kill is there").success());
-    }
-}
+struct Orphan(Pid);
 
 impl Drop for Orphan {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let _ = Command::new("kill").args(["-KILL", self.0.trim()]).status();
+            let _ = kill_process(self.0, Signal::KILL);
         }
     }
 }
@@ -178,10 +166,11 @@ async fn node_outlives_its_terminal() {
     let log = directory.path().join("kv.log");
     let arguments = "serve --port 0 --grpc-port 0 --data-dir d --set logging.file.name=kv.log";
     let there = |script: &mut Command| _ = script.current_dir(directory.path());
-    let Some(mut script) = on_terminal(arguments, there) else { return };
+    let mut script = on_terminal(arguments, there);
     wait_for(&log, "ready");
     let children = format!("/proc/{0}/task/{0}/children", script.id());
-    let node = Orphan(std::fs::read_to_string(children).expect("procfs lists them"));
+    let pid = std::fs::read_to_string(children).expect("procfs lists them");
+    let node = Orphan(pid.trim().parse().ok().and_then(Pid::from_raw).expect("a process id"));
     script.kill().expect("it is ours");
     script.wait().expect("it ends");
     wait_for(&log, "SIGHUP");
@@ -190,6 +179,6 @@ async fn node_outlives_its_terminal() {
     let url = format!("http://{}", address.expect("it says where it listens"));
     let mut client = KvServiceClient::connect(url).await.expect("it listens");
     client.put(put("k", "1")).await.expect("the node still serves");
-    node.signal("-TERM");
+    kill_process(node.0, Signal::TERM).expect("the node runs");
     wait_for(&log, "stopped");
 }

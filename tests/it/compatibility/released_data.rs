@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use base64::Engine as _;
@@ -18,8 +18,10 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use tempfile::TempDir;
 
+use crate::harness::ChildGuard;
+use crate::harness::ports::free_port;
 use crate::support::node::WAIT_TIMEOUT;
-use crate::support::ports::free_port;
+use crate::support::process::serve;
 
 /// The releases whose data directories are kept as fixtures, identified by commit hash.
 pub(crate) const RELEASES: [&str; 3] = ["b71431e", "1ecc62f", "882a3aa1"];
@@ -78,7 +80,7 @@ fn document(found: Item) -> (String, Document) {
 
 /// A node of this release. Dropping it kills it.
 struct Node {
-    child: Child,
+    child: ChildGuard,
     grpc: u16,
 }
 
@@ -87,37 +89,29 @@ impl Node {
         let own = [
             format!("kvstore.storage.data-dir={}", data.display()),
             format!("kvstore.grpc.port={grpc}"),
-            "server.port=0".to_owned(),
             SHARDS.to_owned(),
         ];
-        let set = own.iter().chain(settings).flat_map(|setting| ["--set", setting]);
-        let child = Command::new(env!("CARGO_BIN_EXE_kvstore"))
-            .arg("serve")
-            .args(set)
-            .current_dir(data)
-            .env_clear()
-            .stdout(Stdio::null())
-            .spawn()
-            .expect("the program is built");
+        let settings: Vec<_> = own.iter().chain(settings).map(String::as_str).collect();
+        let child = ChildGuard::spawn(serve(data, &settings).stdout(Stdio::null()));
         Self { child, grpc }
     }
 
     /// Returns all documents, retrying until the node responds.
     async fn documents(&mut self) -> BTreeMap<String, Document> {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let deadline = Instant::now() + 4 * WAIT_TIMEOUT;
         loop {
             match self.range(Consistency::Linearizable).await {
                 Ok(documents) => return documents,
                 Err(error) => assert!(Instant::now() < deadline, "no answer: {error}"),
             }
-            assert!(self.child.try_wait().expect("it is ours").is_none(), "the node ended");
+            assert!(self.child.exit_status().is_none(), "the node ended");
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
     }
 
     /// Waits until the node is a voter in every shard and no replica is moving.
     async fn holds_every_shard(&self) {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let deadline = Instant::now() + 4 * WAIT_TIMEOUT;
         loop {
             if let Ok(mut admin) = AdminServiceClient::connect(self.url()).await
                 && let Ok(shards) = admin.list_shards(ListShardsRequest {}).await
@@ -149,13 +143,6 @@ impl Node {
         let page = client.range(request).await?.into_inner();
         assert_eq!(page.next_page_token, "");
         Ok(page.items.into_iter().map(document).collect())
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -246,7 +233,7 @@ async fn cluster_of_an_earlier_release_opens_intact_at_new_addresses() {
         }
 
         // Healthy replicas that the earlier release wrote must pass a consistency check.
-        let (url, deadline) = (nodes[0].url(), Instant::now() + WAIT_TIMEOUT);
+        let (url, deadline) = (nodes[0].url(), Instant::now() + 4 * WAIT_TIMEOUT);
         loop {
             let [_, check] = [&["upgrade", "--now"][..], &["check"]].map(|arguments| {
                 let mut command = crate::support::cli::program();

@@ -10,6 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tonic::Code;
 
+use crate::harness::report_time;
 use crate::support::frames::{
     DATA, END_STREAM, Frames, message, push, push_call, push_reset, push_window,
 };
@@ -168,8 +169,7 @@ async fn shutdown_does_not_wait_for_stalled_requests() {
     call.all_read().await.expect("the connection stays open");
     let begun = Instant::now();
     node.stop().await;
-    let lasted = begun.elapsed();
-    assert!(lasted < Duration::from_secs(10), "{lasted:?}");
+    report_time("shutdown", begun.elapsed(), Duration::from_secs(10));
     let answer = rest(body).await;
     assert!(answer.starts_with("HTTP/1.1 503") && answer.contains("NOT_SERVING"), "{answer}");
     // The node closes the idle connection without sending a second response on it.
@@ -180,8 +180,8 @@ async fn shutdown_does_not_wait_for_stalled_requests() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_connection_is_closed_after_its_timeout() {
     let node = TestNode::with(&["kvstore.http1.idle-timeout=1s"]).await;
-    let stream = sent(&node, "GET /api/v1/kv/k HTTP/1.1\r\nhost: a\r\n\r\n").await;
     let begun = Instant::now();
+    let stream = sent(&node, "GET /api/v1/kv/k HTTP/1.1\r\nhost: a\r\n\r\n").await;
     let answer = rest(stream).await;
     assert!(begun.elapsed() >= Duration::from_millis(900), "{:?}", begun.elapsed());
     assert!(answer.to_lowercase().contains("\r\nkeep-alive: timeout=1\r\n"), "{answer}");

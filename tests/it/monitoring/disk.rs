@@ -5,6 +5,7 @@ use std::process::Command;
 use kvstore::proto::admin::StatusRequest;
 use kvstore::proto::v1::StatsRequest;
 
+use crate::harness::ports::free_address;
 use crate::support::node::{TestNode, eventually, put};
 
 /// Returns the bytes that `du` counts in the data directory of `node`.
@@ -66,7 +67,8 @@ async fn standalone_node_reports_its_disk_usage() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_reports_its_disk_usage() {
-    let node = TestNode::with(&["kvstore.cluster.members=node1=127.0.0.1:9090"]).await;
+    let members = format!("kvstore.cluster.members=node1={}", free_address());
+    let node = TestNode::with(&[&members]).await;
     let client = node.client().await;
     eventually("the member takes writes", || {
         let mut client = client.clone();

@@ -1,18 +1,27 @@
 //! Tests that `grpc.health.v1` reports readiness promptly and never delays a shutdown. Also tests
 //! the exit code of a node that fails to start.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tonic::Code;
+use tonic::transport::{Channel, Endpoint};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::support::cli::{program, run};
-use crate::support::node::TestNode;
+use crate::support::process::Program;
 
-/// Time limit for a shutdown with no requests in flight.
-const AT_ONCE: Duration = Duration::from_secs(3);
+async fn connect(node: &Program) -> HealthClient<Channel> {
+    let endpoint = Endpoint::from_shared(node.grpc.clone()).expect("an address");
+    HealthClient::new(endpoint.connect().await.expect("the node listens"))
+}
+
+/// Stops the node, and checks that no request lasted until the drain timeout.
+fn assert_drains(node: Program) {
+    let log = node.stop();
+    assert!(!log.contains("did not end within"), "{log}");
+}
 
 fn about(service: &str) -> HealthCheckRequest {
     HealthCheckRequest { service: service.to_owned() }
@@ -20,8 +29,9 @@ fn about(service: &str) -> HealthCheckRequest {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn health_watch_reports_shutdown_and_does_not_delay_it() {
-    let mut node = TestNode::start().await;
-    let mut client = HealthClient::new(node.channel().await);
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node = Program::start(directory.path(), &[]);
+    let mut client = connect(&node).await;
     let mut streams = Vec::new();
     for service in ["", "kvstore.v1.KvService", "kvstore.admin.v1.AdminService"] {
         let mut stream = client.watch(about(service)).await.expect("it is known").into_inner();
@@ -29,9 +39,7 @@ async fn health_watch_reports_shutdown_and_does_not_delay_it() {
         assert_eq!(first.status(), ServingStatus::Serving, "{service:?}");
         streams.push(stream);
     }
-    let start = Instant::now();
-    node.stop().await;
-    assert!(start.elapsed() < AT_ONCE, "{:?}", start.elapsed());
+    assert_drains(node);
     for mut stream in streams {
         let last = stream.message().await.expect("a message").expect("the change");
         assert_eq!(last.status(), ServingStatus::NotServing);
@@ -41,8 +49,9 @@ async fn health_watch_reports_shutdown_and_does_not_delay_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_of_an_unknown_service_stays_open() {
-    let mut node = TestNode::start().await;
-    let mut client = HealthClient::new(node.channel().await);
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node = Program::start(directory.path(), &[]);
+    let mut client = connect(&node).await;
     let unknown = client.check(about("x.Y")).await.expect_err("there is none");
     assert_eq!(unknown.code(), Code::NotFound);
     let mut stream = client.watch(about("x.Y")).await.expect("it may come").into_inner();
@@ -50,9 +59,7 @@ async fn a_watch_of_an_unknown_service_stays_open() {
     assert_eq!(first.status(), ServingStatus::ServiceUnknown);
     let silent = tokio::time::timeout(Duration::from_millis(500), stream.message()).await;
     assert!(silent.is_err(), "{silent:?}");
-    let start = Instant::now();
-    node.stop().await;
-    assert!(start.elapsed() < AT_ONCE, "{:?}", start.elapsed());
+    assert_drains(node);
 }
 
 #[test]

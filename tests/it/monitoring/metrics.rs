@@ -2,6 +2,7 @@
 //! name says.
 
 use crate::cli::engine::SMALL;
+use crate::harness::ports::free_address;
 use crate::support::cli::{kvstore, program, run};
 use crate::support::node::{TestNode, WAIT_TIMEOUT, eventually, get, put};
 
@@ -58,7 +59,8 @@ async fn lsm_engine_exports_metrics_and_memory_engine_does_not() {
 /// member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn synced_write_updates_the_wal_metrics() {
-    for settings in [&[][..], &["kvstore.cluster.members=node1=127.0.0.1:9090"]] {
+    let members = format!("kvstore.cluster.members=node1={}", free_address());
+    for settings in [&[][..], &[members.as_str()]] {
         let node = TestNode::with(settings).await;
         let mut client = node.client().await;
         eventually("the node takes writes", || {

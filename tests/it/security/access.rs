@@ -10,6 +10,7 @@ use jsonwebtoken::{Algorithm, EncodingKey, Header, get_current_timestamp};
 use kvstore::access::{TokenHash, make_token};
 use rcgen::{KeyPair, PKCS_ED25519};
 use reqwest::{Client, Method};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::support::cli::{Ended, kvstore, program, run};
@@ -235,7 +236,7 @@ async fn jwt_is_accepted_over_grpc_and_rest_until_its_key_is_removed() {
     }
 
     second.publish(&node);
-    server.signal("-HUP");
+    server.signal(Signal::HUP);
     let (old, new) = (first.sign("kv"), second.sign("kv"));
     eventually("the new key", async || rest(&new).await.0 == 200).await;
     assert_eq!(rest(&old).await.0, 401);

@@ -16,6 +16,7 @@ use kvstore::proto::v1::{SessionRequest, WatchRequest};
 use kvstore::util::time::{Clock as _, SystemClock};
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
@@ -108,7 +109,7 @@ async fn removing_a_ca_ends_its_connections_sessions_and_watches() {
     let mut watch = watch.expect("a trusted CA").into_inner();
 
     std::fs::copy(node.path("ca.crt"), node.path("node1/ca.crt")).expect("copied");
-    node.server.signal("-HUP");
+    node.server.signal(Signal::HUP);
     let ended = async {
         session.message().await.expect_err("the session fails");
         while watch.message().await.is_ok_and(|message| message.is_some()) {}
@@ -197,7 +198,7 @@ async fn jwt_subjects_can_be_disabled_and_an_emptied_key_file_revokes_all_tokens
     }
     for (keys, status) in [(r#"{"keys": []}"#, 401), (&signer.key_set(), 200), ("", 401)] {
         std::fs::write(node.path("node1/jwks.json"), keys).expect("written");
-        node.server.signal("-HUP");
+        node.server.signal(Signal::HUP);
         eventually("the reload", async || node.whoami(&admin).await.0 == status).await;
     }
 }
@@ -221,6 +222,6 @@ async fn keys_are_fetched_from_the_issuer_and_follow_its_rotation() {
     *keys.lock() = signers[1].key_set();
     eventually("a fetch for the unknown key", async || node.whoami(&second).await.0 == 200).await;
     *keys.lock() = signers[2].key_set();
-    node.server.signal("-HUP");
+    node.server.signal(Signal::HUP);
     eventually("a fetch on SIGHUP", async || node.whoami(&second).await.0 == 401).await;
 }

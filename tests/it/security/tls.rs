@@ -2,7 +2,7 @@
 //! running cluster.
 
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,19 +11,20 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use kvstore::net::tls::{CallerSecurity, connect_secured};
 use kvstore::net::{Client, Endpoint};
 use kvstore::proto::v1::GetRequest;
+use rustix::process::Signal;
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use tempfile::TempDir;
 
+use crate::harness::ports::free_ports;
 use crate::support::node::{TestNode, WAIT_TIMEOUT, eventually, get, put};
-use crate::support::ports::free_ports;
 use crate::support::process::Program;
 
 /// Runs the program with a security directory.
 fn run(security: Option<&Path>, arguments: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_kvstore"));
-    command.args(arguments).env_clear();
+    let mut command = crate::harness::program();
+    command.args(arguments);
     if let Some(security) = security {
         command.env("KVSTORE_SECURITY_DIR", security);
     }
@@ -176,14 +177,14 @@ async fn certificates_are_rotated_without_a_failed_call() {
     let out = place.path().display().to_string();
     let renewed = run(None, &[&renew[..], &[&out]].concat());
     assert!(renewed.status.success(), "{renewed:?}");
-    program.signal("-HUP");
+    program.signal(Signal::HUP);
     eventually("the new certificate", async || shown(&endpoint, &admin).await != first).await;
 
     // A key that does not match the certificate is never used, however often the node reloads.
     let second = shown(&endpoint, &admin).await;
     std::fs::copy(admin.join("tls.key"), own.join("tls.key")).expect("copied");
     for _ in 0..3 {
-        program.signal("-HUP");
+        program.signal(Signal::HUP);
         assert_eq!(shown(&endpoint, &admin).await, second);
     }
     stop.store(true, Ordering::Relaxed);
@@ -238,7 +239,7 @@ impl Cluster {
 
     fn restart(&mut self, index: usize, settings: &[&str]) {
         let program = self.programs[index].take().expect("it runs");
-        program.signal("-TERM");
+        program.signal(Signal::TERM);
         assert_eq!(program.wait().code(), Some(0));
         self.programs[index] = Some(self.start(index, settings));
     }
@@ -326,7 +327,7 @@ async fn secret_and_ca_are_rotated_while_a_cluster_runs() {
             assert!(told.starts_with(&format!("step {step} of 3: ")), "{made:?}");
             exchanged += 1;
             for (index, program) in cluster.programs.iter().enumerate() {
-                program.as_ref().expect("it runs").signal("-HUP");
+                program.as_ref().expect("it runs").signal(Signal::HUP);
                 let log = place.join(format!("n{index}.log"));
                 eventually("the node uses the files", async || {
                     let log = std::fs::read_to_string(&log).expect("a log");

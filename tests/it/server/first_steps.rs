@@ -4,6 +4,7 @@ use std::net::TcpListener;
 
 use kvstore::proto::v1::WatchRequest;
 
+use crate::harness::program;
 use crate::support::node::{get, put, text};
 use crate::support::process::Program;
 
@@ -26,7 +27,7 @@ fn a_busy_port_names_its_settings_and_leaves_no_data() {
 #[test]
 fn options_of_serve_stand_for_settings() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let config = std::process::Command::new(env!("CARGO_BIN_EXE_kvstore"))
+    let config = program()
         .args([
             "config",
             "--port",
@@ -39,7 +40,6 @@ fn options_of_serve_stand_for_settings() {
             "--join=[::1]:9090",
         ])
         .current_dir(directory.path())
-        .env_clear()
         .env("HOME", "/home/ada")
         .output()
         .expect("the program is built");

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
+use rustix::process::Signal;
 use tonic::Code;
 
 use crate::support::node::{WAIT_TIMEOUT, get, put, text};
@@ -74,7 +75,7 @@ async fn kill_in_rounds(settings: &[&str], rounds: u64) {
             assert!(Instant::now() < deadline, "the load makes no progress in round {round}");
             tokio::time::sleep(Duration::from_micros(200)).await;
         }
-        program.signal("-9");
+        program.signal(Signal::KILL);
         stop.store(true, Ordering::SeqCst);
         for writer in load {
             writer.await.expect("no panic");
@@ -123,12 +124,12 @@ async fn check(program: &Program, acknowledged: &[AtomicU64], round: u64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sigterm_and_sigint_stop_it_with_code_0_and_nothing_is_lost() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    for (round, signal) in ["-TERM", "-INT"].into_iter().enumerate() {
+    for (round, signal) in [Signal::TERM, Signal::INT].into_iter().enumerate() {
         let program = Program::start(directory.path(), &[]);
         let mut client = program.client().await;
         client.put(put(format!("k{round}"), "1")).await.expect("stored");
         program.signal(signal);
-        assert_eq!(program.wait().code(), Some(0), "{signal}");
+        assert_eq!(program.wait().code(), Some(0), "{signal:?}");
     }
     let program = Program::start(directory.path(), &[]);
     let mut client = program.client().await;
@@ -144,7 +145,7 @@ fn a_data_directory_serves_one_process_and_keeps_its_engine() {
     let first = Program::start(directory.path(), &[]);
     let second = Program::try_start(directory.path(), &[]).err().expect("the directory is in use");
     assert!(second.contains("in use"), "{second}");
-    first.signal("-TERM");
+    first.signal(Signal::TERM);
     assert_eq!(first.wait().code(), Some(0));
     let other = ["kvstore.storage.engine=sled"];
     let other = Program::try_start(directory.path(), &other).err().expect("another engine");

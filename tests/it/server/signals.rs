@@ -5,8 +5,11 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
+
+use crate::harness::ChildGuard;
 use crate::support::node::{WAIT_TIMEOUT, put};
-use crate::support::process::Program;
+use crate::support::process::{Program, serve};
 
 /// Waits until the file holds `word`.
 pub(crate) fn wait_for(path: &Path, word: &str) {
@@ -26,11 +29,14 @@ async fn only_stop_signals_terminate_a_node() {
     // the signals that report a program fault, SIGTERM, SIGINT, SIGQUIT, and the signals that pause
     // the process.
     for signal in [1, 10, 12, 13, 14, 16, 24, 25, 26, 27, 29, 30, 34, 64] {
-        program.signal(&format!("-{signal}"));
+        // Use the shell, because rustix has no safe way to name a real-time signal.
+        let sent =
+            Command::new("sh").arg("-c").arg(format!("kill -{signal} {}", program.id())).status();
+        assert!(sent.expect("the shell runs").success());
         let stored = client.put(put(format!("k{signal}"), "1")).await;
         stored.unwrap_or_else(|status| panic!("signal {signal}: {status}"));
     }
-    program.signal("-QUIT");
+    program.signal(Signal::QUIT);
     assert_eq!(program.wait().code(), Some(0));
 }
 
@@ -42,9 +48,9 @@ fn sighup_reopens_the_log() {
     wait_for(&log, "ready");
     std::fs::rename(&log, &old).expect("the log is there");
     std::fs::write(&log, "").expect("a file as logrotate creates it");
-    program.signal("-HUP");
+    program.signal(Signal::HUP);
     wait_for(&log, "SIGHUP");
-    program.signal("-TERM");
+    program.signal(Signal::TERM);
     assert_eq!(program.wait().code(), Some(0));
     wait_for(&log, "stopped");
 }
@@ -52,24 +58,14 @@ fn sighup_reopens_the_log() {
 #[test]
 fn closed_stdout_does_not_block_the_node() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut child = Command::new(env!("CARGO_BIN_EXE_kvstore"))
-        .args(["serve", "--port", "0", "--grpc-port", "0", "--data-dir", "d"])
-        .args(["--set", "logging.file.name=kv.log"])
-        .current_dir(directory.path())
-        .env_clear()
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("the program is built");
+    let mut command = serve(directory.path(), &["logging.file.name=kv.log"]);
+    let mut child = ChildGuard::spawn(command.stdout(Stdio::piped()));
     let mut lines = BufReader::new(child.stdout.take().expect("a pipe")).lines();
     let ready = lines.any(|line| line.is_ok_and(|line| line.contains("ready")));
     drop(lines);
-    let kill = |signal: &str| {
-        let sent = Command::new("kill").args([signal, &child.id().to_string()]).status();
-        assert!(sent.expect("kill is there").success());
-    };
     assert!(ready, "it does not start");
-    kill("-HUP");
+    child.signal(Signal::HUP);
     wait_for(&directory.path().join("kv.log"), "standard output cannot be written");
-    kill("-TERM");
+    child.signal(Signal::TERM);
     assert_eq!(child.wait().expect("it is ours").code(), Some(0));
 }

@@ -116,11 +116,11 @@ async fn key_expires_on_an_idle_node() {
         client.put(PutRequest { ttl: Some(1), ..put("short", "1") }).await.expect("stored");
         client.put(PutRequest { ttl: Some(1), ..put("kept", "1") }).await.expect("stored");
         client.put(put("kept", "2")).await.expect("stored: without ttl it stays");
-        assert_eq!(
-            client.get(get("short")).await.expect("there").into_inner().ttl,
-            Some(1),
-            "{engine}"
-        );
+        // On a busy machine the key may have expired already. An early expiry fails below.
+        match client.get(get("short")).await {
+            Ok(found) => assert_eq!(found.into_inner().ttl, Some(1), "{engine}"),
+            Err(status) => assert_eq!(status.code(), tonic::Code::NotFound, "{engine}"),
+        }
         eventually("the key expires", || {
             let mut client = client.clone();
             async move { client.get(get("short")).await.is_err() }

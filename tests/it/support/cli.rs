@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
+pub(crate) use crate::harness::program;
 use crate::support::node::TestNode;
 
 /// The exit code and output of a command.
@@ -35,12 +36,6 @@ impl Ended {
         assert!(self.err.starts_with("kvstore: "), "{}", self.err);
         self.err
     }
-}
-
-pub(crate) fn program() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_kvstore"));
-    command.env_clear();
-    command
 }
 
 /// Runs `command` with `input` on its standard input.

@@ -4,5 +4,4 @@ pub(crate) mod cli;
 pub(crate) mod frames;
 pub(crate) mod greedy;
 pub(crate) mod node;
-pub(crate) mod ports;
 pub(crate) mod process;

@@ -13,8 +13,7 @@ use tempfile::TempDir;
 use tonic::transport::Channel;
 use tonic_types::StatusExt as _;
 
-/// Timeout for an expected event.
-pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) use crate::harness::WAIT_TIMEOUT;
 
 pub(crate) struct TestNode {
     server: Option<Server>,

@@ -1,16 +1,29 @@
-//! A standalone node in its own process.
+//! A node in its own process.
 
-use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
+use rustix::process::Signal;
+use tempfile::NamedTempFile;
 
-use crate::support::node::WAIT_TIMEOUT;
+use crate::harness::{ChildGuard, WAIT_TIMEOUT, program};
+
+/// Returns the command for a node in `directory`. By default the kernel chooses the ports.
+pub(crate) fn serve(directory: &Path, settings: &[&str]) -> Command {
+    let defaults =
+        ["server.port=0", "kvstore.grpc.port=0", "logging.format=json", "logging.file.name="];
+
+    let mut command = program();
+    command.arg("serve").current_dir(directory).stdin(Stdio::null());
+    command.args(defaults.iter().chain(settings).flat_map(|setting| ["--set", setting]));
+    command
+}
 
 pub(crate) struct Program {
-    child: Child,
+    child: ChildGuard,
+    log: NamedTempFile,
     pub(crate) grpc: String,
     pub(crate) http: String,
 }
@@ -18,39 +31,21 @@ pub(crate) struct Program {
 impl Program {
     pub(crate) fn start(directory: &Path, settings: &[&str]) -> Self {
         Self::try_start(directory, settings)
-            .unwrap_or_else(|output| panic!("it does not start: {output}"))
+            .unwrap_or_else(|log| panic!("the node does not start: {log}"))
     }
 
-    /// Starts the program and waits until it is ready. If it ends instead, returns its log.
+    /// Starts a node and waits until it is ready. If it exits instead, returns its log.
     pub(crate) fn try_start(directory: &Path, settings: &[&str]) -> Result<Self, String> {
-        let set =
-            ["server.port=0", "kvstore.grpc.port=0", "logging.format=json", "logging.file.name="];
-        let set = set.iter().chain(settings).flat_map(|setting| ["--set", setting]);
-        #[expect(clippy::zombie_processes, reason = "Drop kills and waits")]
-        let mut child = Command::new(env!("CARGO_BIN_EXE_kvstore"))
-            .arg("serve")
-            .args(set)
-            .current_dir(directory)
-            .env_clear()
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("the program is built");
-        let mut log = String::new();
-        let mut lines = BufReader::new(child.stdout.take().expect("a pipe"));
-        loop {
-            let mut line = String::new();
-            if lines.read_line(&mut line).expect("a pipe") == 0 {
-                let output = child.wait_with_output().expect("it ended");
-                return Err(format!("{log}{}", String::from_utf8_lossy(&output.stderr)));
-            }
-            if let Some((grpc, http)) = ready(&line) {
-                // Keep draining the log, so that the pipe does not fill.
-                std::thread::spawn(move || std::io::copy(&mut lines, &mut std::io::sink()));
-                return Ok(Self { child, grpc, http });
-            }
-            log.push_str(&line);
-        }
+        let log = NamedTempFile::new().expect("a file for the log");
+        let output = || log.as_file().try_clone().expect("a file descriptor");
+        let child = ChildGuard::spawn(serve(directory, settings).stdout(output()).stderr(output()));
+
+        let mut node = Self { child, log, grpc: String::new(), http: String::new() };
+        (node.grpc, node.http) = node.poll("start", |node| match node.child.exit_status() {
+            Some(_) => Some(Err(node.log())),
+            None => node.log().lines().find_map(ready).map(Ok),
+        })?;
+        Ok(node)
     }
 
     pub(crate) async fn client(&self) -> KvServiceClient<tonic::transport::Channel> {
@@ -61,27 +56,37 @@ impl Program {
         self.child.id()
     }
 
-    pub(crate) fn signal(&self, signal: &str) {
-        let sent = Command::new("kill").args([signal, &self.child.id().to_string()]).status();
-        assert!(sent.expect("kill is there").success());
+    /// Returns what the node has written to stdout and stderr.
+    pub(crate) fn log(&self) -> String {
+        let bytes = std::fs::read(self.log.path()).expect("the log exists");
+        String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    pub(crate) fn wait(mut self) -> std::process::ExitStatus {
+    pub(crate) fn signal(&self, signal: Signal) {
+        self.child.signal(signal);
+    }
+
+    pub(crate) fn wait(mut self) -> ExitStatus {
+        self.poll("exit", |node| node.child.exit_status())
+    }
+
+    /// Shuts the node down, and returns its complete log.
+    pub(crate) fn stop(mut self) -> String {
+        self.signal(Signal::TERM);
+        let status = self.poll("exit", |node| node.child.exit_status());
+        assert!(status.success(), "{status}: {}", self.log());
+        self.log()
+    }
+
+    fn poll<T>(&mut self, action: &str, check: impl Fn(&mut Self) -> Option<T>) -> T {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
-            if let Some(status) = self.child.try_wait().expect("it is ours") {
-                return status;
+            if let Some(result) = check(self) {
+                return result;
             }
-            assert!(Instant::now() < deadline, "it does not end");
-            std::thread::sleep(Duration::from_millis(5));
+            assert!(Instant::now() < deadline, "the node does not {action}: {}", self.log());
+            std::thread::sleep(Duration::from_millis(10));
         }
-    }
-}
-
-impl Drop for Program {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

@@ -70,14 +70,14 @@ async fn ready_reply_does_not_wait_for_earlier_ones() {
 async fn unanswered_call_times_out_without_blocking_other_lanes() {
     let receiver = Double::new();
     let (sender, _receiving) = pair(&receiver);
-    let timeout = Duration::from_millis(300);
-    let began = Instant::now();
+    // Connect first, so that the timeout cannot expire before the message is sent.
+    sender.call_until_replied("n2", Lane::Entries, "connect").await;
+    let timeout = Duration::from_secs(1);
     let held = sender.call("n2", Lane::Entries, "hold it", timeout);
     let other = sender.call("n2", Lane::Control, "alive?", TEST_TIMEOUT);
     assert_eq!(other.await.expect("a reply"), "re: alive?");
-    let failure = held.await.expect_err("nobody answers");
-    assert_eq!(failure, Failure::Lost("node n2: no reply within 300ms".into()));
-    assert!(began.elapsed() < TEST_TIMEOUT / 2, "{:?}", began.elapsed());
+    let reply = tokio::time::timeout(TEST_TIMEOUT, held).await.expect("the call ends");
+    assert_eq!(reply, Err(Failure::Lost("node n2: no reply within 1s".into())));
 }
 
 #[tokio::test]

@@ -7,6 +7,8 @@ mod files;
 mod handshake;
 mod join;
 mod limits;
+#[path = "../../../../tests/harness/ports.rs"]
+mod ports;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -77,9 +79,7 @@ fn three() -> ClusterIdentity {
 
 /// Free ports, for nodes that start later.
 fn ports(count: usize) -> Vec<SocketAddr> {
-    let bound: Vec<_> =
-        (0..count).map(|_| std::net::TcpListener::bind("127.0.0.1:0").expect("a port")).collect();
-    bound.iter().map(|one| one.local_addr().expect("it is bound")).collect()
+    (0..count).map(|_| ports::free_address()).collect()
 }
 
 fn fs() -> Arc<dyn FileSystem> {
@@ -111,18 +111,6 @@ struct Node {
     stopping: CancellationToken,
 }
 
-/// Binds `address`, retrying because an outgoing connection may briefly occupy the port.
-fn bind(address: SocketAddr) -> std::net::TcpListener {
-    let until = std::time::Instant::now() + TEST_TIMEOUT;
-    loop {
-        match std::net::TcpListener::bind(address) {
-            Ok(listener) => return listener,
-            Err(error) if std::time::Instant::now() > until => panic!("{address}: {error}"),
-            Err(_) => std::thread::yield_now(),
-        }
-    }
-}
-
 /// Passes incoming connections that use the direct (non-gRPC) peer protocol to `service`, and
 /// returns the remaining connections.
 fn without_lanes(
@@ -148,7 +136,7 @@ fn without_lanes(
 impl Node {
     /// Starts a node on a port that is free.
     fn start(setup: Setup, receiver: &Arc<Double>) -> Self {
-        let node = Self::start_at(setup, ([127, 0, 0, 1], 0).into());
+        let node = Self::start_at(setup, ports::free_address());
         node.service.receive_with(Arc::clone(receiver) as Arc<dyn Receiver>);
         node
     }
@@ -161,7 +149,7 @@ impl Node {
             .build()
             .expect("a runtime");
         let inside = runtime.enter();
-        let listener = bind(address);
+        let listener = std::net::TcpListener::bind(address).expect("the port is reserved");
         listener.set_nonblocking(true).expect("a socket");
         let endpoint = listener.local_addr().expect("it is bound").to_string();
         let who = PeerIdentity {
