@@ -185,6 +185,7 @@ fn request_ids_follow_their_keys_when_the_key_groups_change() {
 }
 
 #[test]
+#[ignore = "long"]
 fn injected_restore_bugs_are_found() {
     for (bug, expected) in
         [(Bug::FixedVersionGap, "versions"), (Bug::DroppedRequestIds, "applied again")]

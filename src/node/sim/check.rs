@@ -20,6 +20,7 @@ use super::scenarios::{GROUP, PATIENCE, put, shape, wait};
 use crate::cluster::NodeName;
 use crate::injected_bugs::{self, Bug};
 use crate::node::check::{GroupReport, ReplicaStatus, Verdict};
+use crate::node::sim::seeds::sized_test;
 use crate::node::{Node, lost_meta};
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::state_machine::record::document_key;
@@ -234,9 +235,8 @@ fn survivors_of_corruption(seed: u64, victims: &[NodeIndex]) -> (Vec<NodeIndex>,
     })
 }
 
-#[test]
-fn two_corrupt_replicas_are_rebuilt_from_the_intact_one() {
-    for seed in super::seeds::selected(3, &[]) {
+fn two_corrupt_replicas_are_rebuilt_from_the_intact_one(seeds: u64) {
+    for seed in super::seeds::selected(seeds, &[]) {
         println!("KVSTORE_SIM_SEED={seed}");
         let intact = usize::try_from(seed % 3).expect("it is small");
         let victims = [(intact + 1) % 3, (intact + 2) % 3];
@@ -244,8 +244,10 @@ fn two_corrupt_replicas_are_rebuilt_from_the_intact_one() {
         assert_eq!(survivors_of_corruption(seed, &victims), (vec![intact], Verdict::Consistent));
     }
 }
+sized_test!(two_corrupt_replicas_are_rebuilt_from_the_intact_one, quick = 1, full = 3);
 
 #[test]
+#[ignore = "long"]
 fn no_replica_is_retired_without_an_intact_source() {
     let keeps_all = || survivors_of_corruption(1, &[0, 1, 2]).0 == [0, 1, 2];
 

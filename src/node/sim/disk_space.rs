@@ -14,15 +14,15 @@ use super::scenarios::{GROUP, PATIENCE, led_by_first, put, shape, wait};
 use crate::command::{Change, Outcome};
 use crate::error::Reason;
 use crate::node::LogLimits;
+use crate::node::sim::seeds::sized_test;
 use crate::storage::KeyRange;
 use crate::types::Value;
 
 /// The log stays below every threshold that applies under load, so only its age shrinks it.
-#[test]
-fn idle_log_shrinks_after_a_grace_period() {
+fn idle_log_shrinks_after_a_grace_period(cluster_sizes: &[usize]) {
     const LOG_BYTES: u64 = 512 << 10;
     let limits = LogLimits { snapshot_bytes: LOG_BYTES, log_bytes: LOG_BYTES };
-    for founders in [1, 3] {
+    for &founders in cluster_sizes {
         simulate(1, async || {
             let cluster = Cluster::new(Shape { founders, log_keep: 10_000, limits, ..shape() }, 1);
             cluster.start_all().await.expect("empty disks that work");
@@ -41,10 +41,12 @@ fn idle_log_shrinks_after_a_grace_period() {
         });
     }
 }
+sized_test!(idle_log_shrinks_after_a_grace_period, quick = &[1], full = &[1, 3]);
 
 /// The follower has space neither for the puts that precede the deletes, nor for a snapshot beside
 /// its old data.
 #[test]
+#[ignore = "long"]
 fn follower_with_a_small_disk_falls_behind_and_is_rebuilt_after_deletes() {
     simulate(1, async || {
         let cluster = Cluster::new(shape(), 1);

@@ -11,6 +11,7 @@ use super::run::simulate;
 use super::scenarios::{GROUP, PATIENCE, SEEDS, shape, wait};
 use crate::command::Change;
 use crate::injected_bugs::{self, Bug};
+use crate::node::sim::seeds::sized_test;
 use crate::state_machine::record::document_key;
 use crate::storage::StorageEngine;
 
@@ -121,8 +122,8 @@ impl Scenario {
     }
 }
 
-fn on_each_seed(shape: &Shape, test: impl AsyncFn(&Scenario)) {
-    for seed in 0..SEEDS {
+fn on_each_seed(seeds: u64, shape: &Shape, test: impl AsyncFn(&Scenario)) {
+    for seed in 0..seeds {
         println!("seed {seed}, {} nodes", shape.founders);
         simulate(seed, async || {
             let scenario = Scenario::start(shape.clone(), seed).await;
@@ -136,7 +137,7 @@ fn on_each_seed(shape: &Shape, test: impl AsyncFn(&Scenario)) {
 #[ignore = "long"]
 fn downtime_counts_before_the_first_read() {
     for founders in [1, 3, 5] {
-        on_each_seed(&Shape { founders, ..shape() }, async |scenario| {
+        on_each_seed(SEEDS, &Shape { founders, ..shape() }, async |scenario| {
             scenario.write(access::put_for("short", 1, 3)).await;
             let reader = scenario.cluster.holders(GROUP)[0];
             scenario.restart(&scenario.cluster.present(), &[]).await;
@@ -149,7 +150,7 @@ fn downtime_counts_before_the_first_read() {
 #[test]
 #[ignore = "long"]
 fn rolling_restart_keeps_the_time_without_wall_clocks() {
-    on_each_seed(&shape(), async |scenario| {
+    on_each_seed(SEEDS, &shape(), async |scenario| {
         for node in 0..3 {
             scenario.restart(&[node], &[(node, HOUR_MS)]).await;
             scenario.assert_on_time().await;
@@ -157,19 +158,19 @@ fn rolling_restart_keeps_the_time_without_wall_clocks() {
     });
 }
 
-#[test]
-fn surviving_replica_overrules_the_wall_clocks_of_the_majority() {
-    on_each_seed(&shape(), async |scenario| {
+fn surviving_replica_overrules_the_wall_clocks_of_the_majority(seeds: u64) {
+    on_each_seed(seeds, &shape(), async |scenario| {
         scenario.restart(&[0, 1], &[(0, HOUR_MS), (1, HOUR_MS)]).await;
         scenario.assert_on_time().await;
     });
 }
+sized_test!(surviving_replica_overrules_the_wall_clocks_of_the_majority, quick = 1, full = SEEDS);
 
 #[test]
 #[ignore = "long"]
 fn wall_clock_jump_before_the_crash_is_not_downtime() {
     for founders in [1, 3] {
-        on_each_seed(&Shape { founders, ..shape() }, async |scenario| {
+        on_each_seed(SEEDS, &Shape { founders, ..shape() }, async |scenario| {
             let nodes = scenario.cluster.present();
             for &node in &nodes {
                 scenario.cluster.clock(node).turn(HOUR_MS);
@@ -183,7 +184,7 @@ fn wall_clock_jump_before_the_crash_is_not_downtime() {
 
 #[test]
 fn one_fast_and_one_slow_wall_clock_are_outvoted() {
-    on_each_seed(&shape(), async |scenario| {
+    on_each_seed(SEEDS, &shape(), async |scenario| {
         scenario.restart(&[0, 1, 2], &[(0, HOUR_MS), (1, -HOUR_MS)]).await;
         scenario.assert_on_time().await;
     });
@@ -199,7 +200,7 @@ fn leader_that_trusts_only_its_own_wall_clock_is_detected() {
 #[ignore = "long"]
 fn downtime_is_not_counted_if_disabled_or_below_cluster_version_3() {
     for version_max in [None, Some(2)] {
-        on_each_seed(&Shape { version_max, ..shape() }, async |scenario| {
+        on_each_seed(SEEDS, &Shape { version_max, ..shape() }, async |scenario| {
             if version_max.is_none() {
                 scenario.cluster.ignore_downtime();
             }
@@ -218,7 +219,7 @@ fn correcting_clocks_that_were_behind_at_startup_is_not_downtime() {
     for (founders, setbacks_ms) in
         [(1, &[HOUR_MS][..]), (1, &[20_000]), (3, &[9 * HOUR_MS, HOUR_MS])]
     {
-        on_each_seed(&Shape { founders, ..shape() }, async |scenario| {
+        on_each_seed(SEEDS, &Shape { founders, ..shape() }, async |scenario| {
             let nodes = scenario.cluster.present();
             scenario.write(Change::Tick).await;
             for setback_ms in setbacks_ms {
@@ -244,7 +245,7 @@ fn correction_that_counts_as_downtime_is_detected() {
 #[test]
 fn downtime_counts_exactly_after_a_running_clock_was_set_and_corrected() {
     for offsets_ms in [&[-HOUR_MS][..], &[HOUR_MS, 0]] {
-        on_each_seed(&Shape { founders: 1, ..shape() }, async |scenario| {
+        on_each_seed(SEEDS, &Shape { founders: 1, ..shape() }, async |scenario| {
             for &offset_ms in offsets_ms {
                 scenario.cluster.clock(0).turn(offset_ms);
                 sleep(SAVED).await;
@@ -255,9 +256,8 @@ fn downtime_counts_exactly_after_a_running_clock_was_set_and_corrected() {
     }
 }
 
-#[test]
-fn fast_clocks_that_never_had_a_quorum_leave_no_trace() {
-    on_each_seed(&shape(), async |scenario| {
+fn fast_clocks_that_never_had_a_quorum_leave_no_trace(seeds: u64) {
+    on_each_seed(seeds, &shape(), async |scenario| {
         for node in [0, 1] {
             scenario.crash_all();
             scenario.restart(&[node], &[(node, HOUR_MS)]).await;
@@ -267,6 +267,7 @@ fn fast_clocks_that_never_had_a_quorum_leave_no_trace() {
         scenario.assert_on_time().await;
     });
 }
+sized_test!(fast_clocks_that_never_had_a_quorum_leave_no_trace, quick = 1, full = SEEDS);
 
 /// The clock of node 0 stands still during an outage, and node 2 stays down after it.
 #[test]
@@ -274,7 +275,7 @@ fn fast_clocks_that_never_had_a_quorum_leave_no_trace() {
 fn downtime_that_was_not_counted_is_not_counted_at_a_later_restart() {
     for (pause, nodes) in [(SAVED, &[0, 1, 2][..]), (SAVED, &[0, 2]), (Duration::ZERO, &[0, 1, 2])]
     {
-        on_each_seed(&shape(), async |scenario| {
+        on_each_seed(SEEDS, &shape(), async |scenario| {
             scenario.crash_all();
             scenario.restart(&[0, 1], &[(0, -10_000)]).await;
             scenario.assert_survives_correction(pause, nodes).await;
@@ -292,9 +293,8 @@ fn outdated_guess_is_detected() {
     );
 }
 
-#[test]
-fn replica_that_missed_a_restart_with_correct_clocks_still_confirms_downtime() {
-    on_each_seed(&shape(), async |scenario| {
+fn replica_that_missed_a_restart_with_correct_clocks_still_confirms_downtime(seeds: u64) {
+    on_each_seed(seeds, &shape(), async |scenario| {
         for nodes in [[0, 1], [0, 2]] {
             scenario.crash_all();
             scenario.restart(&nodes, &[]).await;
@@ -304,18 +304,27 @@ fn replica_that_missed_a_restart_with_correct_clocks_still_confirms_downtime() {
         }
     });
 }
+sized_test!(
+    replica_that_missed_a_restart_with_correct_clocks_still_confirms_downtime,
+    quick = 1,
+    full = SEEDS
+);
 
-#[test]
-fn outdated_saved_offset_does_not_shorten_ttls_on_a_sole_voter() {
+fn outdated_saved_offset_does_not_shorten_ttls_on_a_sole_voter(seeds: u64) {
     for founders in [1, 3] {
-        on_each_seed(&Shape { founders, replication_factor: 1, ..shape() }, async |scenario| {
-            let node = scenario.cluster.holders(GROUP)[0];
-            // The node does not save a change of its offset that is this small.
-            scenario.cluster.clock(node).turn(45);
-            sleep(Duration::from_secs(1)).await;
-            scenario.restart(&[node], &[]).await;
-            let extension = scenario.extension(node).await;
-            assert!((-0.005..1.0).contains(&extension), "extended by {extension} s");
-        });
+        on_each_seed(
+            seeds,
+            &Shape { founders, replication_factor: 1, ..shape() },
+            async |scenario| {
+                let node = scenario.cluster.holders(GROUP)[0];
+                // The node does not save a change of its offset that is this small.
+                scenario.cluster.clock(node).turn(45);
+                sleep(Duration::from_secs(1)).await;
+                scenario.restart(&[node], &[]).await;
+                let extension = scenario.extension(node).await;
+                assert!((-0.005..1.0).contains(&extension), "extended by {extension} s");
+            },
+        );
     }
 }
+sized_test!(outdated_saved_offset_does_not_shorten_ttls_on_a_sole_voter, quick = 1, full = SEEDS);

@@ -83,6 +83,7 @@ async fn shrink_right_after_losing(lost: usize) -> bool {
 }
 
 #[test]
+#[ignore = "long"]
 fn shards_shrink_safely_right_after_a_node_is_lost() {
     let arrives = |lost| simulate(1, async || shrink_right_after_losing(lost).await);
     assert!((0..3).all(arrives));
@@ -207,6 +208,7 @@ fn replica_survives_an_outdated_state_of_its_node() {
 }
 
 #[test]
+#[ignore = "long"]
 fn erasing_by_an_outdated_state_is_caught() {
     let survives = |seed| {
         let story = || simulate(seed, async || lose_power_when_a_replica_comes(seed).await);

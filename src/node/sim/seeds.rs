@@ -34,6 +34,28 @@ pub(crate) fn selected(count: u64, regressions: &[u64]) -> Vec<u64> {
     }
 }
 
+/// Defines two tests that call the function `$test` with a size, such as a number of seeds:
+/// `$test::quick`, which runs by default, and `$test::full`, which is a long test.
+macro_rules! sized_test {
+    ($test:ident, quick = $quick:expr, full = $full:expr) => {
+        mod $test {
+            use super::*;
+
+            #[test]
+            fn quick() {
+                $test($quick);
+            }
+
+            #[test]
+            #[ignore = "long"]
+            fn full() {
+                $test($full);
+            }
+        }
+    };
+}
+pub(crate) use sized_test;
+
 /// Returns the command that replays a seed of `test`.
 pub(crate) fn replay_command(test: &str, seed: u64) -> String {
     format!("KVSTORE_SIM_SEED={seed} cargo test --lib -- --include-ignored --nocapture {test}")

@@ -99,6 +99,7 @@ fn automatic_split_waits_for_disk_space() {
 }
 
 #[test]
+#[ignore = "long"]
 fn split_that_fills_the_disks_gives_up() {
     for version_max in [None, Some(3)] {
         simulate(1, async || {

@@ -11,6 +11,7 @@ use crate::command::{
     Commit, CommitDecision, ParticipantResults, Prepare, Txn, TxnId, TxnStep, TxnStepResult,
 };
 use crate::injected_bugs::{self, Bug};
+use crate::node::sim::seeds::sized_test;
 use crate::node::sim::{PATIENCE, Shape, simulate};
 use crate::storage::Direction;
 
@@ -150,15 +151,18 @@ fn count_violations(path: ReadPath, is_local: bool) -> usize {
     })
 }
 
-#[test]
-fn read_that_sees_a_copy_also_sees_the_transaction_it_was_copied_from() {
-    for path in [ReadPath::Batch, ReadPath::SnapshotBatch, ReadPath::Range, ReadPath::SnapshotRange]
-    {
+fn read_that_sees_a_copy_also_sees_the_transaction_it_was_copied_from(paths: &[ReadPath]) {
+    for &path in paths {
         for is_local in [true, false] {
             assert_eq!(count_violations(path, is_local), 0, "{path:?}, local: {is_local}");
         }
     }
 }
+sized_test!(
+    read_that_sees_a_copy_also_sees_the_transaction_it_was_copied_from,
+    quick = &[ReadPath::Batch],
+    full = &[ReadPath::Batch, ReadPath::SnapshotBatch, ReadPath::Range, ReadPath::SnapshotRange]
+);
 
 #[test]
 fn read_that_ignores_later_locks_is_detected() {

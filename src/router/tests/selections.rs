@@ -11,6 +11,7 @@ use rand::{Rng as _, SeedableRng as _};
 use super::harness::seeds;
 use super::nodes::{Nodes, wide, within};
 use super::*;
+use crate::node::sim::seeds::sized_test;
 use crate::node::sim::{PATIENCE, simulate};
 use crate::router::merge::scan_order;
 use crate::router::remote::{ReadRequest, ReadResponse, ReadResult};
@@ -83,9 +84,8 @@ fn random_query(random: &mut StdRng, model: &BTreeMap<String, Option<u32>>) -> (
     (query.selecting(Some(Arc::new(selection))), expected)
 }
 
-#[test]
-fn pages_match_the_model() {
-    for seed in seeds(2) {
+fn pages_match_the_model((count, rounds): (u64, u32)) {
+    for seed in seeds(count) {
         simulate(seed, async || {
             let (nodes, random) =
                 (Nodes::start(wide(), seed).await, &mut StdRng::seed_from_u64(seed));
@@ -94,10 +94,11 @@ fn pages_match_the_model() {
             model.remove("");
             nodes.store(0, model.iter().map(|(name, it)| (key(name), stored(*it))).collect()).await;
             let snapshot = nodes.router(0).snapshot(within(PATIENCE)).await.expect("a snapshot");
-            for round in 0..120 {
+            for round in 0..rounds {
                 let (query, expected) = random_query(random, &model);
-                let query = if round < 30 { query.within(snapshot.id) } else { query };
-                let freshness = if round < 90 { Freshness::Linearizable } else { Freshness::Stale };
+                let query = if round < rounds / 4 { query.within(snapshot.id) } else { query };
+                let freshness =
+                    if round < rounds * 3 / 4 { Freshness::Linearizable } else { Freshness::Stale };
                 let (mut rest, mut lines) = (query.clone(), Vec::<Line>::new());
                 for number in 0.. {
                     assert!(number <= model.len(), "seed {seed}: no progress in {query:?}");
@@ -126,6 +127,7 @@ fn pages_match_the_model() {
         });
     }
 }
+sized_test!(pages_match_the_model, quick = (1, 24), full = (2, 120));
 
 #[tokio::test]
 async fn a_page_examines_few_rows_and_seeks_past_prefixes() {

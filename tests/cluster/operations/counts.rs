@@ -53,24 +53,32 @@ async fn assert_counts(cluster: &Cluster, keys: u64, bytes: u64) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn idle_stores_report_exact_counts_on_one_node_and_on_five() {
+async fn check_counts(setup: Setup) {
     let _turn = TURN.lock().await;
-    for setup in [Setup::of(1).whole(), Setup::of(5).shards(4)] {
-        let mut cluster = Cluster::start(&setup).await;
-        store(&cluster, 'a', 1, "").await;
-        cluster.kvstore_until_ok(&["flush"]).await;
-        store(&cluster, 'b', 1, "").await;
-        cluster.kvstore_until_ok(&["delete", "--prefix", "b/", "--yes"]).await;
-        cluster.kvstore_until_ok(&["flush"]).await;
-        assert_counts(&cluster, 100, 500).await;
+    let mut cluster = Cluster::start(&setup).await;
+    store(&cluster, 'a', 1, "").await;
+    cluster.kvstore_until_ok(&["flush"]).await;
+    store(&cluster, 'b', 1, "").await;
+    cluster.kvstore_until_ok(&["delete", "--prefix", "b/", "--yes"]).await;
+    cluster.kvstore_until_ok(&["flush"]).await;
+    assert_counts(&cluster, 100, 500).await;
 
-        store(&cluster, 'a', 123, "").await;
-        store(&cluster, 'c', 1, "?ttl=1").await;
-        assert_counts(&cluster, 100, 700).await;
+    store(&cluster, 'a', 123, "").await;
+    store(&cluster, 'c', 1, "?ttl=1").await;
+    assert_counts(&cluster, 100, 700).await;
 
-        cluster.kill_node(0);
-        cluster.start_node(0);
-        assert_counts(&cluster, 100, 700).await;
-    }
+    cluster.kill_node(0);
+    cluster.start_node(0);
+    assert_counts(&cluster, 100, 700).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_node_reports_exact_counts() {
+    check_counts(Setup::of(1).whole()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn five_idle_nodes_report_exact_counts() {
+    check_counts(Setup::of(5).shards(4)).await;
 }

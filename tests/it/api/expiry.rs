@@ -19,6 +19,7 @@ async fn ttl_of(node: &Program, key: &str) -> u32 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn keys_that_expired_during_a_stop_are_gone_at_the_first_read() {
     for signal in [Signal::TERM, Signal::KILL] {
         let directory = tempfile::tempdir().expect("a directory");

@@ -129,6 +129,7 @@ async fn waiters_give_up_and_signals_reach_the_command() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn descendants_are_gone_before_the_next_holder_starts() {
     let node = TestNode::start().await;
     for is_killed in [false, true] {
@@ -165,6 +166,7 @@ async fn command_is_stopped_when_the_node_freezes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn leader_outlives_its_ttl_and_hands_over_to_the_rust_client() {
     let node = TestNode::start().await;
     let client = client(&node);
@@ -193,6 +195,7 @@ async fn leader_outlives_its_ttl_and_hands_over_to_the_rust_client() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn descendants_finish_under_the_lock() {
     let node = TestNode::start().await;
     let script = "(while [ -e /proc/$$ ]; do sleep 0.05; done; sleep 0.1; echo finished) & exit 7";

@@ -162,6 +162,7 @@ async fn node_of_an_earlier_release_opens_intact() {
 /// The first node's data was written in standalone mode and is in no Raft log, so the joining node
 /// has to receive it as files.
 #[tokio::test]
+#[ignore = "long"]
 async fn node_of_an_earlier_release_hands_its_data_to_another() {
     for release in RELEASES {
         let directory = unpacked(&format!("{release}-alone.tar.gz"));

@@ -86,6 +86,7 @@ fn watch_all(token: String) -> WatchRequest {
 }
 
 #[test]
+#[ignore = "long"]
 fn degraded_node_turns_clients_away_until_it_recovers() {
     for_each_fault(3, 1, async |deployment, fault| {
         let Services { api, admin, .. } = deployment.services(VICTIM);

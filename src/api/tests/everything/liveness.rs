@@ -15,6 +15,7 @@ use super::world::World;
 use crate::access::Caller;
 use crate::api::call::Call;
 use crate::injected_bugs::{self, Bug};
+use crate::node::sim::seeds::sized_test;
 use crate::node::sim::{Cluster, GrayFault, NodeIndex, Shape, seeds, shape, simulate};
 use crate::proto::v1::{self, Consistency, put_request};
 use crate::raft::Leadership;
@@ -237,9 +238,8 @@ fn healthy_majority_serves_beside_a_degraded_minority() {
     });
 }
 
-#[test]
-fn degraded_leader_blocks_requests_only_without_health_monitoring() {
-    for fault in GrayFault::ALL {
+fn degraded_leader_blocks_requests_only_without_health_monitoring(faults: &[GrayFault]) {
+    for &fault in faults {
         let run = || {
             on_cluster((3, 3), 1, async |client, cluster| {
                 let victims = &leaders(cluster)[..1];
@@ -252,6 +252,11 @@ fn degraded_leader_blocks_requests_only_without_health_monitoring() {
         assert!(violation.contains("Request"), "{violation}");
     }
 }
+sized_test!(
+    degraded_leader_blocks_requests_only_without_health_monitoring,
+    quick = &[GrayFault::HungDisk],
+    full = &GrayFault::ALL
+);
 
 /// Checks that puts succeed within the clients' default deadline.
 async fn write_patiently(client: &Client<'_>) -> Check {
@@ -265,9 +270,8 @@ async fn write_patiently(client: &Client<'_>) -> Check {
     Ok(())
 }
 
-#[test]
-fn leaders_stay_when_all_nodes_have_the_same_fault() {
-    for fault in [GrayFault::SlowDisk, GrayFault::Throttled, GrayFault::FullDisk] {
+fn leaders_stay_when_all_nodes_have_the_same_fault(faults: &[GrayFault]) {
+    for &fault in faults {
         let result = on_cluster((3, 3), 2, async |client, cluster| {
             let before = leaders(cluster);
             let observe = async |rounds| {
@@ -301,6 +305,11 @@ fn leaders_stay_when_all_nodes_have_the_same_fault() {
         assert_eq!(result, Ok(()), "{fault:?}");
     }
 }
+sized_test!(
+    leaders_stay_when_all_nodes_have_the_same_fault,
+    quick = &[GrayFault::SlowDisk],
+    full = &[GrayFault::SlowDisk, GrayFault::Throttled, GrayFault::FullDisk]
+);
 
 #[test]
 fn cordoned_node_leads_nothing_until_it_is_uncordoned() {

@@ -290,12 +290,22 @@ fn injected_bugs_are_found() {
     }
 }
 
-#[test]
-fn staging_ahead_gives_the_same_results() {
+fn check_staging_ahead(seeds: u64) {
     let pipelined = std::cell::Cell::new(0);
-    for_seeds(200, |seed| {
+    for_seeds(seeds, |seed| {
         pipelined.set(pipelined.get() + Log::generate(seed, SMALL, 60)?.check_pipelined()?);
         Ok(())
     });
     assert!(pipelined.get() > 0, "no entry was staged ahead");
+}
+
+#[test]
+fn staging_ahead_gives_the_same_results() {
+    check_staging_ahead(20);
+}
+
+#[test]
+#[ignore = "long"]
+fn staging_ahead_gives_the_same_results_with_many_seeds() {
+    check_staging_ahead(200);
 }
