@@ -302,7 +302,7 @@ mod tests {
                 .build()
                 .expect("a runtime");
             let address = self.members[index].address.clone();
-            let listener = TcpListener::bind(&address).expect("the port is reserved");
+            let listener = bind_when_closed(&address);
             listener.set_nonblocking(true).expect("a socket");
             let list = Arc::clone(&self.list) as Arc<dyn AdmissionHandler>;
             let outcome = runtime.spawn(async move {
@@ -377,6 +377,19 @@ mod tests {
         Ok((data, (joined.formed, Some(joined.meta_replica))))
     }
 
+    /// Waits until the previous listener is closed. A runtime that is shutting down, or a process
+    /// that another test is spawning, may still hold it.
+    fn bind_when_closed(address: &str) -> TcpListener {
+        let until = std::time::Instant::now() + TIMEOUT;
+        loop {
+            match TcpListener::bind(address) {
+                Ok(listener) => return listener,
+                Err(error) if std::time::Instant::now() > until => panic!("{error}"),
+                Err(_) => std::thread::yield_now(),
+            }
+        }
+    }
+
     impl Running {
         async fn result(&mut self) -> Result<BootstrapResult, String> {
             let outcome = tokio::time::timeout(TIMEOUT, &mut self.outcome).await;
@@ -387,17 +400,18 @@ mod tests {
             self.result().await.map(|result| result.0)
         }
 
-        fn kill(self) {
-            drop(self);
+        fn kill(mut self) {
+            let runtime = self.runtime.take().expect("it runs");
+            let ended = std::thread::spawn(move || runtime.shutdown_timeout(TIMEOUT));
+            ended.join().expect("a runtime ends");
         }
     }
 
     impl Drop for Running {
-        /// Waits until the listener is closed, so that the node can restart on the same port.
         fn drop(&mut self) {
-            let runtime = self.runtime.take().expect("it runs");
-            let ended = std::thread::spawn(move || runtime.shutdown_timeout(TIMEOUT));
-            ended.join().expect("a runtime ends");
+            if let Some(runtime) = self.runtime.take() {
+                runtime.shutdown_background();
+            }
         }
     }
 

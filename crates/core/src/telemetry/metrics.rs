@@ -424,8 +424,9 @@ mod tests {
     }
 
     /// Recording takes 8 to 12 ns on one thread in a release build, so sampling is unnecessary. The
-    /// bound is generous to allow for busy machines, and is only checked in optimised builds.
+    /// bound applies only in a benchmark run; see `benches/README.md`.
     #[test]
+    #[ignore = "long"]
     fn recording_a_get_is_cheap() {
         const ROUNDS: u32 = 1_000_000;
         let metrics = Metrics::new();
@@ -440,7 +441,8 @@ mod tests {
             })
             .min();
         println!("recording one operation takes {best:?}");
-        assert!(cfg!(debug_assertions) || best < Some(Duration::from_nanos(100)), "{best:?}");
+        let is_benchmark = std::env::var_os("KVSTORE_TEST_BENCHMARK").is_some();
+        assert!(!is_benchmark || best < Some(Duration::from_nanos(100)), "{best:?}");
         assert_eq!(get.ok.count(), u64::from(5 * ROUNDS));
     }
 }
