@@ -161,7 +161,7 @@ func WithConsistency(consistency Consistency) Option {
 }
 
 // WithPrefix restricts Range, Scan, ListFolder, Count and DeleteRange to keys with this prefix, in addition to any
-// bounds. For Watch, it adds a prefix to the watched keys and may be repeated.
+// bounds. If it is repeated, the last prefix applies. For Watch, each use adds a prefix to the watched keys.
 func WithPrefix(prefix string) Option {
 	return option("WithPrefix", bounds, func(o *options) { o.prefix, o.prefixes = &prefix, append(o.prefixes, prefix) })
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"iter"
 	"slices"
+	"strings"
 
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
@@ -132,6 +133,16 @@ func (c *Client) DeleteRange(ctx context.Context, given ...Option) (int, error) 
 	if err != nil {
 		return 0, err
 	}
+
+	err = cmp.Or(
+		checkNarrowing("WithPrefix", o.prefixes, strings.HasPrefix),
+		checkNarrowing("WithStart", o.starts, func(last, earlier string) bool { return last >= earlier }),
+		checkNarrowing("WithEnd", o.ends, func(last, earlier string) bool { return earlier == "" || last != "" && last <= earlier }),
+	)
+	if err != nil {
+		return 0, err
+	}
+
 	request := &pb.DeleteRangeRequest{StartKey: o.start, EndKey: o.end, Prefix: o.prefix, All: o.all}
 	answer, err := invoke(ctx, c, write, request, pb.KvServiceClient.DeleteRange)
 	return int(answer.GetDeleted()), err
@@ -165,14 +176,6 @@ func rangeOptions(call calls, given []Option) (options, error) {
 	if err != nil {
 		return o, err
 	}
-	err = checkSingleValue("WithPrefix", call, o.prefixes)
-	if call == callDeleteRange {
-		// Reads may override a bound, for example to resume. For a delete, dropping one could remove too much.
-		err = cmp.Or(err, checkSingleValue("WithStart", call, o.starts), checkSingleValue("WithEnd", call, o.ends))
-	}
-	if err != nil {
-		return o, err
-	}
 	prefix := ""
 	if o.prefix != nil {
 		prefix = *o.prefix
@@ -180,12 +183,12 @@ func rangeOptions(call calls, given []Option) (options, error) {
 	return o, checkText(reasonInvalidKey, "a bound of the range", o.start, o.end, prefix)
 }
 
-// checkSingleValue rejects an option that was given with different values, because all but the last would be ignored.
-func checkSingleValue(name string, call calls, values []string) error {
-	for _, value := range values {
-		if value != values[0] {
-			return invalid(reasonInvalidOption, "%s was given both %q and %q, but %s takes one value; make one call for each range",
-				name, values[0], value, callNames[call])
+// checkNarrowing rejects a repeated bound of DeleteRange whose last value would delete keys that an earlier value excludes.
+func checkNarrowing(name string, values []string, narrows func(last, earlier string) bool) error {
+	for _, earlier := range values {
+		if last := values[len(values)-1]; !narrows(last, earlier) {
+			return invalid(reasonInvalidOption, "%s(%q) would delete keys that the earlier %[1]s(%[3]q) excludes; call DeleteRange once for each range",
+				name, last, earlier)
 		}
 	}
 	return nil

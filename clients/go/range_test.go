@@ -422,18 +422,38 @@ func TestTheOptionsOfRangesReachTheServer(t *testing.T) {
 	}
 }
 
-func TestConflictingBoundsAreRejected(t *testing.T) {
+func TestARepeatedBoundMayOnlyNarrowADelete(t *testing.T) {
 	client, _ := connect(t, Config{}, (&fake{}).start(t))
-	ctx := context.Background()
-	for _, bound := range []func(string) Option{WithPrefix, WithStart, WithEnd} {
-		_, err := client.DeleteRange(ctx, bound("a/b"), bound("a/"))
-		mustBe(t, err, ErrInvalidArgument)
-		if _, err := rangeOptions(callDeleteRange, []Option{bound("a/"), bound("a/")}); err != nil {
-			t.Errorf("a repeated equal bound: %v", err)
+	isSent := func(options ...Option) bool {
+		_, err := client.DeleteRange(context.Background(), options...)
+		return !errors.Is(err, ErrInvalidArgument)
+	}
+
+	for i, c := range []struct{ wide, narrow Option }{
+		{WithPrefix("a/"), WithPrefix("a/b")},
+		{WithStart("a"), WithStart("b")},
+		{WithEnd("b"), WithEnd("a")},
+		{WithEnd(""), WithEnd("a")},
+	} {
+		if !isSent(c.wide, c.narrow) || !isSent(c.wide, c.wide) {
+			t.Errorf("case %d: a narrower or equal bound was rejected", i)
+		}
+		if isSent(c.narrow, c.wide) || isSent(c.wide, c.narrow, c.wide) {
+			t.Errorf("case %d: a wider bound was accepted", i)
 		}
 	}
-	mustBe(t, firstError(client.Range(ctx, WithPrefix("a/"), WithPrefix("b/"))), ErrInvalidArgument)
-	mustBe(t, firstError(client.Scan(ctx, WithPrefix("a/"), WithPrefix("b/"))), ErrInvalidArgument)
+	if isSent(WithPrefix("a/"), WithPrefix("b/")) {
+		t.Error("disjoint prefixes were accepted")
+	}
+}
+
+func TestAReadUsesTheLastOfARepeatedBound(t *testing.T) {
+	for _, call := range []calls{callRange, callScan, callListFolder, callCount} {
+		if o, err := rangeOptions(call, []Option{WithPrefix("a/"), WithPrefix("b/")}); err != nil || *o.prefix != "b/" {
+			t.Errorf("%s: prefix %q, error %v; want the last prefix", callNames[call], *o.prefix, err)
+		}
+	}
+
 	// A reader may resume by appending a later start to its options.
 	if o, err := rangeOptions(callRange, []Option{WithStart("a"), WithStart("b")}); err != nil || o.start != "b" {
 		t.Errorf("start %q, error %v; want the last start", o.start, err)
