@@ -244,7 +244,7 @@ export abstract class BaseClient {
    * version. Watchers receive no event. A missing key throws `key-not-found`.
    */
   async touch(key: string, ttl: number | null, options: TouchOptions = {}): Promise<bigint> {
-    checkOptions("touch", options, SCHEMAS.delete);
+    checkOptions("touch", options, SCHEMAS.touch);
     const request = { key: keyText(key), ...touchTtl(ttl), ...conditions(options) };
     return (await this.#runV3(true, options, (stub, call) => stub.touch(request, call), writeRoute(key))).version;
   }
@@ -360,7 +360,7 @@ export abstract class BaseClient {
    * `timeoutMs` covers all runs. If conflicts persist until then, the call throws `version-mismatch`.
    */
   async transact<T>(run: (transaction: Transaction) => T | Promise<T>, options: CallOptions = {}): Promise<T> {
-    checkOptions("transact", options, SCHEMAS.call);
+    checkOptions("transact", options, SCHEMAS.transact);
     const runs = new Runs(this.#calls, options);
     const counts = async (request: TxnRequest | undefined): Promise<boolean> =>
       request === undefined || (await this.#txn(request, runs.left())).succeeded;
@@ -598,7 +598,7 @@ export abstract class BaseClient {
 
   /** Returns the storage and operation statistics of the responding node. */
   async stats(options: CallOptions = {}): Promise<Stats> {
-    checkOptions("stats", options, SCHEMAS.call);
+    checkOptions("stats", options, SCHEMAS.stats);
     return this.#calls.run(false, options, (stub, call) => stub.stats({}, call));
   }
 

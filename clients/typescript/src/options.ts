@@ -1,4 +1,4 @@
-// Rejects options that would otherwise be ignored. TypeScript checks only object literals, and plain
+// Rejects options that are unsafe to ignore. TypeScript checks only object literals, and plain
 // JavaScript checks nothing, so a misspelled condition or bound would overwrite or delete too much.
 
 import type { CacheOptions } from "./cache.js";
@@ -16,6 +16,7 @@ import type {
   RangeOptions,
   ReadOptions,
   ScanOptions,
+  TouchOptions,
 } from "./client.js";
 import { invalid } from "./errors.js";
 import type { GetLeaseOptions, ListLeasesOptions } from "./lease.js";
@@ -24,18 +25,34 @@ import type { ExpiryOptions } from "./transact.js";
 import type { TxnOptions } from "./txn.js";
 import type { FilteredWatchOptions } from "./watch.js";
 
-/** The type of an option's value. `other` is validated where the value is used. */
-type ValueType = "flag" | "list" | "object" | "other";
+/** The type of an option's value. `other` is validated where the value is used, and `ignored` has no effect. */
+type ValueType = "flag" | "list" | "object" | "other" | "ignored";
 
 /** Lists every option of `T`, so an option that is missing from a schema is a compile error. */
 type Schema<T> = Readonly<Record<keyof T, ValueType>>;
 
+// Methods may share one options object, so a method ignores the options of other methods where that loses no guarantee.
+// For example, a read needs no request id, and a write is always linearizable. Later entries of a schema override these.
+const HINTS = { pageSize: "ignored", perShard: "ignored", keysOnly: "ignored" } as const;
+const NO_EXPIRY = { ttl: "ignored", keepTtl: "ignored" } as const;
+const NO_WRITE = {
+  ...HINTS,
+  ...NO_EXPIRY,
+  lease: "ignored",
+  ifVersion: "ignored",
+  requestId: "ignored",
+  create: "ignored",
+  all: "ignored",
+} as const;
+const NO_READ = { ...HINTS, consistency: "ignored", reverse: "ignored" } as const;
+const NO_CALL = { timeoutMs: "ignored", signal: "ignored", headers: "ignored" } as const;
+
 const CALL: Schema<CallOptions> = { timeoutMs: "other", signal: "other", headers: "object" };
-const WRITE = { requestId: "other", ...CALL } as const;
-const READ: Schema<ReadOptions> = { consistency: "other", ...CALL };
+const WRITE = { ...NO_READ, requestId: "other", ...CALL } as const;
+const READ: Schema<ReadOptions> = { ...NO_WRITE, consistency: "other", ...CALL };
 const BOUNDS = { prefix: "other", start: "other", end: "other" } as const;
 const QUERY = { filter: "list", fields: "list" } as const;
-const SCAN: Schema<ScanOptions> = { ...BOUNDS, limit: "other", reverse: "flag", keysOnly: "flag", ...QUERY, ...READ };
+const SCAN: Schema<ScanOptions> = { ...BOUNDS, ...READ, limit: "other", reverse: "flag", keysOnly: "flag", ...QUERY };
 const EXPIRY: Schema<ExpiryOptions> = { ttl: "other", keepTtl: "flag", lease: "other" };
 const CAMPAIGN: Schema<CampaignOptions> = { ttl: "other", timeoutMs: "other", signal: "other" };
 const PATCH = { value: "other", text: "other", create: "flag" } as const;
@@ -53,25 +70,29 @@ export const SCHEMAS = {
     connect: "other",
   } satisfies Schema<ClientOptions>,
   call: CALL,
+  stats: { ...NO_READ, ...NO_WRITE, ...CALL },
+  transact: { ...NO_READ, ...CALL },
   read: READ,
   write: WRITE,
-  get: { pointer: "other", ...READ } satisfies Schema<GetOptions>,
+  get: { ...NO_READ, pointer: "other", ...READ } satisfies Schema<GetOptions>,
   patch: { create: "flag", ifVersion: "other", ...WRITE } satisfies Schema<PatchOptions>,
   put: { ...EXPIRY, ifVersion: "other", ...WRITE } satisfies Schema<PutOptions>,
-  delete: { ifVersion: "other", ...WRITE } satisfies Schema<DeleteOptions>,
-  deleteRange: { ...BOUNDS, all: "flag", ...CALL } satisfies Schema<DeleteRangeOptions>,
-  batchPut: { ttl: "other", perShard: "flag", ...WRITE } satisfies Schema<BatchPutOptions>,
+  touch: { ifVersion: "other", ...WRITE } satisfies Schema<TouchOptions>,
+  delete: { ...NO_EXPIRY, ifVersion: "other", ...WRITE } satisfies Schema<DeleteOptions>,
+  deleteRange: { ...NO_READ, ...NO_EXPIRY, ...BOUNDS, all: "flag", ...CALL } satisfies Schema<DeleteRangeOptions>,
+  batchPut: { ttl: "other", ...WRITE, perShard: "flag" } satisfies Schema<BatchPutOptions>,
   txn: { when: "list", do: "list", otherwise: "list", ...WRITE } satisfies Schema<TxnOptions>,
   scan: SCAN,
-  range: { pageSize: "other", ...SCAN } satisfies Schema<RangeOptions>,
-  listFolder: { delimiter: "other", pageSize: "other", ...SCAN } satisfies Schema<ListFolderOptions>,
-  count: { ...BOUNDS, filter: "list", ...READ } satisfies Schema<CountOptions>,
+  range: { ...SCAN, pageSize: "other" } satisfies Schema<RangeOptions>,
+  listFolder: { delimiter: "other", ...SCAN, pageSize: "other" } satisfies Schema<ListFolderOptions>,
+  count: { ...NO_READ, ...BOUNDS, filter: "list", ...READ } satisfies Schema<CountOptions>,
   getLease: { keys: "flag", ...CALL } satisfies Schema<GetLeaseOptions>,
   listLeases: { pageSize: "other", ...CALL } satisfies Schema<ListLeasesOptions>,
   lock: { value: "other", ...CAMPAIGN } satisfies Schema<LockOptions>,
   campaign: CAMPAIGN,
   observe: { signal: "other" },
   watch: {
+    ...NO_WRITE,
     keys: "list",
     prefixes: "list",
     ...BOUNDS,
@@ -83,7 +104,7 @@ export const SCHEMAS = {
     signal: "other",
   } satisfies Schema<FilteredWatchOptions>,
   cache: { filter: "list", maxKeys: "other", maxBytes: "other", timeoutMs: "other", signal: "other" } satisfies Schema<CacheOptions>,
-  expiry: EXPIRY,
+  bufferedPut: { ...NO_READ, ...NO_CALL, ...EXPIRY },
   none: {},
   condition: { key: "other", exists: "flag", version: "other", ...CONTENT, field: "object", lease: "other" },
   fieldTest: { pointer: "other", exists: "flag", op: "other", value: "other", text: "other" },
@@ -145,10 +166,14 @@ export function checkOptions(where: string, options: unknown, schema: Readonly<R
   for (const name in values) {
     const value = values[name];
     const type = Object.hasOwn(schema, name) ? schema[name] : undefined;
+    if (type === "ignored") {
+      continue;
+    }
+
     if (type === undefined) {
-      // Methods may share one options object, so an unset option of another method is not a mistake.
+      // An unset option of another method is always safe to ignore.
       if (value !== undefined || !ALL_OPTIONS.has(name)) {
-        throw invalid("INVALID_OPTION", `${where}: ${unknownOption(name, Object.keys(schema))}`);
+        throw invalid("INVALID_OPTION", `${where}: ${unknownOption(name, schema)}`);
       }
     } else if (type !== "other" && value !== undefined && value !== null && !EXPECTED_VALUES[type].test(value)) {
       throw invalid("INVALID_OPTION", `${where}: ${name} must be ${EXPECTED_VALUES[type].description}, not ${typeName(value)}`);
@@ -177,7 +202,8 @@ function typeName(value: unknown): string {
   return Object.prototype.toString.call(value).slice("[object ".length, -1);
 }
 
-function unknownOption(name: string, allowed: readonly string[]): string {
+function unknownOption(name: string, schema: Readonly<Record<string, ValueType>>): string {
+  const allowed = Object.keys(schema).filter((option) => schema[option] !== "ignored");
   const suggestion = closestOption(name, allowed);
   const hint = suggestion === undefined ? "." : `; did you mean "${suggestion}"?`;
   return `unknown option ${JSON.stringify(name)}${hint} Allowed options: ${allowed.join(", ") || "none"}`;

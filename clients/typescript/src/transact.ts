@@ -66,19 +66,19 @@ export class Transaction {
 
   /** Stores `value` as JSON on commit. */
   put(key: string, value: unknown, options: ExpiryOptions = {}): void {
-    checkOptions("Transaction.put", options, SCHEMAS.expiry);
+    checkOptions("Transaction.put", options, SCHEMAS.bufferedPut);
     this.#write(key, { put: key, value, ...this.#lifetime(key, options) });
   }
 
   /** Stores already encoded JSON text, byte for byte, on commit. */
   putText(key: string, text: string, options: ExpiryOptions = {}): void {
-    checkOptions("Transaction.putText", options, SCHEMAS.expiry);
+    checkOptions("Transaction.putText", options, SCHEMAS.bufferedPut);
     this.#write(key, { put: key, text, ...this.#lifetime(key, options) });
   }
 
   /** Stores arbitrary bytes on commit. */
   putRaw(key: string, raw: Uint8Array, options: ExpiryOptions = {}): void {
-    checkOptions("Transaction.putRaw", options, SCHEMAS.expiry);
+    checkOptions("Transaction.putRaw", options, SCHEMAS.bufferedPut);
     this.#write(key, { put: key, raw, ...this.#lifetime(key, options) });
   }
 

@@ -1,4 +1,4 @@
-// Tests that options which would be ignored are rejected before anything is sent.
+// Tests that options which are unsafe to ignore are rejected before anything is sent.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -134,7 +134,14 @@ const INVALID: [string, Methods, object, RegExp][] = [
   ["a condition on a batch", "batchPut", { ifVersion: 0n }, /unknown option "ifVersion".*ttl, perShard/],
   ["a limit on a range delete", "deleteRange", { prefix: "a", limit: 1 }, /unknown option "limit"/],
   ["a ttl on a transaction", "txn", { do: [{ add: "a" }], ttl: 1 }, /unknown option "ttl"/],
-  ["a page size on a scan", "scan", { pageSize: 1 }, /unknown option "pageSize"/],
+  ["a ttl on a patch", "mergePatch", { ttl: 1 }, /unknown option "ttl"/],
+  ["a second ttl", "touch", { ttl: 1 }, /unknown option "ttl"/],
+  ["a lease on a batch", "batchPut", { lease: 1n }, /unknown option "lease"/],
+  ["a lease on a delete", "delete", { lease: 1n }, /unknown option "lease"/],
+  ["a request id on a range delete", "deleteRange", { prefix: "a", requestId: "r" }, /unknown option "requestId"/],
+  ["a request id on a function", "transact", { requestId: "r" }, /unknown option "requestId"/],
+  ["a deadline on a watch", "watch", { timeoutMs: 1 }, /unknown option "timeoutMs"/],
+  ["a prefix on one key", "get", { prefix: "a" }, /Allowed options: consistency, pointer, timeoutMs, signal, headers$/],
   ["an inherited unknown option", "put", Object.create({ if_version: 0n }), /unknown option "if_version"/],
   ["an unknown field of a condition", "txn", { when: [{ key: "a", exists: true, ifVersion: 1n }] }, /when\[0\].*did you mean "version"/],
   ["a misspelled test of a condition", "txn", { when: [{ key: "a", exist: true }] }, /did you mean "exists"/],
@@ -169,6 +176,36 @@ test("the constructors reject values that they would ignore", async () => {
 test("batches reject arguments that would be read as something else", async () => {
   await assertRejected((kv) => kv.batchGet("abc"), /keys must be a list/);
   await assertRejected((kv) => kv.batchPut(untyped([["a", 1]])), /entries must be an object or a Map/);
+});
+
+const PUT_OPTIONS = { ttl: 60, ifVersion: 3n, requestId: "r" };
+const HARMLESS: [Methods[], object][] = [
+  [["get", "batchGet", "range", "scan", "watch", "stats"], { ...PUT_OPTIONS, lease: 1n, perShard: true, all: true }],
+  [["put", "putText", "putRaw", "delete", "deleteRange", "batchPut", "txn", "transact", "stats"], { consistency: "stale" }],
+  [["delete", "deleteRange"], { ttl: 60, perShard: true }],
+  [["get", "deleteRange"], { keysOnly: true, reverse: true }],
+  [["scan", "watch", "deleteRange"], { pageSize: 1 }],
+];
+
+for (const [methods, options] of HARMLESS) {
+  for (const method of methods) {
+    test(`${method} sends the same request with ${Object.keys(options)} as without`, async (t) => {
+      const { kv, sent } = recordingClient();
+      t.after(() => kv.close());
+
+      await METHODS[method](kv, untyped({}));
+      await METHODS[method](kv, untyped(options));
+
+      assert.equal(sent.length, 2);
+      assert.deepEqual({ ...sent[1], requestId: "random" }, { ...sent[0], requestId: "random" });
+    });
+  }
+}
+
+test("Transaction.put ignores the options of a call, but rejects a condition", async () => {
+  const shared = { ttl: 60, timeoutMs: 1_000 };
+  await recordingClient().kv.transact((t) => t.put("a", 1, shared));
+  await assertRejected((kv) => kv.transact((t) => t.put("a", 1, PUT_OPTIONS)), /unknown option "ifVersion"/);
 });
 
 test("an undefined option of another method is accepted, because nothing is ignored", async () => {
