@@ -41,6 +41,8 @@ const ADDED_ADMIN_METHODS: &[&str] = &[
     "restore_metadata",
 ];
 
+const RANGE_RESPONSE: &str = ".kvstore.v1.RangeResponse";
+
 fn main() -> Result<(), Box<dyn Error>> {
     // `proto` is a directory in a package, and a symbolic link in the repository. A checkout on
     // Windows and the container build lack the link.
@@ -52,6 +54,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let builder = EXTENSIBLE.iter().fold(tonic_prost_build::configure(), |builder, name| {
         builder.message_attribute(format!(".kvstore.admin.v1.{name}"), "#[non_exhaustive]")
     });
+    let builder = if cfg!(feature = "server") { derive_range_json(builder) } else { builder };
     builder
         .build_server(cfg!(feature = "server"))
         .build_transport(cfg!(feature = "server"))
@@ -81,24 +84,25 @@ fn generate_json(descriptors: &[u8]) -> Result<(), Box<dyn Error>> {
         .emit_fields()
         // Sessions are not exposed over REST, and google.protobuf.Any has no JSON form here.
         .exclude([".kvstore.v1.SessionRequest", ".kvstore.v1.SessionResponse"])
+        .exclude([RANGE_RESPONSE])
         .build(&[".kvstore.v1", ".kvstore.admin.v1"])?;
-    omit_empty_prefixes(&Path::new(&std::env::var("OUT_DIR")?).join("kvstore.v1.serde.rs"))
+    Ok(())
 }
 
-/// Makes the generated serializer in `file` omit an empty `RangeResponse.prefixes`, so that a range
-/// without a delimiter stays readable for clients that reject unknown fields. pbjson can only emit
-/// the default values of all fields or of none.
-#[cfg(feature = "server")]
-fn omit_empty_prefixes(file: &Path) -> Result<(), Box<dyn Error>> {
-    const ALWAYS: &str = "if true {";
-    const CHANGED: &str = "pbjson generated an unexpected serializer for RangeResponse";
-    let mut code = std::fs::read_to_string(file)?;
-    let start = code.find("impl serde::Serialize for RangeResponse {").ok_or(CHANGED)?;
-    // The serializer first counts the fields and then writes them. `prefixes` is the last field.
-    for end in ["serialize_struct(", "serialize_field(\"prefixes\""] {
-        let end = start + code[start..].find(end).ok_or(CHANGED)?;
-        let at = start + code[start..end].rfind(ALWAYS).ok_or(CHANGED)?;
-        code.replace_range(at..at + ALWAYS.len(), "if !self.prefixes.is_empty() {");
-    }
-    Ok(std::fs::write(file, code)?)
+/// Derives the JSON form of `RangeResponse` with serde, because pbjson emits the default values of
+/// all fields or of none. Omitting an empty `prefixes` keeps a range without a delimiter readable for
+/// clients that reject unknown fields.
+fn derive_range_json(builder: tonic_prost_build::Builder) -> tonic_prost_build::Builder {
+    let derive = r#"#[derive(serde::Serialize, serde::Deserialize)]
+        #[serde(default, deny_unknown_fields, rename_all = "camelCase")]"#;
+    let fields = [
+        ("next_page_token", r#"alias = "next_page_token""#),
+        ("watch_token", r#"alias = "watch_token", skip_serializing_if = "Option::is_none""#),
+        ("prefixes", r#"skip_serializing_if = "Vec::is_empty""#),
+    ];
+
+    let builder = builder.message_attribute(RANGE_RESPONSE, derive);
+    fields.iter().fold(builder, |builder, (name, options)| {
+        builder.field_attribute(format!("{RANGE_RESPONSE}.{name}"), format!("#[serde({options})]"))
+    })
 }
