@@ -10,6 +10,8 @@ use std::{env, fs};
 mod default_methods;
 #[path = "build/openapi.rs"]
 mod openapi;
+#[path = "build/routes.rs"]
+mod routes;
 
 const PROTO: &str = "../../proto";
 
@@ -43,6 +45,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     // The encoded form keeps the google.api.http options, which prost's decoded form loses.
     let descriptors = compiler.encode_file_descriptor_set();
     fs::write(out_dir.join("descriptors.bin"), &descriptors)?;
+    fs::write(out_dir.join("routes.rs"), routes::generate(&compiler.descriptor_pool()))?;
 
     for (file, codec) in PRIVATE {
         let mut private = protox::Compiler::new([PROTO])?;

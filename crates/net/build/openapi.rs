@@ -47,7 +47,7 @@ const WRITTEN: &str = include_str!("openapi.json");
 const CONDITIONS: [&str; 2] = ["IfMatch", "IfNoneMatch"];
 
 /// The methods whose messages contain JSON text, and which therefore accept the `values` parameter.
-const WITH_DOCUMENTS: [&str; 11] = [
+pub(crate) const WITH_DOCUMENTS: [&str; 11] = [
     "Put", "Get", "Patch", "BatchPut", "BatchGet", "Txn", "Range", "Scan", "Count", "Watch", "Poll",
 ];
 

@@ -7,6 +7,8 @@
 
 #[doc(hidden)]
 pub mod peer_codec;
+#[doc(hidden)]
+pub mod routes;
 
 pub use kvstore::admin::v1 as admin;
 pub use kvstore::raft::v1 as raft;
@@ -55,7 +57,7 @@ pub mod otlp {
     include!(concat!(env!("OUT_DIR"), "/opentelemetry.proto.collector.trace.v1.rs"));
 }
 
-/// The REST router over the annotated methods.
+/// A REST router over the annotated methods, for programs that implement the services themselves.
 #[allow(
     missing_docs,
     unreachable_pub,
