@@ -63,7 +63,7 @@ pub use self::middleware::auth::AuthLayer;
 pub(crate) use self::middleware::client::ClientConnection;
 pub use self::middleware::draining::ConnectionDraining;
 pub use self::middleware::trace::TraceLayer;
-pub(crate) use self::rest::schema::{parse_txn, timestamp_hint};
+pub(crate) use self::rest::decode::{errors::timestamp_hint, parse_txn};
 pub(crate) use self::status::codes;
 pub(crate) use self::traffic_gate::TrafficGate;
 use crate::access::{Access, Caller, Grant, Protected};

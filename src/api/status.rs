@@ -119,11 +119,9 @@ pub(super) fn to_rpc(error: &Error) -> tonic_types::Status {
     })
 }
 
-/// Converts an error to the status type of the generated REST router.
+/// Converts an error to the status that ends a REST stream. Only its message is sent.
 pub(super) fn to_rest(error: &Error) -> handling::Status {
-    let code = i32::from(codes(error.kind()).0);
-    let code = handling::Code::try_from(code).unwrap_or(handling::Code::Internal);
-    handling::Status::new(code, public_message(error)).with_details(json_details(error))
+    handling::Status::new(handling::Code::Internal, public_message(error))
 }
 
 /// Converts an error to the JSON body of an HTTP response: `{"code", "message", "details"}`.
@@ -166,7 +164,7 @@ fn json_details(error: &Error) -> Vec<Value> {
     details
 }
 
-/// Extracts the hash of the denied key from an HTTP body produced by [`to_json`] or [`to_rest`].
+/// Extracts the hash of the denied key from an HTTP body produced by [`to_json`].
 pub(super) fn key_hash(body: &[u8]) -> Option<String> {
     let body: Value = serde_json::from_slice(body).ok()?;
     body["details"][0]["metadata"][KEY_HASH].as_str().map(str::to_owned)

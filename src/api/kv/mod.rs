@@ -14,7 +14,7 @@ mod leases;
 mod operation_errors;
 mod range;
 pub(super) mod scan;
-mod selection;
+pub(super) mod selection;
 pub(super) mod snapshots;
 pub(super) mod txn;
 mod update;

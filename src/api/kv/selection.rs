@@ -67,6 +67,12 @@ pub(super) fn parse(
     Ok(selection)
 }
 
+/// True if a request may select `fields` beside a filter of `filter_bytes`.
+pub(in crate::api) fn are_valid_fields(fields: &[String], filter_bytes: usize) -> bool {
+    parse(Vec::new(), fields, false)
+        .is_ok_and(|it| it.text_bytes() + filter_bytes <= TEXT_BYTES_MAX)
+}
+
 /// Estimates the memory of a parsed pointer, which has an allocation for each step.
 pub(super) fn pointer_bytes(pointer: &Pointer) -> usize {
     let text = pointer.as_str();

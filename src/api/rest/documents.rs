@@ -12,9 +12,10 @@ use crate::api::Api;
 use crate::api::call::Call;
 use crate::api::kv::validate;
 use crate::api::rest::conditions::entity_tag;
+use crate::api::rest::decode::errors;
 use crate::api::rest::fields;
 use crate::api::rest::paths;
-use crate::api::rest::schema;
+use crate::api::rest::transcode::to_json;
 use crate::api::rest::{Body, error_response, json_response};
 use crate::error::{Error, Reason, Result};
 use crate::proto::v1::{
@@ -144,9 +145,7 @@ fn unsupported_patch(media_type: &str) -> Response<Body> {
 }
 
 fn answer(message: &impl Serialize) -> Result<Response<Body>> {
-    let body = serde_json::to_vec(message)
-        .map_err(|error| Error::new(Reason::Internal, error.to_string()))?;
-    Ok(json_response(StatusCode::OK, body))
+    Ok(json_response(StatusCode::OK, to_json(message)?))
 }
 
 /// Query parameters, without duplicates.
@@ -157,17 +156,13 @@ impl Parameters {
     /// snake_case.
     fn parse(query: &str, allowed: &[&'static str]) -> Result<Self> {
         let mut found: Vec<(&'static str, String)> = Vec::new();
-        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        for (name, value) in fields::pairs(query) {
             // Form encoders write a space as `+`. A request id keeps its `+`, so that a retry has
             // the same id on nodes of every release.
             let spaced = (name == "pointer").then(|| value.replace('+', " "));
             let decoded =
                 paths::decode(name).zip(paths::decode(spaced.as_deref().unwrap_or(value)));
-            let Some((name, value)) = decoded else {
-                let message = format!("the parameter {pair:?} is not percent-encoded UTF-8");
-                return Err(Error::new(Reason::InvalidRequest, message));
-            };
+            let (name, value) = decoded.ok_or_else(|| errors::undecodable(name, value))?;
             let Some(&name) = allowed.iter().find(|known| fields::is_same_name(known, &name))
             else {
                 let message = format!(
@@ -203,10 +198,9 @@ impl Parameters {
         reason: Reason,
     ) -> Result<Option<T>> {
         let Some(text) = self.text(name) else { return Ok(None) };
-        let digits = fields::normalize_integer(&text);
-        digits.as_ref().unwrap_or(&text).parse().map(Some).map_err(|_| {
+        fields::parse_integer(&text).map(Some).ok_or_else(|| {
             let allowed = match name {
-                "ttl" => schema::allowed_ttl(&text),
+                "ttl" => errors::allowed_ttl(&text),
                 _ => format!("a whole number from 0 to {}", u64::MAX),
             };
             let message = format!("{name} is {text:?}; it must be {allowed}");

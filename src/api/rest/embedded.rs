@@ -1,21 +1,16 @@
 //! The `values=json` parameter, which embeds documents in messages as plain JSON.
 //!
-//! The generated router knows only the default form, in which JSON text is quoted in a string. This
-//! module quotes the documents of a request before the router parses it, and unquotes those of the
-//! response. Both directions copy text in one pass and never build a tree, so a document keeps its
-//! numbers, escapes, member order and duplicate names, at any depth.
+//! The decoder reads embedded documents directly. Responses are serialized with JSON text in strings,
+//! which this module unquotes. Neither direction builds a tree, so a document keeps its numbers,
+//! escapes, member order and duplicate names, at any depth.
 
 use std::ops::Range;
 
-use http::Method;
+use kvstore_net::proto::routes::Route;
 use serde::Deserialize as _;
-use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
-use crate::api::json_syntax;
-use crate::api::memory::CallMemory;
 use crate::api::rest::fields::{self, Text};
-use crate::api::rest::schema;
 use crate::error::{Error, Reason, Result};
 
 const PARAMETER: &str = "values";
@@ -56,30 +51,19 @@ pub(super) enum LineBreaks {
 }
 
 impl ValueForm {
-    /// Converts a response or a stream frame of the generated router to this form. The result is
+    /// Converts a serialized response or stream frame to this form. The result is
     /// never longer than `json`.
     pub(super) fn response(self, json: Vec<u8>, breaks: LineBreaks) -> Vec<u8> {
         if self == Self::Quoted {
             return json;
         }
         replace_documents(&json, false, json.len(), |quoted, output| {
-            let Text(text) = serde_json::from_str(quoted).expect("the router quotes documents");
+            let Text(text) = serde_json::from_str(quoted).expect("documents are strings");
             let flatten = |byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte };
             match breaks {
                 LineBreaks::Keep => output.extend_from_slice(text.as_bytes()),
                 LineBreaks::Replace => output.extend(text.bytes().map(flatten)),
             }
-        })
-    }
-
-    /// Removes the line and column from an error if they refer to a body that [`quote`] rewrote.
-    pub(super) fn parse_error(self, error: Error) -> Error {
-        if self == Self::Quoted {
-            return error;
-        }
-        let kept = error.metadata().iter().filter(|(name, _)| !["line", "column"].contains(name));
-        kept.fold(Error::new(error.reason(), error.message()), |error, (name, value)| {
-            error.with(name, value)
         })
     }
 }
@@ -89,7 +73,7 @@ impl ValueForm {
 /// # Errors
 ///
 /// UNKNOWN_FIELD if the route has no documents. INVALID_REQUEST for a value other than `json`.
-pub(super) fn take_parameter(method: &Method, path: &str, query: &str) -> Result<Option<String>> {
+pub(super) fn take_parameter(route: &Route, query: &str) -> Result<Option<String>> {
     if !query.contains(PARAMETER) {
         return Ok(None);
     }
@@ -97,44 +81,19 @@ pub(super) fn take_parameter(method: &Method, path: &str, query: &str) -> Result
         query.split('&').partition(|pair| pair.split('=').next() == Some(PARAMETER));
     let [pair, repeated @ ..] = &own[..] else { return Ok(None) };
     let is_json = fields::parameters(pair).any(|(_, value)| value == "json");
-    let (reason, message) = match schema::has_parameter(method, path, PARAMETER) {
-        // The router rejects the method.
-        None => return Ok(None),
-        Some(false) => {
-            (Reason::UnknownField, "this call has no documents; remove the parameter values")
-        }
-        Some(true) if is_json && repeated.is_empty() => return Ok(Some(others.join("&"))),
-        Some(true) => {
-            (Reason::InvalidRequest, "the parameter values must be given once, as values=json")
-        }
+    let (reason, message) = if !route.has_documents {
+        (Reason::UnknownField, "this call has no documents; remove the parameter values")
+    } else if is_json && repeated.is_empty() {
+        return Ok(Some(others.join("&")));
+    } else {
+        (Reason::InvalidRequest, "the parameter values must be given once, as values=json")
     };
     Err(Error::new(reason, message).with("field", PARAMETER))
 }
 
-/// Quotes the embedded documents of a request body. If `is_map`, every member is a document.
-///
-/// # Errors
-///
-/// INVALID_JSON if `body` is not JSON. OVERLOADED if the client has no memory left for the result.
-pub(super) fn quote(body: &[u8], is_map: bool, memory: &CallMemory) -> Result<Vec<u8>> {
-    serde_json::from_slice::<IgnoredAny>(body).map_err(|error| {
-        let cause = json_syntax::explain(&error, body);
-        Error::new(Reason::InvalidJson, format!("the body is not JSON: {cause}"))
-            .with("line", error.line())
-            .with("column", error.column())
-    })?;
-    let capacity = quoted_bytes_max(body);
-    memory.charge_request(body.len() + capacity)?;
-    Ok(replace_documents(body, is_map, capacity, |document, output| {
-        serde_json::to_writer(output, document).expect("a vector grows as needed");
-    }))
-}
-
-/// Returns an upper bound for the size of [`quote`]'s result. The two quotes of a member's name are
-/// counted but never escaped, which leaves space for the quotes around its document.
-pub(super) fn quoted_bytes_max(body: &[u8]) -> usize {
-    let escaped = body.iter().filter(|byte| matches!(byte, b'"' | b'\\' | b'\n' | b'\r' | b'\t'));
-    body.len() + escaped.count()
+/// Returns a request body without its embedded documents. If `is_map`, every member is a document.
+pub(super) fn without_documents(body: &[u8], is_map: bool) -> Vec<u8> {
+    replace_documents(body, is_map, 0, |_, _| {})
 }
 
 /// Copies `json`, but lets `write` produce the value of each member that holds a document.
@@ -189,9 +148,11 @@ fn find_string(json: &[u8]) -> Option<Range<usize>> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
+    use crate::api::rest::fuzzing::decode;
+    use crate::proto::v1::TxnRequest;
 
     /// Generates documents whose members are named like message fields.
     fn documents() -> impl Strategy<Value = String> {
@@ -207,11 +168,16 @@ mod tests {
     proptest! {
         #[test]
         fn documents_keep_their_bytes_in_both_directions(document in documents(), key in r#"(value|[":\\]){1,4}"#) {
-            let body = format!(r#"{{"key":{},"value" : {document},"filter":[{{"l\u0065ss":{document}}}]}}"#, json!(key));
-            let quoted = quote(body.as_bytes(), false, &CallMemory::default()).expect("JSON");
-            prop_assert!(quoted.len() <= quoted_bytes_max(body.as_bytes()));
-            let expected = json!({"key": key, "value": document, "filter": [{"less": document}]});
-            prop_assert_eq!(serde_json::from_slice::<Value>(&quoted).expect("JSON"), expected);
+            let body = format!(
+                r#"{{"conditions":[{{"key":{},"value":{document}}},{{"key":"","field":{{"pointer":"","less":{document}}}}}],"operations":[],"otherwise":[]}}"#,
+                json!(key)
+            );
+            let sent = body.replace(r#""less":"#, r#""l\u0065ss" : "#);
+            let request: TxnRequest = decode("POST", "/api/v1/txn", "values=json", sent.as_bytes()).expect("valid");
+            let expected = json!([{"key": key, "value": document}, {"key": "", "field": {"pointer": "", "less": document}}]);
+            prop_assert_eq!(json!(request.conditions), expected);
+
+            let quoted = serde_json::to_vec(&request).expect("JSON");
             let line = ValueForm::Embedded.response(quoted.clone(), LineBreaks::Replace);
             prop_assert_eq!(line, body.replace(['\r', '\n'], " ").into_bytes());
             prop_assert_eq!(ValueForm::Embedded.response(quoted, LineBreaks::Keep), body.into_bytes());

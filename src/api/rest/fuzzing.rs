@@ -1,45 +1,52 @@
-//! The fuzz target for REST error diagnosis, exported through [`crate::api::fuzzing`].
+//! The fuzz target for the REST decoder, exported through [`crate::api::fuzzing`].
 
-use http::Method;
 use serde::de::IgnoredAny;
 
-use super::embedded::{self, LineBreaks, ValueForm};
-use super::{diagnose, fields};
-use crate::api::memory::CallMemory;
-use crate::error::Reason;
-use crate::types::RequestLimits;
+use super::decode::Input;
+use super::embedded::{self, ValueForm};
+use super::fields;
+use super::paths::Target;
+use crate::error::{Error, Reason, Result};
+use crate::proto::v1::TxnRequest;
 
-/// Fuzzes the diagnosis and normalization of a request. Invalid input must never cause a panic or an
-/// internal error. The input has one line each for the method, the path, the query and the generated
-/// router's error message, followed by the body. Embedded documents must survive a round trip.
+/// Fuzzes the decoding of a request. Invalid input must never cause a panic or an internal error,
+/// and only JSON is accepted. The input has one line each for the method, the path and the query,
+/// followed by the body.
 pub fn rest_diagnosis(data: &[u8]) {
-    let mut lines = data.splitn(5, |byte| *byte == b'\n');
-    let mut line = || String::from_utf8_lossy(lines.next().unwrap_or_default());
-    let (method, path, query, message) = (line(), line(), line(), line());
+    let mut lines = data.splitn(4, |byte| *byte == b'\n');
+    let [method, path, query] =
+        std::array::from_fn(|_| String::from_utf8_lossy(lines.next().unwrap_or_default()));
     let body = lines.next().unwrap_or_default();
-    let Ok(method) = method.parse::<Method>() else { return };
 
-    let limits = RequestLimits { batch_entries: 3, ..RequestLimits::default() };
-    if let Err(error) = diagnose::before(&method, &path, &query, body, &limits) {
-        assert_ne!(error.reason(), Reason::Internal);
+    match decode::<()>(&method, &path, &query, body) {
+        Ok(()) => assert!(body.is_empty() || serde_json::from_slice::<IgnoredAny>(body).is_ok()),
+        Err(error) => assert_ne!(error.reason(), Reason::Internal),
     }
-    let code = i32::from(tonic::Code::InvalidArgument);
-    let response = serde_json::json!({ "code": code, "message": message }).to_string();
-    let error = diagnose::after(response.as_bytes(), &method, &path, &query, body);
-    assert_ne!(error.expect("every rejection gets a reason").reason(), Reason::Internal);
+    assert!(embedded::without_documents(body, false).len() <= body.len());
+    let _ = fields::into_query(&query, body);
 
-    let _ = embedded::take_parameter(&method, &path, &query);
-    let is_map = diagnose::is_map(&path);
-    if let Ok(quoted) = embedded::quote(body, is_map, &CallMemory::default()) {
-        assert!(quoted.len() <= embedded::quoted_bytes_max(body));
-        serde_json::from_slice::<IgnoredAny>(&quoted).expect("the result is JSON");
-        assert!(is_map || ValueForm::Embedded.response(quoted, LineBreaks::Keep) == body);
+    // The generated proto3 JSON parser is an oracle for the subset that it accepts.
+    if let Ok(expected) = serde_json::from_slice::<TxnRequest>(body) {
+        assert_eq!(decode("POST", "/api/v1/txn", "", body).ok(), Some(expected));
     }
+}
 
-    let _ = fields::normalize_query(&query);
-    if let Some(normalized) = fields::normalize_body(body) {
-        serde_json::from_slice::<IgnoredAny>(normalized.as_ref()).expect("the result is JSON");
-    }
+/// Routes and decodes a request, with a limit of three entries in a batch.
+pub(super) fn decode<M: prost::Message + Default>(
+    method: &str,
+    path: &str,
+    query: &str,
+    body: &[u8],
+) -> Result<M> {
+    let Target::Rpc(route, variable) = Target::parse(&method.parse().unwrap_or_default(), path)?
+    else {
+        return Err(Error::new(Reason::UnknownPath, "the request is not for an RPC"));
+    };
+
+    let stripped = embedded::take_parameter(route, query)?;
+    let values = if stripped.is_some() { ValueForm::Embedded } else { ValueForm::Quoted };
+    let query = stripped.as_deref().unwrap_or(query);
+    Input { route, variable: &variable, query, body, values }.decode(3)?.into_message()
 }
 
 #[cfg(test)]

@@ -2,13 +2,12 @@
 //! it by path and returns JSON. An unsupported method gets 405 with an `Allow` header, and axum
 //! derives the HEAD response from the GET response.
 //!
-//! * `paths`: path parsing.
+//! * `paths`: finds the route of a path.
 //! * `body` and `charset`: body size limits, decompression and text decoding.
-//! * `fields`: request fields in the query and the body.
+//! * `fields`: the syntax of query parameters and integers.
 //! * `conditions`: HTTP preconditions, converted to key versions.
-//! * `transcode`: the adapter to the router generated from the proto annotations.
-//! * `diagnose`: precise errors for requests that the generated router mishandles.
-//! * `schema`: finds the invalid field of a rejected request.
+//! * `decode`: merges path, query and body into the request message of an RPC.
+//! * `transcode`: calls the RPC and encodes its response.
 //! * `documents`: plain JSON documents.
 //! * `embedded`: documents as plain JSON within the other messages (`values=json`).
 //! * `sse`: watch streams as JSON lines or server-sent events.
@@ -18,14 +17,13 @@ pub(super) mod body;
 pub(super) mod charset;
 pub(super) mod conditions;
 pub(super) mod console;
-pub(super) mod diagnose;
+pub(super) mod decode;
 pub(super) mod documents;
 pub(super) mod embedded;
 pub(super) mod fields;
 #[cfg(any(test, feature = "testing"))]
 pub(super) mod fuzzing;
 pub(super) mod paths;
-pub(super) mod schema;
 pub(super) mod sse;
 pub(super) mod transcode;
 
@@ -40,10 +38,11 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 
 use self::body::Incoming;
 use self::conditions::{Conditions, NO_VERSION, version_of};
+use self::decode::Input;
 use self::embedded::ValueForm;
 use self::paths::Target;
-use self::transcode::TranscodingService;
 use super::call::{self, Call};
+use super::kv::validate;
 use super::memory::{COVERED_BYTES, CallMemory, ELEMENT_BYTES};
 use super::middleware::audit::DeniedKey;
 use super::middleware::epoch::EpochHeader;
@@ -82,18 +81,8 @@ struct BufferedRequest<'a> {
 }
 
 impl BufferedRequest<'_> {
-    /// Handles `values=json`: removes the parameter, and quotes the documents in the body.
-    fn quote_documents(&mut self) -> Result<()> {
-        let Target::Transcoded(path) = &self.target else { return Ok(()) };
-        let Some(query) = embedded::take_parameter(&self.method, path, &self.query)? else {
-            return Ok(());
-        };
-        (self.query, self.values) = (query.into(), ValueForm::Embedded);
-        if self.method != Method::GET && !self.content.is_empty() {
-            self.content =
-                embedded::quote(&self.content, diagnose::is_map(path), &self.memory)?.into();
-        }
-        Ok(())
+    fn call(&self, api: &Api) -> Call {
+        Call::new(self.caller.clone(), self.headers, api.limits()).charged_to(self.memory.clone())
     }
 
     /// Returns a request field from the query or body. A body that is a plain JSON document is not
@@ -101,7 +90,7 @@ impl BufferedRequest<'_> {
     fn field(&self, name: &str) -> Option<String> {
         let body = match self.target {
             Target::Document(_) => &[][..],
-            Target::Transcoded(_) | Target::Unknown => &self.content,
+            Target::Rpc(..) | Target::WrongMethod => &self.content,
         };
         fields::find(name, &self.query, body)
     }
@@ -127,91 +116,105 @@ impl Rest {
 
     async fn answer(&self, head: &mut Parts, body: &mut Incoming) -> Result<Response<Body>> {
         let path = head.uri.path();
-        let target = match Target::parse(path) {
-            Ok(Target::Unknown) => {
-                let message = format!("there is no path {path:?}; /openapi.json lists all paths");
-                Err(Error::new(Reason::UnknownPath, message))
-            }
-            parsed => parsed,
-        };
-        let target = match target {
+        let method = if head.method == Method::HEAD { Method::GET } else { head.method.clone() };
+        let target = match Target::parse(&method, path) {
             Ok(target) => target,
             Err(error) => {
                 body.drain().await;
                 return Err(error);
             }
         };
+
         let content = body.collect(&head.headers, self.api.limits().request_bytes).await?;
         call::ClientDeadline::deduct_upload(&head.extensions, &mut head.headers);
         // The credential may have been revoked while the body was arriving.
         let mut caller = call::caller(&head.extensions);
         self.api.renew(&mut caller)?;
-        let mut asked = BufferedRequest {
-            method: if head.method == Method::HEAD { Method::GET } else { head.method.clone() },
+
+        let mut request = BufferedRequest {
+            method,
             path,
             target,
-            query: fields::split_pointer_lists(head.uri.query().unwrap_or_default()),
+            query: head.uri.query().unwrap_or_default().into(),
             caller,
             memory: CallMemory::of(&head.extensions),
             headers: &head.headers,
             content: charset::utf8(&head.headers, content)?,
             values: ValueForm::Quoted,
         };
-        asked.quote_documents()?;
-        self.charge_fields(&asked)?;
-        if matches!(asked.method, Method::GET | Method::DELETE) {
-            let content = std::mem::take(&mut asked.content);
+        if let Target::Rpc(route, _) = request.target
+            && let Some(query) = embedded::take_parameter(route, &request.query)?
+        {
+            request.query = query.into();
+            request.values = ValueForm::Embedded;
+        }
+
+        self.charge_fields(&request)?;
+        if matches!(request.method, Method::GET | Method::DELETE) {
+            let content = std::mem::take(&mut request.content);
             // Ignore the body of a GET unless it is a JSON object, which may hold request fields,
             // because some clients send a body with every GET.
-            if asked.method == Method::DELETE || content.trim_ascii_start().starts_with(b"{") {
-                asked.query = fields::into_query(&asked.query, &content)?.into_owned().into();
+            if request.method == Method::DELETE || content.trim_ascii_start().starts_with(b"{") {
+                request.query = fields::into_query(&request.query, &content)?.into_owned().into();
             }
         }
-        let mut response = self.under_conditions(&asked).await?;
-        if let Some(place) = paths::canonical_key_link(&asked.method, path) {
-            response.headers_mut().insert(header::LINK, HeaderValue::from_static(place));
+
+        let mut response = self.under_conditions(&request).await?;
+        if let Some(link) = request.target.canonical_link(path) {
+            response.headers_mut().insert(header::LINK, link);
         }
         Ok(response)
     }
 
     /// Counts the estimated size of the parsed request body against the client's memory budget.
-    fn charge_fields(&self, asked: &BufferedRequest<'_>) -> Result<()> {
-        let is_document = matches!(asked.target, Target::Document(_))
-            && matches!(asked.method, Method::PUT | Method::PATCH);
-        if is_document || asked.content.len() <= COVERED_BYTES {
+    fn charge_fields(&self, request: &BufferedRequest<'_>) -> Result<()> {
+        let is_document = matches!(request.target, Target::Document(_))
+            && matches!(request.method, Method::PUT | Method::PATCH);
+        if is_document || request.content.len() <= COVERED_BYTES {
             return Ok(());
         }
-        let entries = elements::in_json(&asked.content);
+
+        let entries = match (&request.target, request.values) {
+            (Target::Rpc(route, _), ValueForm::Embedded) => {
+                elements::in_json(&embedded::without_documents(&request.content, route.body != "*"))
+            }
+            _ => elements::in_json(&request.content),
+        };
         elements::check(entries, self.api.limits())?;
-        asked.memory.charge_request(asked.content.len() + entries * ENTRY_BYTES)
+        request.memory.charge_request(request.content.len() + entries * ENTRY_BYTES)
     }
 
     /// Runs the request if its HTTP preconditions hold.
-    async fn under_conditions(&self, asked: &BufferedRequest<'_>) -> Result<Response<Body>> {
-        let conditions = match Conditions::read(asked.headers) {
-            Ok(None) => return self.run(asked, &asked.query).await,
+    async fn under_conditions(&self, request: &BufferedRequest<'_>) -> Result<Response<Body>> {
+        let conditions = match Conditions::read(request.headers) {
+            Ok(None) => return self.run(request, &request.query).await,
             Ok(Some(conditions)) => conditions,
             // Reads have no side effects, so ignore malformed tags, which a cache may send.
-            Err(_) if asked.method == Method::GET => return self.run(asked, &asked.query).await,
+            Err(_) if request.method == Method::GET => {
+                return self.run(request, &request.query).await;
+            }
             Err(error) => return Err(error),
         };
-        match asked.method {
-            Method::POST | Method::DELETE if paths::is_of_leases(asked.path) => Err(names_no_key()),
-            _ if paths::is_for_admins(asked.path) => Ok(self.require(asked, &asked.query).await),
-            _ if !paths::is_of_keys(asked.path) => self.run(asked, &asked.query).await,
+
+        match request.method {
+            _ if matches!(request.target, Target::WrongMethod) => Ok(not_allowed(request.path)),
+            Method::POST | Method::DELETE if paths::is_of_leases(request.path) => {
+                Err(names_no_key())
+            }
+            _ if paths::is_for_admins(request.path) => {
+                Ok(self.require(request, &request.query).await)
+            }
+            _ if !paths::is_of_keys(request.path) => self.run(request, &request.query).await,
             Method::GET => {
-                let response = self.run(asked, &asked.query).await?;
+                let response = self.run(request, &request.query).await?;
                 Ok(if response.status().is_success() {
                     checked(&conditions, response)
                 } else {
                     response
                 })
             }
-            Method::PUT | Method::DELETE => self.write(asked, &conditions).await,
-            Method::PATCH if matches!(asked.target, Target::Document(_)) => {
-                self.write(asked, &conditions).await
-            }
-            _ if !paths::takes_post(asked.path) => self.run(asked, &asked.query).await,
+            Method::PUT | Method::PATCH | Method::DELETE => self.write(request, &conditions).await,
+            _ if matches!(request.target, Target::Document(_)) => Ok(not_allowed(request.path)),
             _ => Err(names_no_key()),
         }
     }
@@ -220,36 +223,37 @@ impl Rest {
     /// key's shard checks atomically.
     async fn write(
         &self,
-        asked: &BufferedRequest<'_>,
+        request: &BufferedRequest<'_>,
         conditions: &Conditions,
     ) -> Result<Response<Body>> {
-        if let Some(own) = asked.field("ifVersion") {
+        if let Some(own) = request.field("ifVersion") {
             // A non-numeric version is rejected later, by the field parser.
-            let own = fields::normalize_integer(&own).and_then(|digits| digits.parse().ok());
+            let own = fields::parse_integer(&own);
             return Ok(match own.filter(|&version| !conditions.hold(version)) {
                 Some(_) => {
                     let message =
                         "the version in ifVersion contradicts the If-Match or If-None-Match header";
                     precondition_failed(&Error::new(Reason::VersionMismatch, message))
                 }
-                None => self.require(asked, &asked.query).await,
+                None => self.require(request, &request.query).await,
             });
         }
         if let Some(version) = conditions.only_version() {
-            return Ok(self.require(asked, &fields::with_version(&asked.query, version)).await);
+            return Ok(self.require(request, &fields::with_version(&request.query, version)).await);
         }
-        if asked.field("requestId").is_some() {
+        if request.field("requestId").is_some() {
             let message = "with a requestId the condition must name exactly one version, so that a retry is the same write: \
                            one tag in If-Match, If-None-Match: *, or ifVersion";
             return Err(Error::new(Reason::InvalidRequest, message).with("field", "requestId"));
         }
         for _ in 0..ATTEMPTS_MAX {
-            let version = self.version(asked).await?;
+            let version = self.version(request).await?;
             let holds = conditions.hold(version);
             // Send the write even if the condition fails, so that a validation error takes
             // precedence over the version mismatch.
             let required = if holds { version } else { NO_VERSION };
-            let response = self.require(asked, &fields::with_version(&asked.query, required)).await;
+            let response =
+                self.require(request, &fields::with_version(&request.query, required)).await;
             if response.status() != StatusCode::PRECONDITION_FAILED {
                 return Ok(response);
             }
@@ -263,8 +267,8 @@ impl Rest {
 
     /// Runs a request whose `query` or body requires a version. A mismatch returns 412 instead of
     /// 409, because the condition came from headers.
-    async fn require(&self, asked: &BufferedRequest<'_>, query: &str) -> Response<Body> {
-        let answer = self.run(asked, query).await;
+    async fn require(&self, request: &BufferedRequest<'_>, query: &str) -> Response<Body> {
+        let answer = self.run(request, query).await;
         let mut response = answer.unwrap_or_else(|error| error_response(&error));
         if response.status() == StatusCode::CONFLICT {
             *response.status_mut() = StatusCode::PRECONDITION_FAILED;
@@ -273,31 +277,36 @@ impl Rest {
     }
 
     /// Returns the key's current version.
-    async fn version(&self, asked: &BufferedRequest<'_>) -> Result<u64> {
-        let key = asked.target.key().unwrap_or_default();
-        let call = Call::new(asked.caller.clone(), asked.headers, self.api.limits());
+    async fn version(&self, request: &BufferedRequest<'_>) -> Result<u64> {
+        let key = request.target.key().unwrap_or_default().to_owned();
+        let call = Call::new(request.caller.clone(), request.headers, self.api.limits());
         Ok(self.api.version(key, call).await?.0)
     }
 
     /// Runs the request with `query` in place of the original query string.
-    async fn run(&self, asked: &BufferedRequest<'_>, query: &str) -> Result<Response<Body>> {
-        let BufferedRequest { method, path, target, caller, memory, headers, content, .. } = asked;
-        let caller = caller.clone();
-        let served = match target {
+    async fn run(&self, request: &BufferedRequest<'_>, query: &str) -> Result<Response<Body>> {
+        let BufferedRequest { method, path, headers, content, .. } = request;
+        match &request.target {
             Target::Document(key) => {
-                let call = Call::new(caller, headers, self.api.limits()).charged_to(memory.clone());
-                let served =
-                    self.api.document(method, key.clone(), query, headers, call, content.clone());
-                served.await.transpose()?
+                let call = request.call(&self.api);
+                let served = self.api.document(
+                    method,
+                    key.to_string(),
+                    query,
+                    headers,
+                    call,
+                    content.clone(),
+                );
+                served.await.unwrap_or_else(|| Ok(not_allowed(path)))
             }
-            Target::Transcoded(path) => {
-                TranscodingService::new(self.api.clone(), caller, memory.clone())
-                    .serve(method, path, query, headers, content, asked.values)
-                    .await?
+            Target::Rpc(route, variable) => {
+                let input = Input { route, variable, query, body: content, values: request.values };
+                let wire = input.decode(self.api.limits().batch_entries)?;
+                let served = transcode::serve(&self.api, route.rpc, wire, request).await;
+                Ok(served.unwrap_or_else(|error| error_response(&validate::with_rest_hint(error))))
             }
-            Target::Unknown => None,
-        };
-        Ok(served.unwrap_or_else(|| not_allowed(path)))
+            Target::WrongMethod => Ok(not_allowed(path)),
+        }
     }
 }
 

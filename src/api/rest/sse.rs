@@ -7,8 +7,9 @@ use axum::body::Body;
 use futures::{Stream, StreamExt as _, stream};
 use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
+
+use crate::proto::v1::WatchRequest;
 
 pub(in crate::api) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
@@ -34,14 +35,6 @@ pub(in crate::api) enum StreamFormat {
 }
 
 impl StreamFormat {
-    /// Determines the format from the request headers, and rewrites `Accept` so that the generated
-    /// router produces JSON lines.
-    pub(in crate::api) fn take(headers: &mut HeaderMap) -> Self {
-        let format = Self::of(headers);
-        headers.insert(ACCEPT, HeaderValue::from_static("application/x-ndjson"));
-        format
-    }
-
     /// Returns the format that the request headers select.
     pub(in crate::api) fn of(headers: &HeaderMap) -> Self {
         let accept =
@@ -91,9 +84,8 @@ impl StreamFormat {
     /// Sets the headers of a streaming response.
     pub(in crate::api) fn mark(self, response: &mut Response<Body>) {
         let headers = response.headers_mut();
-        if self == Self::Events {
-            headers.insert(CONTENT_TYPE, HeaderValue::from_static(EVENTS));
-        }
+        let content_type = if self == Self::Events { EVENTS } else { "application/x-ndjson" };
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
         headers.insert(BUFFERING, HeaderValue::from_static("no"));
     }
@@ -113,17 +105,13 @@ struct EncodedMessage {
     token: String,
 }
 
-/// Rewrites the query of a reconnecting browser to resume from `Last-Event-ID`, which replaces the
-/// original `token` and `state`. The query overrides these fields in the body of a POST too.
-pub(in crate::api) fn resumed(query: &str, headers: &HeaderMap) -> Option<String> {
-    let token = headers.get(LAST_EVENT_ID)?.to_str().ok().filter(|token| !token.is_empty())?;
-    let stays = |pair: &&str| {
-        let name = pair.split('=').next().unwrap_or_default();
-        !name.is_empty() && !["token", "state"].contains(&name)
-    };
-    let mut pairs: Vec<_> = query.split('&').filter(stays).map(str::to_owned).collect();
-    pairs.push(format!("state=false&token={}", utf8_percent_encode(token, NON_ALPHANUMERIC)));
-    Some(pairs.join("&"))
+/// Resumes the watch of a reconnecting browser from `Last-Event-ID`.
+pub(super) fn resume(request: &mut WatchRequest, headers: &HeaderMap) {
+    let token = headers.get(LAST_EVENT_ID).and_then(|token| token.to_str().ok());
+    if let Some(token) = token.filter(|token| !token.is_empty()) {
+        token.clone_into(&mut request.token);
+        request.state = false;
+    }
 }
 
 #[cfg(test)]
@@ -143,10 +131,18 @@ mod tests {
     #[test]
     fn reconnecting_browser_resumes_from_its_last_event_id() {
         let mut headers = HeaderMap::new();
-        assert_eq!(resumed("prefixes=a", &headers), None);
+        let watch = |state, token: &str| WatchRequest {
+            state,
+            token: token.into(),
+            prefixes: vec!["a".into()],
+            ..WatchRequest::default()
+        };
+        let mut request = watch(true, "old");
+        resume(&mut request, &headers);
+        assert_eq!(request, watch(true, "old"));
+
         headers.insert(LAST_EVENT_ID, HeaderValue::from_static("x_1"));
-        let query = resumed("state=true&prefixes=a&token=old", &headers);
-        assert_eq!(query.as_deref(), Some("prefixes=a&state=false&token=x%5F1"));
-        assert_eq!(resumed("", &headers).as_deref(), Some("state=false&token=x%5F1"));
+        resume(&mut request, &headers);
+        assert_eq!(request, watch(false, "x_1"));
     }
 }
