@@ -88,21 +88,8 @@ pub(super) struct Network {
 impl Network {
     fn client(&self, target: ReplicaId, node: &NodeName, lane: Lane) -> Peer {
         let Self { cluster, group, replica: from, .. } = *self;
-        Peer {
-            envelope: Envelope { cluster, group, from, to: target },
-            node: node.clone(),
-            lane,
-            transport: Arc::clone(&self.transport),
-            append_timeout: self.append_timeout,
-            health: Arc::clone(&self.health),
-            silent: Arc::clone(&self.silent),
-            commit_wanted: Arc::clone(&self.commit_wanted),
-            announced: Arc::clone(&self.announced),
-            acknowledgements: Arc::clone(&self.acknowledgements),
-            copies: Arc::clone(&self.copies),
-            outbox: self.outbox.clone(),
-            fs: Arc::clone(&self.fs),
-        }
+        let envelope = Envelope { cluster, group, from, to: target };
+        Peer { envelope, node: node.clone(), lane, network: self.clone() }
     }
 }
 
@@ -123,16 +110,7 @@ pub(super) struct Peer {
     envelope: Envelope,
     node: NodeName,
     lane: Lane,
-    transport: Arc<dyn Transport>,
-    append_timeout: Duration,
-    health: Arc<OnceLock<Arc<HealthTable>>>,
-    silent: Arc<AtomicBool>,
-    commit_wanted: Arc<CommitDemand>,
-    announced: Arc<AnnouncedCommit>,
-    acknowledgements: Arc<Acknowledgements>,
-    copies: Arc<SnapshotTransfers>,
-    outbox: PathBuf,
-    fs: Arc<dyn FileSystem>,
+    network: Network,
 }
 
 impl Peer {
@@ -143,7 +121,7 @@ impl Peer {
         request: &Request,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, Failure>> {
-        self.transport.call(&self.node, lane, request.encode(&self.envelope), timeout)
+        self.network.transport.call(&self.node, lane, request.encode(&self.envelope), timeout)
     }
 
     /// Sends an AppendEntries request immediately, unless this leader has lost its quorum and is
@@ -155,14 +133,14 @@ impl Peer {
     ) -> impl Future<Output = Result<AppendReply, CallError>> + Send + use<> {
         drop_later_commit(&mut request);
         let (follower, leader, sent) = (self.envelope.to, request.vote.leader_id, Instant::now());
-        let reply = if self.silent.load(Ordering::Acquire) {
+        let reply = if self.network.silent.load(Ordering::Acquire) {
             let why = "this leader has lost its quorum and has paused replication".to_owned();
             Box::pin(ready(Err(Failure::Unreachable(why))))
         } else {
-            self.announced.note(request.leader_commit);
+            self.network.announced.note(request.leader_commit);
             self.call(self.lane, &Request::Append(request), timeout)
         };
-        let acknowledgements = Arc::clone(&self.acknowledgements);
+        let acknowledgements = Arc::clone(&self.network.acknowledgements);
         async move {
             let reply = append_reply(reply.await)?;
             if !matches!(reply, AppendReply::HigherVote(_)) {
@@ -213,9 +191,9 @@ impl Peer {
     /// Returns how long the follower may need to sync an entry. An entry can wait for two syncs,
     /// because one may have just started.
     fn sync_allowance(&self) -> Duration {
-        let health = self.health.get().and_then(|table| table.peer(&self.node));
+        let health = self.network.health.get().and_then(|table| table.peer(&self.node));
         let latency = health.unwrap_or_default().sample.sync_latency;
-        latency.min(self.append_timeout * 2) * 2
+        latency.min(self.network.append_timeout * 2) * 2
     }
 
     async fn ask(&self, request: Request, option: &RPCOption) -> Result<Reply, CallError> {
@@ -250,12 +228,14 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {
         let timeout = match self.lane {
-            Lane::Entries => self.append_timeout + self.sync_allowance(),
+            Lane::Entries => self.network.append_timeout + self.sync_allowance(),
             // openraft abandons the heartbeat after this timeout anyway.
             Lane::Control | Lane::Callers => option.hard_ttl(),
         };
         let requests: BoxStream<'static, _> = match self.lane {
-            Lane::Entries => delay_commit_only(input, Arc::clone(&self.commit_wanted)).boxed(),
+            Lane::Entries => {
+                delay_commit_only(input, Arc::clone(&self.network.commit_wanted)).boxed()
+            }
             Lane::Control | Lane::Callers => input.boxed(),
         };
         let replies = self
@@ -293,25 +273,27 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let directory = self.outbox.join(format!("{}-{}", self.envelope.group.0, self.envelope.to));
+        let directory =
+            self.network.outbox.join(format!("{}-{}", self.envelope.group.0, self.envelope.to));
         let failed = |error: &dyn std::fmt::Display| {
             Unreachable::<TypeConfig>::from_string(format!("the snapshot was not sent: {error}"))
         };
         blocking(|| {
-            remove_files(&*self.fs, &directory)?;
+            remove_files(&*self.network.fs, &directory)?;
             snapshot.snapshot.checkpoint(&directory).map_err(std::io::Error::other)
         })
         .map_err(|error| failed(&error))?;
         let header = Request::Snapshot(vote).encode(&self.envelope);
-        let copy = SnapshotTransfer::begin(&self.copies, self.envelope.to);
+        let copy = SnapshotTransfer::begin(&self.network.copies, self.envelope.to);
         let progress = Arc::clone(&copy.progress);
-        let sending = self.transport.send_files(&self.node, header, directory.clone(), progress);
+        let sending =
+            self.network.transport.send_files(&self.node, header, directory.clone(), progress);
         let sent = tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = sending => match reply(sent) {
                 Ok(Reply::Installed(vote)) => {
-                    if let Some(arrived) = &self.copies.arrived {
+                    if let Some(arrived) = &self.network.copies.arrived {
                         arrived.inc();
                     }
                     Ok(SnapshotResponse::new(vote))
@@ -321,7 +303,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             },
         };
         // If the removal fails, it is retried before the next checkpoint is created.
-        let _ = blocking(|| remove_files(&*self.fs, &directory));
+        let _ = blocking(|| remove_files(&*self.network.fs, &directory));
         sent
     }
 

@@ -106,8 +106,8 @@ impl UnresolvedCounts {
         while rows.next()?.is_some() {
             held += 1;
         }
-        let decisions = KeyRange::new(&DECISION, Some(&DECISIONS_END));
-        let mut rows = engine.scan(decisions, Direction::Forward)?;
+
+        let mut rows = engine.scan(decided_rows(), Direction::Forward)?;
         while let Some(row) = rows.next()? {
             // A decision record with an expiry time does not count as unresolved: either its
             // transaction aborted, or a `Forget` step confirmed that all participants have applied
@@ -403,8 +403,7 @@ pub(crate) fn decided_before(
     count: usize,
 ) -> Result<Vec<(TxnId, Decision)>> {
     let mut found = Vec::new();
-    let range = KeyRange::new(&DECISION, Some(&DECISIONS_END));
-    let mut rows = engine.scan(range, Direction::Forward)?;
+    let mut rows = engine.scan(decided_rows(), Direction::Forward)?;
     while found.len() < count
         && let Some(row) = rows.next()?
     {

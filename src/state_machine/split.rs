@@ -62,19 +62,18 @@ impl ShardHeader {
     ///
     /// Engine read errors; CORRUPTION if a row is malformed.
     pub(crate) fn read(engine: &dyn Reader) -> Result<Self> {
-        let last_version = super::last_version(engine)?;
-        let (history, unfinished) =
-            (ChangeLogBounds::read(engine)?, UnresolvedCounts::read(engine)?);
-        let Some(row) = engine.get(&SPLIT)? else {
-            return Ok(Self { last_version, mark: None, history, unfinished });
+        let malformed = || {
+            let message = "the record that stores the shard's split state is malformed";
+            Error::new(Reason::Corruption, message)
         };
-        let mark = SplitState::decode(&row.value).ok_or_else(|| {
-            Error::new(
-                Reason::Corruption,
-                "the record that stores the shard's split state is malformed",
-            )
-        })?;
-        Ok(Self { last_version, mark: Some(mark), history, unfinished })
+
+        let last_version = super::last_version(engine)?;
+        let history = ChangeLogBounds::read(engine)?;
+        let unfinished = UnresolvedCounts::read(engine)?;
+        let row = engine.get(&SPLIT)?;
+        let mark =
+            row.map(|row| SplitState::decode(&row.value).ok_or_else(malformed)).transpose()?;
+        Ok(Self { last_version, mark, history, unfinished })
     }
 
     /// If a split has closed the shard to writes, returns the sequence number of that split

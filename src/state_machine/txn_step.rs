@@ -80,8 +80,8 @@ impl CommandBatch<'_> {
     }
 
     fn prepare_txn(&mut self, prepare: &Prepare) -> Result<Outcome> {
-        let Prepare { id, age, home, not_after, part } = prepare;
-        if self.row(&prepared_key(*id))?.is_some() {
+        let &Prepare { id, age, home, not_after, ref part } = prepare;
+        if self.row(&prepared_key(id))?.is_some() {
             return Ok(Outcome::Locked);
         }
         let failed = self.failed(part)?;
@@ -109,15 +109,14 @@ impl CommandBatch<'_> {
                 return Ok(Outcome::TooLarge);
             }
             let expires_at = self.suspend_expiry(key)?;
-            let (id, age, not_after, home) = (*id, *age, *not_after, *home);
             let is_written = written.contains(key);
             let lock = Lock { id, vote, age, not_after, home, is_written, expires_at };
             self.put_row(lock_key(key.as_bytes()), lock.encode(), None);
         }
-        let (since, not_after, home) = (self.now, *not_after, *home);
+
         let keys = keys.into_iter().cloned().collect();
-        let held = PreparedTxn { vote, since, not_after, home, keys, writes };
-        self.put_row(prepared_key(*id), held.encode(), None);
+        let held = PreparedTxn { vote, since: self.now, not_after, home, keys, writes };
+        self.put_row(prepared_key(id), held.encode(), None);
         self.head.unfinished.held += 1;
         Ok(answered(TxnStepResult::Prepared { vote, failed, lists }))
     }

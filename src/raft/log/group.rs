@@ -353,28 +353,21 @@ impl GroupLog {
     fn append_all(&self, entries: Vec<Entry>, cached: bool) -> io::Result<Option<Position>> {
         check_consecutive(&entries)?;
         let records = encode_entries(&entries);
+
         let mut state = self.state();
-        let mut outcome = entries
-            .first()
-            .map_or(Ok(()), |first| self.prepare_append_at(&mut state, first.log_id.index));
         let mut taken = 0;
-        for (part, body) in &records {
-            let appended =
-                outcome.and_then(|()| self.shared.append(&self.group, &mut state, ENTRIES, body));
-            match appended {
-                Ok(position) => {
-                    let ids = part.iter().map(|entry| entry.log_id);
-                    state.index.append(position, body.len() as u64, ids);
-                    taken += part.len();
-                    outcome = Ok(());
-                }
-                Err(error) => {
-                    outcome = Err(error);
-                    break;
-                }
+        let first = entries.first().map(|entry| entry.log_id.index);
+        let prepared = first.map_or(Ok(()), |first| self.prepare_append_at(&mut state, first));
+        let outcome = prepared.and_then(|()| {
+            for (part, body) in records {
+                let position = self.shared.append(&self.group, &mut state, ENTRIES, &body)?;
+                state.index.append(position, body.len() as u64, part.iter().map(|it| it.log_id));
+                taken += part.len();
             }
-        }
-        drop(records);
+            Ok(())
+        });
+
+        // After an error, the cache must still cover the records that were written.
         if cached {
             entries.into_iter().take(taken).for_each(|entry| state.tail.push(entry));
         } else {

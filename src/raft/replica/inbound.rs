@@ -11,7 +11,7 @@ use crate::raft::blocking::blocking;
 use crate::raft::guards::{drop_later_commit, drop_stale_transfer};
 use crate::raft::message::rejection_for;
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
-use crate::raft::types::{AppendReply, Snapshot, Vote, VoteRequest};
+use crate::raft::types::{AppendReply, NodeName, Snapshot, Vote, VoteRequest};
 
 impl Replica {
     /// Handles a request from another replica, or a request that another node addresses to the
@@ -24,13 +24,7 @@ impl Replica {
         }
         let raft = match (self.raft(), &request) {
             (Ok(raft), _) => raft,
-            (Err(_), Request::MoveLeader(node)) => {
-                let moved = self.hand_over_to(node).await;
-                return moved.map_or_else(
-                    |error| Reply::Refused(rejection_for(&error)),
-                    |()| Reply::Transferred(true),
-                );
-            }
+            (Err(_), Request::MoveLeader(node)) => return self.move_leader(node).await,
             // This replica is standalone, so the sender was removed from the group or has not been
             // added yet.
             (Err(error), _) => {
@@ -38,7 +32,7 @@ impl Replica {
             }
         };
         if let Some(reason) = self.health_objection(envelope.from, &request) {
-            return Reply::Refused(Rejection::NotHere(format!("{}: {reason}", self.group)));
+            return self.not_here(reason);
         }
 
         match &mut request {
@@ -67,19 +61,12 @@ impl Replica {
             Request::Vote(VoteRequest { leadership_transfer: false, .. }) | Request::PreVote(_)
                 if self.quarantined.load(Ordering::Acquire) =>
             {
-                let why = format!(
-                    "{}: this replica was just restarted and does not vote yet",
-                    self.group
-                );
-                Reply::Refused(Rejection::NotHere(why))
+                self.not_here("this replica was just restarted and does not vote yet")
             }
             Request::Vote(VoteRequest { leadership_transfer: false, .. }) | Request::PreVote(_)
                 if self.is_quiesced_with_leader() =>
             {
-                Reply::Refused(Rejection::NotHere(format!(
-                    "{}: vote request rejected because the group already has a leader",
-                    self.group
-                )))
+                self.not_here("vote request rejected because the group already has a leader")
             }
             Request::Vote(request) => {
                 let reply = raft.vote(request).await;
@@ -109,22 +96,26 @@ impl Replica {
                 Reply::Refused(Rejection::NotHere(why))
             }
             Request::ReadIndex(vote) => self.serve_read_index(envelope, vote).await,
-            Request::MoveLeader(node) => match self.hand_over_to(&node).await {
-                Ok(()) => Reply::Transferred(true),
-                Err(error) => Reply::Refused(rejection_for(&error)),
-            },
+            Request::MoveLeader(node) => self.move_leader(&node).await,
             Request::Propose(_)
             | Request::Ask(_)
             | Request::Together(_)
             | Request::Pulse(_)
             | Request::Snapshot(_) => {
-                let why = format!(
-                    "{}: unsupported request type from replica {}",
-                    self.group, envelope.from
-                );
-                Reply::Refused(Rejection::NotHere(why))
+                self.not_here(&format!("unsupported request type from replica {}", envelope.from))
             }
         }
+    }
+
+    async fn move_leader(&self, node: &NodeName) -> Reply {
+        match self.hand_over_to(node).await {
+            Ok(()) => Reply::Transferred(true),
+            Err(error) => Reply::Refused(rejection_for(&error)),
+        }
+    }
+
+    fn not_here(&self, why: &str) -> Reply {
+        Reply::Refused(Rejection::NotHere(format!("{}: {why}", self.group)))
     }
 
     /// Confirms this replica's leadership and returns the index that the sender must apply before

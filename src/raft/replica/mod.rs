@@ -212,28 +212,8 @@ impl Replica {
             let begin = || StandaloneState::begin((group, id), &log, &state, &settings, founds);
             if let Some(alone) = blocking(begin)? {
                 let consensus = Consensus::Alone(Arc::new(alone));
-                let replica = Arc::new(Self {
-                    group,
-                    id,
-                    settings,
-                    consensus,
-                    log,
-                    state,
-                    reads: Reads::default(),
-                    commit_wanted: Arc::default(),
-                    announced: Arc::default(),
-                    acknowledgements: Arc::default(),
-                    copies: Arc::default(),
-                    clock_sync: ClockSync::default(),
-                    proposing: Arc::default(),
-                    last_contact: LastLeaderContact::new(),
-                    sleep: Quiescence::default(),
-                    quick_voter: AtomicU64::new(0),
-                    quarantined: AtomicBool::new(false),
-                    health: Arc::default(),
-                    rejected_data_at: Mutex::default(),
-                    tasks: Mutex::default(),
-                });
+                let replica = Arc::new(Self::new(group, id, log, state, settings, consensus));
+
                 // Initialize the group's replicated clock from the timestamp of the last applied
                 // entry.
                 replica.now();
@@ -248,52 +228,35 @@ impl Replica {
         // lease, so it skips this wait.
         let pristine = log.is_pristine() || mode == StartMode::LeadsOthers;
         let silent = Arc::<AtomicBool>::default();
-        let commit_wanted = Arc::<CommitDemand>::default();
-        let announced = Arc::<AnnouncedCommit>::default();
-        let acknowledgements = Arc::<Acknowledgements>::default();
-        let copies = Arc::new(SnapshotTransfers::counted(settings.metrics.snapshots_sent.clone()));
-        let health = Arc::default();
         let network = Network {
             cluster: settings.cluster,
             group,
             replica: id,
             transport: Arc::clone(&settings.transport),
             append_timeout: settings.election_timeout,
-            health: Arc::clone(&health),
+            health: Arc::default(),
             silent: Arc::clone(&silent),
-            commit_wanted: Arc::clone(&commit_wanted),
-            announced: Arc::clone(&announced),
-            acknowledgements: Arc::clone(&acknowledgements),
-            copies: Arc::clone(&copies),
+            commit_wanted: Arc::default(),
+            announced: Arc::default(),
+            acknowledgements: Arc::default(),
+            copies: Arc::new(SnapshotTransfers::counted(settings.metrics.snapshots_sent.clone())),
             outbox: settings.outbox.clone(),
             fs: Arc::clone(&settings.fs),
         };
         let machine = StateMachine::new(Arc::clone(&state));
         let started = Instant::now();
-        let raft = Raft::new(id, settings.openraft(pristine)?, network, log.clone(), machine)
+        let config = settings.openraft(pristine)?;
+        let raft = Raft::new(id, config, network.clone(), log.clone(), machine)
             .await
             .map_err(|fatal| Error::new(Reason::Corruption, format!("{group}: {fatal}")))?;
         let replica = Arc::new(Self {
-            group,
-            id,
-            settings,
-            consensus: Consensus::Raft(raft),
-            log,
-            state,
-            reads: Reads::default(),
-            commit_wanted,
-            announced,
-            acknowledgements,
-            copies,
-            clock_sync: ClockSync::default(),
-            proposing: Arc::default(),
-            last_contact: LastLeaderContact::new(),
-            sleep: Quiescence::default(),
-            quick_voter: AtomicU64::new(0),
+            commit_wanted: network.commit_wanted,
+            announced: network.announced,
+            acknowledgements: network.acknowledgements,
+            copies: network.copies,
+            health: network.health,
             quarantined: AtomicBool::new(!pristine),
-            health,
-            rejected_data_at: Mutex::default(),
-            tasks: Mutex::default(),
+            ..Self::new(group, id, log, state, settings, Consensus::Raft(raft))
         });
         if mode == StartMode::LeadsOthers {
             let elected = replica.raft()?.trigger().elect(false).await;
@@ -309,6 +272,38 @@ impl Replica {
         }
         *replica.tasks.lock() = tasks;
         Ok(replica)
+    }
+
+    fn new(
+        group: GroupId,
+        id: ReplicaId,
+        log: GroupLog,
+        state: Arc<ReplicaState>,
+        settings: Settings,
+        consensus: Consensus,
+    ) -> Self {
+        Self {
+            group,
+            id,
+            settings,
+            consensus,
+            log,
+            state,
+            reads: Reads::default(),
+            commit_wanted: Arc::default(),
+            announced: Arc::default(),
+            acknowledgements: Arc::default(),
+            copies: Arc::default(),
+            clock_sync: ClockSync::default(),
+            proposing: Arc::default(),
+            last_contact: LastLeaderContact::new(),
+            sleep: Quiescence::default(),
+            quick_voter: AtomicU64::new(0),
+            quarantined: AtomicBool::new(false),
+            health: Arc::default(),
+            rejected_data_at: Mutex::default(),
+            tasks: Mutex::default(),
+        }
     }
 
     /// Bootstraps the group with `members` if it is new. Every initial member may make the same

@@ -130,7 +130,7 @@ impl StandaloneState {
             let members = Membership::new(voters, nodes).map_err(|error| {
                 Error::new(Reason::Internal, format!("{id}: invalid membership: {error}"))
             })?;
-            let entry = Entry::new(log_id(leader, 0), EntryPayload::Membership(members));
+            let entry = Entry::new(LogId::new(leader, 0), EntryPayload::Membership(members));
             let position = log.append_entry(entry.clone()).map_err(broken)?;
             log.commit(position, settings.safety).map_err(broken)?;
             state.write(&entry)?;
@@ -211,10 +211,6 @@ impl StandaloneState {
             queued.refuse(Error::new(Reason::NoLeader, message));
         }
     }
-}
-
-fn log_id(leader: LeaderId, index: u64) -> LogId {
-    LogId { leader_id: leader, index }
 }
 
 /// True if `replica` is the only member.
@@ -374,7 +370,7 @@ impl StandaloneWriter {
         }
         let all = commands.iter().flat_map(QueuedCommands::commands);
         let proposal = Proposal::encode_with(stamp, staged.rules, all);
-        let log_id = log_id(self.mode.leader, self.replica.log.end());
+        let log_id = LogId::new(self.mode.leader, self.replica.log.end());
         let entry = Entry::new(log_id, EntryPayload::Normal(proposal));
         let bytes = entry_bytes(&entry);
         match self.replica.log.append_entry(entry) {

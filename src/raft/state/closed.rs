@@ -144,14 +144,8 @@ pub(super) fn batch_of(id: GroupId, engine: &dyn Reader, entry: &Entry) -> Resul
         EntryPayload::Normal(proposal) => {
             let malformed = |error| damaged(id, &format!("log entry {}: {error}", entry.log_id));
             let (stamp, commands) = proposal.decode().map_err(malformed)?;
-            batch = apply_entry(
-                engine,
-                ShardHeader::read(engine)?,
-                stamp,
-                proposal.rules(),
-                commands.iter(),
-            )?
-            .batch;
+            let head = ShardHeader::read(engine)?;
+            batch = apply_entry(engine, head, stamp, proposal.rules(), commands.iter())?.batch;
         }
         EntryPayload::Membership(members) => {
             let membership = StoredMembership::new(Some(entry.log_id), members.clone());

@@ -167,8 +167,7 @@ impl ReplicaState {
         }
         let generation = Generation::open(&*environment, number, name)?;
         let head = generation.progress.lock().head;
-        let (closed, next_change) = (!head.is_open(), next_change(head));
-        let locked = head.unfinished.held > 0;
+
         Ok(Arc::new(Self {
             group,
             environment,
@@ -176,15 +175,15 @@ impl ReplicaState {
             current: ArcSwap::from_pointee(generation),
             next_generation: AtomicU64::new(number + 1),
             writes: AtomicU64::new(0),
-            closed: AtomicBool::new(closed),
-            locked: LockFlag::new(locked),
+            closed: AtomicBool::new(!head.is_open()),
+            locked: LockFlag::new(head.unfinished.held > 0),
             has_version_4_rules: AtomicBool::new(false),
             snapshot_lacks_space: AtomicBool::new(false),
             changes: ChangeTracker::default(),
             views: Views::default(),
             clock: GroupClock::default(),
             checks: PendingChecks::default(),
-            next_change: watch::Sender::new(next_change),
+            next_change: watch::Sender::new(next_change(head)),
             change_logged: Notify::new(),
             retired: Mutex::default(),
         }))
