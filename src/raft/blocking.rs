@@ -65,6 +65,7 @@ pub(crate) async fn offload<T: Send + 'static>(
     if super::types::is_seeded() {
         return Ok(work());
     }
+
     let permit = if has_threads() { OFFLOADS.acquire().await.ok() } else { None };
     spawn_blocking(move || {
         // Hold the permit in this closure, because the closure keeps running even if the calling

@@ -147,7 +147,8 @@ impl GroupClock {
     /// Starts from the reading that was `saved` before a restart, with an uncertain estimate.
     pub(crate) fn recover(&self, at: Duration, saved: Option<ClockReading>, tolerance: Duration) {
         let ClockReading { stamp, time, guess, epoch, .. } = saved.unwrap_or_default();
-        let (group, guess) = (ObservedStamp { time, at }, Some(ObservedStamp { time: guess, at }));
+        let group = ObservedStamp { time, at };
+        let guess = Some(ObservedStamp { time: guess, at });
         *self.state.lock() = State { stamp, group, guess, epoch, ..State::default() };
         self.is_uncertain.store(true, Ordering::Release);
         self.tolerance.get_or_init(|| tolerance);
@@ -188,6 +189,7 @@ impl GroupClock {
         let latest = fence.unwrap_or(state.stamp);
         let is_void = state.fence.is_some_and(|fence| fence < latest);
         state.fence = state.fence.into_iter().chain(fence).min();
+
         let guess = state.guess.unwrap_or(state.group).extrapolate(at);
         ClockReading {
             stamp: state.stamp,
@@ -214,11 +216,13 @@ impl GroupClock {
         debug_assert!(applied > state.stamp, "observed timestamps increase");
         let previous = std::mem::replace(&mut state.group, ObservedStamp { time: applied, at });
         state.stamp = applied;
+
         if let Some(own) = state.own.filter(|own| Some(own.term) == term) {
             // A leader knows how old its own timestamp is.
             state.group.time = applied.max(own.seen.extrapolate(at));
             return;
         }
+
         let (Some(tolerance), None, None) = (self.tolerance.get(), state.guess, term) else {
             return;
         };
@@ -247,6 +251,7 @@ impl GroupClock {
         if applied > state.stamp {
             self.observe(&mut state, at, applied, leads.map(|leads| leads.term));
         }
+
         let carried = if state.stamp == Timestamp::BEGINNING {
             leads.map_or(applied, |leads| leads.wall)
         } else {
@@ -256,6 +261,7 @@ impl GroupClock {
             state.own = None;
             return carried;
         };
+
         let begun = LastProposedStamp {
             term,
             seen: ObservedStamp { time: carried, at },
@@ -263,6 +269,7 @@ impl GroupClock {
         };
         let LastProposedStamp { seen, pull, .. } =
             state.own.filter(|own| own.term == term).unwrap_or(begun);
+
         // Fractions of a millisecond carry over to the next call.
         let passed = whole_millis(at.saturating_sub(seen.at));
         let time = seen.time.saturating_add(passed);

@@ -79,6 +79,7 @@ where
     stream::unfold(held, |mut held| async move {
         let mut request = held.requests.next().await?;
         let deadline = Instant::now() + COMMIT_DELAY + *held.wanted.entry_interval.lock();
+
         while held.is_commit_only(&request) {
             let later = tokio::select! {
                 biased;
@@ -89,6 +90,7 @@ where
             let Some(later) = later else { break };
             request = later;
         }
+
         held.sent = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         held.reads_served = held.wanted.reads.load(Ordering::SeqCst);
         Some((request, held))

@@ -97,6 +97,7 @@ impl Committers {
         if let Some(guard) = paused.upgrade() {
             return guard;
         }
+
         let guard = Arc::new(Arc::clone(&self.gate).write_owned().await);
         *paused = Arc::downgrade(&guard);
         guard
@@ -104,7 +105,8 @@ impl Committers {
 
     fn start(&self, number: usize) -> Arc<Queue> {
         let queue = Arc::<Queue>::default();
-        let (taking, gate) = (Arc::clone(&queue), Arc::clone(&self.gate));
+        let taking = Arc::clone(&queue);
+        let gate = Arc::clone(&self.gate);
         match self.runs_on {
             CommitterRuntime::Threads => {
                 let work = move || {
@@ -121,6 +123,7 @@ impl Committers {
                         }
                     }
                 };
+
                 let named = thread::Builder::new().name(format!("commit-{number}"));
                 named.spawn(work).expect("failed to spawn a committer thread");
             }
@@ -202,6 +205,7 @@ impl Queue {
         waiting.items.push_back(item);
         let is_first = waiting.items.len() == 1;
         drop(waiting);
+
         if is_first {
             self.arrived.notify_one();
             self.arrived_async.notify_one();
@@ -235,6 +239,7 @@ impl Queue {
         if waiting.items.is_empty() || !waiting.items.iter().all(is_own) {
             return None;
         }
+
         let items = waiting.round();
         drop(waiting);
         let commands = items.into_iter().filter_map(|item| match item {
@@ -264,7 +269,8 @@ impl Queue {
 
 impl QueueState {
     fn round(&mut self) -> Vec<Item> {
-        let (mut bytes, mut count) = (0, 0);
+        let mut bytes = 0;
+        let mut count = 0;
         for item in &self.items {
             if let Item::Commands(_, queued) = item {
                 bytes += queued.size_bytes();
@@ -314,7 +320,8 @@ impl NextRound {
 impl Round {
     /// Appends an entry for each group and makes all of them durable.
     fn begin(items: Vec<Item>) -> Self {
-        let (mut commands, mut stops) = (Vec::with_capacity(items.len()), Vec::new());
+        let mut commands = Vec::with_capacity(items.len());
+        let mut stops = Vec::new();
         for item in items {
             match item {
                 // Commands can follow a replica's `Stop` in the queue, because the committer
@@ -332,6 +339,7 @@ impl Round {
                 Item::Stop(replica, done) => stops.push((replica, done)),
             }
         }
+
         // The sort is stable, which preserves the queue order within each group.
         commands.sort_by_key(|(replica, _)| replica.group());
         let mut parts = VecDeque::new();
@@ -345,6 +353,7 @@ impl Round {
                 parts.push_back(GroupEntry { replica, entry });
             }
         }
+
         let mut round = Self { parts, stops, durable: Instant::now() };
         round.sync();
         round
@@ -353,10 +362,11 @@ impl Round {
     /// Starts the next round early, unless a stop or a write barrier waits for this round to end.
     fn append_next(&self, queue: &Queue, gate: &RwLock<()>) -> Option<NextRound> {
         let GroupEntry { replica, entry } = self.parts.front()?;
-        let is_alone = self.parts.len() == 1 && self.stops.is_empty();
-        if !is_alone || !replica.should_overlap(entry) || gate.try_read().is_err() {
+        let is_only_item = self.parts.len() == 1 && self.stops.is_empty();
+        if !is_only_item || !replica.should_overlap(entry) || gate.try_read().is_err() {
             return None;
         }
+
         let entry = replica.append_after(entry, queue.take_commands_of(replica)?);
         Some(NextRound { replica: Arc::clone(replica), entry })
     }
@@ -383,6 +393,7 @@ impl Round {
             let Some(GroupEntry { replica, entry }) = self.parts.pop_front() else { break };
             replica.answer(entry, self.durable);
         }
+
         for (replica, done) in self.stops.drain(..) {
             replica.stop();
             // Drop the replica, and with it the engine, before notifying the task that requested

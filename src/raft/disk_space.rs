@@ -101,6 +101,7 @@ impl DiskSpace {
         let free = self.free_bytes();
         let is_rejecting = self.rejected_at.lock().is_some_and(|at| at.elapsed() < NOTICE_TTL);
         let is_blocked = self.voter_blocked_at.lock().is_some_and(|at| at.elapsed() < NOTICE_TTL);
+
         let pressure = match free.checked_sub(self.free_min) {
             None => DiskPressure::Full,
             Some(_) if is_blocked => DiskPressure::Full,
@@ -114,6 +115,7 @@ impl DiskSpace {
             Some(spare) if spare < AMPLE_BYTES => DiskPressure::Near,
             Some(_) => DiskPressure::None,
         };
+
         *self.last_pressure.lock() = pressure;
         pressure
     }
@@ -195,6 +197,7 @@ impl DiskSpace {
                 *sample.insert((Instant::now(), space.available))
             }
         };
+
         let left = free.saturating_sub(bytes);
         let free = left.saturating_sub(self.reservations.bytes());
         if free >= self.free_min {
@@ -205,6 +208,7 @@ impl DiskSpace {
             }
             return Ok(());
         }
+
         let message = format!(
             "the shard leader's disk would have {free} bytes free, below the minimum of {} (kvstore.storage.disk-free-min); deletes are still accepted",
             self.free_min

@@ -85,6 +85,7 @@ pub(super) fn put_membership(buffer: &mut Vec<u8>, membership: &Membership) {
             put_varint(buffer, voter);
         }
     }
+
     put_varint(buffer, membership.nodes().count() as u64);
     for (&replica, node) in membership.nodes() {
         put_varint(buffer, replica);
@@ -101,11 +102,13 @@ pub(super) fn read_membership(cursor: &mut Cursor<'_>) -> Option<Membership> {
         }
         configurations.push(voters);
     }
+
     let mut nodes = BTreeMap::<ReplicaId, NodeName>::new();
     for _ in 0..cursor.varint()? {
         let replica = cursor.varint()?;
         nodes.insert(replica, NodeName(read_text(cursor)?.to_owned()));
     }
+
     if configurations.is_empty() && nodes.is_empty() {
         return Some(Membership::default());
     }
@@ -178,6 +181,7 @@ pub(super) fn read_append_request(whole: &Bytes, cursor: &mut Cursor<'_>) -> Opt
     let vote = read_vote(cursor)?;
     let prev_log_id = read_maybe_log_id(cursor)?;
     let leader_commit = read_maybe_log_id(cursor)?;
+
     let mut entries = Vec::new();
     for _ in 0..cursor.varint()? {
         entries.push(read_entry(whole, cursor)?);
@@ -229,7 +233,8 @@ pub(super) fn put_vote_reply(buffer: &mut Vec<u8>, reply: &VoteReply) {
 }
 
 pub(super) fn read_vote_reply(cursor: &mut Cursor<'_>) -> Option<VoteReply> {
-    let (vote, last_log_id) = (read_vote(cursor)?, read_maybe_log_id(cursor)?);
+    let vote = read_vote(cursor)?;
+    let last_log_id = read_maybe_log_id(cursor)?;
     Some(VoteReply::new(vote, last_log_id, read_bool(cursor)?))
 }
 
@@ -240,7 +245,8 @@ pub(super) fn put_transfer_request(buffer: &mut Vec<u8>, request: &TransferReque
 }
 
 pub(super) fn read_transfer_request(cursor: &mut Cursor<'_>) -> Option<TransferRequest> {
-    let (from, to) = (read_vote(cursor)?, cursor.varint()?);
+    let from = read_vote(cursor)?;
+    let to = cursor.varint()?;
     Some(TransferRequest::new(from, to, read_maybe_log_id(cursor)?))
 }
 

@@ -75,17 +75,23 @@ impl LockWaitQueue {
         if self.is_empty() && !state.has_locks() {
             return commands;
         }
+
         let mut waiting = self.waiting.lock();
         let mut all: Vec<_> = waiting.drain(..).map(|queued| (true, queued)).collect();
         all.extend(commands.into_iter().map(|queued| (false, queued)));
         // Restore arrival order, because `commands` may include older commands that were already
         // proposed once and hit a lock in the state machine.
         all.sort_by_key(|(_, queued)| queued.since);
+
         let verdicts = state.with_engine(|engine| {
-            let (wait_max, written, ages) = (self.wait_max, HashSet::new(), HashMap::new());
-            let mut claims = AwaitedKeys { wait_max, written, ages };
+            let mut claims = AwaitedKeys {
+                wait_max: self.wait_max,
+                written: HashSet::new(),
+                ages: HashMap::new(),
+            };
             all.iter().map(|(_, queued)| claims.verdict_for(engine, queued)).collect::<Vec<_>>()
         });
+
         let mut passed = Vec::new();
         for ((has_waited, queued), verdict) in all.into_iter().zip(verdicts) {
             match verdict {
@@ -102,6 +108,7 @@ impl LockWaitQueue {
                 LockVerdict::Refuse => queued.answer(&mut std::iter::once(Outcome::Locked), None),
             }
         }
+
         self.count.store(waiting.len(), Ordering::Release);
         passed
     }
@@ -122,6 +129,7 @@ impl<'a> AwaitedKeys<'a> {
         // and report it.
         let lock = |key: &&Key| lock_of(engine, key.as_bytes()).ok().flatten();
         let is_late = queued.since.elapsed() >= self.wait_max;
+
         let Some(age) = queued.age() else {
             let waits = keys.iter().any(|key| self.written.contains(key) || lock(key).is_some());
             if !waits || is_late && queued.is_forwarded() {
@@ -130,6 +138,8 @@ impl<'a> AwaitedKeys<'a> {
             self.written.extend(keys);
             return LockVerdict::Wait;
         };
+
+        // Wait-die: a transaction step waits only if it is older than all competing transactions.
         let others = keys.iter().flat_map(|key| {
             let waits = self.ages.get(key).copied();
             lock(key).map(|lock| lock.age).into_iter().chain(waits)

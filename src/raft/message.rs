@@ -251,6 +251,7 @@ impl Request {
         put_varint(&mut buffer, envelope.group.0.into());
         put_varint(&mut buffer, envelope.from);
         put_varint(&mut buffer, envelope.to);
+
         match self {
             Self::Append(request) => {
                 buffer.push(APPEND);
@@ -307,6 +308,7 @@ impl Request {
                 buffer.extend_from_slice(question);
             }
         }
+
         buffer.into()
     }
 
@@ -316,10 +318,13 @@ impl Request {
         if cursor.u8()? != VERSION {
             return None;
         }
+
         let cluster = Uuid::from_slice(cursor.bytes(16)?).ok()?;
         let group = read_group(&mut cursor)?;
-        let (from, to) = (cursor.varint()?, cursor.varint()?);
+        let from = cursor.varint()?;
+        let to = cursor.varint()?;
         let envelope = Envelope { cluster, group, from, to };
+
         let request = match cursor.u8()? {
             APPEND => Self::Append(read_append_request(bytes, &mut cursor)?),
             VOTE => Self::Vote(read_vote_request(&mut cursor)?),
@@ -339,6 +344,7 @@ impl Request {
             ASK => Self::Ask(bytes.slice_ref(cursor.bytes(cursor.rest().len())?)),
             _ => return None,
         };
+
         cursor.is_empty().then_some((envelope, request))
     }
 }
@@ -348,6 +354,7 @@ impl Reply {
     pub fn encode(&self) -> Bytes {
         let mut buffer = Vec::with_capacity(32);
         buffer.push(VERSION);
+
         match self {
             Self::Refused(refusal) => {
                 buffer.push(REFUSED);
@@ -398,6 +405,7 @@ impl Reply {
                 buffer.extend_from_slice(answer);
             }
         }
+
         buffer.into()
     }
 
@@ -407,6 +415,7 @@ impl Reply {
         if cursor.u8()? != VERSION {
             return None;
         }
+
         let reply = match cursor.u8()? {
             REFUSED => Self::Refused(Rejection::read(&mut cursor)?),
             APPEND => Self::Append(read_append_reply(&mut cursor)?),
@@ -425,6 +434,7 @@ impl Reply {
             ASK_REPLY => Self::Told(bytes.slice_ref(cursor.bytes(cursor.rest().len())?)),
             _ => return None,
         };
+
         cursor.is_empty().then_some(reply)
     }
 }

@@ -132,7 +132,9 @@ impl Peer {
         timeout: Duration,
     ) -> impl Future<Output = Result<AppendReply, CallError>> + Send + use<> {
         drop_later_commit(&mut request);
-        let (follower, leader, sent) = (self.envelope.to, request.vote.leader_id, Instant::now());
+        let follower = self.envelope.to;
+        let leader = request.vote.leader_id;
+        let sent = Instant::now();
         let reply = if self.network.silent.load(Ordering::Acquire) {
             let why = "this leader has lost its quorum and has paused replication".to_owned();
             Box::pin(ready(Err(Failure::Unreachable(why))))
@@ -140,6 +142,7 @@ impl Peer {
             self.network.announced.note(request.leader_commit);
             self.call(self.lane, &Request::Append(request), timeout)
         };
+
         let acknowledgements = Arc::clone(&self.network.acknowledgements);
         async move {
             let reply = append_reply(reply.await)?;
@@ -170,11 +173,12 @@ impl Peer {
     ) -> impl Stream<Item = AppendResult> + Send + 's {
         let answers = async move {
             let Some(first) = requests.next().await else { return stream::empty().boxed() };
+
             let bytes: usize = first.entries.iter().map(entry_bytes).sum();
             if bytes >= PROBE_FIRST_BYTES {
                 // Omit the commit index from the empty request that checks whether the logs match,
                 // because the follower may have conflicting entries after `prev_log_id`.
-                let (vote, prev_log_id) = (first.vote, first.prev_log_id);
+                let AppendRequest { vote, prev_log_id, .. } = first;
                 let question =
                     AppendRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
                 let answer = self.append(question, timeout).await;
@@ -182,6 +186,7 @@ impl Peer {
                     return stream::once(ready(answer)).boxed();
                 }
             }
+
             let requests = stream::once(ready(first)).chain(requests);
             requests.map(move |request| self.append(request, timeout)).buffered(WINDOW).boxed()
         };
@@ -238,6 +243,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             }
             Lane::Control | Lane::Callers => input.boxed(),
         };
+
         let replies = self
             .answers(requests, timeout)
             // The first failure ends the stream, because later replies are meaningless.
@@ -278,11 +284,13 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let failed = |error: &dyn std::fmt::Display| {
             Unreachable::<TypeConfig>::from_string(format!("the snapshot was not sent: {error}"))
         };
+
         blocking(|| {
             remove_files(&*self.network.fs, &directory)?;
             snapshot.snapshot.checkpoint(&directory).map_err(std::io::Error::other)
         })
         .map_err(|error| failed(&error))?;
+
         let header = Request::Snapshot(vote).encode(&self.envelope);
         let copy = SnapshotTransfer::begin(&self.network.copies, self.envelope.to);
         let progress = Arc::clone(&copy.progress);
@@ -302,6 +310,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 Err(error) => Err(failed(&error).into()),
             },
         };
+
         // If the removal fails, it is retried before the next checkpoint is created.
         let _ = blocking(|| remove_files(&*self.network.fs, &directory));
         sent

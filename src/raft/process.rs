@@ -43,7 +43,8 @@ impl Process {
 
     /// Runs `work` in this simulated process. `work` is not polled while the process is paused.
     pub(crate) fn run<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
-        let (process, mut work) = (self.clone(), Box::pin(work));
+        let process = self.clone();
+        let mut work = Box::pin(work);
         poll_fn(move |context| {
             if let Some(wakers) = &mut *process.paused.lock() {
                 wakers.push(context.waker().clone());

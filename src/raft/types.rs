@@ -150,6 +150,7 @@ fn coalesced_deadline(
     let Some(step) = ahead.checked_ilog2().map(|log| 1_000_000_u128 << log) else {
         return deadline;
     };
+
     let since = (deadline - origin).as_nanos(); // 0 if `deadline` precedes `origin`
     deadline + Duration::from_nanos_u128(since.next_multiple_of(step) - since)
 }
@@ -158,7 +159,8 @@ fn coalesced_deadline(
 /// their messages to the same node are batched.
 pub async fn next_heartbeat(interval: Duration) {
     let origin = origin();
-    let (since, step) = ((TokioInstant::now() - origin).as_nanos(), interval.as_nanos().max(1));
+    let since = (TokioInstant::now() - origin).as_nanos();
+    let step = interval.as_nanos().max(1);
     let next = (since / step + 1) * step;
     TokioRuntime::sleep_until(origin + Duration::from_nanos_u128(next)).await;
 }
@@ -190,6 +192,7 @@ pub fn seeded<T>(seed: u64, work: impl FnOnce() -> T) -> T {
             SEEDED.set(None);
         }
     }
+
     SEEDED.set(Some(Seeded { random: StdRng::seed_from_u64(seed), origin: None }));
     let _unseed = Unseed;
     work()

@@ -73,6 +73,7 @@ impl ChangeLogBounds {
             )
         };
         let mut marks = Self::decode(&row.value).ok_or_else(malformed)?;
+
         let mut expiries =
             engine.scan(KeyRange::new(&EXPIRY, Some(&EXPIRIES_END)), Direction::Forward)?;
         if let Some(row) = expiries.next()? {
@@ -102,7 +103,9 @@ impl ChangeLogBounds {
 
     fn decode(row: &[u8]) -> Option<Self> {
         let mut cursor = Cursor::new(row);
-        let (next, first, bytes) = (cursor.u64()?, cursor.u64()?, cursor.u64()?);
+        let next = cursor.u64()?;
+        let first = cursor.u64()?;
+        let bytes = cursor.u64()?;
         let is_whole = cursor.u8()? != 0;
         let due = Timestamp::NEVER;
         cursor.is_empty().then_some(Self { next, first, is_whole, bytes, due })
@@ -137,7 +140,9 @@ impl ChangeLogBounds {
     ///
     /// Engine read errors.
     pub fn cut(&self, engine: &dyn Reader, oldest: Timestamp, bytes_max: u64) -> Result<u64> {
-        let (mut from, mut upto) = (self.first, self.next);
+        let mut from = self.first;
+        let mut upto = self.next;
+
         while from < upto {
             let middle = from + (upto - from) / 2;
             if self.keeps(engine, middle, oldest, bytes_max)? {
@@ -172,6 +177,7 @@ impl CommandBatch<'_> {
         if let Some(lease) = lease {
             return put_leased(&mut self.writing.events, key, version, value, lease);
         }
+
         let lives = expires_at.map(|at| at.saturating_since(self.now).as_millis());
         let lives_ms = lives.map(|lives| u64::try_from(lives).unwrap_or(u64::MAX).max(1));
         put_stored(&mut self.writing.events, key, version, value, lives_ms);
@@ -218,9 +224,11 @@ impl CommandBatch<'_> {
         if events.len() > ROW_BYTES_MAX {
             events.clear();
         }
+
         let header = Header { clock: self.clock, bytes_before: marks.bytes }.encode();
         let key = change_key(marks.next);
         self.batch.put(&[&key], &[&header, events], None);
+
         marks.next += 1;
         marks.bytes += (key.len() + header.len() + events.len()) as u64;
         events.clear();
@@ -242,8 +250,11 @@ impl CommandBatch<'_> {
         if time <= self.clock {
             return;
         }
-        (self.clock, self.now) = (time, self.now.max(time));
+
+        self.clock = time;
+        self.now = self.now.max(time);
         self.batch.advance_clock(time);
+
         let Some(marks) = &mut self.head.history else { return };
         let first_kept = expiry_key(after(time), &[]);
         self.batch.delete_range(&EXPIRY, &first_kept);
@@ -258,11 +269,13 @@ impl CommandBatch<'_> {
     pub(super) fn update_change_log(&mut self, step: &ChangeLogUpdate) -> Result<()> {
         let marks = self.head.history.get_or_insert_with(ChangeLogBounds::new);
         marks.is_whole |= step.is_whole;
+
         let from = step.from.clamp(marks.first, marks.next);
         if from > marks.first {
             self.batch.delete_range(&change_key(marks.first), &change_key(from));
             marks.first = from;
         }
+
         for key in &step.expiring {
             if let Some((version, Some(expires_at))) = self.version_and_expiry(key)? {
                 self.note_expiry(key.as_bytes(), version, expires_at);
@@ -278,13 +291,16 @@ impl CommandBatch<'_> {
         if self.head.history.is_none_or(|marks| marks.due > upto) {
             return Ok(upto);
         }
+
         self.read_expiries(upto)?;
-        let (mut reached, mut count) = (None, 0);
+        let mut reached = None;
+        let mut count = 0;
         while let Some(row) = self.writing.expiring.first_entry() {
             let Some(time) = time_of(row.key()) else { return Err(malformed()) };
             if time > upto || (count >= EXPIRED_MAX && reached != Some(time)) {
                 break;
             }
+
             let (row, version) = row.remove_entry();
             let name = row.get(EXPIRY.len() + 8..).unwrap_or_default();
             let key = std::str::from_utf8(name).ok().and_then(|name| Key::new(name.into()).ok());
@@ -294,12 +310,15 @@ impl CommandBatch<'_> {
             {
                 put_gone(&mut self.writing.events, name, version, true);
             }
+
             reached = Some(time);
             count += 1;
         }
         if let Some(reached) = reached {
             self.batch.delete_range(&EXPIRY, &expiry_key(after(reached), &[]));
         }
+
+        // With a backlog, the clock stops at the last expiry time that was processed.
         let next = self.writing.expiring.first_key_value().and_then(|(row, _)| time_of(row));
         let next = next.unwrap_or(Timestamp::NEVER).min(self.writing.unread);
         if let Some(marks) = &mut self.head.history {
@@ -320,10 +339,13 @@ impl CommandBatch<'_> {
         if *unread > upto {
             return Ok(());
         }
+
         let start = expiry_key(*unread, &[]);
         let range = KeyRange::new(&start, Some(&EXPIRIES_END));
         let mut rows = self.engine.scan(range, Direction::Forward)?;
-        let (mut last, mut count) = (None, 0);
+
+        let mut last = None;
+        let mut count = 0;
         *unread = Timestamp::NEVER;
         while let Some(row) = rows.next()? {
             let time = time_of(row.key).ok_or_else(malformed)?;
@@ -331,12 +353,14 @@ impl CommandBatch<'_> {
                 *unread = time;
                 break;
             }
+
             let version = row.value.try_into().map_err(|_| malformed())?;
             // Keep an existing map entry, because a command of this batch may have written a newer
             // version for the same index row.
             expiring
                 .entry(RowKey::from_slice(row.key))
                 .or_insert(Version(u64::from_le_bytes(version)));
+
             last = Some(time);
             count += 1;
         }
@@ -370,7 +394,10 @@ pub(crate) fn read_changes(
     if !(marks.first..=marks.next).contains(&from) {
         return Ok(None);
     }
-    let (start, mut rows, mut bytes) = (change_key(from), Vec::new(), 0);
+
+    let start = change_key(from);
+    let mut rows = Vec::new();
+    let mut bytes = 0;
     let mut scan = engine.scan(KeyRange::new(&start, Some(&CHANGES_END)), Direction::Forward)?;
     while bytes < bytes_max
         && let Some(row) = scan.next()?
@@ -380,9 +407,11 @@ pub(crate) fn read_changes(
             // bounds were read.
             return if rows.is_empty() { Ok(None) } else { Err(malformed()) };
         }
+
         bytes += row.value.len();
         rows.push(Bytes::copy_from_slice(row.value));
     }
+
     Ok(Some(Changes { from, rows }))
 }
 

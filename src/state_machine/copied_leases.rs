@@ -46,6 +46,7 @@ impl CommandBatch<'_> {
     ) -> Result<()> {
         let Some(value) = &row.value else { return self.remove_lease(id) };
         let (lease, lives_ms) = LeaseRow::decode(value).zip(row.lives_ms).ok_or_else(malformed)?;
+
         let deadline = origin.saturating_add(Duration::from_millis(lives_ms));
         self.store_lease(id, &LeaseRow { deadline, ..lease })
     }

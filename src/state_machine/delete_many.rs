@@ -18,7 +18,10 @@ impl CommandBatch<'_> {
     /// the shard's last assigned version is used.
     pub(super) fn delete_many(&mut self, keys: &[Key], upto: Option<Version>) -> Result<Outcome> {
         let upto = upto.unwrap_or(self.head.last_version);
-        let (mut done, mut deleted, mut read) = (0, 0, 0);
+
+        let mut done = 0;
+        let mut deleted = 0;
+        let mut read = 0;
         for key in keys {
             if let Some((version, bytes)) = self.version_and_bytes(key)? {
                 read += bytes;
@@ -27,11 +30,13 @@ impl CommandBatch<'_> {
                     deleted += 1;
                 }
             }
+
             done += 1;
             if read >= READ_BYTES_MAX {
                 break;
             }
         }
+
         Ok(Outcome::DeleteMany { done, deleted, upto })
     }
 

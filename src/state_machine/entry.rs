@@ -84,6 +84,7 @@ pub(crate) fn apply_entry<'c>(
         let mut applying = CommandBatch::new(engine, head);
         applying.rules = rules;
         applying.begin(stamp).map_err(|error| ReadFailure { command: None, error })?;
+
         let mut outcomes = Vec::with_capacity(commands.size_hint().0);
         let mut rewrites = Vec::new();
         for (position, command) in commands.clone().enumerate() {
@@ -100,16 +101,20 @@ pub(crate) fn apply_entry<'c>(
                 outcomes.push(outcome);
                 continue;
             }
+
             applying.work.meters_reads = rules == EntryRules::Version4 && command.txn().is_some();
             let had_full_budget = applying.work.is_unused();
             let bytes_before = applying.batch.size_bytes();
             let failed = |error| ReadFailure { command: Some(position), error };
             outcomes.push(applying.apply(command).map_err(failed)?);
+
+            // A command that exceeds a budget on its own would never fit into a later entry.
             if applying.work.is_exceeded() {
                 let outcome = if had_full_budget { Outcome::TooLarge } else { Outcome::Deferred };
                 over_budget = Some((position, outcome));
                 continue 'pass;
             }
+
             if applying.is_full() || applying.has_oversized_row(bytes_before) {
                 if position > 0 || !is_finish(command) {
                     fitting = position;
@@ -117,6 +122,7 @@ pub(crate) fn apply_entry<'c>(
                 }
                 fitting = 1;
             }
+
             let written = applying.batch.size_bytes() - bytes_before;
             rewrites.extend(rewrite_cost(command, position, written));
         }

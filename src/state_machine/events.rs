@@ -138,10 +138,12 @@ pub(super) fn put_gone(events: &mut Vec<u8>, key: &[u8], version: Version, has_e
 pub fn decode_events(row: &Bytes) -> Option<Vec<Event>> {
     let mut cursor = Cursor::new(row.get(HEADER_BYTES..)?);
     let mut events = Vec::new();
+
     while !cursor.is_empty() {
         let tag = cursor.u8()?;
         let key = Key::new(std::str::from_utf8(cursor.slice()?).ok()?.to_owned()).ok()?;
         let version = Version(cursor.varint()?);
+
         let kind = match tag {
             PUT_JSON | PUT_RAW => {
                 let lives_ms = Some(cursor.varint()?).filter(|lives| *lives > 0);
@@ -161,6 +163,7 @@ pub fn decode_events(row: &Bytes) -> Option<Vec<Event>> {
         };
         events.push(Event { key, version, kind });
     }
+
     Some(events)
 }
 

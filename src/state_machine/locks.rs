@@ -101,7 +101,8 @@ pub(crate) struct Decision {
 impl UnresolvedCounts {
     /// Counts the unresolved cross-shard transactions that are stored in `engine`.
     pub(super) fn read(engine: &dyn Reader) -> Result<Self> {
-        let (mut held, mut decided) = (0, 0);
+        let mut held = 0;
+        let mut decided = 0;
         let mut rows = engine.scan(KeyRange::new(&HELD, Some(&HELD_END)), Direction::Forward)?;
         while rows.next()?.is_some() {
             held += 1;
@@ -114,6 +115,7 @@ impl UnresolvedCounts {
             // the decision.
             decided += u64::from(row.expires_at.is_none());
         }
+
         Ok(Self { held, decided })
     }
 }
@@ -156,10 +158,12 @@ impl PreparedTxn {
         row.extend_from_slice(&self.since.as_millis().to_le_bytes());
         row.extend_from_slice(&self.not_after.as_millis().to_le_bytes());
         row.extend_from_slice(&self.home.0.to_le_bytes());
+
         put_varint(&mut row, self.keys.len() as u64);
         for key in &self.keys {
             put_slice(&mut row, key.as_bytes());
         }
+
         for writes in &self.writes {
             put_varint(&mut row, writes.len() as u64);
             for Write { key, version, expires_at, lease, value } in writes {
@@ -175,12 +179,16 @@ impl PreparedTxn {
 
     pub(super) fn decode(row: &[u8]) -> Option<Self> {
         let mut cursor = Cursor::new(row);
-        let (vote, since, not_after) = (cursor.u64()?, cursor.u64()?, cursor.u64()?);
+        let vote = cursor.u64()?;
+        let since = cursor.u64()?;
+        let not_after = cursor.u64()?;
         let home = ShardId(cursor.u32()?);
+
         let mut keys = Vec::new();
         for _ in 0..cursor.varint()? {
             keys.push(read_key(&mut cursor)?);
         }
+
         let mut writes = || {
             let mut writes = Vec::new();
             for _ in 0..cursor.varint()? {
@@ -198,7 +206,9 @@ impl PreparedTxn {
             Some(writes)
         };
         let writes = [writes()?, writes()?];
-        let (since, not_after) = (Timestamp::from_millis(since), Timestamp::from_millis(not_after));
+
+        let since = Timestamp::from_millis(since);
+        let not_after = Timestamp::from_millis(not_after);
         cursor.is_empty().then_some(Self { vote, since, not_after, home, keys, writes })
     }
 }
@@ -292,9 +302,11 @@ impl ResolvedIntent {
             }
             return Ok(());
         }
+
         let id = id_of(key).ok_or_else(malformed)?;
         let held = PreparedTxn::decode(row).ok_or_else(malformed)?;
         let Some(succeeded) = decide(held.home, id, held.vote) else { return Ok(()) };
+
         let [operations, otherwise] = held.writes;
         for write in if succeeded { operations } else { otherwise } {
             let Write { key, version, expires_at, lease, value } = write;

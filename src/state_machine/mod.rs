@@ -201,6 +201,7 @@ impl<'a> CommandBatch<'a> {
             _ if !self.head.is_open() => return Ok(Outcome::Closed),
             _ => {}
         }
+
         let outcome = match &command.change {
             Change::TxnStep(step) => self.txn_step(command, step)?,
             _ => self.answer(command)?,
@@ -213,6 +214,7 @@ impl<'a> CommandBatch<'a> {
     /// retry.
     fn answer(&mut self, command: &Command) -> Result<Outcome> {
         let Some(id) = &command.request_id else { return self.change(&command.change) };
+
         if let Some(earlier) = self.recorded_outcome(id)? {
             if !earlier.is_of(&command.change) {
                 return Ok(Outcome::RequestIdReused);
@@ -220,6 +222,7 @@ impl<'a> CommandBatch<'a> {
             if self.is_reread_locked(&command.change, &earlier.outcome)? {
                 return Ok(Outcome::Locked);
             }
+
             return Ok(match (&command.change, earlier.outcome) {
                 (Change::Txn(txn), Outcome::Txn(outcome)) => self
                     .repeat(txn, *outcome)?
@@ -230,6 +233,7 @@ impl<'a> CommandBatch<'a> {
                 (_, outcome) => outcome,
             });
         }
+
         let outcome = self.change(&command.change)?;
         self.record_outcome(id, RecordedOutcome::new(outcome.clone(), &command.change));
         Ok(outcome)
@@ -263,6 +267,7 @@ impl<'a> CommandBatch<'a> {
         if let Some(marks) = history.filter(|_| history != before.history) {
             change_log::put_bounds(&mut self.batch, &marks);
         }
+
         (self.batch, self.head)
     }
 
@@ -274,9 +279,12 @@ impl<'a> CommandBatch<'a> {
             let origin = *mark.origin.get_or_insert(self.now);
             self.skip_to(origin.saturating_add(Duration::from_millis(*elapsed_ms)));
         }
+
+        // A duplicate step leaves the state unchanged, and must not be applied twice.
         if self.head.mark.replace(mark) == Some(mark) {
             return Ok(true);
         }
+
         match step {
             Split::Receive { .. } => {
                 self.forget_documents();
@@ -353,6 +361,7 @@ impl<'a> CommandBatch<'a> {
         if self.is_locked(change)? {
             return Ok(Outcome::Locked);
         }
+
         match change {
             Change::Put { key, value, ttl, if_version } => {
                 if let Some(mismatch) = self.mismatch(key, *if_version)? {
@@ -511,6 +520,7 @@ impl<'a> CommandBatch<'a> {
         if self.forgets {
             return Ok(None);
         }
+
         let mut answered = Ok(None);
         self.engine.get_with(&row_key, &mut |entry| {
             if self.is_live(entry.expires_at) {

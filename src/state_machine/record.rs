@@ -149,6 +149,7 @@ impl<'a> StoredDocument<'a> {
             KIND_RAW => false,
             _ => return None,
         };
+
         let version = Version(cursor.u64()?);
         let lease = if kind & LEASED == 0 { None } else { Some(LeaseId::new(cursor.u64()?)?) };
         Some(Self { version, lease, json, content: cursor.rest() })
@@ -195,7 +196,8 @@ impl<'a> StoredRow<'a> {
             (&RESERVED_PREFIX, _) => Some(Self::Bookkeeping),
             (&DOCUMENT, key) => {
                 let stored = StoredDocument::decode(value)?;
-                let (value, version) = (stored.value(), stored.version);
+                let value = stored.value();
+                let version = stored.version;
                 Some(Self::Document { key: std::str::from_utf8(key).ok()?, value, version })
             }
             _ => None,
@@ -304,6 +306,7 @@ impl RecordedOutcome {
             | Outcome::RetryTooLarge
             | Outcome::Locked => return None,
         }
+
         if let Some(Fingerprint(bytes)) = &self.fingerprint {
             row.extend_from_slice(bytes);
             if let Some(hash) = self.key_hash {
@@ -339,6 +342,7 @@ impl RecordedOutcome {
             }
             _ => return None,
         };
+
         let rest = cursor.rest();
         let (fingerprint, key_hash) = match rest.split_first_chunk::<FINGERPRINT_BYTES>() {
             None if rest.is_empty() => (None, None),

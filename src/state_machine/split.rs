@@ -116,9 +116,12 @@ impl SplitState {
 
     fn decode(row: &[u8]) -> Option<Self> {
         let mut cursor = Cursor::new(row);
-        let (stage, attempt, parts) = (cursor.u8()?, cursor.u64()?, cursor.u64()?);
+        let stage = cursor.u8()?;
+        let attempt = cursor.u64()?;
+        let parts = cursor.u64()?;
         let origin =
             if cursor.is_empty() { None } else { Some(Timestamp::from_millis(cursor.u64()?)) };
+
         let mark = Self { stage, attempt, parts, origin };
         (cursor.is_empty() && (OPEN..=RECEIVING).contains(&mark.stage)).then_some(mark)
     }
@@ -132,6 +135,7 @@ impl SplitState {
             known.filter(|known| known.stage == stage && known.attempt == attempt)
         };
         let mark = |stage: u8, attempt: u64| Self { stage, attempt, parts: 0, origin: None };
+
         match *step {
             Split::Begin { attempt } if is_newer(attempt) => Some(mark(OPEN, attempt)),
             Split::Begin { attempt } => in_stage(OPEN, attempt),
@@ -179,6 +183,7 @@ pub(crate) fn copied(
 ) -> Result<(RowDestination, Bytes)> {
     let malformed =
         || Error::new(Reason::Corruption, "a record to be copied in a shard split is malformed");
+
     let mut value = Bytes::copy_from_slice(value);
     let needed = match needed_by_key(key, key_groups) {
         RowDestination::At(hash) if key.starts_with(&lease_rows::LEASE) => {

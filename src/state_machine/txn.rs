@@ -5,7 +5,7 @@
 //! makes a transaction atomic.
 
 use super::update::json_of;
-use super::{CommandBatch, Lifetime, record};
+use super::{CommandBatch, Lifetime, PendingRow, record};
 use crate::command::{
     Condition, FoundValue, Operation, OperationError, OperationResult, Predicate, Txn, TxnOutcome,
 };
@@ -76,6 +76,7 @@ impl CommandBatch<'_> {
         let failed = self.failed(txn)?;
         let succeeded = failed.is_empty();
         let operations = if succeeded { &txn.operations } else { &txn.otherwise };
+
         let mut ready = Vec::with_capacity(operations.len());
         let mut room = txn.found_bytes_max;
         for (position, operation) in (0..).zip(operations) {
@@ -86,6 +87,7 @@ impl CommandBatch<'_> {
                 }
             }
         }
+
         let mut results = Vec::with_capacity(ready.len());
         for operation in ready {
             results.push(self.execute(operation)?);
@@ -169,7 +171,8 @@ impl CommandBatch<'_> {
     ) -> Result<std::result::Result<ValidatedOperation<'t>, OperationError>> {
         Ok(match operation {
             Operation::Put { key, value, ttl } => {
-                let (value, lifetime) = (value.clone(), Lifetime::until(self.end_of(*ttl)));
+                let value = value.clone();
+                let lifetime = Lifetime::until(self.end_of(*ttl));
                 Ok(ValidatedOperation::Store { key, value, lifetime, kind: StoreKind::Put })
             }
             Operation::Delete { key } => Ok(ValidatedOperation::Delete(key)),
@@ -244,10 +247,11 @@ impl CommandBatch<'_> {
         if let Some(pending) = self.pending.get(&row_key) {
             return Ok(self.live(pending).filter(|_| self.work.admit_read()).and_then(|row| {
                 self.work.charge_read(row.value.as_ref().map_or(0, |value| value.bytes().len()));
-                let (version, expires_at, lease) = (row.version, row.expires_at, row.lease);
+                let &PendingRow { version, expires_at, lease, .. } = row;
                 row.value.clone().map(|value| LiveDocument { value, version, expires_at, lease })
             }));
         }
+
         self.in_engine(key, |stored, expires_at| LiveDocument {
             value: stored.value(),
             version: stored.version,

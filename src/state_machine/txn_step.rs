@@ -84,8 +84,11 @@ impl CommandBatch<'_> {
         if self.row(&prepared_key(id))?.is_some() {
             return Ok(Outcome::Locked);
         }
+
         let failed = self.failed(part)?;
         let vote = self.next_version().0;
+
+        // Plan both branches, because the conditions of other shards also choose between them.
         let mut lists = [Vec::new(), Vec::new()];
         let mut writes = [Vec::<Write>::new(), Vec::new()];
         for (list, operations) in [&part.operations, &part.otherwise].into_iter().enumerate() {
@@ -101,6 +104,7 @@ impl CommandBatch<'_> {
                 });
             }
         }
+
         let written: BTreeSet<&Key> = writes.iter().flatten().map(|write| &write.key).collect();
         let keys: BTreeSet<&Key> = part.keys().collect();
         debug_assert!(written.is_subset(&keys), "each write intent has a lock");
@@ -108,6 +112,7 @@ impl CommandBatch<'_> {
             if self.is_full() {
                 return Ok(Outcome::TooLarge);
             }
+
             let expires_at = self.suspend_expiry(key)?;
             let is_written = written.contains(key);
             let lock = Lock { id, vote, age, not_after, home, is_written, expires_at };
@@ -169,6 +174,7 @@ impl CommandBatch<'_> {
                 written.insert(&write.key);
             }
         }
+
         for key in &held.keys {
             let lock = lock_key(key.as_bytes());
             if !written.contains(key)
@@ -186,6 +192,7 @@ impl CommandBatch<'_> {
             }
             self.delete_row(lock);
         }
+
         self.delete_row(prepared_key(id));
         self.head.unfinished.held = self.head.unfinished.held.saturating_sub(1);
         Ok(TxnStepResult::Done)
@@ -214,6 +221,7 @@ impl CommandBatch<'_> {
             Some(value) if is_touch => self.set_expiry(key, value, version, expires_at),
             Some(value) => self.store_as(key, value, Lifetime { expires_at, lease }, version),
         }
+
         // A decided write cannot fail. If the lease has ended meanwhile, attaching the key makes
         // the shard remove it.
         if let Some(lease) = lease {
@@ -230,6 +238,7 @@ impl CommandBatch<'_> {
                 None => answered(TxnStepResult::Over),
             });
         }
+
         // Check the commit deadline even if the request is an idempotent retry. After the deadline,
         // the participants may have released their locks, so the values that they read could be
         // older than the values that the primary shard reads now.
@@ -237,6 +246,7 @@ impl CommandBatch<'_> {
         if !(self.now..=latest).contains(&commit.not_after) && !injected_bugs::is(Bug::LateCommit) {
             return Ok(answered(TxnStepResult::Late { clock: self.now }));
         }
+
         if let Some(id) = &command.request_id
             && let Some(earlier) = self.recorded_outcome(id)?
         {
@@ -257,18 +267,22 @@ impl CommandBatch<'_> {
                 other => other,
             });
         }
+
         if self.is_locked(&command.change)? {
             return Ok(Outcome::Locked);
         }
+
         let outcome = self.decide(commit)?;
         let committed = matches!(outcome, TxnOutcome::Done { .. });
         if committed {
-            let (since, not_after, votes) = (self.now, commit.not_after, commit.votes.clone());
+            let votes = commit.votes.clone();
             let outcome = outcome.clone().without_found();
-            let decision = Decision { since, not_after, votes, outcome };
+            let decision =
+                Decision { since: self.now, not_after: commit.not_after, votes, outcome };
             self.put_row(decision_key(commit.id), decision.encode(), None);
             self.head.unfinished.decided += 1;
         }
+
         if let Some(id) = &command.request_id {
             let outcome = Outcome::Txn(Box::new(outcome.clone()));
             self.record_outcome(id, RecordedOutcome::new(outcome, &command.change));
@@ -285,9 +299,12 @@ impl CommandBatch<'_> {
             failed.extend(rest.conditions.get(position as usize));
         }
         failed.sort_unstable();
+
         let succeeded = failed.is_empty();
         let list = usize::from(!succeeded);
         let mut own = if succeeded { &part.operations } else { &part.otherwise }.iter();
+
+        // `ready` holds `Ok` for an operation to execute, and `Err` for another shard's result.
         let mut room = rest.room[list];
         let mut ready = Vec::with_capacity(rest.lists[list].len());
         for (position, operation) in (0..).zip(&rest.lists[list]) {
@@ -305,6 +322,7 @@ impl CommandBatch<'_> {
                 }
             }
         }
+
         let mut results = Vec::with_capacity(ready.len());
         for operation in ready {
             results.push(match operation {
@@ -324,10 +342,12 @@ impl CommandBatch<'_> {
         committed: bool,
         outcome: TxnOutcome,
     ) -> Result<Outcome> {
-        let (part, succeeded) = (&commit.part, outcome.succeeded());
+        let part = &commit.part;
+        let succeeded = outcome.succeeded();
         let mut own = if succeeded { &part.operations } else { &part.otherwise }.iter();
         let list = commit.rest.lists[usize::from(!succeeded)].iter();
         let operations = list.map(|other| if other.is_none() { own.next() } else { None });
+
         Ok(match self.read_again(operations, part.found_bytes_max, outcome)? {
             Some(outcome) => answered(TxnStepResult::Answered { committed, outcome }),
             None => Outcome::RetryTooLarge,
@@ -347,6 +367,7 @@ impl CommandBatch<'_> {
             }
             None
         };
+
         let succeeded = decision.as_ref().map(Decision::succeeded);
         let votes = decision.map_or_else(PrepareNumbers::new, |decision| decision.votes);
         Ok(TxnStepResult::Settled { succeeded, votes })
@@ -366,6 +387,7 @@ impl CommandBatch<'_> {
                 } else {
                     self.delete_row(key);
                 }
+
                 let unfinished = &mut self.head.unfinished;
                 debug_assert!(unfinished.decided > 0, "each unreleased commit record is counted");
                 unfinished.decided = unfinished.decided.saturating_sub(1);
@@ -380,6 +402,7 @@ impl CommandBatch<'_> {
         let Some((version, Some(expires_at))) = self.version_and_expiry(key)? else {
             return Ok(None);
         };
+
         if let Some(LiveDocument { value, .. }) = self.current(key)?
             && !injected_bugs::is(Bug::CheckedKeyExpires)
         {

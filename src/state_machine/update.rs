@@ -37,8 +37,10 @@ impl CommandBatch<'_> {
                 LeaseError::NotOwner => OperationError::LeaseNotOwned,
             }));
         }
+
         let is_blind = if_version.is_none() && matches!(update, Update::PutLeased { .. });
         let current = if is_blind { None } else { self.current_charged(key)? };
+
         let actual = current.as_ref().map_or(Version::ABSENT, |current| current.version);
         Ok(match if_version {
             Some(expected) if expected != actual => {
@@ -56,10 +58,12 @@ impl CommandBatch<'_> {
     ) -> Result<ValidatedOperation<'t>, OperationError> {
         let mut lifetime = current.map(LiveDocument::lifetime).unwrap_or_default();
         let document = current.map_or(Some(&b"{}"[..]), json_of).ok_or(OperationError::NotJson);
+
         let (value, kind) = match update {
             Update::Touch { ttl } => {
                 let current = current.ok_or(OperationError::KeyNotFound)?;
-                let (value, version) = (current.value.clone(), current.version);
+                let value = current.value.clone();
+                let version = current.version;
                 let expires_at = self.end_of(*ttl);
                 return Ok(ValidatedOperation::Touch { key, value, version, expires_at });
             }
@@ -72,11 +76,14 @@ impl CommandBatch<'_> {
                 return Err(OperationError::KeyNotFound);
             }
             Update::Patch { patch, bytes_max, .. } => {
-                let (document, limits) = (document?, Limits { document_bytes: *bytes_max });
+                let document = document?;
+                let limits = Limits { document_bytes: *bytes_max };
                 let (patched, work) = patch.apply_metered(document, limits);
+
                 // Reading the document has paid for one pass over it.
                 let work = usize::try_from(work).unwrap_or(usize::MAX);
                 self.work.charge(work.saturating_sub(document.len()));
+
                 let patched = patched.map_err(OperationError::Edit)?;
                 self.work.charge(patched.len().saturating_sub(document.len()));
                 (Value::Json(patched.into()), StoreKind::Patch)
@@ -97,6 +104,7 @@ impl CommandBatch<'_> {
                 }
             }
         };
+
         Ok(ValidatedOperation::Store { key, value, lifetime, kind })
     }
 

@@ -60,6 +60,7 @@ impl ClosedLog {
             std::io::ErrorKind::WouldBlock => Error::Locked { path: directory.clone() },
             _ => Error::io(Operation::Lock, &directory, error),
         })?;
+
         let mut replays = BTreeMap::<GroupId, Replay>::new();
         let mut memberships = BTreeMap::<GroupId, Memberships>::new();
         let recovery = Wal::inspect::<wal::Error>(&*fs, &directory, |record| {
@@ -67,6 +68,7 @@ impl ClosedLog {
                 note_memberships(memberships.entry(group).or_default(), record);
             })
         })?;
+
         let mut groups = BTreeMap::new();
         for (id, mut replay) in replays {
             let at = replay.last.unwrap_or_default();
@@ -80,6 +82,7 @@ impl ClosedLog {
             };
             groups.insert(id, group);
         }
+
         Ok(Self { fs, directory, groups, torn: recovery.torn, _lock: lock })
     }
 
@@ -117,10 +120,12 @@ impl ClosedLog {
         if spans.is_empty() {
             return Ok(());
         }
+
         Wal::inspect(&*self.fs, &self.directory, |record: RecordRef<'_>| {
             let Some((id, spans)) = spans.get_mut(&record.owner) else { return Ok(()) };
             let here = spans.next_if(|(span, _)| span.position == record.position);
             let Some((_, range)) = here else { return Ok(()) };
+
             let entries = decode_entries(&Bytes::copy_from_slice(record.body));
             let mut entries = entries.map_err(|what| {
                 let detail = format!("malformed {what} record");
@@ -175,6 +180,7 @@ impl ClosedGroup {
             [voters] => voters.len() == 1 && replica.is_none_or(|own| voters.contains(&own)),
             _ => false,
         };
+
         let mut end = self.committed_end;
         let mut decided = decides(members);
         for (index, members) in self.memberships.iter().filter(|(index, _)| *index >= applied_end) {
@@ -183,6 +189,7 @@ impl ClosedGroup {
             }
             decided = decides(members);
         }
+
         if decided { self.index.end() } else { end.min(self.index.end()) }
     }
 }

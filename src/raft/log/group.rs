@@ -74,7 +74,8 @@ impl GroupState {
 
 impl Group {
     pub(super) fn new(id: GroupId, state: GroupState) -> Arc<Self> {
-        let (cached_bytes, flushes) = (AtomicUsize::new(0), Flushes::default());
+        let cached_bytes = AtomicUsize::new(0);
+        let flushes = Flushes::default();
         Arc::new(Self { id, state: Mutex::new(state), cached_bytes, flushes })
     }
 
@@ -104,6 +105,7 @@ impl Shared {
                 group.id
             )));
         }
+
         let position = self.wal.append(group.owner(), kind, &[body]).map_err(io_error)?;
         debug_assert!(state.last < Some(position), "a group's records have increasing positions");
         state.last = Some(position);
@@ -144,7 +146,8 @@ impl Shared {
         needed: Position,
         position: Position,
     ) -> io::Result<()> {
-        let (owner, shared) = (group.owner(), Arc::downgrade(self));
+        let owner = group.owner();
+        let shared = Arc::downgrade(self);
         let release = move |outcome: wal::Result<()>| {
             if let (Ok(()), Some(shared)) = (outcome, shared.upgrade()) {
                 shared.wal.release(owner, needed);
@@ -158,6 +161,7 @@ impl Shared {
         if position < self.wal.reached(durable_level()) {
             return Ok(());
         }
+
         let (sender, outcome) = oneshot::channel();
         let callback = move |outcome| _ = sender.send(outcome);
         self.wal.on_level(position, durable_level(), callback).map_err(io_error)?;
@@ -183,12 +187,15 @@ impl Shared {
             if state.forgotten || !is_due(&state) {
                 return true;
             }
-            let (hard, indexes) = (state.hard.clone(), state.index.range());
+
+            let hard = state.hard.clone();
+            let indexes = state.index.range();
             let Ok(renewed) = self.append_state(group, &mut state, hard, indexes) else {
                 return false;
             };
             let needed = state.needed().unwrap_or(renewed);
             drop(state);
+
             self.release_after(group, needed, renewed).is_ok()
         })
     }
@@ -223,12 +230,14 @@ impl GroupLog {
                 return Ok(());
             }
             state.index.position(index).ok_or_else(|| {
-                let (group, end) = (self.group.id, state.index.end());
+                let group = self.group.id;
+                let end = state.index.end();
                 let detail =
                     format!("entry {index} of {group} does not exist: the next index is {end}");
                 io::Error::new(io::ErrorKind::InvalidInput, detail)
             })?
         };
+
         self.shared.synced(position).await
     }
 
@@ -337,7 +346,8 @@ impl GroupLog {
     /// Returns the last entry in the log that is known to be committed.
     pub(super) fn committed(&self) -> Option<LogId> {
         let state = self.state();
-        let (committed, last) = (state.hard.committed?, state.last_log_id()?);
+        let committed = state.hard.committed?;
+        let last = state.last_log_id()?;
         Some(if committed.index > last.index { last } else { committed })
     }
 
@@ -374,6 +384,7 @@ impl GroupLog {
             // Clear the cache, because it must be a contiguous suffix of the log.
             state.tail = Tail::default();
         }
+
         let last = state.last;
         self.shared.count_tail(&self.group, &state);
         drop(state);
@@ -394,6 +405,7 @@ impl GroupLog {
             let detail = format!("cannot append entry {first} to {group}: expected index {end}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, detail));
         }
+
         let hard = state.hard.clone();
         self.shared.append_state(&self.group, state, hard, first..first)?;
         state.index = Index::beginning_at(first);
@@ -408,6 +420,7 @@ impl GroupLog {
             if from >= state.index.end() {
                 return Ok(());
             }
+
             let body = encode_truncate(from);
             let position = self.shared.append(&self.group, &mut state, TRUNCATE, &body)?;
             state.index.truncate(from);
@@ -415,6 +428,7 @@ impl GroupLog {
             self.shared.count_tail(&self.group, &state);
             position
         };
+
         self.shared.synced(position).await
     }
 
@@ -426,15 +440,18 @@ impl GroupLog {
             if state.hard.purged.is_some_and(|before| before.index >= purged.index) {
                 return Ok(());
             }
+
             let first = purged.index.saturating_add(1);
             let indexes = first..state.index.end().max(first);
             let hard = HardState { purged: Some(purged), ..state.hard.clone() };
             let position = self.shared.append_state(&self.group, &mut state, hard, indexes)?;
+
             state.index.purge(first);
             state.tail.purge(first);
             self.shared.count_tail(&self.group, &state);
             (state.needed().unwrap_or(position), position)
         };
+
         self.shared.release_after(&self.group, needed, position)?;
         self.shared.renew_idle();
         Ok(())
@@ -448,11 +465,13 @@ impl GroupLog {
                 state.forgotten = true;
                 return Ok(());
             }
+
             let position = self.shared.append(&self.group, &mut state, FORGET, &[])?;
             *state = GroupState { forgotten: true, ..GroupState::default() };
             self.shared.count_tail(&self.group, &state);
             position
         };
+
         let beyond = Position::from_u64(position.as_u64() + 1);
         self.shared.release_after(&self.group, beyond, position)?;
         self.shared.synced(position).await
@@ -489,9 +508,11 @@ impl Shared {
             else {
                 return;
             };
+
             let cached_bytes = |group: &&Arc<Group>| group.cached_bytes.load(Ordering::Relaxed);
             let fullest = self.groups.read().values().max_by_key(cached_bytes).cloned();
             let Some(group) = fullest.filter(|group| cached_bytes(&group) > 0) else { return };
+
             let mut state = group.lock();
             state.tail.evict(above);
             self.count_tail(&group, &state);

@@ -112,6 +112,7 @@ impl Index {
     ) {
         self.spans.push_back(Span { first: self.end, position, bytes });
         self.bytes += bytes;
+
         for LogId { leader_id, index } in entries {
             assert_eq!(index, self.end, "log indexes must be consecutive");
             if self.leaders.back().is_none_or(|run| run.leader != leader_id) {
@@ -127,6 +128,7 @@ impl Index {
             *self = Self::beginning_at(from);
             return;
         }
+
         self.end = self.end.min(from);
         while let Some(span) = self.spans.pop_back_if(|span| span.first >= from) {
             self.bytes -= span.bytes;
@@ -140,12 +142,14 @@ impl Index {
             *self = Self::beginning_at(first);
             return;
         }
+
         self.first = first;
         let gone = self.spans.partition_point(|span| span.first <= first).saturating_sub(1);
         self.bytes -= self.spans.drain(..gone).map(|span| span.bytes).sum::<u64>();
         if self.spans.capacity() > 4 * self.spans.len() + 64 {
             self.spans.shrink_to(2 * self.spans.len());
         }
+
         let gone = self.leaders.partition_point(|run| run.first <= first).saturating_sub(1);
         self.leaders.drain(..gone);
     }
@@ -181,8 +185,9 @@ impl Index {
     /// Returns the records that contain the entries in `range`, each with the subrange that it
     /// covers.
     pub(super) fn spans(&self, range: Range<u64>) -> impl Iterator<Item = (Span, Range<u64>)> + '_ {
-        let Range { start, end } = range;
-        let (start, end) = (start.max(self.first), end.min(self.end));
+        let start = range.start.max(self.first);
+        let end = range.end.min(self.end);
+
         let at = self.spans.partition_point(|span| span.first <= start).saturating_sub(1);
         let spans = self.spans.range(at.min(self.spans.len())..);
         let nexts = self.spans.iter().skip(at + 1).map(|span| span.first).chain([self.end]);

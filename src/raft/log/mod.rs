@@ -216,9 +216,11 @@ impl LogStore {
         // Install the hook for blocking disk I/O here, because every node opens its log before any
         // task reads or writes storage.
         super::blocking::install_storage_scheduler();
+
         let mut replays = BTreeMap::<GroupId, Replay>::new();
         let visit = |record: RecordRef<'_>| replay(&dir, &mut replays, record, |_, _| ());
         let (wal, _) = Wal::open(fs, dir.clone(), options.wal(), visit).map_err(io_error)?;
+
         let mut groups = BTreeMap::new();
         for (id, mut replay) in replays {
             let at = replay.last.unwrap_or_default();
@@ -226,13 +228,16 @@ impl LogStore {
             let index = index.map_err(io_error)?;
             let Replay { hard, state_at, last, .. } = replay;
             let state = GroupState { hard, index, state_at, last, ..GroupState::default() };
+
             match state.needed() {
                 Some(needed) => wal.release(Owner(id.0.into()), needed),
                 None => wal.release_all(Owner(id.0.into())),
             }
             groups.insert(id, Group::new(id, state));
         }
-        let (groups, cached_bytes) = (RwLock::new(groups), AtomicUsize::new(0));
+
+        let groups = RwLock::new(groups);
+        let cached_bytes = AtomicUsize::new(0);
         Ok(Self { shared: Arc::new(Shared { wal, options, groups, cached_bytes }) })
     }
 
@@ -264,6 +269,7 @@ impl LogStore {
                 !matches!(command.change, Change::Tick | Change::History(_) | Change::Check { .. })
             })
         };
+
         self.groups().into_iter().filter(|group| *group != GroupId::META).any(|group| {
             let log = self.group(group);
             let first = log.group.lock().index.range().start;
@@ -297,6 +303,7 @@ impl LogStore {
         if wal.disk_bytes <= bytes_max {
             return None;
         }
+
         let groups = self.shared.groups.read();
         let oldest = groups.values().filter_map(|group| {
             let oldest = group.lock().index.oldest()?;
@@ -327,6 +334,7 @@ impl LogStore {
                 segments_held: wal.end.segment().saturating_sub(state.needed()?.segment()),
             })
         };
+
         let groups = self.shared.groups.read().values().filter_map(status).collect();
         let cached_bytes = self.shared.cached_bytes.load(std::sync::atomic::Ordering::Relaxed);
         LogStatus { cached_bytes, groups, wal }
@@ -374,13 +382,15 @@ fn replay(
 ) -> wal::Result<()> {
     let RecordRef { position, owner, kind, body } = record;
     if !is_known(kind) {
-        let (file, offset) = (position.file_in(dir), position.offset());
+        let file = position.file_in(dir);
+        let offset = position.offset();
         return Err(wal::Error::Invalid(format!(
             "{} has a record of kind {} at offset {offset}, which this release does not support: a newer release wrote it",
             file.display(),
             kind.0
         )));
     }
+
     let Ok(id) = u32::try_from(owner.0).map(GroupId) else {
         let detail = format!(
             "a log record belongs to Raft group {}, which is not a valid group id",
@@ -392,6 +402,7 @@ fn replay(
             detail,
         });
     };
+
     let taken = decode(kind, &Bytes::copy_from_slice(body))
         .inspect(|record| inspect(id, record))
         .and_then(|record| groups.entry(id).or_default().take(position, record, body.len() as u64));

@@ -92,7 +92,9 @@ impl GroupLog {
             } else {
                 blocking(|| self.execute_plan(plan, limit))
             };
+
             return match read {
+                // A concurrent purge has removed a planned record, so plan the read again.
                 Err(wal::Error::Invalid(_)) if self.state().index.first() > first => continue,
                 read => read.map_err(io_error),
             };
@@ -101,13 +103,17 @@ impl GroupLog {
 
     fn plan(&self, range: &Range<u64>, limit: Limit) -> Plan {
         let state = self.state();
-        let (log, cached) = (state.index.range(), state.tail.first().unwrap_or(u64::MAX));
-        let (first, end) = (range.start.max(log.start), range.end.min(log.end));
+        let log = state.index.range();
+        let cached = state.tail.first().unwrap_or(u64::MAX);
+        let first = range.start.max(log.start);
+        let end = range.end.min(log.end);
         let mut plan = Plan { first, records: Vec::new(), cached: Vec::new() };
         if first >= end {
             return plan;
         }
-        let (mut bytes, mut entries) = (0u64, 0u64);
+
+        let mut bytes = 0u64;
+        let mut entries = 0u64;
         for (span, of) in state.index.spans(first..end.min(cached)) {
             if bytes >= limit.bytes as u64 || entries >= limit.entries as u64 {
                 return plan;
@@ -118,6 +124,7 @@ impl GroupLog {
             entries += of.end - of.start;
             plan.records.push((span.position, span.first, of));
         }
+
         let mut taken = ReadBatch::within(limit);
         for entry in state.tail.from(first) {
             if entry.log_id.index >= end || !taken.push(entry.clone()) {
@@ -131,7 +138,8 @@ impl GroupLog {
     fn execute_plan(&self, plan: Plan, limit: Limit) -> wal::Result<Vec<Entry>> {
         let mut taken = ReadBatch::within(limit);
         for (position, first, of) in plan.records {
-            let (wanted, skipped) = (of.end - of.start, of.start - first);
+            let wanted = of.end - of.start;
+            let skipped = of.start - first;
             let entries = self.read_record(position, first, &of)?.into_iter();
             for (entry, _) in entries.skip(index_in(skipped)).zip(0..wanted) {
                 if !taken.push(entry) {
@@ -139,6 +147,7 @@ impl GroupLog {
                 }
             }
         }
+
         for entry in plan.cached {
             if !taken.push(entry) {
                 break;
@@ -161,8 +170,10 @@ impl GroupLog {
         if record.owner != self.group.owner() || record.kind != ENTRIES {
             return Err(refuse("expected a log record with entries of this Raft group"));
         }
+
         let entries = decode_entries(&Bytes::from(record.body));
         let entries = entries.map_err(|what| refuse(&format!("malformed {what} record")))?;
+
         let has = entries.first().is_some_and(|entry| entry.log_id.index == first)
             && entries.last().is_some_and(|entry| entry.log_id.index + 1 >= of.end);
         if !has {
@@ -213,11 +224,14 @@ impl Steps {
             self.rest = 0..0;
             return Ok(());
         };
-        let (first, start) = (first.log_id.index, self.rest.start);
+
+        let first = first.log_id.index;
+        let start = self.rest.start;
         if self.begun && first != start {
             let detail = format!("{}: entry {start} was purged while it was read", self.log.id());
             return Err(io::Error::new(io::ErrorKind::NotFound, detail));
         }
+
         self.begun = true;
         self.rest.start = last.log_id.index + 1;
         self.step = read.into();

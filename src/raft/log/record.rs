@@ -153,6 +153,7 @@ fn decode_state(body: &[u8]) -> Option<Record> {
     let purged = read_maybe_log_id(&mut cursor)?;
     let indexes = cursor.varint()?..cursor.varint()?;
     let generation = cursor.varint()?;
+
     let begins = |purged: LogId| purged.index.checked_add(1) == Some(indexes.start);
     let sound = cursor.is_empty() && indexes.start <= indexes.end && purged.is_none_or(begins);
     sound.then_some(Record::State(HardState { vote, committed, purged, generation }, indexes))

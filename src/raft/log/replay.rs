@@ -58,6 +58,7 @@ impl Replay {
             self.index = Some(Index::unseen(indexes));
             return Ok(());
         };
+
         // A purge either leaves the end of the log unchanged, or goes beyond it and empties the
         // log.
         let fits = indexes.end == index.end() || (indexes.is_empty() && indexes.end > index.end());
@@ -70,6 +71,7 @@ impl Replay {
                 index.end()
             ));
         }
+
         index.purge(indexes.start);
         Ok(())
     }
@@ -83,6 +85,7 @@ impl Replay {
                 "truncation at index {from} is outside the log's range {start}..{end}"
             ));
         }
+
         index.truncate(from);
         Ok(())
     }
@@ -99,6 +102,7 @@ impl Replay {
             let end = index.end();
             return Err(format!("unexpected log index: expected {end}, found {first}"));
         }
+
         index.append(position, bytes, entries.iter().map(|entry| entry.log_id));
         Ok(())
     }
@@ -111,6 +115,7 @@ impl Replay {
             // Without a state record nothing was purged, so the log must start at index 0.
             index.purge(0);
         }
+
         match index.first_missing() {
             None => Ok(index),
             Some(first) => Err(format!(

@@ -19,6 +19,7 @@ impl LogStore {
         if wal.disk_bytes <= bytes_max {
             return 0;
         }
+
         let kept = (wal.segments as u64).saturating_mul(bytes_max) / wal.disk_bytes;
         let older = u32::try_from(kept.saturating_sub(1)).unwrap_or(u32::MAX);
         wal.end.segment().saturating_sub(older)

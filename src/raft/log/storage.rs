@@ -78,6 +78,7 @@ impl RaftLogReader<TypeConfig> for GroupLog {
     {
         let log = self.clone();
         let steps = self.steps(indexes(&range));
+
         // Check that the leader has not changed. While that holds, the entries that the iterator
         // has read ahead stay valid, because the log is truncated only after a leader change.
         let leads = move || match log.state().hard.vote {
@@ -91,7 +92,8 @@ impl RaftLogReader<TypeConfig> for GroupLog {
     /// something else, but openraft's calling code and its default implementation expect this
     /// result.
     async fn get_key_log_ids(&mut self, range: RangeInclusive<LogId>) -> io::Result<Vec<LogId>> {
-        let (first, last) = (range.start().index, range.end().index);
+        let first = range.start().index;
+        let last = range.end().index;
         Ok(self.state().index.key_log_ids(first..last.saturating_add(1)))
     }
 }
@@ -107,11 +109,13 @@ fn bounded(
         if changed {
             return None;
         }
+
         let next = leads().and_then(|()| {
             let next = steps.next();
             // Check again, because a new leader may have truncated the entry before it was read.
             leads().map(|()| next)
         });
+
         match next {
             Ok(next) => Some(next?.map_err(LeaderBoundedStreamError::IoError)),
             Err(error) => {
@@ -160,6 +164,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
             callback.io_completed(Ok(()));
             return Ok(());
         };
+
         let group = Arc::clone(&self.group);
         let flushed = move |outcome: crate::wal::Result<()>| {
             if let (Ok(()), Some(last)) = (&outcome, last_index) {
@@ -167,10 +172,12 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
             }
             callback.io_completed(outcome.map_err(io_error));
         };
+
         if !has_threads() {
             return self.shared.wal.on_level(last, durable_level(), flushed).map_err(io_error);
         }
         self.shared.wal.on_level_deferred(last, durable_level(), flushed).map_err(io_error)?;
+
         // Start the sync after the other runnable tasks, because one message or round usually has
         // entries for several groups.
         let shared = Arc::downgrade(&self.shared);

@@ -60,8 +60,10 @@ pub(crate) async fn confirm_all(replicas: &[Arc<Replica>]) -> Vec<bool> {
     let Some((scheduler, _)) = replicas.iter().find_map(|replica| replica.read_scheduler()) else {
         return confirmed;
     };
+
     let groups = replicas.iter().map(|replica| (replica.group, Arc::downgrade(replica))).collect();
     let indexes = scheduler.read_indexes(groups).await;
+
     let mut lagging = Vec::new();
     for ((replica, index), confirmed) in replicas.iter().zip(indexes).zip(&mut confirmed) {
         if index.is_none() {
@@ -74,6 +76,7 @@ pub(crate) async fn confirm_all(replicas: &[Arc<Replica>]) -> Vec<bool> {
             }),
         }
     }
+
     join_all(lagging).await;
     confirmed
 }
@@ -87,6 +90,7 @@ pub(crate) async fn confirm_followers(reads: &[Option<FollowerRead>]) -> Vec<Opt
         let confirmation = Confirmation::of_leader(leader, Some((*follower, *vote)))?;
         may_read.then_some((&**leader, confirmation))
     });
+
     let indexes = run(begun.collect()).await;
     for read in reads.iter().flatten() {
         read.leader.commit_wanted.note_read();
@@ -100,6 +104,7 @@ async fn run(mut all: Vec<Option<(&Replica, Confirmation)>>) -> Vec<Option<LogId
     let Some(&(any, _)) = all.iter().flatten().next() else {
         return vec![None; all.len()];
     };
+
     let mut requests: BTreeMap<NodeName, (Vec<_>, Vec<Bytes>)> = BTreeMap::new();
     for (position, one) in all.iter_mut().enumerate() {
         let Some((replica, one)) = one else { continue };
@@ -109,6 +114,7 @@ async fn run(mut all: Vec<Option<(&Replica, Confirmation)>>) -> Vec<Option<LogId
             messages.push(one.encode_request(replica, other));
         }
     }
+
     let asked = requests.into_iter().map(async |(node, (origins, messages))| {
         let settings = &any.settings;
         let replies =
@@ -118,6 +124,7 @@ async fn run(mut all: Vec<Option<(&Replica, Confirmation)>>) -> Vec<Option<LogId
         origins.into_iter().zip(replies.unwrap_or_default())
     });
     let mut asked: FuturesUnordered<_> = asked.collect();
+
     // Stop as soon as all groups are confirmed, so that an unresponsive node delays only the reads
     // that depend on it.
     while all.iter().flatten().any(|(_, one)| !one.would_succeed_with(&[]))
@@ -129,6 +136,7 @@ async fn run(mut all: Vec<Option<(&Replica, Confirmation)>>) -> Vec<Option<LogId
             }
         }
     }
+
     all.iter().map(|one| one.as_ref().and_then(|(replica, one)| one.index(replica))).collect()
 }
 
@@ -146,6 +154,7 @@ pub(super) fn send_together(
     } else {
         Request::Together(requests).encode(&Envelope::of_caller(cluster, GroupId(0)))
     };
+
     let reply = transport.call(node, Lane::Control, message, timeout);
     async move {
         let reply = reply.await.ok()?;
@@ -178,6 +187,7 @@ impl Confirmation {
         let claim = replica.claim()?;
         let reader = reader.filter(|(_, last)| *last <= claim.vote).map(|(reader, _)| reader);
         let agree: Vec<_> = reader.into_iter().chain([replica.id]).collect();
+
         let mut unasked = Vec::new();
         if !claim.is_quorum(agree.iter().copied()) {
             unasked = replica.other_voters(claim.members());

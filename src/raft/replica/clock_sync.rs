@@ -91,6 +91,7 @@ impl Replica {
         if self.is_alone() || self.clock_is_synced() {
             return true;
         }
+
         let attempted = self.clock_sync.attempted.notified();
         self.clock_sync.requested.notify_one();
         // Boxed, because every read and write contains this future.
@@ -120,13 +121,15 @@ impl Replica {
     }
 
     async fn sync_as_follower(&self, leader: ReplicaId, node: &NodeName) -> Option<()> {
-        let (clock, own) = (self.state.clock(), self.read_clock(None));
+        let clock = self.state.clock();
+        let own = self.read_clock(None);
         let reading = if clock.peers_can_sync() {
             let reading = self.request_reading(leader, node, Timestamp::BEGINNING).await;
             reading.filter(|reading| reading.is_certain && reading.stamp >= own.stamp)?
         } else {
             own
         };
+
         clock.set(self.settings.clock.steady(), reading, None);
         Some(())
     }
@@ -141,6 +144,7 @@ impl Replica {
             self.applied_beyond(applied, self.settings.heartbeat_interval).await;
             still_leads()?;
         }
+
         let stamp = self.state.with_engine(Reader::clock);
         let mut reading = self.read_clock(Some(stamp));
         let mut at = self.settings.clock.steady();
@@ -149,6 +153,7 @@ impl Replica {
             reading.time = reading.time.max(self.now());
             at = self.settings.clock.steady();
         }
+
         still_leads()?;
         self.state.clock().set(at, ClockReading { stamp, ..reading }, Some(leader.term));
 
@@ -161,6 +166,7 @@ impl Replica {
             timeout(self.settings.patience(), self.propose_tick()).await.ok()??;
             still_leads()?;
         }
+
         self.clock_sync.ready_term.store(leader.term, Ordering::Release);
         Some(())
     }
@@ -169,8 +175,10 @@ impl Replica {
     /// of `term`. Returns `None` if no quorum responds.
     async fn agree_on_time(&self, own: ClockReading, term: u64) -> Option<ClockReading> {
         let members = self.with_server(|metrics| Arc::clone(&metrics.membership_config));
-        let (members, clock) = (members.membership(), self.state.clock());
+        let members = members.membership();
+        let clock = self.state.clock();
         let others = self.other_voters(members);
+
         if others.is_empty() || injected_bugs::is(Bug::DowntimeWithoutQuorum) {
             return Some(ClockReading { time: self.count_downtime(own.time, own.guess), ..own });
         }
@@ -186,6 +194,7 @@ impl Replica {
             responses
                 .push(async move { (voter, self.request_reading(voter, &node, own.stamp).await) });
         }
+
         let mut known = own.time;
         let mut readings = BTreeMap::from([(self.id, own)]);
         let mut wait = self.settings.election_timeout;
@@ -197,6 +206,7 @@ impl Replica {
                 }
                 known = known.max(reading.time);
             }
+
             readings.insert(voter, reading);
             if is_majority(members, &readings.keys().copied().collect()) {
                 wait = STRAGGLER_WAIT;
@@ -268,12 +278,16 @@ impl Replica {
         let mut payload = vec![KIND];
         put_varint(&mut payload, fence.as_millis());
         let message = Request::Ask(payload.into()).encode(&self.envelope(replica));
+
         let limit = self.settings.election_timeout;
         let reply = self.settings.transport.call(node, Lane::Control, message, limit).await.ok()?;
         let Reply::Told(response) = Reply::decode(&reply)? else { return None };
+
         let mut cursor = Cursor::new(&response);
         let mut next = || cursor.varint().map(Timestamp::from_millis);
-        let (stamp, time, guess) = (next()?, next()?, next()?);
+        let stamp = next()?;
+        let time = next()?;
+        let guess = next()?;
         let is_certain = cursor.varint()? == 1;
         let epoch = if cursor.is_empty() { 0 } else { cursor.varint()? };
         Some(ClockReading { stamp, time, guess, is_certain, epoch })
@@ -283,6 +297,7 @@ impl Replica {
     pub(crate) fn respond_with_clock(&self, payload: &[u8]) -> Option<Bytes> {
         let fence = Timestamp::from_millis(Cursor::new(payload.get(1..)?).varint()?);
         let reading = self.read_clock((fence != Timestamp::BEGINNING).then_some(fence));
+
         let mut response = Vec::new();
         for time in [reading.stamp, reading.time, reading.guess] {
             put_varint(&mut response, time.as_millis());

@@ -35,6 +35,7 @@ impl Replica {
         let mut leads_since = None;
         let mut last_leader_term = None;
         let mut last_coalesced_heartbeat = None;
+
         loop {
             next_heartbeat(self.settings.heartbeat_interval).await;
             if self.is_asleep() {
@@ -43,10 +44,12 @@ impl Replica {
                 self.awake().await;
                 last_coalesced_heartbeat = Some(self.last_contact.at());
             }
+
             // Read the group's replicated clock regularly, so that this replica has a current
             // estimate of the group's time if it becomes leader.
             self.now();
             self.request_clock_sync();
+
             let unanswered = {
                 let metrics = raft.metrics();
                 let metrics = metrics.borrow_watched();
@@ -56,6 +59,7 @@ impl Replica {
                 {
                     self.settings.metrics.leader_changes.inc();
                 }
+
                 let alone = metrics.membership_config.voter_ids().count() <= 1;
                 if leads && alone {
                     Some(Duration::ZERO)
@@ -69,17 +73,21 @@ impl Replica {
                     None
                 }
             };
+
             if let Some(heard) = unanswered.and_then(|ago| Instant::now().checked_sub(ago)) {
                 // A leader's last contact time is the time at which a quorum last acknowledged it.
                 self.last_contact.note(heard);
             }
             self.last_contact.update_leaderless(self.settings.patience());
+
+            // Alternate between silence and sending, so that the leader notices a healed partition.
             let beyond = unanswered.and_then(|ago| ago.checked_sub(self.settings.election_timeout));
             let is_silent = beyond.is_some_and(|beyond| {
                 let turn = beyond.as_millis() / self.settings.silence().as_millis().max(1);
                 turn.is_multiple_of(2)
             });
             silent.store(is_silent, Ordering::Release);
+
             if unanswered.is_some() && raft.trigger().heartbeat().await.is_err() {
                 // openraft's task has ended.
                 return;
@@ -124,6 +132,7 @@ impl Replica {
         if !self.is_leader() {
             return BTreeSet::new();
         }
+
         self.with_metrics(|metrics| {
             let heard = metrics.heartbeat.iter().flatten().filter_map(|(replica, at)| {
                 at.as_ref().is_some_and(|at| at.elapsed() <= within).then_some(*replica)

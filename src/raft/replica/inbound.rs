@@ -22,6 +22,7 @@ impl Replica {
             // stopped task.
             return Reply::Refused(Rejection::Failed(error.message().to_owned()));
         }
+
         let raft = match (self.raft(), &request) {
             (Ok(raft), _) => raft,
             (Err(_), Request::MoveLeader(node)) => return self.move_leader(node).await,
@@ -40,6 +41,7 @@ impl Replica {
             Request::Vote(request) => drop_stale_transfer(request, self.log.vote()),
             _ => {}
         }
+
         match request {
             Request::Append(request) => {
                 let reply = if request.entries.is_empty() {
@@ -129,6 +131,7 @@ impl Replica {
             Some(committed) => Ok(Some(committed)),
             None => self.reads.confirm().await,
         };
+
         match confirmed {
             Ok(index) => {
                 self.commit_wanted.note_read();
@@ -145,12 +148,14 @@ impl Replica {
             Ok(staged) => staged,
             Err(error) => return Reply::Refused(Rejection::NotHere(error.to_string())),
         };
+
         let last = meta.last_log_id;
         let index = last.map_or(0, |log_id| log_id.index);
         let raft = match self.raft() {
             Ok(raft) => raft,
             Err(error) => return Reply::Refused(Rejection::NotHere(error.message().to_owned())),
         };
+
         match raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await {
             Ok(reply) => {
                 // Delay the response until this replica has applied all entries that the snapshot

@@ -54,7 +54,8 @@ pub(super) struct LastLeaderContact {
 
 impl LastLeaderContact {
     pub(super) fn new() -> Self {
-        let (ever, leaderless) = (AtomicBool::new(false), AtomicBool::new(false));
+        let ever = AtomicBool::new(false);
+        let leaderless = AtomicBool::new(false);
         Self { at: Mutex::new(Instant::now()), ever, leaderless }
     }
 
@@ -135,6 +136,7 @@ impl Replica {
         if !status.leads {
             return precondition(format!("{}: this node is not the leader", self.group));
         }
+
         // A learner cannot be elected. openraft's leader would step down anyway, leaving the group
         // without a leader.
         let voters = self.voters();
@@ -145,6 +147,7 @@ impl Replica {
         if target == self.id {
             return Ok(());
         }
+
         match status.lag.get(&target) {
             Some(Some(lag)) if *lag <= APPEND_ENTRIES_MAX => {}
             _ => {
@@ -154,12 +157,14 @@ impl Replica {
                 ));
             }
         }
+
         self.wake_leader().await;
         self.raft()?
             .trigger()
             .transfer_leader(target)
             .await
             .map_err(|fatal| self.failed(&fatal))?;
+
         // Wait until another replica is the leader. The caller may stop this replica next, but the
         // election may still need its vote.
         let moved = async {
@@ -261,6 +266,7 @@ impl Replica {
         if self.is_led() {
             return Leadership::Led;
         }
+
         // Setting this flag makes `check_majority` test whether a quorum is reachable, and reject
         // requests if it is not.
         self.last_contact.leaderless.store(true, Ordering::Release);
@@ -298,6 +304,7 @@ impl Replica {
         if !self.last_contact.leaderless.load(Ordering::Acquire) {
             return Ok(());
         }
+
         match self.lead() {
             Leadership::Led | Leadership::Electing => Ok(()),
             Leadership::Missing(nodes) => {

@@ -47,6 +47,7 @@ impl Replica {
             // runs openraft may now own the log.
             return;
         }
+
         let Ok(raft) = self.raft() else {
             // A standalone replica keeps no extra entries, because it has no followers.
             if let Some(flushed) = self.state.flushed()
@@ -56,6 +57,7 @@ impl Replica {
             }
             return;
         };
+
         let upto = self.with_metrics(|metrics| {
             let snapshot = metrics.snapshot.map_or(0, |log_id| log_id.index);
             let purged = metrics.purged.map_or(0, |log_id| log_id.index);
@@ -80,6 +82,7 @@ impl Replica {
         if !self.log.bytes_from_the_beginning().is_some_and(long) {
             return;
         }
+
         let status = self.status();
         self.snapshot().await;
         let covers_all = |metrics: &openraft::RaftMetrics<TypeConfig>| {
@@ -93,6 +96,7 @@ impl Replica {
             tracing::debug!(group = %self.group, %error, "failed to compact the log for a new replica");
             return;
         }
+
         let answers = self.answering(self.settings.election_timeout);
         self.purge(lacked(&self.status(), &answers)).await;
     }

@@ -138,6 +138,7 @@ impl Replica {
             self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), at).await?;
             return Ok(Step::Changed);
         }
+
         let voters: BTreeSet<ReplicaId> = now.voter_ids().collect();
         let missing = goal.nodes.iter().find(|(replica, _)| now.get_node(replica).is_none());
         if let Some((&replica, node)) = missing {
@@ -146,15 +147,18 @@ impl Replica {
             self.change(ChangeMembers::AddNodes(learner), at).await?;
             return Ok(Step::Changed);
         }
+
         let unwanted = now.learner_ids().filter(|replica| !goal.nodes.contains_key(replica));
         let unwanted: BTreeSet<ReplicaId> = unwanted.collect();
         if !unwanted.is_empty() {
             self.change(ChangeMembers::RemoveNodes(unwanted), at).await?;
             return Ok(Step::Changed);
         }
+
         if voters == goal.voters {
             return Ok(Step::Reached);
         }
+
         let status = self.status();
         for replica in goal.voters.difference(&voters) {
             match status.lag.get(replica).copied().flatten() {
@@ -162,6 +166,7 @@ impl Replica {
                 lag => return Ok(Step::Copying(lag)),
             }
         }
+
         // Check that a majority of the remaining voters responds, because the target membership may
         // have been chosen before a node failure was detected. Without that majority, the joint
         // configuration could never commit, and the shard would stay unavailable.
@@ -172,10 +177,13 @@ impl Replica {
             );
             return Err(Error::new(Reason::NoQuorum, message));
         }
+
         if goal.voters.contains(&self.id) {
             self.change(ChangeMembers::ReplaceAllVoters(goal.voters.clone()), at).await?;
             return Ok(Step::Changed);
         }
+
+        // This leader is being removed, so a remaining voter must continue the change.
         let stays = |replica: &&ReplicaId| goal.voters.contains(*replica);
         let next = voters.iter().filter(stays).min_by_key(|replica| {
             let is_degraded = now.get_node(replica).is_some_and(|node| self.is_peer_degraded(node));
@@ -189,6 +197,8 @@ impl Replica {
             self.hand_over_to(node).await?;
             return Ok(Step::HandedOver);
         }
+
+        // No current voter remains, so promote the new replicas first.
         self.change(ChangeMembers::AddVoterIds(goal.voters.clone()), at).await?;
         Ok(Step::Changed)
     }
@@ -203,6 +213,7 @@ impl Replica {
         let unchanged =
             Precondition::<TypeConfig>::LastMembershipLogId { last_membership_log_id: at };
         let limit: Duration = self.settings.election_timeout * CHANGE_TIMEOUTS;
+
         self.wake_leader().await;
         let changing = self.raft()?.change_membership_if(change, false, [unchanged]);
         match timeout(limit, changing).await {

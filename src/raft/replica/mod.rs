@@ -207,6 +207,7 @@ impl Replica {
         mode: StartMode,
     ) -> Result<Arc<Self>> {
         check_no_gap(group, &log, &state)?;
+
         if matches!(mode, StartMode::AloneIfOnlyMember | StartMode::AloneAsFounder) {
             let founds = mode == StartMode::AloneAsFounder;
             let begin = || StandaloneState::begin((group, id), &log, &state, &settings, founds);
@@ -223,6 +224,7 @@ impl Replica {
                 return Ok(replica);
             }
         }
+
         // A restarted replica normally does not vote for one election timeout, to honor any leader
         // lease that it granted earlier. A new or previously standalone replica has granted no
         // lease, so it skips this wait.
@@ -243,6 +245,7 @@ impl Replica {
             outbox: settings.outbox.clone(),
             fs: Arc::clone(&settings.fs),
         };
+
         let machine = StateMachine::new(Arc::clone(&state));
         let started = Instant::now();
         let config = settings.openraft(pristine)?;
@@ -258,10 +261,12 @@ impl Replica {
             quarantined: AtomicBool::new(!pristine),
             ..Self::new(group, id, log, state, settings, Consensus::Raft(raft))
         });
+
         if mode == StartMode::LeadsOthers {
             let elected = replica.raft()?.trigger().elect(false).await;
             elected.map_err(|fatal| replica.failed(&fatal))?;
         }
+
         let mut tasks = vec![
             spawn(Arc::clone(&replica).serve_reads()),
             spawn(Arc::clone(&replica).serve_clock_sync()),
@@ -395,6 +400,7 @@ impl Replica {
                 }
             }
         }
+
         let tasks = std::mem::take(&mut *self.tasks.lock());
         for task in tasks {
             task.abort();

@@ -128,10 +128,12 @@ impl PeerConfirmations {
         self.round += 1;
         self.next_hedge = None;
         self.peers.retain(|_, peer| peer.is_in_flight || now - peer.last_sent < PEER_RETENTION);
+
         let mut groups = std::mem::take(&mut self.groups);
         for reads in groups.values_mut().filter(|reads| !reads.queued.is_empty()) {
             self.begin_check(reads, now);
         }
+
         let mut outbox = Outbox::new();
         // Followers go first, because only leaders have a choice of peers.
         for is_leader in [false, true] {
@@ -148,6 +150,7 @@ impl PeerConfirmations {
         }
         groups.retain(|_, reads| !reads.is_empty() && reads.replica.strong_count() > 0);
         self.groups = groups;
+
         let has_messages = !outbox.is_empty();
         for (node, (requests, messages)) in outbox {
             debug_assert!(self.in_flight_since(&node).is_none(), "one message per peer at a time");
@@ -173,6 +176,7 @@ impl PeerConfirmations {
             }
             return;
         }
+
         let Some(confirmation) = reads.replica.upgrade().and_then(|it| Confirmation::of(&it))
         else {
             return reads.queued.clear();
@@ -185,6 +189,7 @@ impl PeerConfirmations {
             }
             return;
         }
+
         let fastest = nodes().map(|node| self.round_trip(node)).min().unwrap_or_default();
         reads.check = Some(Check {
             round: self.round,
@@ -216,12 +221,14 @@ impl PeerConfirmations {
                 (round_trip > check.hedge_delay, !outbox.contains_key(*node), round_trip)
             });
             let Some((position, _)) = best else { break };
+
             let (other, node) = check.confirmation.unasked.swap_remove(position);
             let (requests, messages) = outbox.entry(node).or_default();
             requests.push((replica.group, check.round, other));
             messages.push(check.confirmation.encode_request(replica, other));
             check.awaited.push(other);
         }
+
         if now < hedge_at && !check.confirmation.unasked.is_empty() {
             self.next_hedge = Some(self.next_hedge.map_or(hedge_at, |next| next.min(hedge_at)));
         }
@@ -235,6 +242,7 @@ impl PeerConfirmations {
         let round_trip = peer.last_sent.elapsed();
         peer.is_in_flight = false;
         peer.round_trip = if replies.is_some() { round_trip } else { Duration::MAX };
+
         let working = self.peers.values().map(|it| it.round_trip).filter(|it| *it < self.timeout);
         // A read may wait for the message in flight and then for its own; the rest is a margin.
         self.extra_wait = (working.max().unwrap_or_default() * 3).min(self.timeout / 2);
@@ -248,6 +256,7 @@ impl PeerConfirmations {
             if let Some(replies) = &replies {
                 check.confirmation.handle_reply(other, &replies[position]);
             }
+
             reads.finish_check();
             if reads.is_empty() {
                 self.groups.remove(&group);
@@ -279,6 +288,7 @@ impl GroupReads {
         let Some(mut check) = self.check.take_if(is_decided) else { return };
         let Some(replica) = self.replica.upgrade() else { return };
         let Some(index) = check.confirmation.index(&replica) else { return };
+
         if injected_bugs::is(Bug::LateSharedRead) {
             check.reads.append(&mut self.queued);
         }

@@ -17,6 +17,7 @@ impl Replica {
         let replay_was_slow = started.elapsed() > self.settings.heartbeat_interval;
         sleep_until(started + self.settings.quarantine()).await;
         self.quarantined.store(false, Ordering::Release);
+
         let Ok(raft) = self.raft() else { return };
         raft.runtime_config().elect(true);
         // openraft starts its election timer only after the replay, so do not wait for that timer.

@@ -67,6 +67,7 @@ impl Replica {
         if self.is_alone() || needs_heartbeats {
             return None;
         }
+
         if now.duration_since(self.last_contact.at()) > timeout {
             if !injected_bugs::is(Bug::DeepSleep) {
                 self.wake();
@@ -76,11 +77,13 @@ impl Replica {
         if self.is_quiesced_follower() {
             return None;
         }
+
         let mut idle = lock_beside_io(&self.sleep.idle);
         let members = self.with_server(|metrics| {
             (metrics.state == ServerState::Leader).then(|| Arc::clone(&metrics.membership_config))
         })?;
         let last = self.last_if_caught_up().filter(|last| last.leader_id.node_id == self.id)?;
+
         let since = idle.filter(|(known, _)| *known == last).map_or(now, |(_, since)| since);
         *idle = Some((last, since));
         (now.duration_since(since) >= timeout * IDLE_TIMEOUTS).then_some((last, members))
@@ -143,7 +146,8 @@ impl Replica {
 
     /// Returns the last entry if it is applied and was proposed by the current leader.
     fn last_if_caught_up(&self) -> Option<LogId> {
-        let (last, vote) = (self.log.last_log_id()?, self.log.vote()?);
+        let last = self.log.last_log_id()?;
+        let vote = self.log.vote()?;
         let is_present = vote.is_committed() && vote.leader_id == last.leader_id;
         (is_present && self.state.applied() == Some(last)).then_some(last)
     }

@@ -86,10 +86,12 @@ impl Replica {
         if !self.clock_is_ready(own.leader_id.term) {
             return None;
         }
+
         // The entries that expired overdue keys may have been applied since `own` was read.
         let own = self.state.applied().map_or(own, |applied| applied.max(own));
         let announced = self.announced.last().filter(|_| !injected_bugs::is(Bug::ForgottenCommit));
         let committed = announced.map_or(own, |announced| announced.max(own));
+
         let (vote, membership) = self.with_server(|metrics| {
             let leads = metrics.state == ServerState::Leader && metrics.vote.is_committed();
             leads.then(|| (metrics.vote, Arc::clone(&metrics.membership_config)))
@@ -139,6 +141,7 @@ impl Replica {
         let others = self.other_voters(claim.members()).into_iter();
         let others = others.filter(|(voter, _)| voters.contains(voter));
         let responses = join_all(others.map(|voter| self.ask_vote(voter, claim.vote))).await;
+
         let responding = responses.iter().flatten().count();
         2 * (responding + usize::from(voters.contains(&self.id))) > voters.len()
             || injected_bugs::is(Bug::RemovalWithoutQuorum)
@@ -149,17 +152,20 @@ impl Replica {
         claim: LeadershipClaim,
         reader: Option<(ReplicaId, Vote)>,
     ) -> Option<LogId> {
-        let (vote, members) = (claim.vote, claim.members());
+        let vote = claim.vote;
+        let members = claim.members();
         let reader = reader.filter(|(_, last)| *last <= vote).map(|(reader, _)| reader);
         let mut agree: BTreeSet<_> = reader.into_iter().chain([self.id]).collect();
         if is_majority(members, &agree) {
             return self.confirmed_read_index(&claim);
         }
+
         let mut remaining = self.other_voters(members);
         remaining.retain(|(voter, _)| !agree.contains(voter));
         let mut asked = FuturesUnordered::new();
         let few = remaining.len().div_ceil(2);
         asked.extend(remaining.drain(..few).map(|voter| self.ask_vote(voter, vote)));
+
         while !is_majority(members, &agree) {
             let answer = tokio::select! {
                 biased;
@@ -176,6 +182,7 @@ impl Replica {
                 None => asked.extend(remaining.drain(..).map(|voter| self.ask_vote(voter, vote))),
             }
         }
+
         self.confirmed_read_index(&claim)
     }
 

@@ -68,6 +68,7 @@ impl Reads {
             }
             waiting.reads.push(answer);
         }
+
         self.arrived.notify_one();
         answered.await.unwrap_or_else(|_| Err(stopping()))
     }
@@ -84,6 +85,7 @@ impl Reads {
                 }
                 std::mem::take(&mut waiting.reads)
             };
+
             // Skip cancelled reads.
             reads.retain(|read| !read.is_closed());
             if !reads.is_empty() {

@@ -163,6 +163,7 @@ impl ReadScheduler {
             remaining: AtomicUsize::new(replicas.len()),
             done: Notify::new(),
         });
+
         if self.jobs.try_send(Job::Confirm(replicas, Arc::clone(&read))).is_ok() {
             let extra = Duration::from_millis(self.load.extra_wait_ms.load(Ordering::Relaxed));
             // After a timeout, the groups that were confirmed so far still count.
@@ -186,6 +187,7 @@ impl ReadScheduler {
         self.jobs.try_send(Job::Forward(read)).map_err(|error| {
             Failure::Unreachable(format!("this node cannot queue the read: {error}"))
         })?;
+
         match timeout_at(deadline, received).await {
             Ok(Ok(response)) => response,
             Ok(Err(_)) => Err(Failure::Lost("this node is stopping".to_owned())),
@@ -211,8 +213,10 @@ impl ReadTask {
         let mut next_round = Instant::now();
         // While a round is due, the task does not poll the queue, so new reads do not wake it.
         let mut is_due = false;
+
         loop {
-            let (hedge_at, is_busy) = (self.confirmations.next_hedge(), self.is_busy());
+            let hedge_at = self.confirmations.next_hedge();
+            let is_busy = self.is_busy();
             tokio::select! {
                 biased;
                 Some(round_trip) = self.confirmations.handle_next_reply() => {
@@ -246,6 +250,7 @@ impl ReadTask {
     fn send_round(&mut self, jobs: impl Iterator<Item = Job>, now: Instant) -> bool {
         self.recent_reads = self.load.reads.load(Ordering::Relaxed).max(self.recent_reads * 7 / 8);
         self.load.is_busy.store(self.is_busy(), Ordering::Relaxed);
+
         let forwarded_before = self.forwarded.len();
         for job in jobs {
             match job {
@@ -267,6 +272,7 @@ impl ReadTask {
                 }
             }
         }
+
         self.confirmations.send_round(now) || self.forwarded.len() > forwarded_before
     }
 

@@ -48,6 +48,7 @@ impl Replica {
             return Ok(());
         }
         self.check_alive()?;
+
         let mut index = None;
         if let Some((scheduler, this)) = self.read_scheduler() {
             index = scheduler.read_indexes(smallvec![(self.group, this.clone())]).await[0];
@@ -55,6 +56,7 @@ impl Replica {
         if index.is_none() {
             index = self.reads.confirm().await?;
         }
+
         self.wait_applied(index).await
     }
 
@@ -73,6 +75,7 @@ impl Replica {
             Consensus::Raft(raft) if self.is_leader() => raft,
             _ => return self.confirm().await,
         };
+
         let lease = self.settings.election_timeout * 2 / 3;
         let linearizer = raft.get_read_linearizer(LinearizerOption::new(Some(lease), true)).await;
         match linearizer.map(|linearizer| *linearizer.read_log_id().log_id()) {
@@ -100,6 +103,7 @@ impl Replica {
         if silence <= most {
             return Ok(());
         }
+
         let message = format!(
             "{}: this node has had no contact with a leader for {} s; the limit for stale reads is {} s (kvstore.raft.stale-max)",
             self.group,
@@ -124,6 +128,7 @@ impl Replica {
                 return;
             }
         };
+
         let mut progress = raft.watch_apply_progress();
         let beyond = timeout(at_most, progress.wait_until(|applied| *applied > seen)).await;
         if matches!(beyond, Ok(Err(_))) {
@@ -185,6 +190,7 @@ impl Replica {
                         // be waiting for each other.
                         () = self.is_not_led_by(replica) => continue,
                     };
+
                     match reply.map(|bytes| Reply::decode(&bytes)) {
                         Ok(Some(Reply::ReadIndex(index))) => return Ok(index),
                         Ok(Some(Reply::Refused(Rejection::NoQuorum(why)))) => {
@@ -200,6 +206,7 @@ impl Replica {
                 }
                 None => self.no_leader(),
             };
+
             if Instant::now() >= deadline {
                 return Err(error);
             }
@@ -233,6 +240,7 @@ impl Replica {
         if index <= self.state.applied() {
             return Ok(());
         }
+
         let mut progress = self.raft()?.watch_apply_progress();
         let applied = progress.wait_until_ge(&index);
         let applied = if self.is_leader() {

@@ -115,14 +115,18 @@ impl StandaloneState {
         if is_new && !bootstrap || !is_new && !replay(replica, log, state)? {
             return Ok(None);
         }
+
         let last = log.last_log_id().max(state.applied());
         let vote = log.vote().map_or(0, |vote| vote.leader_id.term);
         let term = vote.max(last.map_or(0, |last| last.leader_id.term)) + 1;
         let broken = |error: std::io::Error| Error::new(Reason::ReadOnly, format!("{id}: {error}"));
         log.set_vote_unsynced(Vote::new_committed(term, replica)).map_err(broken)?;
+
+        // The engine is ahead of the log if a power failure has lost unsynced entries.
         if let Some(last) = last.filter(|last| log.last_log_id() < Some(*last)) {
             log.purge_upto(last).map_err(broken)?;
         }
+
         let leader = LeaderId::new(term, replica);
         if is_new {
             let voters = vec![BTreeSet::from([replica])];
@@ -135,6 +139,7 @@ impl StandaloneState {
             log.commit(position, settings.safety).map_err(broken)?;
             state.write(&entry)?;
         }
+
         let membership = Arc::new(state.membership());
         Ok(Some(Self::new(leader, membership, state.engine(), Arc::clone(&settings.committers))))
     }
@@ -164,6 +169,7 @@ impl StandaloneState {
             membership_config: Arc::clone(&membership),
             committed_membership_config: membership,
         };
+
         Self {
             leader,
             metrics,
@@ -228,6 +234,7 @@ fn replay(replica: ReplicaId, log: &GroupLog, state: &ReplicaState) -> Result<bo
     if !knows_none && !is_only_member(membership.membership(), replica) {
         return Ok(false);
     }
+
     let unreadable = |error: std::io::Error| Error::new(Reason::Corruption, error.to_string());
     let first = state.applied().map_or(0, |applied| applied.index + 1);
     let mut is_alone = !knows_none;
@@ -296,6 +303,7 @@ impl StandaloneWriter {
             refuse(commands, &read_only(why));
             return None;
         }
+
         let commands = self.mode.lock_queue.pass(&self.replica.state, commands);
         let taken = Instant::now();
         let disk = &self.replica.settings.room;
@@ -306,6 +314,7 @@ impl StandaloneWriter {
         if commands.is_empty() {
             return None;
         }
+
         let stamp = self.replica.now();
         // Compute the commands' effects before appending them to the log, because a logged entry
         // that cannot be applied would block all later entries forever.
@@ -319,6 +328,7 @@ impl StandaloneWriter {
             let costs = std::mem::take(&mut batch.rewrites);
             ((batch, outcomes), costs)
         });
+
         self.append_staged(commands, stamp, staged, reservation, taken)
     }
 
@@ -340,11 +350,13 @@ impl StandaloneWriter {
         previous: &PendingEntry,
         commands: Vec<QueuedCommands>,
     ) -> Result<Option<PendingEntry>, Vec<QueuedCommands>> {
-        let (taken, stamp) = (Instant::now(), self.replica.now());
+        let taken = Instant::now();
+        let stamp = self.replica.now();
         let all = commands.iter().flat_map(QueuedCommands::commands);
         let Some(staged) = self.replica.state.stage_after(&previous.staged, stamp, all) else {
             return Err(commands);
         };
+
         let bytes = commands.iter().map(QueuedCommands::disk_bytes).sum();
         if self.replica.settings.room.check(bytes).is_err() {
             return Err(commands);
@@ -352,6 +364,7 @@ impl StandaloneWriter {
         let Ok(reservation) = self.replica.reserve(&commands, &staged.0.rewrites) else {
             return Err(commands);
         };
+
         let entry = self.append_staged(commands, stamp, staged, reservation, taken);
         Ok(entry.inspect(|entry| self.replica.log.start_commit(entry.position, Level::Sync)))
     }
@@ -368,11 +381,13 @@ impl StandaloneWriter {
         if commands.is_empty() {
             return None;
         }
+
         let all = commands.iter().flat_map(QueuedCommands::commands);
         let proposal = Proposal::encode_with(stamp, staged.rules, all);
         let log_id = LogId::new(self.mode.leader, self.replica.log.end());
         let entry = Entry::new(log_id, EntryPayload::Normal(proposal));
         let bytes = entry_bytes(&entry);
+
         match self.replica.log.append_entry(entry) {
             Ok(position) => Some(PendingEntry {
                 commands,
@@ -415,6 +430,7 @@ impl StandaloneWriter {
         if self.mode.failure.get().is_some() {
             return true;
         }
+
         match self.replica.state.publish(&mut entry.staged, entry.bytes, entry.log_id) {
             Err(error)
                 if error.reason() == Reason::DiskFull && entry.refused < DISK_FULL_RETRIES_MAX =>
@@ -441,8 +457,10 @@ impl StandaloneWriter {
         if let Some(why) = self.mode.failure.get() {
             return commands.into_iter().for_each(|queued| queued.respond_unknown(why));
         }
+
         let timings = EntryTimings::new(taken, durable, durable, Instant::now());
         count_stages(&self.replica.settings.metrics.stages, &commands, &timings);
+
         let mut outcomes = outcomes.into_iter().peekable();
         for queued in commands {
             if queued.must_be_proposed_again(outcomes.peek()) {

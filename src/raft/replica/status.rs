@@ -59,12 +59,14 @@ impl Replica {
         let lag = lag.map(|(id, matched)| {
             (*id, matched.as_ref().map(|log_id| last_index.saturating_sub(log_id.index)))
         });
+
         let leads = metrics.state == ServerState::Leader && !self.is_deposed();
         // Do not report a stale leader from openraft's metrics. A former leader still names itself
         // after a restart, until it learns of a new leader, and a follower keeps naming a leader
         // that has died.
         let leader = metrics.current_leader;
         let leader = leader.filter(|id| (leads || *id != self.id) && self.is_led());
+
         Status {
             group: self.group,
             leader: leader.and_then(|id| membership.get_node(&id)).cloned(),

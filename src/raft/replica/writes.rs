@@ -61,12 +61,14 @@ impl Replica {
         let taken = Instant::now();
         let all = commands.iter().flat_map(QueuedCommands::commands);
         let proposal = Proposal::encode_with(stamp, self.state.rules(), all);
+
         let (responder, outcome) = Responder::new();
         let submitted = match self.raft() {
             Ok(raft) => raft.client_write_ff(proposal, Some(responder)).await.is_ok(),
             // This replica is standalone, so its commands must go through a committer.
             Err(_) => false,
         };
+
         let log = self.log.clone();
         async move {
             if !submitted {
@@ -78,6 +80,7 @@ impl Replica {
                     "the shard's replica stopped on this node".to_owned(),
                 ));
             };
+
             match result {
                 Ok(response) => {
                     let (index, committed) = committed.unwrap_or((response.log_id.index, ended));

@@ -76,6 +76,7 @@ impl<W> Chunk<W> {
             entries: vec![first],
             waiting: vec![waits],
         };
+
         while chunk.entries.len() < CHUNK_ENTRIES_MAX
             && chunk.bytes < CHUNK_BYTES_MAX
             && let Some(next) = entries.next().await
@@ -137,6 +138,7 @@ impl ReplicaState {
         while let Some(Chunk { entries, waiting, last, .. }) = Chunk::take(&mut entries).await? {
             self.log.durable(last.index).await?;
             injected_bugs::begin_chunk(|| self.last_version().0);
+
             for (entry, waits) in entries.iter().zip(waiting) {
                 let outcomes =
                     self.retry_while_disk_full("committed entries", || self.write(entry)).await;
@@ -146,6 +148,7 @@ impl ReplicaState {
                     tokio::task::coop::consume_budget().await;
                 }
             }
+
             self.remove_retired();
         }
         Ok(())
@@ -155,8 +158,10 @@ impl ReplicaState {
     /// exactly once, in order.
     pub(crate) fn write(&self, entry: &Entry) -> Result<Outcomes> {
         let generation = self.current.load_full();
-        let (mut membership, mut checks) = (None, Vec::new());
+        let mut membership = None;
+        let mut checks = Vec::new();
         let mut rules = EntryRules::Version3;
+
         let effect = match &entry.payload {
             EntryPayload::Blank => EntryEffect::empty(self.head()),
             EntryPayload::Normal(proposal) => {
@@ -167,6 +172,7 @@ impl ReplicaState {
                         command.request_id = None;
                     }
                 }
+
                 let stamp = injected_bugs::stamp(stamp);
                 checks = check_ids(&commands);
                 rules = proposal.rules();
@@ -183,6 +189,7 @@ impl ReplicaState {
                 EntryEffect::empty(self.head())
             }
         };
+
         let (mut staged, outcomes) = StagedBatch::with_outcomes(effect, checks, rules);
         if let Some(membership) = &membership {
             rows::put_members(&mut staged.batch, membership);
@@ -190,6 +197,7 @@ impl ReplicaState {
         long_entries::run(staged.batch.size_bytes(), || {
             self.write_staged(&generation, &mut staged, entry_bytes(entry), entry.log_id)
         })?;
+
         if let Some(membership) = membership {
             generation.progress.lock().applied.last_membership = membership;
         }
@@ -210,6 +218,7 @@ impl ReplicaState {
         let generation = self.current.load();
         let before = self.head();
         let rules = self.rules();
+
         while !groups.is_empty() {
             let all = groups.iter().flat_map(&commands);
             let (position, error) =
@@ -229,6 +238,7 @@ impl ReplicaState {
                         break;
                     }
                 };
+
             // Retry without the list of commands that contains the failed command.
             let mut end = 0;
             let has_command = |group: &T| {
@@ -241,6 +251,7 @@ impl ReplicaState {
                 .expect("the failed command is in one of the lists");
             refuse(groups.remove(group), error);
         }
+
         StagedBatch::with_outcomes(EntryEffect::empty(before), Vec::new(), rules)
     }
 
@@ -256,10 +267,12 @@ impl ReplicaState {
         if previous.head.unfinished.held > 0 || !previous.head.is_open() || !self.head().is_open() {
             return None;
         }
+
         let generation = self.current.load();
         let reader = Lookahead::new(&*generation.engine, &previous.batch);
         let rules = self.rules();
         let effect = apply_entry(&reader, previous.head, stamp, rules, commands.clone()).ok()?;
+
         let fits = effect.outcomes.first() != Some(&Outcome::TooLarge);
         fits.then(|| StagedBatch::with_outcomes(effect, check_ids(commands), rules))
     }
@@ -317,19 +330,23 @@ impl ReplicaState {
         staged.batch.mark_committed();
         let write = || generation.engine.write(&staged.batch, Durability::None);
         generation.counter.track(&staged.batch, write)?;
+
         self.changes.note(&staged.batch);
         self.views.note_write(&*generation.engine, staged.batch.size_bytes());
         self.checks.capture(&staged.checks, &*generation.engine, last.index);
+
         // Publish whether the shard is closed and whether it has transaction locks. Reads check
         // both flags after they have waited for this entry to be applied.
         self.closed.store(!staged.head.is_open(), Ordering::Release);
         self.locked.after_write(staged.head.unfinished.held > 0);
+
         let mut progress = generation.progress.lock();
         debug_assert!(staged.head.follows(&progress.head), "a batch builds on the applied state");
         progress.applied.last_log_id = Some(last);
         progress.head = staged.head;
         progress.applied_bytes += bytes as u64;
         drop(progress);
+
         self.notify_watchers(staged.head);
         self.writes.fetch_add(staged.commands, Ordering::Relaxed);
         Ok(())

@@ -43,6 +43,7 @@ impl ChangeTracker {
         if !self.is_on.load(Ordering::Acquire) {
             return;
         }
+
         let mut noted = self.noted.lock();
         for operation in batch.operations() {
             if let Operation::Put { key, .. } | Operation::Delete { key } = operation
@@ -52,6 +53,7 @@ impl ChangeTracker {
                 noted.bytes += key.len() + NOTE_BYTES;
             }
         }
+
         if noted.bytes > BYTES_MAX {
             *noted = ChangedKeys { is_incomplete: true, ..ChangedKeys::default() };
         }

@@ -57,6 +57,7 @@ pub fn catch_up(
     };
     let others = engines.iter().map(ClosedEngine::name).filter(is_other).map(str::to_owned);
     let mut found = CatchUpReport { others: others.collect(), ..CatchUpReport::default() };
+
     let mut engines: BTreeMap<_, _> =
         engines.iter_mut().map(|engine| (engine.name().to_owned(), engine)).collect();
     let mut behind = BTreeMap::new();
@@ -70,6 +71,7 @@ pub fn catch_up(
             }
             return Err(damaged(id, &format!("its storage engine {name} is missing")));
         };
+
         let replica = held.and_then(|held| held.get(&id).copied());
         let lacks = missing_entries(id, replica, group, engine)?;
         let uncertain = group.entries().end.saturating_sub(lacks.end);
@@ -78,6 +80,7 @@ pub fn catch_up(
         }
         behind.insert(id, LaggingEngine { engine, lacks });
     }
+
     if let Some(log) = log {
         let wanted =
             behind.iter().map(|(&id, LaggingEngine { lacks, .. })| (id, lacks.clone())).collect();
@@ -98,6 +101,7 @@ pub(super) fn is_other(
     if is_engine_of(GroupId::META, name) {
         return true;
     }
+
     let known: Vec<GroupId> = held
         .map_or_else(|| groups.keys().copied().collect(), |held| held.keys().copied().collect());
     match known.into_iter().find(|id| is_engine_of(*id, name)) {
@@ -123,6 +127,7 @@ pub(super) fn missing_entries(
         );
         return Err(damaged(id, &detail));
     }
+
     let end = group.certain_end(replica, next, applied.last_membership.membership());
     Ok(next..end.max(next))
 }
@@ -152,6 +157,7 @@ pub(super) fn batch_of(id: GroupId, engine: &dyn Reader, entry: &Entry) -> Resul
             rows::put_members(&mut batch, &membership);
         }
     }
+
     rows::put_applied(&mut batch, &entry.log_id);
     Ok(batch)
 }

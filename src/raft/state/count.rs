@@ -78,6 +78,7 @@ impl DocumentCounter {
         if !changes_documents {
             return write();
         }
+
         // The second increment invalidates a scan that starts during the write.
         self.revision.fetch_add(1, Ordering::SeqCst);
         let result = write();
@@ -117,6 +118,7 @@ impl Tally {
         let Some(generation) = generation.upgrade().filter(|it| self.is_valid(it)) else {
             return Ok(ScanStep::Interrupted);
         };
+
         let range = KeyRange::new(start, Some(&DOCUMENTS_END));
         let mut rows = generation.engine.scan(range, Direction::Forward)?;
         let mut read = 0;
@@ -124,12 +126,14 @@ impl Tally {
             if read >= STEP_BYTES {
                 return Ok(ScanStep::Resume(self, row.key.to_vec()));
             }
+
             read += (row.key.len() + row.value.len()) as u64;
             let content = StoredDocument::decode(row.value).map_or(0, |it| it.content_bytes());
             self.keys += 1;
             self.bytes += (row.key[1..].len() + content) as u64;
             self.first_expiry = self.first_expiry.into_iter().chain(row.expires_at).min();
         }
+
         *generation.counter.last.lock() = Some(self);
         Ok(ScanStep::Complete)
     }
@@ -159,8 +163,10 @@ impl ScanPacer {
         if let Some(at) = allowed_at.filter(|at| *at > Instant::now()) {
             sleep_until(at).await;
         }
+
         let started = Instant::now();
         let result = step.await;
+
         let cost = started.elapsed() * TIME_DIVISOR;
         *empty_at = Some(empty_at.unwrap_or(started).max(started) + cost);
         result
@@ -179,6 +185,7 @@ impl ReplicaState {
                 return DocumentCount { keys: last.keys, bytes: last.bytes, is_exact };
             }
         }
+
         let status = generation.engine.status();
         let bytes = status.bytes.saturating_sub(status.keys * ROW_OVERHEAD_BYTES);
         DocumentCount { keys: status.keys, bytes, is_exact: false }
@@ -189,6 +196,7 @@ impl ReplicaState {
     pub(crate) async fn count_documents(&self, pacer: &Arc<ScanPacer>) {
         let next_scan = Arc::clone(&self.current.load().counter.next_scan);
         let mut next_scan = next_scan.lock_owned().await;
+
         let (generation, tally) = {
             let generation = self.current.load_full();
             let last = *generation.counter.last.lock();
@@ -199,7 +207,9 @@ impl ReplicaState {
             }
             (Arc::downgrade(&generation), Tally::new(&generation))
         };
-        let (group, pacer) = (self.group, Arc::clone(pacer));
+
+        let group = self.group;
+        let pacer = Arc::clone(pacer);
         let task = tokio::spawn(async move {
             let pause = match scan(&generation, tally, &pacer).await {
                 Ok(true) => Duration::ZERO,

@@ -53,6 +53,7 @@ impl Generation {
         // Sync first, because an engine with its own WAL may have recovered a killed process's
         // writes from the page cache.
         engine.write(&WriteBatch::new(), Durability::Sync)?;
+
         let named = |error: Error| match error.reason() {
             Reason::Corruption => {
                 Error::new(Reason::Corruption, format!("{name}: {}", error.message()))
@@ -61,6 +62,7 @@ impl Generation {
         };
         let applied = rows::read(&*engine).map_err(named)?;
         let head = ShardHeader::read(&*engine).map_err(named)?;
+
         let flushed = applied.clone();
         let progress = Progress { applied, flushed, head, applied_bytes: 0, flushed_bytes: 0 };
         Ok(Self {

@@ -83,16 +83,20 @@ impl StateHasher {
         let Some(start) = self.next_key.take() else { return Ok(None) };
         let mut scan = self.view.scan(KeyRange::new(&start, None), Direction::Forward)?;
         let mut bytes = 0;
+
         while let Some(row) = scan.next()? {
             if bytes >= STEP_BYTES {
                 self.next_key = Some(row.key.to_vec());
                 break;
             }
+
             bytes += (row.key.len() + row.value.len()) as u64 + ROW_OVERHEAD_BYTES;
             self.keys += u64::from(row.key.first() == Some(&DOCUMENT));
+
             if row.key.starts_with(&REQUEST) {
                 let outcome = RecordedOutcome::decode(row.value).and_then(|mut answered| {
-                    (answered.fingerprint, answered.key_hash) = (None, None);
+                    answered.fingerprint = None;
+                    answered.key_hash = None;
                     answered.encode()
                 });
                 let value = outcome.as_deref().unwrap_or(row.value);

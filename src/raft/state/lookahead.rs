@@ -41,7 +41,9 @@ impl Reader for Lookahead<'_> {
         if self.may_write(key) {
             return Err(conflict());
         }
-        let (clock, mut is_live) = (self.clock(), false);
+
+        let clock = self.clock();
+        let mut is_live = false;
         self.engine.get_with(key, &mut |entry| {
             is_live = entry.expires_at.is_none_or(|at| at > clock);
             if is_live {

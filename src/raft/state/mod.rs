@@ -162,9 +162,11 @@ impl ReplicaState {
             let message = format!("{group}: its storage engine {name} is missing");
             return Err(Error::new(Reason::Corruption, message));
         }
+
         for other in others {
             environment.remove(&other)?;
         }
+
         let generation = Generation::open(&*environment, number, name)?;
         let head = generation.progress.lock().head;
 
@@ -209,6 +211,7 @@ impl ReplicaState {
         if before.is_none() && Self::is_unwritten(&*engine)? {
             return Ok(());
         }
+
         let (term, index) = before.map_or((0, 0), |last| (last.leader_id.term, last.index));
         let last = LogId { leader_id: LeaderId::new(term + 1, replica), index: index + 1 };
         let mut batch = WriteBatch::new();
@@ -217,6 +220,7 @@ impl ReplicaState {
         // Clear the stored progress of shard splits, because it refers to split attempts of another
         // cluster.
         state_machine::split::forget(&mut batch);
+
         engine.write(&batch, Durability::Sync)?;
         Ok(engine.flush()?)
     }
@@ -414,6 +418,7 @@ impl ReplicaState {
         if retired.is_empty() {
             return;
         }
+
         // If an engine is still in use or cannot be removed, removal is retried after the next
         // entries are applied, and finally when the state is next opened.
         blocking(|| retired.retain(|name| self.environment.remove(name).is_err()));
@@ -435,6 +440,7 @@ impl ReplicaState {
             } else {
                 work()
             };
+
             match done {
                 Err(error) if error.reason() == Reason::DiskFull && waited < DISK_FULL_WAIT_MAX => {
                     if waited.is_zero() {

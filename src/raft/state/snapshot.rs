@@ -90,10 +90,11 @@ impl SnapshotBuilder {
     /// Creates the builder. Nothing may be applied during this call.
     pub(super) fn new(state: Arc<ReplicaState>) -> Self {
         let generation = state.current.load_full();
-        let (meta, applied_bytes) = {
-            let progress = generation.progress.lock();
-            (progress.applied.clone(), progress.applied_bytes)
-        };
+        let progress = generation.progress.lock();
+        let meta = progress.applied.clone();
+        let applied_bytes = progress.applied_bytes;
+        drop(progress);
+
         Self { state, generation, meta, applied_bytes }
     }
 
@@ -103,6 +104,7 @@ impl SnapshotBuilder {
         } else {
             self.generation.engine.flush().map_err(Error::from)
         };
+
         let mut progress = self.generation.progress.lock();
         match flushed {
             Ok(()) => {
@@ -148,6 +150,7 @@ impl ReplicaState {
         self.environment.install(&name, directory)?;
         let generation = Generation::open(&*self.environment, number, name.clone())
             .inspect_err(|_| self.retire(name))?;
+
         let meta = generation.progress.lock().applied.clone();
         let received =
             ReceivedSnapshot { state: Arc::clone(self), generation: Some(Arc::new(generation)) };
@@ -190,6 +193,7 @@ impl ReplicaState {
                 return Err(self.unfit("the local snapshot is ahead of the last applied entry"));
             }
         };
+
         if !std::ptr::eq(self, Arc::as_ptr(&received.state)) {
             return Err(self.unfit("the snapshot was received for another Raft group"));
         }
@@ -204,6 +208,7 @@ impl ReplicaState {
         // neither may be removed.
         let Some(generation) = received.generation.take() else { return Ok(()) };
         self.log.set_generation(generation.number).await?;
+
         let head = generation.progress.lock().head;
         let is_open = head.is_open();
         // Set the `closed` and `locked` flags before swapping the engine, so that a reader never
@@ -214,8 +219,10 @@ impl ReplicaState {
         let old = self.current.swap(generation);
         self.closed.store(!is_open, Ordering::Release);
         self.locked.after_write(is_locked);
+
         self.changes.mark_incomplete();
         self.notify_watchers(head);
+
         let name = old.name.clone();
         drop(old);
         self.retire(name);

@@ -72,6 +72,7 @@ impl StoredReplicas {
                 other => other.into(),
             })?;
         let log = ClosedLog::open(Arc::clone(fs), log)?;
+
         let (engines, damaged) = inspection.engines_left()?;
         let engines = engines.into_iter().map(|it| (it.name().to_owned(), it)).collect();
         let damaged = damaged.into_iter().map(|(name, why)| (name, why.to_string())).collect();
@@ -94,6 +95,7 @@ impl StoredReplicas {
         let Some(group) = self.log.groups().get(&id) else {
             return Ok(applied.map(|last| StoredReplica { last, uncertain: 0 }));
         };
+
         let certain = missing_entries(id, self.held.get(&id).copied(), group, engine)?;
         let uncertain = group.entries().end.saturating_sub(certain.end);
         let last = group.last_log_id().max(applied);
@@ -111,6 +113,7 @@ impl StoredReplicas {
             return Ok(None);
         };
         let Some(mut engine) = self.engines.remove(&name) else { return Ok(None) };
+
         let wanted = BTreeMap::from([(id, next(&engine)?..u64::MAX)]);
         self.log.read(&wanted, |id, entries| apply(id, &mut engine, entries))?;
         Ok(Some(engine))
@@ -127,10 +130,12 @@ impl StoredReplicas {
         let Some(engine) = self.engine(id)? else {
             return Err(Error::new(Reason::Internal, format!("this node has no replica of {id}")));
         };
+
         let name = engine_name(id, 0);
         self.inspection.checkpoint(engine.name(), scratch)?;
         environment.install(&name, scratch)?;
         let engine = environment.open(&name)?;
+
         let wanted = BTreeMap::from([(id, next(&*engine)?..u64::MAX)]);
         self.log.read(&wanted, |id, entries| {
             for entry in entries {
@@ -138,6 +143,7 @@ impl StoredReplicas {
             }
             Ok(())
         })?;
+
         // Advance the key version counter, because clients may still hold versions of lost writes
         // and use them in conditional writes. This release advances the counter again when the node
         // first starts, but older releases do not.
@@ -150,6 +156,7 @@ impl StoredReplicas {
         if !self.held.contains_key(&id) {
             return Ok(None);
         }
+
         let generation = self.log.groups().get(&id).map_or(0, |group| group.generation);
         let name = engine_name(id, generation);
         let engine = self.engines.get(&name);

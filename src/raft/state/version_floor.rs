@@ -46,10 +46,12 @@ pub(crate) fn version_floor(last: Version, now: Timestamp) -> Version {
     if injected_bugs::is(Bug::FixedVersionGap) {
         return Version(last.0.saturating_add(1_000_000_000));
     }
+
     let micros = now.as_millis().saturating_mul(1_000);
     if PLAUSIBLE_MICROS.contains(&micros) && micros >= last.0 {
         return Version(micros);
     }
+
     let random = u64::from_str_radix(&random_id()[..16], 16).expect("the id is hexadecimal");
     let floor = Version(last.0.saturating_add(GAP_MIN + random % GAP_SPREAD));
     tracing::warn!(
@@ -85,6 +87,7 @@ impl ReplicaState {
         for group in groups {
             last = last.max(last_version(&*open(group)?)?);
         }
+
         let floor = version_floor(last, now);
         for group in groups {
             let engine = open(group)?;

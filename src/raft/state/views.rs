@@ -119,7 +119,8 @@ impl Views {
     ///
     /// OVERLOADED if the replica already has [`VIEWS_MAX`] views.
     pub(crate) fn keep(&self, id: Uuid, view: View, engine: &dyn StorageEngine) -> Result<()> {
-        let (now, mut state) = (Instant::now(), self.state.lock());
+        let now = Instant::now();
+        let mut state = self.state.lock();
         state.views.retain(|_, kept| kept.until > now);
         if state.views.len() >= VIEWS_MAX {
             let message = format!(
@@ -127,16 +128,23 @@ impl Views {
             );
             return Err(Error::overloaded(message, RETRY_AFTER));
         }
+
         state.advance_epoch(engine);
-        let (last, until, epoch) = (now + LIFE_MAX, now + IDLE_MAX, state.epoch);
-        let kept = RetainedView { view: Arc::new(view), last, until, epoch, memtable_bytes: 0 };
+        let kept = RetainedView {
+            view: Arc::new(view),
+            last: now + LIFE_MAX,
+            until: now + IDLE_MAX,
+            epoch: state.epoch,
+            memtable_bytes: 0,
+        };
         state.views.insert(id, kept);
         Ok(())
     }
 
     /// Returns the view of the snapshot `id` unless it has expired, and resets its idle timer.
     pub(crate) fn get(&self, id: Uuid) -> Option<Arc<View>> {
-        let (now, mut state) = (Instant::now(), self.state.lock());
+        let now = Instant::now();
+        let mut state = self.state.lock();
         let kept = state.views.get_mut(&id).filter(|kept| kept.until > now)?;
         kept.until = kept.last.min(now + IDLE_MAX);
         Some(Arc::clone(&kept.view))
@@ -174,12 +182,14 @@ impl Views {
     pub(crate) fn pinned(&self, engine: &dyn StorageEngine) -> Option<PinnedMemory> {
         let mut state = self.state.lock();
         state.sample(engine);
+
         let flushed = || state.views.values().filter(|kept| kept.epoch < state.epoch);
         let mut epochs = BTreeMap::<u64, u64>::new();
         for kept in flushed() {
             let bytes = epochs.entry(kept.epoch).or_default();
             *bytes = kept.memtable_bytes.max(*bytes);
         }
+
         let oldest = flushed().map(|kept| kept.last).min()?;
         Some(PinnedMemory { bytes: epochs.values().sum(), oldest })
     }
@@ -199,7 +209,8 @@ impl ViewsState {
         // flushes.
         let flushed = engine.durable();
         if flushed != self.flushed {
-            (self.flushed, self.memtable_bytes) = (flushed, None);
+            self.flushed = flushed;
+            self.memtable_bytes = None;
             self.epoch += 1;
         }
     }
@@ -209,6 +220,7 @@ impl ViewsState {
         if self.views.is_empty() {
             return;
         }
+
         self.advance_epoch(engine);
         let bytes = *self.memtable_bytes.get_or_insert_with(|| engine.status().memory_bytes);
         // Also update the views that were taken between the last two flushes. The last flush may

@@ -58,8 +58,11 @@ impl CommandBatch<'_> {
             return Ok(());
         }
         self.put_row(member, Vec::new(), None);
+
         let mut reference = self.reference(id)?.unwrap_or_else(new_reference);
         reference.members += 1;
+
+        // Start the timer of a new reference, or bring it forward if a sweep is due.
         if reference.due == Timestamp::NEVER {
             self.store_reference(id, reference, self.now.saturating_add(FIRST_CHECK));
         } else if reference.members >= reference.sweep_at && reference.due > self.now {
@@ -78,6 +81,7 @@ impl CommandBatch<'_> {
         work: &mut Work,
     ) -> Result<LeaseBacklog> {
         let Some(mut reference) = self.reference(id)? else { return Ok(LeaseBacklog::Empty) };
+
         let before = reference.members;
         self.visit_members(id, &mut reference, Some(removal), work)?;
         let backlog = if reference.members == 0 {
@@ -87,6 +91,7 @@ impl CommandBatch<'_> {
         } else {
             LeaseBacklog::Blocked
         };
+
         if reference.members == 0 && !reference.is_revoked {
             self.delete_row(timer_key(reference.due, id));
             self.delete_row(reference_key(id));
@@ -114,6 +119,7 @@ impl CommandBatch<'_> {
             }
             reference.sweep_at = SWEEP_MIN.max(2 * reference.members);
         }
+
         self.store_reference(id, reference, next);
         Ok(LeaseBacklog::Empty)
     }
@@ -131,6 +137,7 @@ impl CommandBatch<'_> {
         if reference.members == 0 || self.forgets {
             return Ok(());
         }
+
         // Each lease gets a full step, so that the keys of a small lease are removed atomically.
         let mut step = Work::default();
         for key in members(self.engine, id, &from, STEP_KEYS_MAX + 1)? {
@@ -139,10 +146,12 @@ impl CommandBatch<'_> {
                 break;
             }
             step.keys += 1;
+
             let member = member_key(id, key.as_bytes());
             if matches!(self.rows.get(&member), Some(None)) || self.is_key_locked(key.as_bytes())? {
                 continue;
             }
+
             let document = self.current(&key)?;
             step.bytes += document.as_ref().map_or(0, |document| document.value.bytes().len());
             match (document.filter(|document| document.lease == Some(id)), removal) {
@@ -158,6 +167,7 @@ impl CommandBatch<'_> {
             self.delete_row(member);
             reference.members = reference.members.saturating_sub(1);
         }
+
         work.keys += step.keys;
         work.bytes += step.bytes;
         Ok(())
@@ -190,6 +200,7 @@ impl CommandBatch<'_> {
         if reference.due != Timestamp::NEVER {
             self.delete_row(timer_key(reference.due, id));
         }
+
         let latest = self.now.saturating_add(WAIT_MAX).as_millis();
         let latest = Timestamp::from_millis(latest - latest % ALIGNMENT_MS);
         reference.due = next.min(latest).max(self.now);

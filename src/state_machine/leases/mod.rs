@@ -105,14 +105,17 @@ impl CommandBatch<'_> {
         if self.lease_count()? >= leases_max {
             return Ok(LeaseOutcome::TooMany);
         }
-        let (deadline, owner) = (self.lease_deadline(ttl), owner.to_owned());
+
+        let deadline = self.lease_deadline(ttl);
+        let owner = owner.to_owned();
         self.store_lease(id, &LeaseRow { ttl, deadline, graces: 0, owner })?;
         Ok(LeaseOutcome::Granted(id))
     }
 
     /// Writes one row per lease. The timers stay where they are, and are rescheduled when they fire.
     fn renew(&mut self, ids: &[LeaseId], user: &LeaseUser) -> Result<LeaseOutcome> {
-        let (mut ended, mut denied) = (Vec::new(), None);
+        let mut ended = Vec::new();
+        let mut denied = None;
         for &id in ids {
             match self.lease_row(id)? {
                 Some(_) if injected_bugs::is(Bug::IgnoredRenewal) => {}
@@ -125,6 +128,7 @@ impl CommandBatch<'_> {
                 None => ended.push(id),
             }
         }
+
         Ok(denied.map_or(LeaseOutcome::Renewed { ended }, LeaseOutcome::NotOwner))
     }
 
@@ -138,6 +142,7 @@ impl CommandBatch<'_> {
             self.set_revoked(id, true)?;
             work.ended += 1;
         }
+
         let backlog = self.release(id, Removal::Deleted, &mut work)?;
         Ok(LeaseOutcome::Progress { ended: work.ended, backlog })
     }
@@ -158,6 +163,7 @@ impl CommandBatch<'_> {
             self.set_revoked(id, false)?;
             return self.release(id, Removal::Expired, work);
         };
+
         if lease.deadline <= at.min(self.now) {
             let ttl = Duration::from_secs(lease.ttl.get().into());
             let grace = ttl.min(GRACE_MAX).saturating_sub(serving);
@@ -166,10 +172,12 @@ impl CommandBatch<'_> {
                 work.ended += 1;
                 return self.release(id, Removal::Expired, work);
             }
+
             lease.deadline = self.now.saturating_add(grace);
             lease.graces += 1;
             self.put_row(lease_key(id), lease.encode(), None);
         }
+
         self.sweep_and_schedule(id, lease.deadline, work)
     }
 
@@ -187,7 +195,8 @@ impl CommandBatch<'_> {
         items: &[T],
         step: impl Fn(&mut Self, &T, &mut Work) -> Result<LeaseBacklog>,
     ) -> Result<LeaseOutcome> {
-        let (mut work, mut backlog) = (Work::default(), LeaseBacklog::Empty);
+        let mut work = Work::default();
+        let mut backlog = LeaseBacklog::Empty;
         for item in items {
             if work.is_exhausted() {
                 backlog = LeaseBacklog::Ready;
@@ -195,6 +204,7 @@ impl CommandBatch<'_> {
             }
             backlog = backlog.max(step(self, item, &mut work)?);
         }
+
         Ok(LeaseOutcome::Progress { ended: work.ended, backlog })
     }
 

@@ -68,8 +68,8 @@ pub(crate) struct Timer {
 
 impl LeaseRow {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let (ttl, deadline) =
-            (self.ttl.get().to_le_bytes(), self.deadline.as_millis().to_le_bytes());
+        let ttl = self.ttl.get().to_le_bytes();
+        let deadline = self.deadline.as_millis().to_le_bytes();
         [&ttl[..], &deadline, &[self.graces], self.owner.as_bytes()].concat()
     }
 
@@ -181,6 +181,7 @@ pub(crate) fn scan_timers(
         let ([due, id], []) = row.key[TIMER.len()..].as_chunks::<8>() else {
             return Err(malformed());
         };
+
         let due = Timestamp::from_millis(u64::from_be_bytes(*due));
         let id = LeaseId::new(u64::from_be_bytes(*id)).ok_or_else(malformed)?;
         if !visit(Timer { due, id, is_revoked: row.value == [1] }) {
@@ -198,8 +199,10 @@ pub(crate) fn members(
     limit: usize,
 ) -> Result<Vec<Key>> {
     // Keys are UTF-8, so no key starts with `ff`.
-    let (start, end) = (member_key(id, from), member_key(id, &[0xff]));
+    let start = member_key(id, from);
+    let end = member_key(id, &[0xff]);
     let mut rows = engine.scan(KeyRange::new(&start, Some(&end)), Direction::Forward)?;
+
     let mut keys = Vec::new();
     while keys.len() < limit
         && let Some(row) = rows.next()?
