@@ -235,13 +235,17 @@ mod tests {
 
     #[test]
     fn sole_voter_has_committed_its_entire_log() {
-        let alone = members(&[&[1]]);
-        assert_eq!(group(None, &[]).certain_end(Some(1), 4, &alone), 10);
-        assert_eq!(group(None, &[]).certain_end(None, 4, &alone), 10);
+        let standalone = members(&[&[1]]);
+        assert_eq!(group(None, &[]).certain_end(Some(1), 4, &standalone), 10);
+        assert_eq!(group(None, &[]).certain_end(None, 4, &standalone), 10);
         // The engine has not even applied the group's bootstrap entry.
-        let founded = group(None, &[(0, alone.clone())]);
+        let founded = group(None, &[(0, standalone.clone())]);
         assert_eq!(founded.certain_end(Some(1), 0, &Membership::default()), 10);
-        assert_eq!(group(Some(6), &[]).certain_end(Some(2), 4, &alone), 7, "not the sole voter");
+        assert_eq!(
+            group(Some(6), &[]).certain_end(Some(2), 4, &standalone),
+            7,
+            "not the sole voter"
+        );
     }
 
     #[test]
@@ -258,12 +262,12 @@ mod tests {
 
     #[test]
     fn entries_written_as_sole_voter_are_committed() {
-        let (alone, both) = (members(&[&[1]]), members(&[&[1], &[1, 2]]));
+        let (standalone, both) = (members(&[&[1]]), members(&[&[1], &[1, 2]]));
         let grown = group(Some(2), &[(7, both.clone())]);
-        assert_eq!(grown.certain_end(Some(1), 4, &alone), 7);
+        assert_eq!(grown.certain_end(Some(1), 4, &standalone), 7);
         // The membership change is already applied, so the engine's membership is used.
         assert_eq!(grown.certain_end(Some(1), 8, &both), 2 + 1);
-        let shrunk = group(Some(2), &[(5, both.clone()), (7, alone)]);
+        let shrunk = group(Some(2), &[(5, both.clone()), (7, standalone)]);
         assert_eq!(shrunk.certain_end(Some(1), 4, &both), 10);
     }
 }

@@ -60,8 +60,8 @@ impl Replica {
                     self.settings.metrics.leader_changes.inc();
                 }
 
-                let alone = metrics.membership_config.voter_ids().count() <= 1;
-                if leads && alone {
+                let is_sole_voter = metrics.membership_config.voter_ids().count() <= 1;
+                if leads && is_sole_voter {
                     Some(Duration::ZERO)
                 } else if leads {
                     let since = *leads_since.get_or_insert_with(Instant::now);

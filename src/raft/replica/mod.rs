@@ -133,7 +133,7 @@ enum Consensus {
     /// openraft replicates them to a quorum.
     Raft(OpenRaft),
     /// Standalone mode: the group has no other replica, so the local log is enough.
-    Alone(Arc<StandaloneState>),
+    Standalone(Arc<StandaloneState>),
 }
 
 /// A running replica of one Raft group, with its log, state machine and background tasks.
@@ -211,8 +211,8 @@ impl Replica {
         if matches!(mode, StartMode::AloneIfOnlyMember | StartMode::AloneAsFounder) {
             let founds = mode == StartMode::AloneAsFounder;
             let begin = || StandaloneState::begin((group, id), &log, &state, &settings, founds);
-            if let Some(alone) = blocking(begin)? {
-                let consensus = Consensus::Alone(Arc::new(alone));
+            if let Some(standalone) = blocking(begin)? {
+                let consensus = Consensus::Standalone(Arc::new(standalone));
                 let replica = Arc::new(Self::new(group, id, log, state, settings, consensus));
 
                 // Initialize the group's replicated clock from the timestamp of the last applied
@@ -393,7 +393,7 @@ impl Replica {
     pub async fn stop(&self) {
         self.reads.close();
         match &self.consensus {
-            Consensus::Alone(alone) => alone.stop_committing(self.group).await,
+            Consensus::Standalone(standalone) => standalone.stop_committing(self.group).await,
             Consensus::Raft(raft) => {
                 if let Err(error) = raft.shutdown().await {
                     tracing::error!(group = %self.group, %error, "a Raft task panicked");
@@ -426,18 +426,18 @@ impl Replica {
 
     /// Returns true if the replica runs in standalone mode, without openraft.
     pub fn is_alone(&self) -> bool {
-        matches!(self.consensus, Consensus::Alone(_))
+        matches!(self.consensus, Consensus::Standalone(_))
     }
 
     /// Returns true if the replica runs openraft but could switch to standalone mode, because it is
     /// the only member and has applied its entire log.
     pub(crate) fn could_be_standalone(&self) -> bool {
-        let leads_alone = |metrics: &Metrics| {
+        let is_sole_leader = |metrics: &Metrics| {
             metrics.state == ServerState::Leader
                 && standalone::is_only_member(metrics.membership_config.membership(), self.id)
         };
         !self.is_alone()
-            && self.with_metrics(leads_alone)
+            && self.with_metrics(is_sole_leader)
             && self.committed_membership().is_some()
             && self.state.applied() == self.log.last_log_id()
     }
@@ -456,7 +456,7 @@ impl Replica {
     fn raft(&self) -> Result<&OpenRaft> {
         match &self.consensus {
             Consensus::Raft(raft) => Ok(raft),
-            Consensus::Alone(_) => {
+            Consensus::Standalone(_) => {
                 let message =
                     format!("{}: the replica has not started Raft yet; try again", self.group);
                 Err(Error::new(Reason::FailedPrecondition, message))
@@ -468,7 +468,7 @@ impl Replica {
     fn with_metrics<T>(&self, read: impl FnOnce(&Metrics) -> T) -> T {
         match &self.consensus {
             Consensus::Raft(raft) => read(&raft.metrics().borrow_watched()),
-            Consensus::Alone(alone) => read(&alone.metrics),
+            Consensus::Standalone(standalone) => read(&standalone.metrics),
         }
     }
 
@@ -476,7 +476,7 @@ impl Replica {
     fn with_server<T>(&self, read: impl FnOnce(&ServerMetrics) -> T) -> T {
         match &self.consensus {
             Consensus::Raft(raft) => read(&raft.server_metrics().borrow_watched()),
-            Consensus::Alone(alone) => read(&alone.server_metrics),
+            Consensus::Standalone(standalone) => read(&standalone.server_metrics),
         }
     }
 

@@ -118,8 +118,8 @@ impl Replica {
     pub(crate) async fn applied_beyond(&self, seen: Option<LogId>, at_most: Duration) {
         let raft = match &self.consensus {
             Consensus::Raft(raft) => raft,
-            Consensus::Alone(alone) => {
-                let applied = alone.applied.notified();
+            Consensus::Standalone(standalone) => {
+                let applied = standalone.applied.notified();
                 if self.state.applied() <= seen {
                     // Ignore the result, because the caller continues whether or not the wait timed
                     // out.

@@ -237,18 +237,18 @@ fn replay(replica: ReplicaId, log: &GroupLog, state: &ReplicaState) -> Result<bo
 
     let unreadable = |error: std::io::Error| Error::new(Reason::Corruption, error.to_string());
     let first = state.applied().map_or(0, |applied| applied.index + 1);
-    let mut is_alone = !knows_none;
+    let mut is_standalone = !knows_none;
     for entry in log.entries(first) {
         let entry = entry.map_err(unreadable)?;
         if let EntryPayload::Membership(members) = &entry.payload {
-            is_alone = is_only_member(members, replica);
+            is_standalone = is_only_member(members, replica);
         }
-        if !is_alone {
+        if !is_standalone {
             break;
         }
         state.write(&entry)?;
     }
-    Ok(is_alone)
+    Ok(is_standalone)
 }
 
 impl Replica {
@@ -256,14 +256,14 @@ impl Replica {
     /// engine, so readers can borrow the engine without cloning an `Arc`.
     pub(crate) fn standalone_engine(&self) -> Option<&dyn StorageEngine> {
         match &self.consensus {
-            Consensus::Alone(alone) => Some(&*alone.engine),
+            Consensus::Standalone(standalone) => Some(&*standalone.engine),
             Consensus::Raft(_) => None,
         }
     }
 
     /// True if this is a standalone replica that was stopped, and so rejects all commands.
     pub(crate) fn is_stopped_standalone(&self) -> bool {
-        matches!(&self.consensus, Consensus::Alone(alone) if alone.stopped.load(Ordering::Acquire))
+        matches!(&self.consensus, Consensus::Standalone(standalone) if standalone.stopped.load(Ordering::Acquire))
     }
 }
 
@@ -278,7 +278,7 @@ pub(crate) struct StandaloneWriter {
 impl StandaloneWriter {
     /// Returns a writer for `replica`, or `None` if the replica runs openraft.
     pub(crate) fn of(replica: &Arc<Replica>) -> Option<Arc<Self>> {
-        let Consensus::Alone(mode) = &replica.consensus else { return None };
+        let Consensus::Standalone(mode) = &replica.consensus else { return None };
         Some(Arc::new(Self { replica: Arc::clone(replica), mode: Arc::clone(mode) }))
     }
 

@@ -40,13 +40,13 @@ impl Replica {
     /// The state of the group, for operators.
     pub fn status(&self) -> Status {
         let status = self.with_metrics(|metrics| self.status_by(metrics));
-        let Consensus::Alone(alone) = &self.consensus else { return status };
+        let Consensus::Standalone(standalone) = &self.consensus else { return status };
         let index = |log_id: Option<LogId>| log_id.map_or(0, |log_id| log_id.index);
         Status {
             last_index: index(self.log.last_log_id()),
             applied_index: index(self.state.applied()),
             snapshot_index: index(self.state.flushed()),
-            failed: alone.failure().cloned(),
+            failed: standalone.failure().cloned(),
             ..status
         }
     }
@@ -85,7 +85,7 @@ impl Replica {
     /// Returns the error that made the group fail on this node. A normal stop does not count.
     pub fn failure(&self) -> Option<String> {
         let why = match &self.consensus {
-            Consensus::Alone(alone) => alone.failure().cloned(),
+            Consensus::Standalone(standalone) => standalone.failure().cloned(),
             Consensus::Raft(_) => self.with_metrics(|metrics| match &metrics.running_state {
                 Ok(()) | Err(Fatal::Stopped) => None,
                 Err(fatal) => Some(fatal.to_string()),
