@@ -79,6 +79,7 @@ struct State {
     weather: Weather,
     cuts: BTreeSet<(NodeIndex, NodeIndex)>,
     endpoints: BTreeMap<NodeIndex, Endpoint>,
+    reports_crashes: bool,
     traffic: Traffic,
     trace: Xxh3,
 }
@@ -106,6 +107,7 @@ impl SimNetwork {
             weather: Weather::FINE,
             cuts: BTreeSet::new(),
             endpoints: BTreeMap::new(),
+            reports_crashes: false,
             traffic: Traffic::default(),
             trace: Xxh3::new(),
         };
@@ -114,6 +116,11 @@ impl SimNetwork {
 
     pub(crate) fn set_weather(&self, weather: Weather) {
         self.state.lock().weather = weather;
+    }
+
+    /// Makes transports report stopped nodes as unreachable. By default all nodes seem reachable.
+    pub(super) fn report_crashes(&self) {
+        self.state.lock().reports_crashes = true;
     }
 
     /// Cuts the link from `from` to `to`.
@@ -344,6 +351,11 @@ async fn deliver_all(
 }
 
 impl Transport for SimTransport {
+    fn reaches(&self, node: &NodeName) -> bool {
+        let state = self.network.state.lock();
+        !state.reports_crashes || state.endpoints.contains_key(&self.network.index(node))
+    }
+
     fn call(
         &self,
         node: &NodeName,

@@ -12,8 +12,10 @@ use super::cluster::{Cluster, STALE_MAX, Shape};
 use super::network::Weather;
 use super::run::simulate;
 use crate::command::Outcome;
+use crate::error::Reason;
 use crate::injected_bugs::{self, Bug};
 use crate::node::LogLimits;
+use crate::raft::Leadership;
 use crate::raft::message::{Envelope, Reply, Request};
 use crate::raft::types::GroupId;
 use crate::storage::StorageEngine;
@@ -481,4 +483,28 @@ fn volatile_vote_is_caught() {
         injected_bugs::with(Bug::UnsyncedVote, story)
     };
     assert!((0..SEEDS * 4).filter_map(told).any(|there| !there));
+}
+
+#[test]
+fn node_without_a_quorum_rejects_requests_without_waiting() {
+    simulate(1, async || {
+        let cluster = Cluster::new(shape(), 1);
+        cluster.start_all().await.expect("empty disks that work");
+        put(&cluster, 0, 1).await;
+        cluster.network.report_crashes();
+        cluster.crash(1, true);
+        cluster.crash(2, true);
+        let replica = cluster.running(0).expect("up").replica(GROUP);
+        wait("the node misses its quorum", || matches!(replica.lead(), Leadership::Missing(_)))
+            .await;
+
+        let started = Instant::now();
+        let write = cluster.propose(0, GROUP, access::put("k", 2, 0, None), None, PATIENCE).await;
+        let read = cluster.get(0, GROUP, PATIENCE, |_| Ok(())).await;
+
+        assert_eq!(write.expect_err("no quorum").reason(), Reason::NoQuorum);
+        assert_eq!(read.expect_err("no quorum").reason(), Reason::NoQuorum);
+        assert!(started.elapsed() < ELECTION_TIMEOUT, "{:?}", started.elapsed());
+        cluster.end().await;
+    });
 }

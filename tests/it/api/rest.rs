@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use reqwest::{Client, Method};
 use serde_json::{Value, json};
 
-use crate::support::node::{TestNode, WAIT_TIMEOUT, get, put, text};
+use crate::support::node::{TestNode, WAIT_TIMEOUT, assert_ttl, get, put, text};
 
 async fn stored(node: &TestNode, key: &str) -> (String, Option<u32>) {
     let found = node.client().await.get(get(key)).await.expect("stored").into_inner();
@@ -48,11 +48,12 @@ async fn whole_numbers_are_read_in_every_form_of_json() {
     let node = TestNode::start().await;
     let http = Client::new();
     for number in ["60", "60.0", "6e1", "\"60\"", "\"6E+1\"", "600.0e-1"] {
+        let started = std::time::Instant::now();
         let body = format!(r#"{{"value":"1","ttl":{number}}}"#);
         let answer = http.put(node.url("/api/v1/kv/k")).body(body).send().await;
         assert_eq!(answer.expect("an answer").status(), 200, "{number}");
         let (_, ttl) = stored(&node, "k").await;
-        assert!(matches!(ttl, Some(58..=60)), "{number}: {ttl:?}");
+        assert_ttl(ttl.map(u64::from), 60, started);
     }
     for path in ["/api/v1/json/q?ttl=60.0", "/api/v1/kv/q?ttl=6e1"] {
         let body = if path.contains("json") { "1" } else { r#"{"value":"1"}"# };

@@ -64,13 +64,13 @@ async fn watch_delivers_each_change_and_resumes_after_a_restart() {
     assert!(first.events.is_empty() && !first.token.is_empty(), "a token comes at once");
     client.put(put("a/1", "1")).await.expect("stored");
     client.put(put("b/1", "1")).await.expect("stored");
+    let delete = DeleteRequest { key: "a/1".to_owned(), ..DeleteRequest::default() };
+    client.delete(delete).await.expect("deleted");
     let mut passing = put("a/2", "2");
     passing.ttl = Some(1);
     client.put(passing).await.expect("stored");
-    let delete = DeleteRequest { key: "a/1".to_owned(), ..DeleteRequest::default() };
-    client.delete(delete).await.expect("deleted");
     let (all, token) = events(&mut messages, 4).await;
-    assert_eq!(all, ["a/1=1", "a/2=2", "a/1 deleted", "a/2 expired"]);
+    assert_eq!(all, ["a/1=1", "a/1 deleted", "a/2=2", "a/2 expired"]);
 
     client.put(put("a/3", "3")).await.expect("stored");
     drop((messages, client));

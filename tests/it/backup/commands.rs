@@ -83,9 +83,9 @@ async fn backup_restores_into_a_cluster_with_a_different_shard_count() {
         assert!(restored.starts_with("two: restored 30"), "{restored}");
         let mut client = target.client().await;
         for key in ["k/000", "k/299", "raw", "t/long"] {
-            let (before, after) = (source.get(get(key)).await, client.get(get(key)).await);
-            let (before, after) = (before.expect("there"), after.expect("there").into_inner());
-            let before = before.into_inner();
+            // Read the copy first, because both TTLs count down between the reads.
+            let after = client.get(get(key)).await.expect("there").into_inner();
+            let before = source.get(get(key)).await.expect("there").into_inner();
             assert_eq!((after.version, &after.content), (before.version, &before.content));
             let ttl = (before.ttl, after.ttl);
             assert!(ttl.0.is_some() == ttl.1.is_some() && ttl.1 >= ttl.0, "{ttl:?}");

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::harness::ports::free_address;
 use crate::harness::{ChildGuard, report_time};
 use crate::support::cli::{kvstore, program, run};
-use crate::support::node::TestNode;
+use crate::support::node::{TestNode, assert_ttl};
 use crate::support::process::Program;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -205,8 +205,9 @@ async fn conditions_lifetimes_and_request_ids_reach_the_node() {
         cli(&["put", "k", "1", "--if-version", "0", "-o", "json"]).json()["version"].clone();
     let refused = cli(&["put", "k", "2", "--if-version", "0"]).failed(1);
     assert!(refused.starts_with("kvstore: VERSION_MISMATCH: "), "{refused}");
+    let started = Instant::now();
     cli(&["put", "k", "2", "--if-version", &version.to_string(), "--ttl", "2m"]).done();
-    assert_eq!(cli(&["get", "k", "-o", "json"]).json()["ttl"], 120);
+    assert_ttl(cli(&["get", "k", "-o", "json"]).json()["ttl"].as_u64(), 120, started);
 
     let first = cli(&["put", "r", "1", "--request-id", "id-1"]).done();
     cli(&["put", "r", "2"]).done();

@@ -112,6 +112,14 @@ pub(crate) fn text(content: Option<get_response::Content>) -> String {
     }
 }
 
+/// Checks that a TTL of `initial` seconds, which was set after `started`, has counted down by no
+/// more than the time that has passed.
+#[track_caller]
+pub(crate) fn assert_ttl(remaining: Option<u64>, initial: u64, started: Instant) {
+    let expected = initial.saturating_sub(started.elapsed().as_secs() + 1)..=initial;
+    assert!(remaining.is_some_and(|ttl| expected.contains(&ttl)), "{remaining:?}, {expected:?}");
+}
+
 /// Returns the error reason of a status.
 pub(crate) fn reason(status: &tonic::Status) -> String {
     let details = status.get_error_details();
