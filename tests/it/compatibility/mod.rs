@@ -3,3 +3,4 @@
 mod library;
 mod public_paths;
 pub(crate) mod released_data;
+mod released_rest;
