@@ -17,6 +17,7 @@ import pytest
 from fake import Fake, Relay, answer
 
 from kvstore import AsyncClient, Client, DeadlineExceeded, OutcomeUnknown, Unavailable, field
+from kvstore._channels import Option, _options
 from kvstore.v1 import kv_pb2
 
 TIMEOUT_SECONDS = 5
@@ -191,11 +192,22 @@ CASES = {
 
 @pytest.fixture(scope="module")
 def failures(endpoints: str) -> dict[str, BaseException | None]:
+    must_connect: set[str] = set()
+
+    def options(address: str) -> list[Option]:
+        """Extends the connect timeout, because a slow handshake would cause a failover before the scenario starts."""
+        chosen = dict(_options(address))
+        if address in must_connect:
+            chosen["grpc.min_reconnect_backoff_ms"] = PATIENCE_SECONDS * 1_000
+        return list(chosen.items())
+
     async def run(kind: Any, scenario: Scenario, moment: str) -> None:
         setup = Setup(kind, endpoints.split(",")[0])
         try:
             if moment != "unconnected":
+                must_connect.add(setup.relay.endpoint)
                 await setup.connect()
+                must_connect.remove(setup.relay.endpoint)
             setup.relay.frozen = moment != "during"
             await asyncio.wait_for(scenario(setup), PATIENCE_SECONDS)
             assert setup.relay.frozen
@@ -208,7 +220,9 @@ def failures(endpoints: str) -> dict[str, BaseException | None]:
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(len(CASES)))
         return await asyncio.gather(*(run(*case) for case in CASES.values()), return_exceptions=True)
 
-    return dict(zip(CASES, asyncio.run(run_all()), strict=True))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("kvstore._channels._options", options)
+        return dict(zip(CASES, asyncio.run(run_all()), strict=True))
 
 
 @pytest.mark.parametrize("case", CASES)
