@@ -38,6 +38,7 @@ impl Node {
                 envelope.cluster, self.settings.node, self.settings.cluster
             ));
         }
+
         let Some(replica) = self.replica(envelope.group) else {
             return refuse(format!(
                 "no replica of {} exists on node {}",
@@ -47,6 +48,7 @@ impl Node {
         if request.is_of_caller() && envelope.from == 0 && envelope.to == 0 {
             return Ok(replica);
         }
+
         if replica.id() != envelope.to {
             return refuse(format!(
                 "replica {} of {} is not on node {}",
@@ -195,6 +197,7 @@ impl Inbound {
                 _ => return malformed(),
             });
         }
+
         let indexes = confirm_followers(&reads).await;
         let replies = questions.into_iter().zip(indexes).map(|(question, index)| match index {
             Some(_) => Either::Left(std::future::ready(Reply::ReadIndex(index).encode())),
@@ -278,12 +281,14 @@ impl Receiver for Inbound {
                 }
                 _ => malformed(),
             };
+
             // Remove the files even if the installation failed, because a retry sends them again.
             if let Err(error) = blocking(|| remove_files(&*node.settings.fs, &directory)) {
                 tracing::warn!(directory = %directory.display(), %error, "failed to remove received snapshot files");
             }
             reply.encode()
         });
+
         Box::pin(async move {
             installed.await.unwrap_or_else(|_| {
                 let why = "the node is stopping".to_owned();

@@ -144,6 +144,7 @@ impl Node {
         let shortest = settings.election_timeout * CHANGE_TIMEOUTS;
         let limit = settings.stale_max.map(|limit| limit.max(shortest));
         let interval = (limit.unwrap_or_default() / CONFIRMATIONS).max(settings.election_timeout);
+
         self.meta.changed(0).await;
         let mut confirmed_at = None;
         loop {
@@ -152,13 +153,15 @@ impl Node {
             if is_confirmed {
                 confirmed_at = Some(began);
             }
+
             if let Some(at) = confirmed_at {
                 // The cached user list of a standalone node never expires, because such a node
                 // cannot miss a change.
-                let is_alone = self.replica(GroupId::META).is_some_and(|meta| meta.is_alone());
-                let deadline = limit.filter(|_| !is_alone).map(|limit| at + limit);
+                let is_standalone = self.replica(GroupId::META).is_some_and(|meta| meta.is_alone());
+                let deadline = limit.filter(|_| !is_standalone).map(|limit| at + limit);
                 self.meta.freshness().trust_until(deadline);
             }
+
             if is_confirmed && limit.is_none() {
                 return;
             }
@@ -176,6 +179,7 @@ impl Node {
         let members = state.iter().flat_map(|state| state.members.keys());
         let others = members.filter(|node| *node != self.name());
         let up = others.filter(|node| self.settings.transport.reaches(node));
+
         join_all(up.map(async |node| {
             let question = question(version);
             let limit = if self.meta.route().avoids(node) { DEGRADED_WITHIN } else { limit };

@@ -31,7 +31,7 @@ use crate::util::fs::FileSystem;
 pub(super) fn local(identity: &Identity, config: &Config) -> Result<Arc<LocalPeer>, Error> {
     let standing = match &identity.place {
         ClusterRole::Member(standing) => standing.clone(),
-        ClusterRole::Alone(_) => MembershipState::Formed(identity.single_node_cluster()),
+        ClusterRole::Standalone(_) => MembershipState::Formed(identity.single_node_cluster()),
     };
 
     let mut addresses = Addresses::new();

@@ -128,6 +128,7 @@ impl Cluster {
         if !config.raft.enabled {
             tracing::info!("kvstore.raft.enabled is false: this node runs standalone");
         }
+
         let data = &config.storage.data_dir;
         let node = Arc::<OnceLock<Arc<Node>>>::default();
         let copies = match config.storage.engine {
@@ -138,6 +139,7 @@ impl Cluster {
             let path = snapshots(data, name);
             staging::reset(&*fs, &path).map_err(|source| Error::file("clear", &path, source))?;
         }
+
         let directory = convert_to_cluster(config, &fs, directory, &*environment)?;
         let local = bootstrap::local(&directory.identity, config)?;
         if let (Some(why), cluster::MembershipState::Formed(formed)) =
@@ -146,11 +148,13 @@ impl Cluster {
         {
             return Err(Error::Unsupported(why.to_owned()));
         }
+
         let log = log::open(config, &fs, has_others(&local.standing()))?;
         let age = config.http2.connection_age;
         let service = PeerService::new(Arc::clone(&local), Arc::clone(&fs), age, stopping.clone());
         let rate = config.cluster.move_rate;
         let transport = Arc::new(PeerTransport::new(Arc::clone(&local), Arc::clone(&fs), rate));
+
         // Create one route for each range of key hashes, plus a last route for the single unsplit
         // shard with which a cluster starts.
         let slices = config.hash_ring.shards;
@@ -158,6 +162,7 @@ impl Cluster {
         let shard = |route: &Arc<ShardRoute>| Shard::new(ShardId(route.id().0), Arc::clone(route));
         let router = Router::with_slices(routes.iter().map(shard).collect(), slices);
         router.limit_watch_cache(|usual| config.memory.share(usual));
+
         Ok(Self {
             config: config.clone(),
             fs,
@@ -228,7 +233,8 @@ impl Cluster {
 
     /// Returns the view of the cluster for clients and operators.
     pub(super) fn view(self: &Arc<Self>) -> Member {
-        let (transport, local) = (Arc::clone(&self.transport), Arc::clone(&self.local));
+        let transport = Arc::clone(&self.transport);
+        let local = Arc::clone(&self.local);
         let connected = Arc::clone(&self.transport);
         Member::new(
             NodeName(self.config.node.id.clone()),
@@ -286,44 +292,21 @@ impl Cluster {
         if has_others(&self.local.standing()) {
             self.check_meta().await?;
         }
+
         let directory = self.directory.lock().take().expect("a node joins once");
         let layout = initial_layout(config, &directory.identity, &*self.environment)?;
         let membership = Membership::new(config, &self.fs, grpc_port, &self.local, layout)?;
         let (directory, formed, origin) = membership.bootstrap_or_join(directory).await?;
+
         let data = &config.storage.data_dir;
-        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-        let settings = Settings {
-            cluster: formed.cluster,
-            node: NodeName(config.node.id.clone()),
-            election_timeout: config.raft.election_timeout,
-            heartbeat_interval: config.raft.heartbeat_interval,
-            log_keep: config.raft.log_keep,
-            log_sent_bytes: LOG_SENT_BYTES,
-            stale_max: config.raft.stale_max,
-            follower_reads: config.raft.follower_reads,
-            budget: Budget::new(config.memory.share(BUDGET_BYTES)),
-            room: Arc::new(DiskSpace::new(
-                Arc::clone(&self.fs),
-                data.clone(),
-                config.storage.disk_free_min,
-            )),
-            safety: match config.storage.sync {
-                SyncMode::Always => Level::Sync,
-                SyncMode::Interval | SyncMode::Never => Level::Buffered,
-            },
-            committers: Arc::new(Committers::new(CommitterRuntime::Threads)),
-            transport: Arc::clone(&self.transport) as _,
-            metrics: Arc::clone(&self.metrics),
-            clock,
-            outbox: snapshots(data, "out"),
-            fs: Arc::clone(&self.fs),
-        };
+        let settings = self.raft_settings(formed.cluster);
         let limits = LogLimits {
             snapshot_bytes: config.raft.snapshot_log_size,
             log_bytes: config.raft.log_max_size,
         };
         let downtime =
             if config.count_downtime { node::Downtime::Counted } else { node::Downtime::Ignored };
+
         let node = Node::start_with(
             downtime,
             NodeOptions {
@@ -357,13 +340,15 @@ impl Cluster {
 
         assert!(self.node.set(Arc::clone(&node)).is_ok(), "a node joins once");
         self.service.receive_with(Arc::new(Inbound(Arc::clone(&node))));
+
         let mut tasks = node.start_tasks();
         tasks.extend(self.schedule_checks(&node));
-        let (admitting, local) = (Arc::clone(&node), Arc::clone(&self.local));
+        let local = Arc::clone(&self.local);
         let renew = config.cluster.renew;
-        self.service.admit_with(Arc::new(Admission { node: admitting, local, renew }));
+        self.service.admit_with(Arc::new(Admission { node: Arc::clone(&node), local, renew }));
         tasks.extend(membership.start_tasks(formed.cluster, directory, node, &self.stopping));
         *self.tasks.lock() = tasks;
+
         if formed.members.len() == 1 {
             // Wait until the node is ready. This is quick, because a single node does not wait for
             // peers.
@@ -373,6 +358,7 @@ impl Cluster {
                 sleep(READY_POLL).await;
             }
         }
+
         tracing::info!(
             cluster = %formed.cluster,
             members = crate::cluster::list(formed.members.keys()),
@@ -381,10 +367,46 @@ impl Cluster {
         Ok(())
     }
 
+    fn raft_settings(&self, cluster: Uuid) -> Settings {
+        let config = &self.config;
+        let data = &config.storage.data_dir;
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+
+        Settings {
+            cluster,
+            node: NodeName(config.node.id.clone()),
+            election_timeout: config.raft.election_timeout,
+            heartbeat_interval: config.raft.heartbeat_interval,
+            log_keep: config.raft.log_keep,
+            log_sent_bytes: LOG_SENT_BYTES,
+            stale_max: config.raft.stale_max,
+            follower_reads: config.raft.follower_reads,
+            budget: Budget::new(config.memory.share(BUDGET_BYTES)),
+            room: Arc::new(DiskSpace::new(
+                Arc::clone(&self.fs),
+                data.clone(),
+                config.storage.disk_free_min,
+            )),
+            safety: match config.storage.sync {
+                SyncMode::Always => Level::Sync,
+                SyncMode::Interval | SyncMode::Never => Level::Buffered,
+            },
+            committers: Arc::new(Committers::new(CommitterRuntime::Threads)),
+            transport: Arc::clone(&self.transport) as _,
+            metrics: Arc::clone(&self.metrics),
+            clock,
+            outbox: snapshots(data, "out"),
+            fs: Arc::clone(&self.fs),
+        }
+    }
+
     /// Starts the task that runs scheduled consistency checks, unless they are disabled.
     fn schedule_checks(&self, node: &Arc<Node>) -> Option<JoinHandle<()>> {
-        let (interval, delay) = (self.config.check.interval?, self.config.check.start_delay);
-        let (node, stopping) = (Arc::clone(node), self.stopping.clone());
+        let interval = self.config.check.interval?;
+        let delay = self.config.check.start_delay;
+        let node = Arc::clone(node);
+        let stopping = self.stopping.clone();
+
         Some(tokio::spawn(async move {
             let _ = stopping.run_until_cancelled(node.check_on_schedule(interval, delay)).await;
         }))
@@ -393,9 +415,12 @@ impl Cluster {
     /// Checks the local replica of the meta group, which holds the cluster metadata. A corrupt
     /// replica is discarded before startup, so that the other members can provide a new one.
     async fn check_meta(&self) -> Result<(), Error> {
-        let (fs, data) = (Arc::clone(&self.fs), self.config.storage.data_dir.clone());
-        let (environment, log) = (Arc::clone(&self.environment), Arc::clone(&self.log));
+        let fs = Arc::clone(&self.fs);
+        let data = self.config.storage.data_dir.clone();
+        let environment = Arc::clone(&self.environment);
+        let log = Arc::clone(&self.log);
         let check = move || node::check_meta(&fs, &data, &environment, &log);
+
         let checked = tokio::task::spawn_blocking(check).await;
         let checked = checked.map_err(|error| Error::Storage(error.to_string()))?;
         if let Some(damage) = checked.map_err(|error| Error::Storage(error.to_string()))? {
@@ -429,26 +454,35 @@ impl Cluster {
     /// Returns why the node is not ready, or `None` if it is. [`readiness::LeaderCounts`] defines
     /// the rule.
     pub(super) fn why_not_ready(&self) -> Option<String> {
-        if self.is_removed() {
-            return Some(self.removed().to_owned());
-        }
-        let Some(node) = self.node.get() else { return Some(self.why_not_joined()) };
-        let Some(state) = node.meta().state() else { return Some(NO_METADATA.to_owned()) };
-        if state.has_gone(node.name()) {
-            return Some(LEFT.to_owned());
-        }
+        let (node, state) = match self.as_member() {
+            Ok(member) => member,
+            Err(why) => return Some(why),
+        };
         if let Some(why) = readiness::why_degraded(node) {
             return Some(why);
         }
+
         let waits = |(id, _): (ShardId, &cluster::Shard)| {
             node.replica(GroupId(id.0)).is_some_and(|replica| replica.state().is_receiving())
         };
         if state.serving().any(waits) {
             return Some(RESTORING.to_owned());
         }
+
         let rejects_clients = self.config.security.dir.is_some() && !node.trusts_users();
         let why = readiness::leader_counts(node, &state).why_not_ready(&self.serves);
         why.or_else(|| rejects_clients.then(|| USERS_UNCONFIRMED.to_owned()))
+    }
+
+    /// Returns the node and its cluster state, or the reason why the node is not a member.
+    fn as_member(&self) -> Result<(&Arc<Node>, Arc<cluster::ClusterState>), String> {
+        if self.is_removed() {
+            return Err(self.removed().to_owned());
+        }
+
+        let node = self.node.get().ok_or_else(|| self.why_not_joined())?;
+        let state = node.meta().state().ok_or(NO_METADATA)?;
+        if state.has_gone(node.name()) { Err(LEFT.to_owned()) } else { Ok((node, state)) }
     }
 
     /// Returns why the node has not joined its cluster yet.
@@ -487,22 +521,10 @@ impl Cluster {
 
     /// Returns the health of every local shard, by name, and of the meta group.
     pub(super) fn health(&self) -> ComponentHealth {
-        let waits = |reason: &str| {
-            ComponentHealth::new(Status::OutOfService).detail("reason", reason.to_owned())
-        };
-        if self.is_removed() {
-            return waits(self.removed());
+        match self.as_member() {
+            Ok((node, state)) => readiness::health(node, &state),
+            Err(why) => ComponentHealth::new(Status::OutOfService).detail("reason", why),
         }
-        let Some(node) = self.node.get() else {
-            return waits(&self.why_not_joined());
-        };
-        let Some(state) = node.meta().state() else {
-            return waits(NO_METADATA);
-        };
-        if state.has_gone(node.name()) {
-            return waits(LEFT);
-        }
-        readiness::health(node, &state)
     }
 
     /// Waits until this node has left its cluster or learns that it was removed, and returns advice
@@ -519,6 +541,7 @@ impl Cluster {
                 meta.changed(version).await;
             }
         };
+
         tokio::select! {
             () = left => LEFT,
             () = self.local.expelled() => self.removed(),
@@ -577,14 +600,16 @@ fn convert_to_cluster(
     mut directory: DataDirectory,
     environment: &dyn Environment,
 ) -> Result<DataDirectory, Error> {
-    if !matches!(directory.identity.place, identity::ClusterRole::Alone(_)) {
+    if !matches!(directory.identity.place, identity::ClusterRole::Standalone(_)) {
         return Ok(directory);
     }
+
     let formed = directory.identity.single_node_cluster();
     let address = config.node.address(config.grpc.port);
     let layout = initial_layout(config, &directory.identity, environment)?;
     let state = first_state(config, &formed, &address, layout);
     directory.set_layout(&**fs, state.custom_layout())?;
+
     let node = NodeName(config.node.id.clone());
     let data = config.storage.data_dir.clone();
     node::take_over(fs, data, environment, &state, &node)

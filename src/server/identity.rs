@@ -94,7 +94,7 @@ pub(super) enum ClusterRole {
     /// The directory holds data but no Raft log, because it was written by a standalone node of an
     /// older release or restored from a backup. The next start converts it to a single-node
     /// cluster.
-    Alone(Uuid),
+    Standalone(Uuid),
     /// The node is a member, or about to become one.
     Member(MembershipState),
 }
@@ -130,7 +130,7 @@ impl Record {
     /// Returns `None` when the fields contradict each other.
     fn into_identity(self) -> Option<Identity> {
         let place = match (self.cluster, self.forming, self.joining, self.members, self.revision) {
-            (Some(cluster), None, false, None, None) => ClusterRole::Alone(cluster),
+            (Some(cluster), None, false, None, None) => ClusterRole::Standalone(cluster),
             (None, Some(names), false, None, None) => {
                 ClusterRole::Member(MembershipState::Forming(names))
             }
@@ -194,7 +194,7 @@ impl Record {
         };
 
         match place {
-            ClusterRole::Alone(cluster) => record.cluster = Some(cluster),
+            ClusterRole::Standalone(cluster) => record.cluster = Some(cluster),
             ClusterRole::Member(MembershipState::Forming(names)) => record.forming = Some(names),
             ClusterRole::Member(MembershipState::Joining) => record.joining = true,
             ClusterRole::Member(MembershipState::Formed(ClusterIdentity {
@@ -310,7 +310,7 @@ impl Identity {
         config: &Config,
         layout: Option<ShardLayout>,
     ) -> Result<(), Error> {
-        let place = ClusterRole::Alone(Uuid::new_v4());
+        let place = ClusterRole::Standalone(Uuid::new_v4());
         Self { place, ..Self::fresh(config) }.with_layout(layout).write(fs, directory)
     }
 
@@ -323,7 +323,7 @@ impl Identity {
         layout: Option<ShardLayout>,
     ) -> Result<(), Error> {
         let incarnation = Incarnation(Uuid::new_v4());
-        let place = ClusterRole::Alone(Uuid::new_v4());
+        let place = ClusterRole::Standalone(Uuid::new_v4());
         Self { incarnation, place, ..self.clone() }.with_layout(layout).write(fs, directory)
     }
 
@@ -376,7 +376,7 @@ impl Identity {
     /// True if the node has always been standalone, but `config` lists other nodes.
     fn is_standalone_with_peers_configured(&self, config: &Config) -> bool {
         let is_by_itself = match &self.place {
-            ClusterRole::Alone(_) => true,
+            ClusterRole::Standalone(_) => true,
             ClusterRole::Member(MembershipState::Formed(formed)) => {
                 *formed == self.single_node_cluster()
             }

@@ -263,7 +263,7 @@ fn older_identity_formats_are_read() {
     let cluster = "6fa3bc4e-4a3f-4a6e-9b57-0f1d2c3b4a59";
     write(&world, 1, &format!(r#""cluster":"{cluster}""#));
     let found = world.open().expect("it is read");
-    assert_eq!(found.place, ClusterRole::Alone(cluster.parse().expect("an id")));
+    assert_eq!(found.place, ClusterRole::Standalone(cluster.parse().expect("an id")));
     assert_eq!(found.incarnation.to_string(), "0a1b2c3d-0000-4000-8000-000000000001");
 
     let world = world.members(&["n1", "n2"]);
