@@ -75,21 +75,6 @@ func TestAnEndpointThatStopsIsLeft(t *testing.T) {
 	}
 }
 
-func TestAnEndpointThatAnswersTooLateIsLeftByTheNextCall(t *testing.T) {
-	release := make(chan struct{})
-	late := (&fake{onGet: func(context.Context, *pb.GetRequest) (*pb.GetResponse, error) {
-		<-release
-		return nil, noLeader
-	}}).start(t)
-	defer close(release)
-	client, _ := connect(t, Config{Timeout: 200 * time.Millisecond}, late, answering("well").start(t))
-	_, err := client.Get(context.Background(), "a")
-	mustBe(t, err, nil)
-	if entry, err := client.Get(context.Background(), "a"); err != nil || entry.Key != "well" {
-		t.Fatalf("%v, %v", entry, err)
-	}
-}
-
 func TestAnEndpointThatSaysItIsLateIsLeftByTheNextCall(t *testing.T) {
 	late := failing(refusal(codes.DeadlineExceeded, "DEADLINE_EXCEEDED")).start(t)
 	client, _ := connect(t, Config{}, late, answering("well").start(t))

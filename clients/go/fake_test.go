@@ -120,7 +120,12 @@ func (f *fake) startAt(t *testing.T, address string) *fake {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.address, f.server = listener.Addr().String(), grpc.NewServer(f.options...)
+	f.address = listener.Addr().String()
+	return f.serve(t, listener)
+}
+
+func (f *fake) serve(t *testing.T, listener net.Listener) *fake {
+	f.server = grpc.NewServer(f.options...)
 	f.health = health.NewServer()
 	pb.RegisterKvServiceServer(f.server, f)
 	healthpb.RegisterHealthServer(f.server, f.health)

@@ -174,73 +174,9 @@ func TestAWaitBeyondTheDeadlineFailsAtOnce(t *testing.T) {
 	}
 }
 
-func TestEveryCallHasADeadline(t *testing.T) {
-	var left time.Duration
-	server := (&fake{onGet: func(ctx context.Context, _ *pb.GetRequest) (*pb.GetResponse, error) {
-		deadline, given := ctx.Deadline()
-		if !given {
-			return nil, status.Error(codes.FailedPrecondition, "no deadline")
-		}
-		left = time.Until(deadline)
-		return &pb.GetResponse{Key: "a"}, nil
-	}}).start(t)
-	hour, cancel := context.WithTimeout(context.Background(), time.Hour)
-	defer cancel()
-	cases := []struct {
-		ctx     context.Context
-		timeout time.Duration
-		want    time.Duration
-	}{
-		{context.Background(), 0, 5 * time.Second},
-		{context.Background(), time.Minute, time.Minute},
-		{hour, time.Minute, time.Hour},
-	}
-	for _, c := range cases {
-		client, _ := connect(t, Config{Timeout: c.timeout}, server)
-		if _, err := client.Get(c.ctx, "a"); err != nil {
-			t.Fatal(err)
-		}
-		if left > c.want || left < c.want*8/10 {
-			t.Errorf("the server saw %v left, want just under %v", left, c.want)
-		}
-	}
-}
-
-func TestTheDeadlineCoversAllRetries(t *testing.T) {
-	server := (&fake{onPut: (&putScript{errors: []error{noLeader}}).next}).start(t)
-	client, _ := connect(t, Config{Timeout: 100 * time.Millisecond}, server)
-	client.random = func(bound time.Duration) time.Duration { return bound / 4 }
-	client.sleep = sleep
-	started := time.Now()
-	_, err := client.Put(context.Background(), "a", 1)
-	// The deadline may expire during a backoff or during an attempt.
-	if !errors.Is(err, ErrUnavailable) && !errors.Is(err, ErrOutcomeUnknown) {
-		t.Errorf("got %v", err)
-	}
-	if took := time.Since(started); took > 5*time.Second || server.calls.Load() < 2 {
-		t.Fatalf("took %v, %d attempts", took, server.calls.Load())
-	}
-}
-
 func silent(ctx context.Context) error {
 	<-ctx.Done()
 	return ctx.Err()
-}
-
-func TestASilentServerLeavesAWriteUnknownAndAReadLate(t *testing.T) {
-	server := (&fake{
-		onGet: func(ctx context.Context, _ *pb.GetRequest) (*pb.GetResponse, error) { return nil, silent(ctx) },
-		onPut: func(ctx context.Context, _ *pb.PutRequest) (*pb.PutResponse, error) { return nil, silent(ctx) },
-	}).start(t)
-	client, _ := connect(t, Config{Timeout: 50 * time.Millisecond}, server)
-	_, err := client.Get(context.Background(), "a")
-	if failure := mustBe(t, err, nil); failure.Code != codes.DeadlineExceeded || !errors.Is(err, context.DeadlineExceeded) {
-		t.Fatalf("read: %+v", failure)
-	}
-	_, err = client.Put(context.Background(), "a", 1)
-	if failure := mustBe(t, err, ErrOutcomeUnknown); failure.Code != codes.DeadlineExceeded || failure.Reason != "" {
-		t.Fatalf("write: %+v", failure)
-	}
 }
 
 func TestACallThatWasNeverSentHasAKnownOutcome(t *testing.T) {

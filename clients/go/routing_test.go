@@ -298,17 +298,35 @@ func TestALeaderThatCannotBeReachedCostsNoCallAnything(t *testing.T) {
 	defer silent.Close()
 	c := startCluster(t)
 	c.ring.Store(ringOf(1, c.first.address, silent.Addr().String()))
-	client := routed(t, Config{}, c.first.fake)
-	var slowest time.Duration
-	eventually(t, "it was given up", func() bool {
-		started := time.Now()
+
+	// The health check cannot time out until it is released, so a call that waited for it would fail.
+	var checking atomic.Bool
+	held, release := context.WithCancel(context.Background())
+	defer release()
+	hold := func(ctx context.Context, method string, request, response any, connection *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
+		if connection.Target() == targetOf(silent.Addr().String()) {
+			if method == pb.KvService_Put_FullMethodName {
+				t.Error("a put was routed to the unreachable leader")
+			} else {
+				checking.Store(true)
+				<-held.Done()
+			}
+		}
+		return invoke(ctx, method, request, response, connection, options...)
+	}
+	client := routed(t, Config{DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(hold)}}, c.first.fake)
+
+	eventually(t, "the health check starts", func() bool {
 		mustPut(t, client, keyOf(1))
-		slowest = max(slowest, time.Since(started))
+		return checking.Load()
+	})
+	mustPut(t, client, keyOf(1))
+
+	release()
+	eventually(t, "the ring is fetched again", func() bool {
+		mustPut(t, client, keyOf(1))
 		return c.first.rings.Load() >= 2
 	})
-	if slowest > connectTimeout/2 {
-		t.Fatalf("a call took %v", slowest)
-	}
 }
 
 func TestWithoutARingEverythingIsAsItWas(t *testing.T) {

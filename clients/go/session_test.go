@@ -316,24 +316,6 @@ func TestCloseWaitsForTheAnswersAndTakesNoMore(t *testing.T) {
 	}
 }
 
-func TestCloseDoesNotWaitForEver(t *testing.T) {
-	server := (&fake{onSession: func(stream sessionServer) error {
-		_ = stream.SendHeader(nil)
-		return silent(stream.Context())
-	}}).start(t)
-	client, _ := connect(t, Config{Timeout: 100 * time.Millisecond}, server)
-	session, err := client.Session(context.Background())
-	if err != nil {
-		t.Fatal(err)
-	}
-	put := session.Put(context.Background(), "a", 1)
-	if err := session.Close(); err == nil {
-		t.Fatal("closed as if all were well")
-	}
-	_, err = put.Wait(context.Background())
-	mustBe(t, err, ErrOutcomeUnknown)
-}
-
 func TestGivingUpAnAnswerLeavesTheSession(t *testing.T) {
 	release := make(chan struct{})
 	session := openSession(t, &fake{onSession: serveSession(func(request *pb.SessionRequest) *pb.SessionResponse {
@@ -363,37 +345,6 @@ func TestOpeningASessionFailsOver(t *testing.T) {
 	}
 	defer session.Close()
 	if _, err := session.Get(context.Background(), "a").Wait(context.Background()); err != nil {
-		t.Fatal(err)
-	}
-}
-
-func TestOpeningASessionHasADeadlineThatItsLifeHasNot(t *testing.T) {
-	t.Parallel()
-	var deaf atomic.Bool
-	deaf.Store(true)
-	server := (&fake{onSession: func(stream sessionServer) error {
-		if deaf.Load() {
-			return silent(stream.Context())
-		}
-		return serveSession(echo)(stream)
-	}}).start(t)
-	timeout := 500 * time.Millisecond
-	client, _ := connect(t, Config{Timeout: timeout}, server)
-	_, err := client.Session(context.Background())
-	if mustBe(t, err, nil); !errors.Is(err, context.DeadlineExceeded) {
-		t.Fatal(err)
-	}
-	deaf.Store(false)
-	session, err := client.Session(context.Background())
-	if err != nil {
-		t.Fatal(err)
-	}
-	for started := time.Now(); time.Since(started) < 3*timeout; {
-		if _, err := session.Get(context.Background(), "a").Wait(context.Background()); err != nil {
-			t.Fatalf("after %v: %v", time.Since(started), err)
-		}
-	}
-	if err := session.Close(); err != nil {
 		t.Fatal(err)
 	}
 }

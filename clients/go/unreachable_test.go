@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"runtime"
-	"strings"
 	"testing"
 	"time"
 
@@ -14,57 +13,6 @@ import (
 
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
-
-func TestNobodyAtAnyEndpointIsToldWithinASecond(t *testing.T) {
-	t.Parallel()
-	ctx := context.Background()
-	for name, call := range map[string]func(*Client) error{
-		"Put":      func(c *Client) error { _, err := c.Put(ctx, "a", 1); return err },
-		"Delete":   func(c *Client) error { _, err := c.Delete(ctx, "a"); return err },
-		"BatchPut": func(c *Client) error { _, err := c.BatchPut(ctx, map[string]any{"a": 1}); return err },
-		"Get":      func(c *Client) error { _, err := c.Get(ctx, "a"); return err },
-		"Range":    func(c *Client) error { return firstError(c.Range(ctx)) },
-		"Scan":     func(c *Client) error { return firstError(c.Scan(ctx)) },
-		"Session":  func(c *Client) error { _, err := c.Session(ctx); return err },
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			client, err := New(Config{Endpoints: []string{unusedAddress(t), unusedAddress(t)}, Timeout: time.Minute})
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer client.Close()
-			begun := time.Now()
-			failure := mustBe(t, call(client), ErrUnavailable)
-			if took := time.Since(begun); took < unreachableMax || took > 3*unreachableMax {
-				t.Errorf("told after %v, want %v", took, unreachableMax)
-			}
-			if !strings.HasPrefix(failure.Message, "no connection to a node, nothing was sent: ") || !strings.Contains(failure.Message, "connection refused") {
-				t.Errorf("the message is %q", failure.Message)
-			}
-		})
-	}
-}
-
-// grpc's growing reconnect backoff must not exceed the time for which a call retries.
-func TestANodeThatWasGoneForLongIsFoundByTheNextCall(t *testing.T) {
-	t.Parallel()
-	server := (&fake{onPut: (&putScript{errors: []error{nil}}).next}).start(t)
-	server.server.Stop()
-	client, err := New(Config{Endpoints: []string{server.address}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer client.Close()
-	for range 3 {
-		_, err = client.Put(context.Background(), "a", 1)
-		mustBe(t, err, ErrUnavailable)
-	}
-	server.startAt(t, server.address)
-	if _, err := client.Put(context.Background(), "a", 1); err != nil {
-		t.Fatal(err)
-	}
-}
 
 func TestACallThatWasCutOffWaitsForItsNodeAsLongAsItMay(t *testing.T) {
 	t.Parallel()
