@@ -142,6 +142,37 @@ export class TestClient extends BaseClient {
   }
 }
 
+/**
+ * Makes new timers, including the deadlines of clients and fake servers, fire only when the test advances time.
+ * A slow machine then cannot exceed a short timeout.
+ */
+export function freezeTimers(t: TestContext): { advance(ms: number): void } {
+  const pending = new Map<NodeJS.Timeout, { due: number; callback: () => void }>();
+  const { setTimeout: set, clearTimeout: clear } = globalThis;
+  let now = 0;
+
+  t.mock.method(globalThis, "setTimeout", (callback: () => void, delay: number) => {
+    const timer = set(() => undefined, 0);
+    pending.set(timer, { due: now + delay, callback });
+    return timer;
+  });
+  t.mock.method(globalThis, "clearTimeout", (timer: NodeJS.Timeout) => {
+    pending.delete(timer);
+    clear(timer);
+  });
+
+  return {
+    advance(ms) {
+      now += ms;
+      for (const [timer, { due, callback }] of [...pending]) {
+        if (due <= now && pending.delete(timer)) {
+          callback();
+        }
+      }
+    },
+  };
+}
+
 /** Counts new timers of at least `ms`, and tracks the pending timers with their delays. */
 export function watchTimers(t: TestContext, ms: number): { set: number; waiting: Map<NodeJS.Timeout, number> } {
   const seen = { set: 0, waiting: new Map<NodeJS.Timeout, number>() };

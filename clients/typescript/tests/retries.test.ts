@@ -8,7 +8,7 @@ import { Code, ConnectError, type HandlerContext } from "@connectrpc/connect";
 import { backoffMs, SYSTEM_CLOCK, type Clock } from "../src/calls.js";
 import { failureOf as failed } from "../src/errors.js";
 import { Client, KvError } from "../src/node.js";
-import { deadUrl, fake, hang, refusal, TestClient, TestClock, type Fake, type Handlers } from "./fake.js";
+import { deadUrl, fake, freezeTimers, hang, refusal, TestClient, TestClock, type Fake, type Handlers } from "./fake.js";
 
 /** Scripts the responses to `put` in order, repeating the last. Records the request ids. */
 function puts(...answers: (Error | bigint)[]): { handlers: Handlers; ids: (string | undefined)[] } {
@@ -113,7 +113,8 @@ test("a call is given up after 10 retries with the last error", async () => {
   assert.deepEqual(error.metadata, { max: "7" });
 });
 
-test("no retry begins after the deadline", async () => {
+test("no retry begins after the deadline", { timeout: 60_000 }, async (t) => {
+  freezeTimers(t);
   const { handlers, ids } = puts(noLeader());
   await using server = await fake(handlers);
   const clock = new TestClock();
@@ -377,18 +378,17 @@ for (const transport of ["grpc", "grpc-web"] as const) {
     assert.deepEqual(ids, good.ids);
   });
 
-  test(`${transport}: a server that never answers costs the deadline, and the next call goes elsewhere`, async () => {
+  test(`${transport}: a server that never answers costs the deadline, and the next call goes elsewhere`, { timeout: 60_000 }, async (t) => {
+    const timers = freezeTimers(t);
     const timeouts: (string | null)[] = [];
-    const hanging: Handlers = {
-      put: (request, context) => {
-        timeouts.push(context.requestHeader.get("grpc-timeout"));
-        return hang(request, context);
-      },
-      get: hang,
+    const outlast: typeof hang = (request, context) => {
+      timeouts.push(context.requestHeader.get("grpc-timeout"));
+      setImmediate(() => timers.advance(80));
+      return hang(request, context);
     };
     const good = puts(1n);
-    await using first = await fake(hanging, transport);
-    await using second = await fake({ ...good.handlers, get: hang, stats: () => ({ node: "second" }) }, transport);
+    await using first = await fake({ put: outlast }, transport);
+    await using second = await fake({ ...good.handlers, get: outlast, stats: () => ({ node: "second" }) }, transport);
     using client = new Client({ endpoints: [first.url, second.url], transport, timeoutMs: 60_000 });
 
     const write = await failureOf(client.put("a", 1, { timeoutMs: 80 }));

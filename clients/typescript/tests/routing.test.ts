@@ -16,7 +16,7 @@ import { grpc } from "../src/channels.js";
 import type { ClientOptions } from "../src/client.js";
 import { Client } from "../src/node.js";
 import { NODES_MAX, RING_KEPT_MS, Router, shardOf, UNUSED_KEPT_MS } from "../src/routing.js";
-import { fake, refusal, TestClient, TestClock, type Fake } from "./fake.js";
+import { fake, freezeTimers, refusal, TestClient, TestClock, type Fake } from "./fake.js";
 
 const SHARDS = 4;
 /** The timeout for expected events. */
@@ -245,7 +245,8 @@ test("a leader that is starting is not used", async () => {
   await untilAt(second, client, keyOf(1));
 });
 
-test("a leader that cannot be reached costs no call anything", async () => {
+test("a leader that cannot be reached costs no call anything", { timeout: 60_000 }, async (t) => {
+  const timers = freezeTimers(t);
   await using cluster = await Cluster.start();
   const { first } = cluster;
   // Accepts connections but never responds, like a network that drops packets.
@@ -255,13 +256,14 @@ test("a leader that cannot be reached costs no call anything", async () => {
   silent.on("connection", (socket) => open.add(socket));
   cluster.tell = () => ringOf(1, first.address, `127.0.0.1:${(silent.address() as AddressInfo).port}`);
   using client = routed(first);
-  let slowest = 0;
-  await until(() => first.rings === 2, async () => {
-    const started = performance.now();
-    assert.equal(await client.put(keyOf(1), 1), 7n);
-    slowest = Math.max(slowest, performance.now() - started);
-  });
-  assert.ok(slowest < 1_000, `a call took ${slowest} ms`);
+  const put = async () => assert.equal(await client.put(keyOf(1), 1), 7n);
+
+  // No timeout can expire yet, so a put that waited for the leader would never return.
+  while (open.size === 0) await put();
+  await put();
+
+  timers.advance(2_000);
+  while (first.rings < 2) await put();
   open.forEach((socket) => socket.destroy());
   silent.close();
 });

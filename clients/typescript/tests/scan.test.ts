@@ -8,7 +8,7 @@ import { Code } from "@connectrpc/connect";
 import type { ScanRequest } from "../gen/kvstore/v1/kv_pb.js";
 import type { ScanOptions } from "../src/client.js";
 import type { KvError } from "../src/node.js";
-import { fake, refusal, TestClient, TestClock, type Handlers } from "./fake.js";
+import { fake, freezeTimers, refusal, TestClient, TestClock, type Handlers } from "./fake.js";
 
 const item = (key: string) => ({ key, version: 1n, content: { case: "value", value: "1" } as const });
 const noLeader = (retryAfterMs?: number) => refusal(Code.Unavailable, "NO_LEADER", retryAfterMs);
@@ -122,7 +122,8 @@ test("a scan that comes no further is given up after 10 retries", async () => {
   assert.equal(clock.sleeps.at(-1), 2000);
 });
 
-test("every entry gives a scan all retries and its whole time again", async () => {
+test("every entry gives a scan all retries and its whole time again", { timeout: 60_000 }, async (t) => {
+  freezeTimers(t);
   const letters = [..."abcdefghijklmnopqrstuvwxyz"];
   const { handlers } = streams(...letters.map((keys) => ({ keys, failure: noLeader() })), { keys: "" });
   await using server = await fake(handlers);
@@ -132,7 +133,8 @@ test("every entry gives a scan all retries and its whole time again", async () =
   assert.deepEqual(new Set(clock.sleeps), new Set([50]));
 });
 
-test("the deadline of a whole scan is not renewed", async () => {
+test("the deadline of a whole scan is not renewed", { timeout: 60_000 }, async (t) => {
+  freezeTimers(t);
   const letters = [..."abcdefghijklmnopqrstuvwxyz"];
   const { handlers } = streams(...letters.map((keys) => ({ keys, failure: noLeader() })), { keys: "" });
   await using server = await fake(handlers);

@@ -11,7 +11,7 @@ import type { Item, RangeRequest } from "../gen/kvstore/v1/kv_pb.js";
 import { bounded } from "../src/channels.js";
 import { Entry } from "../src/entry.js";
 import { Client, KvError } from "../src/node.js";
-import { fake, hang, refusal, TestClient, TestClock, watchTimers, type Handlers } from "./fake.js";
+import { fake, freezeTimers, hang, refusal, TestClient, TestClock, watchTimers, type Handlers } from "./fake.js";
 
 const item = (key: string, value = "1") => ({ key, version: 1n, content: { case: "value", value } as const });
 
@@ -320,27 +320,42 @@ for (const end of ["cancel", "close"] as const) {
 }
 
 for (const transport of ["grpc", "grpc-web"] as const) {
-  test(`${transport}: the client's deadline bounds the wait for each entry of a scan, the call's the whole scan`, async () => {
-    let served = 0;
+  test(`${transport}: the client's deadline bounds the wait for each entry of a scan, the call's the whole scan`, { timeout: 60_000 }, async (t) => {
+    const timers = freezeTimers(t);
+    let sendNext!: () => void;
     await using server = await fake(
       {
-        async *scan(request, context) {
-          for (; served < 12; served++) {
+        async *scan() {
+          for (let served = 0; ; served++) {
+            const requested = new Promise<void>((resolve) => (sendNext = resolve));
             yield item(`k${served}`);
-            await new Promise((resolve) => setTimeout(resolve, 50));
+            await requested;
           }
-          await hang(request, context);
         },
       },
       transport,
     );
-    using client = new Client({ endpoints: server.url, transport, timeoutMs: 500 });
+    using client = new TestClient({ endpoints: server.url, transport, timeoutMs: 500 }, new TestClock());
     const late = { name: "KvError", code: "DEADLINE_EXCEEDED", kind: "deadline-exceeded", reason: "" };
-    await assert.rejects(count(client.scan()), late);
-    assert.equal(served, 12, "600 ms in all, but never 500 ms without an entry");
-    served = 0;
-    await assert.rejects(count(client.scan({ timeoutMs: 250 })), late);
-    assert.ok(served < 12);
+
+    async function nextAfter(ms: number, scan: AsyncGenerator): Promise<void> {
+      const next = scan.next();
+      await new Promise(setImmediate);
+      timers.advance(ms);
+      sendNext();
+      assert.equal((await next).done, false);
+    }
+
+    const perEntry = client.scan();
+    await perEntry.next();
+    await nextAfter(499, perEntry);
+    await nextAfter(499, perEntry);
+    await assert.rejects(nextAfter(500, perEntry), late);
+
+    const whole = client.scan({ timeoutMs: 250 });
+    await whole.next();
+    await nextAfter(200, whole);
+    await assert.rejects(nextAfter(50, whole), late);
   });
 
   test(`${transport}: leaving the loop of a scan closes its stream`, { timeout: 10_000 }, async (t) => {
