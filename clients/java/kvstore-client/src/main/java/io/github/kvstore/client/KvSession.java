@@ -29,7 +29,7 @@ public final class KvSession extends AsyncKvCommands implements AutoCloseable {
   private final SessionStream stream;
   private final Semaphore window;
 
-  private KvSession(Transport transport, Duration timeout, SessionStream stream, int window) {
+  KvSession(Transport transport, Duration timeout, SessionStream stream, int window) {
     super(transport.calls());
     this.transport = transport;
     this.timeout = timeout;
@@ -50,12 +50,12 @@ public final class KvSession extends AsyncKvCommands implements AutoCloseable {
    */
   @Override
   public void close() {
-    Futures.awaitUninterruptibly(closing.run(stream::finish));
+    Futures.awaitUninterruptibly(closing.run(() -> stream.finish(timeout)));
   }
 
   /** Like {@link #close}, without blocking. */
   public CompletableFuture<Void> closeAsync() {
-    return Futures.on(transport.executor(), closing.run(stream::finish));
+    return Futures.on(transport.executor(), closing.run(() -> stream.finish(timeout)));
   }
 
   @Override

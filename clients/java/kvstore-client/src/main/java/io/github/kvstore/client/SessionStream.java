@@ -59,7 +59,7 @@ final class SessionStream {
   static PendingResource<SessionStream> open(Transport transport, Duration timeout) {
     var stream = new SessionStream(transport, timeout);
     stream.serial.execute(stream::connect);
-    stream.limit(stream.opened);
+    stream.limit(stream.opened, timeout);
     return new PendingResource<>(
         stream.opened, () -> stream.serial.execute(() -> stream.end(Status.OK, new Metadata())));
   }
@@ -99,7 +99,7 @@ final class SessionStream {
   }
 
   /** Half-closes the stream, after which the server sends the remaining responses. */
-  CompletableFuture<Void> finish() {
+  CompletableFuture<Void> finish(Duration timeout) {
     serial.execute(
         () -> {
           rejection = () -> Errors.closed("the session");
@@ -107,12 +107,12 @@ final class SessionStream {
             call.halfClose();
           }
         });
-    limit(ended);
+    limit(ended, timeout);
     return ended;
   }
 
   /** Ends the stream unless the future completes within the timeout. */
-  private void limit(CompletableFuture<?> future) {
+  private void limit(CompletableFuture<?> future, Duration timeout) {
     Runnable timeOut =
         () -> {
           if (!future.isDone()) {

@@ -5,7 +5,6 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.github.kvstore.v1.PutResponse;
 import io.github.kvstore.v1.SessionResponse;
-import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.Test;
@@ -57,8 +56,10 @@ class SessionTest extends ScriptedCluster {
 
   @Test
   void frozenNodeTimesOutOperationsAndClose() {
-    client.session(); // Connects, so that the short timeout is enough to open the next session.
-    KvSession session = client.withTimeout(Duration.ofSeconds(1)).session(1);
+    // The short timeout does not apply to opening the stream, which must succeed.
+    SessionStream stream = SessionStream.open(client.transport, client.timeout).await();
+    var session = new KvSession(client.transport, SHORT, stream, 1);
+
     var sent = session.put("a", 1);
     assertFails(session.put("b", 1), DeadlineExceededException.class);
     assertFails(sent, OutcomeUnknownException.class);
