@@ -62,7 +62,7 @@ impl Node {
                 })
             }
         };
-        if is_founder { StartMode::AloneAsFounder } else { StartMode::AloneIfOnlyMember }
+        if is_founder { StartMode::StandaloneAsFounder } else { StartMode::StandaloneIfOnlyMember }
     }
 
     /// Restarts every replica whose mode does not match the cluster's size.
@@ -119,7 +119,7 @@ impl Node {
         }
 
         let mode =
-            if is_standalone { StartMode::AloneIfOnlyMember } else { StartMode::LeadsOthers };
+            if is_standalone { StartMode::StandaloneIfOnlyMember } else { StartMode::LeadsOthers };
         let replica = Replica::start(
             id,
             old.id(),

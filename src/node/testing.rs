@@ -56,7 +56,7 @@ impl TestReplica {
         safety: Level,
     ) -> Self {
         let files = files.clone();
-        let how = (Duration::from_secs(1), StartMode::AloneAsFounder);
+        let how = (Duration::from_secs(1), StartMode::StandaloneAsFounder);
         let open =
             move || RUNTIME.block_on(Self::start(id, environment, files, clock, safety, how));
         // Use a new thread, because the caller may be in a Tokio runtime, and runtimes cannot nest.

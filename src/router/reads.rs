@@ -119,7 +119,7 @@ impl Router {
         freshness: Freshness,
     ) -> Result<Poll<Option<ReadDocument>>> {
         let shard = self.shard(key);
-        if let Some(found) = shard.read_key_alone(key) {
+        if let Some(found) = shard.read_key_standalone(key) {
             return Ok(Poll::Ready(found));
         }
 

@@ -73,9 +73,9 @@ fn items(items: Vec<ReadItem>) -> Vec<Item> {
 }
 
 impl Shard {
-    /// As [`Self::read_key_alone`], without the lease.
+    /// As [`Self::read_key_standalone`], without the lease.
     pub fn get_alone(&self, key: &[u8]) -> Option<Option<Document>> {
-        Some(self.read_key_alone(key)?.map(document))
+        Some(self.read_key_standalone(key)?.map(document))
     }
 
     /// As [`Self::read_key`], without the lease.

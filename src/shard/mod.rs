@@ -265,7 +265,7 @@ impl Shard {
     /// path does not apply, and the caller must use [`Self::read_handle`].
     #[inline]
     #[expect(clippy::option_option, reason = "the outer `None` selects the slow path")]
-    pub(crate) fn read_key_alone(&self, key: &[u8]) -> Option<Option<ReadDocument>> {
+    pub(crate) fn read_key_standalone(&self, key: &[u8]) -> Option<Option<ReadDocument>> {
         let read = |replica: &Replica, engine: &dyn StorageEngine| {
             // If the shard has locks, take the slow path, which handles cross-shard transactions.
             if replica.state().has_locks() {

@@ -171,9 +171,9 @@ pub enum StartMode {
     /// Run openraft, even if the group has no other replica.
     WithOthers,
     /// Run standalone if the group has no other replica.
-    AloneIfOnlyMember,
-    /// Like [`Self::AloneIfOnlyMember`], and also bootstrap the group if it is new.
-    AloneAsFounder,
+    StandaloneIfOnlyMember,
+    /// Like [`Self::StandaloneIfOnlyMember`], and also bootstrap the group if it is new.
+    StandaloneAsFounder,
     /// Run openraft and start an election immediately, because the replica was standalone before.
     LeadsOthers,
 }
@@ -208,8 +208,8 @@ impl Replica {
     ) -> Result<Arc<Self>> {
         check_no_gap(group, &log, &state)?;
 
-        if matches!(mode, StartMode::AloneIfOnlyMember | StartMode::AloneAsFounder) {
-            let founds = mode == StartMode::AloneAsFounder;
+        if matches!(mode, StartMode::StandaloneIfOnlyMember | StartMode::StandaloneAsFounder) {
+            let founds = mode == StartMode::StandaloneAsFounder;
             let begin = || StandaloneState::begin((group, id), &log, &state, &settings, founds);
             if let Some(standalone) = blocking(begin)? {
                 let consensus = Consensus::Standalone(Arc::new(standalone));

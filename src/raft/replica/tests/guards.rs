@@ -172,7 +172,7 @@ fn replica_does_not_start_on_a_state_behind_its_purged_log() {
         let Fixture { replica, .. } = follower(3).await;
         replica.stop().await;
         replica.log.purge_upto(log_id(1, 2)).expect("the log is purged");
-        for mode in [StartMode::WithOthers, StartMode::AloneIfOnlyMember] {
+        for mode in [StartMode::WithOthers, StartMode::StandaloneIfOnlyMember] {
             let (log, settings) = (replica.log.clone(), replica.settings.clone());
             let state = empty_state(&log);
             let started = Replica::start(GROUP, 1, log, state, settings, mode).await;

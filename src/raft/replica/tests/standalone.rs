@@ -40,7 +40,7 @@ async fn is_rejected(ticket: Ticket) -> bool {
 #[test]
 fn write_unblocked_by_the_last_round_is_not_appended() {
     assert_only_with(Bug::AppendAfterStop, async || {
-        let fixture = Fixture::start(StartMode::AloneAsFounder).await;
+        let fixture = Fixture::start(StartMode::StandaloneAsFounder).await;
         submit(&fixture, prepare()).await.expect("the key is locked");
         let mut write = submit(&fixture, put());
         assert!(timeout(QUIESCE, &mut write).await.is_err(), "the write waits for the lock");
@@ -55,7 +55,7 @@ fn write_unblocked_by_the_last_round_is_not_appended() {
 #[test]
 fn write_that_hits_a_lock_in_the_last_round_is_rejected() {
     assert_only_with(Bug::AppendAfterStop, async || {
-        let fixture = Fixture::start(StartMode::AloneAsFounder).await;
+        let fixture = Fixture::start(StartMode::StandaloneAsFounder).await;
         let (lock, write) = (submit(&fixture, prepare()), submit(&fixture, put()));
         fixture.replica.stop().await;
         lock.await.expect("a command queued before the stop is applied");
@@ -66,7 +66,7 @@ fn write_that_hits_a_lock_in_the_last_round_is_rejected() {
 #[test]
 fn write_after_the_stop_is_rejected() {
     assert_only_with(Bug::AppendAfterStop, async || {
-        let fixture = Fixture::start(StartMode::AloneAsFounder).await;
+        let fixture = Fixture::start(StartMode::StandaloneAsFounder).await;
         fixture.replica.stop().await;
         let end = fixture.replica.log.end();
         !is_rejected(submit(&fixture, put())).await || fixture.replica.log.end() != end
@@ -76,7 +76,7 @@ fn write_after_the_stop_is_rejected() {
 #[test]
 fn entry_is_applied_only_if_its_index_increases() {
     run(async {
-        let fixture = Fixture::start(StartMode::AloneAsFounder).await;
+        let fixture = Fixture::start(StartMode::StandaloneAsFounder).await;
         submit(&fixture, put()).await.expect("the write is applied");
         let state = fixture.replica.state();
         let before = (state.applied(), state.last_version());
@@ -93,10 +93,10 @@ fn entry_is_applied_only_if_its_index_increases() {
 #[test]
 fn stopped_replica_does_not_affect_its_successor() {
     run(async {
-        let old = Fixture::start(StartMode::AloneAsFounder).await;
+        let old = Fixture::start(StartMode::StandaloneAsFounder).await;
         old.replica.stop().await;
         let (log, state) = (old.replica.log.clone(), Arc::clone(old.replica.state()));
-        let (settings, mode) = (old.replica.settings.clone(), StartMode::AloneIfOnlyMember);
+        let (settings, mode) = (old.replica.settings.clone(), StartMode::StandaloneIfOnlyMember);
         let new = Replica::start(GROUP, 1, log, state, settings, mode).await.expect("it restarts");
         let late = submit(&old, put());
         let (queued, write) = old.command(put());
@@ -122,7 +122,7 @@ fn next_round_is_appended_early_unless_it_reads_the_current_round() {
         [(put(), true), (Change::Delete { key: key(), if_version: None }, false)]
     {
         run(async {
-            let fixture = Fixture::start(StartMode::AloneAsFounder).await;
+            let fixture = Fixture::start(StartMode::StandaloneAsFounder).await;
             let writer = StandaloneWriter::of(&fixture.replica).expect("it is standalone");
             let ((first, _ticket), (second, _other)) =
                 (fixture.command(put()), fixture.command(next));
@@ -138,7 +138,7 @@ fn next_round_is_appended_early_unless_it_reads_the_current_round() {
 #[test]
 fn write_barrier_ends_a_chain_of_pipelined_rounds() {
     run(async {
-        let fixture = Fixture::start(StartMode::AloneAsFounder).await;
+        let fixture = Fixture::start(StartMode::StandaloneAsFounder).await;
         let first = submit_until_durable(&fixture).await;
         let mut second = submit(&fixture, put());
         let barrier = fixture.replica.settings.committers.hold().await;
@@ -152,7 +152,7 @@ fn write_barrier_ends_a_chain_of_pipelined_rounds() {
 #[test]
 fn pipelined_entry_is_not_applied_after_its_predecessor_failed() {
     run(async {
-        let fixture = Fixture::start(StartMode::AloneAsFounder).await;
+        let fixture = Fixture::start(StartMode::StandaloneAsFounder).await;
         let writer = StandaloneWriter::of(&fixture.replica).expect("it is standalone");
         let ((first, _ticket), (second, ticket)) = (fixture.command(put()), fixture.command(put()));
         let applied = fixture.replica.state().applied();
