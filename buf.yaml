@@ -1,4 +1,4 @@
-# buf checks the STANDARD rules, that every element has a comment, and wire and JSON compatibility with main.
+# buf checks the STANDARD rules, that every element has a comment, and wire and JSON compatibility with the last release.
 version: v2
 modules:
   - path: proto
