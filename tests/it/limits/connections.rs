@@ -110,12 +110,18 @@ async fn cancelled_calls_do_not_affect_other_calls() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flood_of_cancelled_calls_ends_the_connection() {
-    let node = TestNode::start().await;
+    // This setting allows 1,024 resets per second. Each write exceeds that by itself, because a busy
+    // machine cannot reach the rate with one write per call.
+    const CALLS_PER_WRITE: u32 = 5_000;
+    let node = TestNode::with(&["kvstore.http2.max-concurrent-streams=256"]).await;
     let client = Frames::connect(&node).await;
-    let calls = (0..1_000_000).map(|call| {
+
+    let calls = (0..200).map(|write| {
         let mut bytes = Vec::new();
-        push_call(&mut bytes, 1 + 2 * call, "Get");
-        push_reset(&mut bytes, 1 + 2 * call);
+        for call in write * CALLS_PER_WRITE..(write + 1) * CALLS_PER_WRITE {
+            push_call(&mut bytes, 1 + 2 * call, "Get");
+            push_reset(&mut bytes, 1 + 2 * call);
+        }
         bytes
     });
     client.flood(calls).await;
