@@ -98,9 +98,7 @@ async fn command_line_errors_name_their_cause() {
     let node = TestNode::start().await;
     kvstore(&node, &["put", "echoed", "-"], b"1\n").done();
     kvstore(&node, &["put", "spaced", "[1, 2]"], b"").done();
-    // Without --timeout, the command gives up after one slow connection attempt.
-    let https =
-        format!("get a --timeout 5s --endpoint {}", node.grpc_url().replace("http:", "https:"));
+    let https = format!("get a --endpoint {}", node.grpc_url().replace("http:", "https:"));
     let directory = tempfile::tempdir().expect("a temporary directory");
     run(program().args(["cert", "create", "n1=localhost"]).current_dir(&directory), b"").done();
     let https = format!("{https} --security {}/security/admin", directory.path().display());
