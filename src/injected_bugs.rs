@@ -160,6 +160,12 @@ pub(crate) const fn is(_: Bug) -> bool {
     false
 }
 
+/// True if the current thread has an injected bug.
+#[cfg(test)]
+pub(crate) fn is_any() -> bool {
+    INJECTED.get().is_some()
+}
+
 /// Returns the time that the state machine uses to apply a log entry with this timestamp.
 #[cfg(test)]
 pub(crate) fn stamp(stamp: Timestamp) -> Timestamp {

@@ -155,16 +155,28 @@ fn log_if_asked(start: Instant) {
     }
 }
 
-/// Runs `work` on a virtual clock.
+/// Runs `work` on a virtual clock. Fails if any task panics, for example on a broken invariant.
 pub(crate) fn simulate<T>(seed: u64, work: impl AsyncFnOnce() -> T) -> T {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().start_paused(true).build().expect("a runtime");
-    seeded(seed, || {
+
+    let panics_before = panics();
+    let output = seeded(seed, || {
         runtime.block_on(async {
             log_if_asked(Instant::now());
             work().await
         })
-    })
+    });
+
+    let has_panicked = panics() > panics_before;
+    assert!(!has_panicked || crate::injected_bugs::is_any(), "seed {seed}: a task panicked");
+    output
+}
+
+#[test]
+#[should_panic(expected = "seed 7: a task panicked")]
+fn panic_in_a_background_task_fails_the_simulation() {
+    simulate(7, async || _ = tokio::spawn(async { panic!("a broken invariant") }).await);
 }
 
 struct Run {
