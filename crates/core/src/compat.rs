@@ -167,9 +167,12 @@ pub(crate) mod telemetry_health {
 }
 
 pub(crate) mod telemetry_slow {
+    // cargo-semver-checks recognizes the alias only if `slow.rs` imports `Op` by this path too.
+    use crate::telemetry::Op;
+
     #[doc(hidden)]
     #[deprecated(since = "0.3.0", note = "renamed to `FinishedCall`")]
-    pub type Finished = crate::telemetry::slow::FinishedCall;
+    pub type Finished<O = Op> = crate::telemetry::slow::FinishedCall<O>;
 }
 
 pub(crate) mod telemetry_stages {

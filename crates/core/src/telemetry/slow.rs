@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::metrics::Op;
 use super::stages::Stages;
 pub use crate::compat::telemetry_slow::*;
 use crate::operations::Rpc;
+use crate::telemetry::Op;
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// Maximum number of retained calls.
