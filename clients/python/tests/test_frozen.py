@@ -192,22 +192,29 @@ CASES = {
 
 @pytest.fixture(scope="module")
 def failures(endpoints: str) -> dict[str, BaseException | None]:
-    must_connect: set[str] = set()
+    node = endpoints.split(",")[0]
+    must_connect = {node.removeprefix("http://").rstrip("/")}
+    starting = asyncio.Lock()
 
     def options(address: str) -> list[Option]:
-        """Extends the connect timeout, because a slow handshake would cause a failover before the scenario starts."""
+        """Extends the connect timeout of healthy endpoints, so that a slow handshake causes no failover."""
         chosen = dict(_options(address))
         if address in must_connect:
             chosen["grpc.min_reconnect_backoff_ms"] = PATIENCE_SECONDS * 1_000
         return list(chosen.items())
 
     async def run(kind: Any, scenario: Scenario, moment: str) -> None:
-        setup = Setup(kind, endpoints.split(",")[0])
+        setup = Setup(kind, node)
         try:
-            if moment != "unconnected":
-                must_connect.add(setup.relay.endpoint)
-                await setup.connect()
-                must_connect.remove(setup.relay.endpoint)
+            # Cases start one at a time, each after a round trip, so a busy machine starts them more slowly. In one
+            # burst, they would spend their deadlines waiting for the shared event loop and the GIL.
+            async with starting:
+                await setup.direct.get(setup.key)
+                if moment != "unconnected":
+                    must_connect.add(setup.relay.endpoint)
+                    await setup.connect()
+                    must_connect.remove(setup.relay.endpoint)
+
             setup.relay.frozen = moment != "during"
             await asyncio.wait_for(scenario(setup), PATIENCE_SECONDS)
             assert setup.relay.frozen
