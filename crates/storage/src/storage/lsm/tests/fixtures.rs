@@ -201,7 +201,10 @@ fn directories_of_earlier_versions_keep_their_content() {
         after.retain(|(key, _, _)| key != b"new");
         assert_eq!(after, before, "{name} after it was written to and compacted");
 
-        environment.install("copy", &fixture.join("checkpoint")).expect("installs");
+        // Installing creates hard links, which need the same file system and the same owner.
+        let checkpoint = scratch.path().join("checkpoint");
+        copy(&fixture.join("checkpoint"), &checkpoint);
+        environment.install("copy", &checkpoint).expect("installs");
         let copied = rows(&*environment.open("copy").expect("opens"));
         let expected = fs::read_to_string(fixture.join("checkpoint.ndjson")).expect("readable");
         assert_eq!(lines_of("shard-0", &copied), expected, "{name}, the checkpoint");
