@@ -15,6 +15,7 @@ import {
   seed,
   startCluster,
   tabTo,
+  timeLimit,
 } from "./support/index.js";
 
 const cluster = await startCluster({ auth: true });
@@ -333,7 +334,7 @@ function paintTime(page: Page): Promise<number> {
   });
 }
 
-test("a folder with a million keys opens within a second, and can be searched", async (context) => {
+test("a folder with a million keys opens promptly, and can be searched", async (context) => {
   const large = await startCluster({ settings: { "kvstore.storage.engine": "lsm" } });
   context.after(() => large.stop());
   await fill(large, "many/", 1_000_000);
@@ -348,7 +349,7 @@ test("a folder with a million keys opens within a second, and can be searched", 
     });
   }
   console.log(`a million keys: first page in ${times.join(", ")} ms`);
-  assert.ok(median(times) < 1_000, `${times}`);
+  assert.ok(median(times) < timeLimit(1_000), `${times}`);
 
   await large.visit("#/keys?prefix=many/", async (page) => {
     await button(page, "Next page").click();

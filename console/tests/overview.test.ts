@@ -6,7 +6,13 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { GetMetricsHistoryResponseSchema } from "../gen/kvstore/admin/v1/admin_pb.js";
 import { historyOf, stub } from "./support/history.js";
-import { assertAccessible, eventually, startCluster, type TestNode } from "./support/index.js";
+import {
+  assertAccessible,
+  eventually,
+  startCluster,
+  type TestNode,
+  timeLimit,
+} from "./support/index.js";
 
 const cluster = await startCluster({ nodes: 3 });
 after(() => cluster.stop());
@@ -114,16 +120,18 @@ test("slow calls and charts cover all nodes, or the selected node", () =>
     await page.getByRole("button", { name: /^Writes \d/ }).waitFor();
   }));
 
-test("a killed node is on the overview within 5 s", () =>
+test("a killed node is on the overview promptly", () =>
   cluster.visit("", async (page) => {
     await page.getByText("3 of 3").waitFor();
     await page.getByText("n1 is degraded").waitFor({ state: "detached", timeout: 90_000 });
     await cluster.node("n2").kill();
-    await page.getByText("n2 is not responding").waitFor({ timeout: 5_000 });
+    await page.getByText("n2 is not responding").waitFor({ timeout: timeLimit(5_000) });
     // The remaining nodes elect a new leader.
     await page.getByText("All documents can be read and written, but n2 is down").waitFor();
     await page.getByText("n2 is missing from the rates and latencies").waitFor();
     assert.equal(await page.getByText("n2 is slow").count(), 0);
     await cluster.node("n3").kill();
-    await page.getByText("No document can be read or written").waitFor({ timeout: 5_000 });
+    await page
+      .getByText("No document can be read or written")
+      .waitFor({ timeout: timeLimit(5_000) });
   }));

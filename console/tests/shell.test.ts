@@ -5,7 +5,14 @@ import { after, test } from "node:test";
 
 import type { Page } from "playwright-core";
 
-import { assertAccessible, eventually, seed, startCluster, tabTo } from "./support/index.js";
+import {
+  assertAccessible,
+  eventually,
+  seed,
+  startCluster,
+  tabTo,
+  timeLimit,
+} from "./support/index.js";
 
 const FIRST_LOAD_BYTES_MAX = 200_000;
 
@@ -123,12 +130,12 @@ test("a page that fails to render leaves the frame usable", () =>
     await page.getByRole("heading", { name: "Page not found" }).waitFor();
   }));
 
-test("an outage is reported within 5 s, and the page recovers without a reload", () =>
+test("an outage is reported promptly, and the page recovers without a reload", () =>
   cluster.visit("", async (page) => {
     await page.getByText("Healthy").waitFor();
     cluster.site.silent = true;
     try {
-      await page.getByText("n1 has not responded since").waitFor({ timeout: 5_000 });
+      await page.getByText("n1 has not responded since").waitFor({ timeout: timeLimit(5_000) });
       await page.getByRole("link", { name: "Status: Offline" }).waitFor();
       await page.getByRole("link", { name: "Documents" }).first().click();
       await page.getByText("This page retries automatically").first().waitFor();

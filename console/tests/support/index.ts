@@ -11,4 +11,4 @@ export { Cluster, type ClusterOptions, PREFIX, type Role, startCluster } from ".
 export { PROGRAM, TestNode } from "./nodes.js";
 export { MARKUP, PRECISE, seed, startLoad } from "./seed.js";
 export { type Site, serve } from "./site.js";
-export { eventually } from "./wait.js";
+export { eventually, timeLimit } from "./wait.js";

@@ -17,3 +17,8 @@ export async function eventually<T>(check: () => T | Promise<T>, timeoutMs = 60_
   } while (Date.now() < deadline);
   throw failure;
 }
+
+/** Returns a speed target in `benches/time-limits`. In tests, returns a limit that only a hang exceeds. */
+export function timeLimit(targetMs: number): number {
+  return process.env.KVSTORE_TEST_BENCHMARK === undefined ? 60_000 : targetMs;
+}
