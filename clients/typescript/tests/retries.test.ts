@@ -380,16 +380,18 @@ for (const transport of ["grpc", "grpc-web"] as const) {
 
   test(`${transport}: a server that never answers costs the deadline, and the next call goes elsewhere`, { timeout: 60_000 }, async (t) => {
     const timers = freezeTimers(t);
+    const clock = new TestClock();
     const timeouts: (string | null)[] = [];
     const outlast: typeof hang = (request, context) => {
       timeouts.push(context.requestHeader.get("grpc-timeout"));
-      setImmediate(() => timers.advance(80));
+      // Advance the clock too. The client would otherwise have time left for a retry.
+      setImmediate(() => void clock.sleep(80).then(() => timers.advance(80)));
       return hang(request, context);
     };
     const good = puts(1n);
     await using first = await fake({ put: outlast }, transport);
     await using second = await fake({ ...good.handlers, get: outlast, stats: () => ({ node: "second" }) }, transport);
-    using client = new Client({ endpoints: [first.url, second.url], transport, timeoutMs: 60_000 });
+    using client = new TestClient({ endpoints: [first.url, second.url], transport, timeoutMs: 60_000 }, clock);
 
     const write = await failureOf(client.put("a", 1, { timeoutMs: 80 }));
     assert.deepEqual([write.kind, write.code, write.reason], ["outcome-unknown", "DEADLINE_EXCEEDED", ""]);
