@@ -7,6 +7,7 @@
 use futures::{Stream, StreamExt as _};
 use tonic::{Request, Status};
 
+use super::handlers::Handler;
 use super::{AdminApi, reject};
 use crate::access::{Caller, Grant, Permission, allow};
 use crate::api::middleware::admin_call::begin_change;
@@ -38,15 +39,6 @@ impl AdminApi {
         self.api.authorize(&call::caller(request.extensions()), need).map_err(reject)
     }
 
-    /// Authorizes a request whose body has arrived.
-    pub(super) fn check<T>(
-        &self,
-        request: &Request<T>,
-        need: Permission<'_>,
-    ) -> Result<(), Status> {
-        self.granted(request, need).map(drop)
-    }
-
     /// Authorizes each item of a response stream. tonic ends the stream at the first error.
     pub(super) fn while_authorized<T, S: Stream<Item = Result<T, Status>>>(
         &self,
@@ -57,26 +49,23 @@ impl AdminApi {
         let api = self.api.clone();
         items.map(move |item| api.authorize(&caller, need).map_err(reject).and(item))
     }
+}
 
+impl Handler<'_> {
     /// Authorizes a change of `target`, and registers it for the audit log.
-    pub(super) fn begin(&self, caller: &Caller, target: &str, changes: &str) -> Result<Grant> {
+    pub(super) fn begin(&self, target: &str, changes: &str) -> Result<Grant> {
         begin_change(target, changes);
-        self.api.authorize(caller, Permission::Admin)
+        self.admin.api.authorize(&self.caller, Permission::Admin)
     }
 
     /// Like [`Self::begin`], for a change that the meta group commits. Waits for the meta group
     /// before authorizing, because a node that cannot reach the meta group may have missed a
     /// revocation of the caller's permissions.
-    pub(super) async fn begin_cluster_change(
-        &self,
-        caller: &Caller,
-        target: &str,
-        changes: &str,
-    ) -> Result<()> {
-        self.begin(caller, target, changes).map(drop)?;
-        if caller.name().is_some() {
-            self.cluster().confirm_users().await?;
+    pub(super) async fn begin_cluster_change(&self, target: &str, changes: &str) -> Result<()> {
+        self.begin(target, changes).map(drop)?;
+        if self.caller.name().is_some() {
+            self.admin.cluster().confirm_users().await?;
         }
-        self.api.authorize(caller, Permission::Admin).map(drop)
+        self.admin.api.authorize(&self.caller, Permission::Admin).map(drop)
     }
 }

@@ -7,6 +7,7 @@ use tonic::Status;
 use uuid::Uuid;
 
 use super::cluster::UserMutation;
+use super::handlers::Handler;
 use super::{AdminApi, changes};
 use crate::access::{Caller, ChangeRecord, Document, Grant, Permission};
 use crate::api::kv::validate;
@@ -278,14 +279,15 @@ impl AdminApi {
         self.operations.agent.check_target().await?;
         self.api.authorize(caller, Permission::Admin).map(drop)
     }
+}
 
+impl Handler<'_> {
     /// Restores the users and the schedule, and then ends the restore of the keys. This is one call
     /// because the users must be in force before the keys are served, but may exclude the caller.
     /// Every step is idempotent, so a failed call can be repeated.
-    pub(super) async fn apply_metadata(
+    pub(super) async fn restore_metadata(
         &self,
         request: RestoreMetadataRequest,
-        caller: &Caller,
     ) -> Result<RestoreMetadataResponse> {
         let RestoreMetadataRequest { access, schedule, end, validate_only } = request;
         let parts = [
@@ -301,19 +303,19 @@ impl AdminApi {
         } else {
             changes::of_fields(None, &schedule)
         };
-        self.begin_cluster_change(caller, &target, &description).await?;
+        self.begin_cluster_change(&target, &description).await?;
         let users = access.map(|access| Document::from_backup(access.as_bytes())).transpose();
         let users =
             users.map_err(|why| Error::new(Reason::InvalidRequest, why).with("field", "access"))?;
         // Validate every part before the users change, because the caller may lose its access.
-        self.api.check_incarnations(users.as_ref())?;
+        self.admin.api.check_incarnations(users.as_ref())?;
         if let Some(end) = &end {
             check_last_version(end.last_version)?;
         }
         if let Some(schedule) = &schedule {
-            self.operations.agent.check_interval(schedule.every_seconds)?;
+            self.admin.operations.agent.check_interval(schedule.every_seconds)?;
         }
-        self.check_schedule(caller, schedule).await?;
+        self.admin.check_schedule(&self.caller, schedule).await?;
         let mut response = RestoreMetadataResponse::default();
         if validate_only {
             return Ok(response);
@@ -325,14 +327,15 @@ impl AdminApi {
                     Ok(true)
                 }))
             };
-            response.pending = self.api.change_users(caller, &target, replace).await?.pending;
+            response.pending =
+                self.admin.api.change_users(&self.caller, &target, replace).await?.pending;
         }
         if schedule.is_some() {
             let change = UpdateClusterSettingsRequest { backups: schedule, ..Default::default() };
-            self.cluster().change_settings(change).await?;
+            self.admin.cluster().change_settings(change).await?;
         }
         if let Some(end) = end {
-            end_restore(&self.operations.agent, end).await?;
+            end_restore(&self.admin.operations.agent, end).await?;
         }
         Ok(response)
     }

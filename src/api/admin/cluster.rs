@@ -1,6 +1,6 @@
 //! The interface for inspecting and changing a cluster from any of its nodes.
 //!
-//! The public API and the admin service access the cluster only through [`ClusterAdmin`].
+//! The public API and `AdminService` access the cluster only through [`ClusterAdmin`].
 //! [`crate::api::admin::member`] implements it for a node, and tests use a fake.
 
 use std::sync::Arc;
@@ -9,12 +9,13 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
 
+use super::member::Member;
 use crate::access::Document;
 use crate::cluster::{BackupPlan, Feature, TransitionError};
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::{
-    ClusterSettings, GetCheckResponse, GetClusterHealthResponse, ListNodesResponse, Shard,
-    SplitClusterRequest, SplitClusterResponse, StartCheckResponse, UpdateClusterSettingsRequest,
+    ClusterSettings, GetCheckResponse, ListNodesResponse, Shard, SplitClusterRequest,
+    SplitClusterResponse, StartCheckResponse, UpdateClusterSettingsRequest,
 };
 use crate::proto::v1::GetRingResponse;
 use crate::raft::types::NodeName;
@@ -22,9 +23,6 @@ use crate::types::ShardId;
 
 /// The error message of a [`ClusterAdmin`] that does not implement consistency checks.
 const NO_CHECKS: &str = "this server does not support consistency checks";
-
-/// The error message of a [`ClusterAdmin`] that does not implement cordons.
-const NO_CORDONS: &str = "this server does not support cordons";
 
 /// A requested cluster change. The future resolves once the change is committed, and the cluster
 /// then carries it out in the background.
@@ -160,28 +158,11 @@ pub trait ClusterAdmin: Send + Sync + 'static {
         refused("this server does not support splits")
     }
 
-    /// Cancels a running split. Returns false if none is running.
+    /// Returns the local member, which the maintenance service uses directly so that this trait
+    /// does not grow with each RPC.
     #[doc(hidden)]
-    fn cancel_split(&self) -> ClusterFuture<bool> {
-        refused("this server does not support splits")
-    }
-
-    /// Returns this node's view of the health of all members.
-    #[doc(hidden)]
-    fn cluster_health(&self) -> GetClusterHealthResponse {
-        GetClusterHealthResponse::default()
-    }
-
-    /// Puts `node` into maintenance mode.
-    #[doc(hidden)]
-    fn cordon(&self, _node: NodeName) -> ClusterFuture<()> {
-        refused(NO_CORDONS)
-    }
-
-    /// Ends the maintenance mode of `node`.
-    #[doc(hidden)]
-    fn uncordon(&self, _node: NodeName) -> ClusterFuture<()> {
-        refused(NO_CORDONS)
+    fn as_member(&self) -> Option<&Member> {
+        None
     }
 
     /// Estimates how many keys a running split has copied.

@@ -1,114 +1,93 @@
 //! The maintenance service: node health, cordons, split cancellation and bulk lease revocation.
 
-use tonic::{Request, Response};
-
-use super::{AdminApi, CLUSTER, answer, split_caller};
-use crate::access::Permission::Observe;
+use super::handlers::Handler;
+use super::member::Member;
+use super::{AdminApi, CLUSTER};
 use crate::api::call::Call;
-use crate::api::grpc::Reply;
 use crate::api::kv::validate;
 use crate::api::middleware::admin_call::describe_change;
-use crate::cluster::{ClusterState, Feature, NodeName};
-use crate::error::{Error, Reason};
-use crate::node::Node;
-use crate::proto::admin::maintenance_service_server::MaintenanceService;
+use crate::cluster::{Feature, NodeName};
+use crate::error::{Error, Reason, Result};
 use crate::proto::admin::{
     CancelSplitRequest, CancelSplitResponse, CordonNodeRequest, CordonNodeResponse,
-    GetClusterHealthRequest, GetClusterHealthResponse, NodeHealth, RevokeLeasesRequest,
-    RevokeLeasesResponse, UncordonNodeRequest, UncordonNodeResponse,
+    GetClusterHealthResponse, NodeHealth, RevokeLeasesRequest, RevokeLeasesResponse,
+    UncordonNodeRequest, UncordonNodeResponse,
 };
 
-#[tonic::async_trait]
-impl MaintenanceService for AdminApi {
-    async fn get_cluster_health(
+impl Handler<'_> {
+    pub(super) async fn cordon_node(
         &self,
-        request: Request<GetClusterHealthRequest>,
-    ) -> Reply<GetClusterHealthResponse> {
-        self.check(&request, Observe)?;
-        Ok(Response::new(self.cluster().cluster_health()))
+        request: CordonNodeRequest,
+    ) -> Result<CordonNodeResponse> {
+        self.begin_cluster_change(&request.id, "").await?;
+        self.member("cordons")?.cordon(validate::node("id", request.id)?).await?;
+        Ok(CordonNodeResponse::default())
     }
 
-    async fn cordon_node(&self, request: Request<CordonNodeRequest>) -> Reply<CordonNodeResponse> {
-        let (CordonNodeRequest { id, .. }, caller) = split_caller(request);
-        let done = async {
-            self.begin_cluster_change(&caller, &id, "").await?;
-            self.cluster().cordon(validate::node("id", id)?).await?;
-            Ok(CordonNodeResponse::default())
-        };
-        answer(done.await)
+    pub(super) async fn uncordon_node(
+        &self,
+        request: UncordonNodeRequest,
+    ) -> Result<UncordonNodeResponse> {
+        self.begin_cluster_change(&request.id, "").await?;
+        self.member("cordons")?.uncordon(validate::node("id", request.id)?).await?;
+        Ok(UncordonNodeResponse::default())
     }
 
-    async fn uncordon_node(
-        &self,
-        request: Request<UncordonNodeRequest>,
-    ) -> Reply<UncordonNodeResponse> {
-        let (UncordonNodeRequest { id, .. }, caller) = split_caller(request);
-        let done = async {
-            self.begin_cluster_change(&caller, &id, "").await?;
-            self.cluster().uncordon(validate::node("id", id)?).await?;
-            Ok(UncordonNodeResponse::default())
-        };
-        answer(done.await)
+    pub(super) async fn cancel_split(&self, _: CancelSplitRequest) -> Result<CancelSplitResponse> {
+        self.begin_cluster_change(CLUSTER, "").await?;
+
+        let mut response = CancelSplitResponse::default();
+        response.cancelled = self.member("splits")?.node()?.cancel_split().await?;
+        describe_change(format!("cancelled {}", response.cancelled));
+        Ok(response)
     }
 
-    async fn cancel_split(
+    pub(super) async fn revoke_leases(
         &self,
-        request: Request<CancelSplitRequest>,
-    ) -> Reply<CancelSplitResponse> {
-        let (_, caller) = split_caller(request);
-        let done = async {
-            self.begin_cluster_change(&caller, CLUSTER, "").await?;
+        request: RevokeLeasesRequest,
+    ) -> Result<RevokeLeasesResponse> {
+        let RevokeLeasesRequest { owner, dry_run, page_token, .. } = request;
+        let target = owner.as_deref().unwrap_or_default();
+        let granted = self.begin(target, &format!("dry_run {dry_run}"))?;
+        let owner = owner.ok_or_else(|| {
+            let message = "owner is missing; name the user whose leases to revoke";
+            Error::new(Reason::InvalidRequest, message).with("field", "owner")
+        })?;
+        let from = validate::lease_page_token(&page_token)?;
+        self.admin.api.check_serving()?;
+        self.admin.cluster().check_feature(Feature::Leases)?;
 
-            let mut response = CancelSplitResponse::default();
-            response.cancelled = self.cluster().cancel_split().await?;
-            describe_change(format!("cancelled {}", response.cancelled));
-            Ok(response)
-        };
-        answer(done.await)
+        let deadline =
+            Call::new(self.caller.clone(), &self.headers, self.admin.api.limits()).deadline;
+        let router = self.admin.api.router(granted);
+        let page = router.revoke_leases_of(&owner, from, dry_run, deadline).await?;
+        describe_change(format!("dry_run {dry_run}, leases {}", page.leases));
+
+        let mut response = RevokeLeasesResponse::default();
+        response.leases = page.leases;
+        response.next_page_token = page.next.map(|id| id.to_string()).unwrap_or_default();
+        Ok(response)
     }
 
-    async fn revoke_leases(
-        &self,
-        request: Request<RevokeLeasesRequest>,
-    ) -> Reply<RevokeLeasesResponse> {
-        let headers = request.metadata().clone().into_headers();
-        let (RevokeLeasesRequest { owner, dry_run, page_token, .. }, caller) =
-            split_caller(request);
-        let done = async {
-            let target = owner.as_deref().unwrap_or_default();
-            let granted = self.begin(&caller, target, &format!("dry_run {dry_run}"))?;
-            let owner = owner.ok_or_else(|| {
-                let message = "owner is missing; name the user whose leases to revoke";
-                Error::new(Reason::InvalidRequest, message).with("field", "owner")
-            })?;
-            let from = validate::lease_page_token(&page_token)?;
-            self.api.check_serving()?;
-            self.cluster().check_feature(Feature::Leases)?;
-
-            let deadline = Call::new(caller, &headers, self.api.limits()).deadline;
-            let router = self.api.router(granted);
-            let page = router.revoke_leases_of(&owner, from, dry_run, deadline).await?;
-            describe_change(format!("dry_run {dry_run}, leases {}", page.leases));
-
-            let mut response = RevokeLeasesResponse::default();
-            response.leases = page.leases;
-            response.next_page_token = page.next.map(|id| id.to_string()).unwrap_or_default();
-            Ok(response)
-        };
-        answer(done.await)
+    /// Returns the local cluster member, without which the server does not support `feature`.
+    fn member(&self, feature: &str) -> Result<&Member> {
+        self.admin.cluster().as_member().ok_or_else(|| {
+            let message = format!("this server does not support {feature}");
+            Error::new(Reason::FailedPrecondition, message)
+        })
     }
 }
 
-/// Returns the health of all members as `node` sees it. Reads only memory.
-pub(super) fn cluster_health(
-    node: &Node,
-    state: &ClusterState,
-    is_up: impl Fn(&NodeName) -> bool,
-) -> GetClusterHealthResponse {
+/// Returns the health of all members as this node sees it, once it has joined. Reads only memory.
+pub(super) fn cluster_health(admin: &AdminApi) -> Option<GetClusterHealthResponse> {
+    let member = admin.cluster().as_member()?;
+    let node = member.node().ok()?;
+    let state = member.state().ok()?;
+
     let describe = |name: &NodeName| {
         let mut health = NodeHealth::default();
         health.id.clone_from(&name.0);
-        health.reachable = is_up(name);
+        health.reachable = member.is_up(name);
         health.cordoned = state.is_cordoned(name);
 
         let Some(report) = node.health_of(name) else { return health };
@@ -128,5 +107,5 @@ pub(super) fn cluster_health(
     if let Some(reason) = state.split_cancellation().filter(|_| state.awaits_split()) {
         reason.clone_into(&mut response.split_cancellation);
     }
-    response
+    Some(response)
 }

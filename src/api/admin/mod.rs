@@ -2,7 +2,8 @@
 //! control. It also has no-op echo RPCs, which the load generator uses to measure transport
 //! overhead.
 //!
-//! * `service`: the gRPC handlers, which validate requests and call the other modules.
+//! * `service`: the table of RPCs, from which `table` generates adapters and permissions.
+//! * `handlers`: validates and audits changes, and calls the other modules.
 //! * `authorize`: checks the caller when a call is about to run.
 //! * `changes`: describes changes for the audit log.
 //! * `cluster`: the [`ClusterAdmin`] trait, through which all cluster operations go.
@@ -23,6 +24,7 @@ pub(super) mod backups;
 mod changes;
 pub(super) mod cluster;
 mod disk_reads;
+mod handlers;
 pub(super) mod inspect;
 mod maintenance;
 pub(super) mod member;
@@ -30,22 +32,21 @@ pub(super) mod observe;
 mod overview;
 mod preconditions;
 mod reused_names;
-mod service;
+pub(super) mod service;
 pub(super) mod slow;
 mod split;
+mod table;
 pub(super) mod users;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use self::cluster::ClusterAdmin;
-use super::grpc::Reply;
-use super::{Api, Observer, call, status};
-use crate::access::Caller;
+use super::{Api, Observer, status};
 use crate::backup::Agent;
-use crate::error::{Error, Result};
+use crate::error::Error;
 use crate::proto::admin::ConfigValue;
 use crate::telemetry::Health;
 
@@ -93,16 +94,6 @@ impl AdminApi {
     fn node_id(&self) -> &str {
         &self.api.0.node.id
     }
-}
-
-/// Splits a request into its message and its caller.
-fn split_caller<T>(request: Request<T>) -> (T, Caller) {
-    let caller = call::caller(request.extensions());
-    (request.into_inner(), caller)
-}
-
-fn answer<T>(result: Result<T>) -> Reply<T> {
-    result.map(Response::new).map_err(reject)
 }
 
 fn reject(error: Error) -> Status {

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use super::maintenance::cluster_health;
 use super::member::SPLITTING;
 use super::{AdminApi, Operations};
 use crate::access::Grant;
@@ -48,7 +49,7 @@ impl AdminApi {
     /// queries them, because operators wait for the cordoned node's count to reach zero.
     pub(super) async fn nodes(&self, granted: Grant) -> ListNodesResponse {
         let mut listing = self.cluster().nodes();
-        if self.cluster().cluster_health().nodes.iter().any(|node| node.cordoned)
+        if cluster_health(self).unwrap_or_default().nodes.iter().any(|node| node.cordoned)
             && let Ok(ListShardsResponse { shards }) = self.shards(granted).await
         {
             for node in &mut listing.nodes {

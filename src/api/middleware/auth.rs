@@ -37,6 +37,7 @@ use tonic::body::Body;
 use tower::{Layer, Service};
 
 use crate::access::{Access, CallPermit, Caller, Connection, Permission, allow};
+use crate::api::admin::service::permission_of;
 use crate::api::middleware::admin_call::{AdminCall, AdminFuture};
 use crate::api::middleware::admission::{SESSION, refused};
 use crate::api::middleware::audit::{Audit, AuditedCall, admin_method, denial_of, refused_key};
@@ -71,12 +72,9 @@ impl RequiredRole {
             };
         }
         if let Some(method) = admin_method(path) {
-            return match method {
-                "Echo" | "EchoStream" | "WhoAmI" => Self::Known,
-                "Status" | "Observe" | "ListNodes" | "ListShards" | "GetClusterSettings"
-                | "GetCheck" | "GetMetricsHistory" | "InspectNode" | "GetClusterHealth" => {
-                    Self::Observe
-                }
+            return match permission_of(method) {
+                Permission::Known => Self::Known,
+                Permission::Observe => Self::Observe,
                 _ => Self::Admin,
             };
         }

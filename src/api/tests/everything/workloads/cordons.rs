@@ -4,7 +4,6 @@
 use super::super::Check;
 use super::super::client::Client;
 use super::{Profile, Step, Workload};
-use crate::api::ClusterAdmin as _;
 use crate::cluster::NodeName;
 
 pub(super) struct Cordons {

@@ -1,0 +1,54 @@
+//! Converts the cluster-wide settings between the API and the cluster state.
+
+use crate::cluster::{ClusterState, RetentionPolicy, TransitionError};
+use crate::proto::admin::{BackupSchedule, ClusterSettings, UpdateClusterSettingsRequest};
+
+/// Applies the settings that are set in `change`, and returns the resulting settings.
+pub(super) fn update(
+    state: &mut ClusterState,
+    change: &UpdateClusterSettingsRequest,
+) -> Result<ClusterSettings, TransitionError> {
+    let mut settings = state.settings.clone();
+    if let Some(replicas) = change.replication_factor {
+        settings.replication_factor = replicas;
+    }
+    if let Some(seconds) = change.replace_after_seconds {
+        settings.replace_after_seconds = seconds.into();
+    }
+    if let Some(moves) = change.moves_max {
+        settings.moves_max = moves;
+    }
+    if let Some(by_hand) = change.upgrade_by_hand {
+        settings.upgrade_by_hand = by_hand;
+    }
+    state.set(settings)?;
+
+    if let Some(backups) = &change.backups {
+        let keep = RetentionPolicy {
+            last: backups.keep_last,
+            hourly: backups.keep_hourly,
+            daily: backups.keep_daily,
+            weekly: backups.keep_weekly,
+        };
+        state.schedule_backups(backups.every_seconds, keep)?;
+    }
+    Ok(describe(state))
+}
+
+pub(super) fn describe(state: &ClusterState) -> ClusterSettings {
+    let settings = &state.settings;
+    let backups = state.backups.as_ref().map(|backups| BackupSchedule {
+        every_seconds: backups.every_seconds,
+        keep_last: backups.keep.last,
+        keep_hourly: backups.keep.hourly,
+        keep_daily: backups.keep.daily,
+        keep_weekly: backups.keep.weekly,
+    });
+    ClusterSettings {
+        replication_factor: settings.replication_factor,
+        replace_after_seconds: u32::try_from(settings.replace_after_seconds).unwrap_or(u32::MAX),
+        moves_max: settings.moves_max,
+        upgrade_by_hand: settings.upgrade_by_hand,
+        backups,
+    }
+}
