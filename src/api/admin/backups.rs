@@ -8,14 +8,14 @@ use uuid::Uuid;
 
 use super::cluster::UserMutation;
 use super::handlers::Handler;
-use super::{AdminApi, changes};
+use super::{AdminApi, CLUSTER, changes};
 use crate::access::{Caller, ChangeRecord, Document, Grant, Permission};
 use crate::api::kv::validate;
 use crate::api::status;
 use crate::backup::{
     Agent, FilePart, LoadRow, PART_BYTES, ShardCheckpoint, create_copy, key_group_rule,
 };
-use crate::cluster::NodeName;
+use crate::cluster::{Feature, NodeName};
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::loaded_row::Value as LoadedValue;
 use crate::proto::admin::{
@@ -53,30 +53,6 @@ fn key_groups(agent: &Agent, is_supported: bool) -> Result<Option<KeyGroupRule>>
         return Err(Error::new(Reason::FailedPrecondition, message));
     }
     Ok(rule.map(key_group_rule::encode))
-}
-
-pub(in crate::api) async fn begin(
-    agent: &Agent,
-    request: BeginBackupRequest,
-    engine: &str,
-    users: &Document,
-) -> Result<BeginBackupResponse> {
-    // Check before and after, because the split may end in between.
-    key_groups(agent, request.supports_key_groups)?;
-    let cut = agent.cut().await?;
-    let key_groups =
-        key_groups(agent, request.supports_key_groups)?.filter(|_| cut.shards.len() > 1);
-    let access = Some(users).filter(|users| **users != Document::default());
-    Ok(BeginBackupResponse {
-        run: cut.run.to_string(),
-        cluster: cut.cluster.to_string(),
-        engine: engine.to_owned(),
-        consistent: cut.consistent,
-        key_groups,
-        has_leases: agent.may_have_leases().await,
-        access: access.map(Document::to_json).unwrap_or_default(),
-        shards: cut.shards.into_iter().map(shard).collect(),
-    })
 }
 
 #[expect(clippy::cast_precision_loss, reason = "the API documents precision up to 2^53")]
@@ -141,22 +117,6 @@ pub(in crate::api) async fn end(agent: &Agent, request: EndBackupRequest) -> Res
     let nodes: Vec<NodeName> = nodes.collect::<Result<_>>()?;
     agent.end(run(&request.run)?, nodes).await;
     Ok(())
-}
-
-pub(in crate::api) async fn begin_restore(
-    agent: &Agent,
-    request: BeginRestoreRequest,
-) -> Result<BeginRestoreResponse> {
-    // Check before and after, because the split may end in between.
-    key_groups(agent, request.supports_key_groups)?;
-    let loading = agent.begin_load(request.fingerprint).await?;
-    let key_groups = key_groups(agent, request.supports_key_groups)?;
-    let slice = |parts: Option<u64>| RestoredSlice {
-        next: parts.unwrap_or_default(),
-        done: parts.is_none(),
-    };
-    let slices = loading.parts.into_iter().map(slice).collect();
-    Ok(BeginRestoreResponse { run: loading.run, slices, key_groups })
 }
 
 pub(in crate::api) async fn load(agent: &Agent, request: LoadRowsRequest) -> Result<()> {
@@ -282,6 +242,56 @@ impl AdminApi {
 }
 
 impl Handler<'_> {
+    pub(super) async fn begin_backup(
+        &self,
+        request: BeginBackupRequest,
+    ) -> Result<BeginBackupResponse> {
+        self.begin(CLUSTER, "").map(drop)?;
+        self.admin.api.check_serving()?;
+        let users = self.admin.cluster().users()?;
+        let agent = &self.admin.operations.agent;
+
+        // Check before and after, because the split may end in between.
+        key_groups(agent, request.supports_key_groups)?;
+        let cut = agent.cut().await?;
+        let key_groups =
+            key_groups(agent, request.supports_key_groups)?.filter(|_| cut.shards.len() > 1);
+
+        let access = Some(&*users).filter(|users| **users != Document::default());
+        Ok(BeginBackupResponse {
+            run: cut.run.to_string(),
+            cluster: cut.cluster.to_string(),
+            engine: self.admin.api.0.node.environment.kind().to_owned(),
+            consistent: cut.consistent,
+            key_groups,
+            has_leases: agent.may_have_leases().await,
+            access: access.map(Document::to_json).unwrap_or_default(),
+            shards: cut.shards.into_iter().map(shard).collect(),
+        })
+    }
+
+    pub(super) async fn begin_restore(
+        &self,
+        request: BeginRestoreRequest,
+    ) -> Result<BeginRestoreResponse> {
+        self.begin(CLUSTER, &format!("fingerprint {}", request.fingerprint)).map(drop)?;
+        self.admin.api.check_serving()?;
+        self.admin.cluster().check_feature(Feature::Restores)?;
+        let agent = &self.admin.operations.agent;
+
+        // Check before and after, because the split may end in between.
+        key_groups(agent, request.supports_key_groups)?;
+        let loading = agent.begin_load(request.fingerprint).await?;
+        let key_groups = key_groups(agent, request.supports_key_groups)?;
+
+        let slice = |parts: Option<u64>| RestoredSlice {
+            next: parts.unwrap_or_default(),
+            done: parts.is_none(),
+        };
+        let slices = loading.parts.into_iter().map(slice).collect();
+        Ok(BeginRestoreResponse { run: loading.run, slices, key_groups })
+    }
+
     /// Restores the users and the schedule, and then ends the restore of the keys. This is one call
     /// because the users must be in force before the keys are served, but may exclude the caller.
     /// Every step is idempotent, so a failed call can be repeated.

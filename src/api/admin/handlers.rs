@@ -12,8 +12,7 @@ use crate::api::middleware::admin_call::describe_change;
 use crate::cluster::Feature;
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::{
-    AddNodeRequest, AddNodeResponse, AddTokenRequest, AddTokenResponse, BeginBackupRequest,
-    BeginBackupResponse, BeginRestoreRequest, BeginRestoreResponse, CompactRequest,
+    AddNodeRequest, AddNodeResponse, AddTokenRequest, AddTokenResponse, CompactRequest,
     CompactResponse, CreateBackupRequest, CreateBackupResponse, DeleteRoleRequest,
     DeleteRoleResponse, DeleteTokenRequest, DeleteTokenResponse, DeleteUserRequest,
     DeleteUserResponse, DrainNodeRequest, DrainNodeResponse, EndRestoreRequest, EndRestoreResponse,
@@ -170,28 +169,6 @@ impl<'a> Handler<'a> {
             describe_change("none; a backup is already running".to_owned());
         }
         Ok(response)
-    }
-
-    pub(super) async fn begin_backup(
-        &self,
-        request: BeginBackupRequest,
-    ) -> Result<BeginBackupResponse> {
-        self.begin(CLUSTER, "").map(drop)?;
-        self.admin.api.check_serving()?;
-
-        let engine = self.admin.api.0.node.environment.kind();
-        let users = self.admin.cluster().users()?;
-        backups::begin(&self.admin.operations.agent, request, engine, &users).await
-    }
-
-    pub(super) async fn begin_restore(
-        &self,
-        request: BeginRestoreRequest,
-    ) -> Result<BeginRestoreResponse> {
-        self.begin(CLUSTER, &format!("fingerprint {}", request.fingerprint)).map(drop)?;
-        self.admin.api.check_serving()?;
-        self.admin.cluster().check_feature(Feature::Restores)?;
-        backups::begin_restore(&self.admin.operations.agent, request).await
     }
 
     pub(super) async fn end_restore(
