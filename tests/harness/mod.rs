@@ -14,10 +14,14 @@ pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_kvstore");
 /// How long a test waits for an expected event before it reports a hang.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns a command for the binary under test, with an empty environment.
+/// The `KVSTORE_TIMEOUT` of commands. It equals the default timeout of a call, but setting it
+/// disables the default connect timeout of one second, which a busy machine can exceed.
+pub(crate) const CLI_TIMEOUT: &str = "5s";
+
+/// Returns a command for the binary under test, with only [`CLI_TIMEOUT`] in its environment.
 pub(crate) fn program() -> Command {
     let mut command = Command::new(PROGRAM);
-    command.env_clear();
+    command.env_clear().env("KVSTORE_TIMEOUT", CLI_TIMEOUT);
     command
 }
 

@@ -128,7 +128,9 @@ fn unreachable_endpoint_is_reported_within_seconds() {
     for args in [&["get", "k"][..], &["put", "k", "1"], &["scan"], &["batch"], &["compact"]] {
         let begun = Instant::now();
         let input = b"{\"key\":\"k\",\"value\":1}";
-        let said = run(program().args(args).args(["--endpoint", &address]), input).failed(1);
+        let mut command = program();
+        command.env_remove("KVSTORE_TIMEOUT").args(args).args(["--endpoint", &address]);
+        let said = run(&mut command, input).failed(1);
         assert!(said.starts_with("kvstore: UNAVAILABLE: "), "{args:?}: {said}");
         let hint = "is a node running? start one with kvstore serve\n";
         assert!(said.contains("cannot connect to") && said.ends_with(hint), "{args:?}: {said}");

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::PROGRAM;
+use crate::harness::{CLI_TIMEOUT, PROGRAM};
 use crate::server::signals::wait_for;
 use crate::support::cli::{kvstore, program};
 use crate::support::node::{TestNode, get, put};
@@ -19,6 +19,7 @@ fn on_terminal(arguments: &str, prepare: impl FnOnce(&mut Command)) -> Child {
     let mut script = Command::new("script");
     script.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
     script.env_clear().env("SHELL", "/bin/sh").env("TERM", "xterm");
+    script.env("KVSTORE_TIMEOUT", CLI_TIMEOUT);
     script.stdin(Stdio::piped()).stdout(Stdio::piped());
     prepare(&mut script);
     script.spawn().expect("the terminal tests need `script`; install util-linux")
