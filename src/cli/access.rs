@@ -426,7 +426,7 @@ async fn list_tokens(look: &InspectArgs, output: &mut Output) -> Result<()> {
     let tokens = look.connection.client().get_access(GetAccessRequest {}).await?.tokens;
     if look.form.is_json() {
         return tokens.iter().try_for_each(|token| {
-            let ends = Some(token.ends_ms).filter(|ends| *ends > 0).and_then(time);
+            let ends = time(token.ends_ms);
             output.json(&json!({ "id": token.id, "user": token.user, "ends": ends }))
         });
     }

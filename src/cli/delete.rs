@@ -1,13 +1,13 @@
 //! `delete` removes one key, several keys, or all keys of a range.
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _};
 
 use futures::{StreamExt as _, stream};
 use serde_json::json;
 
 use super::args::{Connection, OutputArgs};
 use super::error::{Error, Result};
-use super::output::{Output, count};
+use super::output::{Output, count, is_confirmed};
 use crate::net::Client;
 use crate::proto::v1::{DeleteRangeRequest, DeleteRequest, ScanRequest};
 
@@ -152,16 +152,7 @@ async fn confirm(client: &Client, range: &DeleteRangeRequest) -> Result<()> {
     while scan.next().await?.is_some() {
         keys += 1;
     }
-    if keys == 0 {
-        return Ok(());
-    }
-    let _ = write!(io::stderr(), "delete {}{which}? [y/N] ", count(keys, "key", "keys"));
-    let mut answer = String::new();
-    let read = io::stdin().read_line(&mut answer);
-    read.map_err(|error| {
-        Error::Failed(format!("cannot read the confirmation from standard input: {error}"))
-    })?;
-    if matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes") {
+    if keys == 0 || is_confirmed(&format!("delete {}{which}?", count(keys, "key", "keys")))? {
         return Ok(());
     }
     Err(Error::Failed("nothing was deleted".to_owned()))

@@ -86,10 +86,7 @@ impl Put {
 
 /// Prints a key's version after a write.
 pub(super) fn print_version(version: u64, form: &OutputArgs, output: &mut Output) -> Result<()> {
-    if form.is_json() {
-        return output.json(&json!({ "version": version }));
-    }
-    output.line(&format!("version {version}"))
+    form.done(output, &format!("version {version}"), &json!({ "version": version }))
 }
 
 /// Replaces the API-oriented advice in an `INVALID_JSON` error with advice for the command line.

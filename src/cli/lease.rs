@@ -90,7 +90,7 @@ impl Command {
             Self::Grant { ttl, request_id, form, connection } => {
                 let request = GrantLeaseRequest { ttl, request_id };
                 let id = connection.client().grant_lease(request).await?.id.to_string();
-                if form.is_json() { output.json(&json!({ "id": id })) } else { output.line(&id) }
+                form.done(output, &id, &json!({ "id": id }))
             }
             Self::Renew { ids, form, connection } => {
                 renew(&connection.client(), ids, &form, output).await
@@ -113,10 +113,8 @@ impl Command {
             Self::Revoke { id: Some(id), form, connection, .. } => {
                 let revoked =
                     connection.client().revoke_lease(RevokeLeaseRequest { id }).await?.revoked;
-                if form.is_json() {
-                    return output.json(&json!({ "revoked": revoked }));
-                }
-                output.line(if revoked { "revoked" } else { "was absent" })
+                let text = if revoked { "revoked" } else { "was absent" };
+                form.done(output, text, &json!({ "revoked": revoked }))
             }
             Self::Show { id, form, connection } => {
                 show(&connection.client(), id, &form, output).await

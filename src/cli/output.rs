@@ -95,6 +95,16 @@ pub(super) fn print_message(message: &str) {
     }
 }
 
+/// Asks a question on standard error, and returns true if the user answers yes.
+pub(super) fn is_confirmed(question: &str) -> Result<bool> {
+    let _ = write!(io::stderr(), "{question} [y/N] ");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).map_err(|error| {
+        Error::Failed(format!("cannot read the confirmation from standard input: {error}"))
+    })?;
+    Ok(matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes"))
+}
+
 fn failed(error: &io::Error) -> Error {
     if error.kind() == io::ErrorKind::BrokenPipe {
         return Error::ClosedPipe;
@@ -205,7 +215,8 @@ impl Item {
     }
 }
 
-fn quoted(text: &str) -> String {
+/// Returns `text` as a JSON string.
+pub(super) fn quoted(text: &str) -> String {
     Value::from(text).to_string()
 }
 

@@ -304,9 +304,6 @@ impl Count {
             warn_of_other_types(&client, query).await;
         }
 
-        if self.form.is_json() {
-            return output.json(&json!({ "count": count }));
-        }
-        output.line(&count.to_string())
+        self.form.done(output, &count.to_string(), &json!({ "count": count }))
     }
 }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::admin::{InspectArgs, cluster_health};
 use super::error::{Error, Result};
-use super::output::{Output, to_count};
+use super::output::{Output, is_confirmed, to_count};
 use crate::api::SPLITTING;
 use crate::backup::key_group_rule;
 use crate::cluster::{KeyGroups, ShardLayout};
@@ -116,12 +116,7 @@ fn confirm(layout: ShardLayout) -> Result<()> {
         let message = "a split cannot be undone and needs confirmation, but there is no terminal: review it with --dry-run, then add --yes";
         return Err(Error::Usage(message.to_owned()));
     }
-    let _ = write!(io::stderr(), "{}\nsplit the cluster? [y/N] ", describe(layout));
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer).map_err(|error| {
-        Error::Failed(format!("cannot read the confirmation from standard input: {error}"))
-    })?;
-    if matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes") {
+    if is_confirmed(&format!("{}\nsplit the cluster?", describe(layout)))? {
         return Ok(());
     }
     Err(Error::Failed("the split was not started".to_owned()))

@@ -9,6 +9,7 @@ use serde_json::value::RawValue;
 
 use super::entry::InvalidEntry;
 use super::hints;
+pub(super) use crate::cli::output::quoted;
 
 /// The names and JSON texts of an object's fields, in input order.
 #[derive(Default)]
@@ -84,11 +85,6 @@ impl<'a> Visitor<'a> for Fields<'a> {
         }
         Ok(self)
     }
-}
-
-/// Returns `text` as a JSON string.
-pub(super) fn quoted(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
 }
 
 /// True if `text` is a JSON number within the range of a double. Many JSON parsers reject larger
