@@ -68,36 +68,17 @@ pub(crate) use self::stream::Stream;
 pub use self::watch::Watch;
 #[doc(hidden)]
 pub use crate::endpoint::connect;
+use crate::proto;
 use crate::proto::admin::admin_service_client::AdminServiceClient;
 use crate::proto::admin::maintenance_service_client::MaintenanceServiceClient;
 use crate::proto::admin::{
-    AddNodeRequest, AddNodeResponse, AddTokenRequest, AddTokenResponse, BackupSchedule,
-    BeginBackupRequest, BeginBackupResponse, BeginRestoreRequest, BeginRestoreResponse,
-    CancelSplitRequest, CancelSplitResponse, CompactRequest, CompactResponse, CordonNodeRequest,
-    CordonNodeResponse, CreateBackupRequest, CreateBackupResponse, DeleteRoleRequest,
-    DeleteRoleResponse, DeleteTokenRequest, DeleteTokenResponse, DeleteUserRequest,
-    DeleteUserResponse, DrainNodeRequest, DrainNodeResponse, EndBackupRequest, EndBackupResponse,
-    EndRestoreRequest, EndRestoreResponse, FinishUpgradeRequest, FinishUpgradeResponse,
-    FlushRequest, FlushResponse, GetAccessRequest, GetAccessResponse, GetCheckRequest,
-    GetCheckResponse, GetClusterHealthRequest, GetClusterHealthResponse, GetClusterSettingsRequest,
-    GetClusterSettingsResponse, GetConfigRequest, GetConfigResponse, ListNodesRequest,
-    ListNodesResponse, ListShardsRequest, ListShardsResponse, ListSlowRequest, ListSlowResponse,
-    LoadRequestIdsRequest, LoadRequestIdsResponse, LoadRowsRequest, LoadRowsResponse,
-    MoveLeaderRequest, MoveLeaderResponse, ObserveRequest, ObserveResponse, ReadBackupRequest,
-    RemoveNodeRequest, RemoveNodeResponse, RenewNodeRequest, RenewNodeResponse, ReplaceNodeRequest,
-    ReplaceNodeResponse, RestoreMetadataRequest, RestoreMetadataResponse, RevokeLeasesRequest,
-    RevokeLeasesResponse, SetRoleRequest, SetRoleResponse, SetUserRequest, SetUserResponse,
-    SplitClusterRequest, SplitClusterResponse, StartCheckRequest, StartCheckResponse,
-    StatusRequest, StatusResponse, UncordonNodeRequest, UncordonNodeResponse,
-    UpdateClusterSettingsRequest, UpdateClusterSettingsResponse, VerifyBackupFileRequest,
-    VerifyBackupFileResponse, WhoAmIRequest, WhoAmIResponse,
+    BackupSchedule, ReadBackupRequest, UpdateClusterSettingsRequest, UpdateClusterSettingsResponse,
 };
 use crate::proto::v1::kv_service_client::KvServiceClient;
 use crate::proto::v1::{
     BatchGetRequest, BatchGetResponse, BatchPutRequest, BatchPutResponse, DeleteRequest,
     DeleteResponse, GetRequest, GetResponse, GetRingRequest, GetRingResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, ScanRequest, StatsRequest, StatsResponse, TxnRequest,
-    TxnResponse, WatchRequest,
+    PutResponse, RangeRequest, RangeResponse, ScanRequest, TxnRequest, TxnResponse, WatchRequest,
 };
 use crate::tls::SecuritySource;
 
@@ -136,12 +117,15 @@ struct Shared {
     closed: CancellationToken,
 }
 
-/// Defines the client methods for unary RPCs.
+/// Defines the client methods for unary RPCs whose messages are in the given module of [`proto`].
 macro_rules! unary {
-    ($($(#[$doc:meta])* $name:ident: $service:ident($request:ty) -> $response:ty, $policy:ident;)+) => {
+    (in $module:ident; $($(#[$doc:meta])* $name:ident: $service:ident($request:ident) -> $response:ident, $policy:ident;)+) => {
         $(
             $(#[$doc])*
-            pub fn $name(&self, request: $request) -> BoxFuture<'_, Result<$response, Failure>> {
+            pub fn $name(
+                &self,
+                request: proto::$module::$request,
+            ) -> BoxFuture<'_, Result<proto::$module::$response, Failure>> {
                 // The future is boxed so that the RPC is compiled once, instead of once per CLI
                 // command that uses it.
                 Box::pin(async move {
@@ -297,8 +281,13 @@ impl Client {
     }
 
     unary! {
+        in v1;
         /// Returns the statistics of the responding node.
         stats: kv(StatsRequest) -> StatsResponse, read;
+    }
+
+    unary! {
+        in admin;
         /// Returns the status of the responding node. Not retried.
         status: admin(StatusRequest) -> StatusResponse, once;
         /// Returns the cluster's alarms and the current metrics of each node.
