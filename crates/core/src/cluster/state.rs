@@ -53,6 +53,7 @@ mod backups;
 mod checks;
 mod cordons;
 mod meta_voters;
+mod moves;
 mod renewed;
 mod split_cancellation;
 mod split_plan;
@@ -89,11 +90,6 @@ pub const NODES_MAX: usize = 1_024;
 /// Maximum number of voters in the meta group. Five voters are still fast, and tolerate two
 /// failures.
 const META_VOTERS_MAX: usize = 5;
-
-/// Maximum number of replicas that a node receives concurrently. A limit of two would make
-/// rebalancing faster, but client calls would slow down as much as rebalancing speeds up
-/// (`benches/README.md`).
-const ARRIVING_MAX: usize = 1;
 
 /// A replica's Raft node id.
 pub type ReplicaNumber = u64;
@@ -483,132 +479,6 @@ impl ClusterState {
         self.members.iter().filter(holds).map(|(name, _)| name)
     }
 
-    /// Begins the split if the cluster has outgrown its initial shard, without a grace period, and
-    /// then plans replica moves. `reached` lists the reachable nodes, and moves to the nodes in
-    /// `gone` are cancelled. Returns true if the state changed.
-    pub fn plan(&mut self, reached: &BTreeSet<NodeName>, gone: &BTreeSet<NodeName>) -> bool {
-        let has_begun = self.split_automatically(SplitPreference::default(), reached);
-        self.plan_moves(reached, gone) || has_begun
-    }
-
-    /// Starts the membership changes that move shards toward their planned placement, within the
-    /// limits on concurrent moves, and cancels obsolete changes. The set `reached` lists the
-    /// reachable nodes. The set `gone` lists the nodes that have been unreachable for so long that
-    /// moves to them are cancelled. Returns true if the state changed.
-    #[doc(hidden)]
-    pub fn plan_moves(&mut self, reached: &BTreeSet<NodeName>, gone: &BTreeSet<NodeName>) -> bool {
-        let mut changed = false;
-        let mut arriving: BTreeMap<NodeName, usize> = BTreeMap::new();
-        let mut moving = 0;
-        let shards: Vec<ShardId> = self.numbered().map(|(id, _)| id).collect();
-        let mut unwanted = Vec::new();
-        for (id, shard) in self.numbered() {
-            let Some(change) = &shard.change else { continue };
-            moving += 1;
-            if let Some((_, node)) = &change.add {
-                *arriving.entry(node.clone()).or_default() += 1;
-                if !change.cancelled && (!self.planned(id).contains(node) || gone.contains(node)) {
-                    unwanted.push(id);
-                }
-            } else if !change.cancelled && !shard.keeps_majority(change.remove, 0, reached) {
-                // This removal would leave no reachable quorum. Cancel it, so that the next change
-                // can remove an unreachable replica first.
-                unwanted.push(id);
-            }
-        }
-        for id in unwanted {
-            if let Some(change) = self.shard_mut(id).and_then(|shard| shard.change.as_mut()) {
-                change.cancelled = true;
-                changed = true;
-            }
-        }
-        for id in shards {
-            if moving >= self.settings.moves_max as usize {
-                break;
-            }
-            let Some((add, remove)) = self.next_change(id, reached, &arriving) else { continue };
-            if let Some(node) = &add {
-                *arriving.entry(node.clone()).or_default() += 1;
-            }
-            let add = add.map(|node| (self.next_replica(), node));
-            if let Some(shard) = self.shard_mut(id) {
-                shard.change = Some(ReplicaChange { add, remove, cancelled: false });
-            }
-            moving += 1;
-            changed = true;
-        }
-        changed
-    }
-
-    /// Returns the node to add and the replica to remove next, if the shard has no change in
-    /// progress and differs from its planned placement.
-    fn next_change(
-        &self,
-        id: ShardId,
-        reached: &BTreeSet<NodeName>,
-        arriving: &BTreeMap<NodeName, usize>,
-    ) -> Option<(Option<NodeName>, Option<ReplicaNumber>)> {
-        let (shard, wanted) = (self.shard(id)?, self.planned(id));
-        if shard.change.is_some() || !shard.learners.is_empty() {
-            return None;
-        }
-        let is_void = |replica: &ReplicaNumber| shard.void.contains(replica);
-        let is_here = |node: &NodeName| {
-            shard.voters.iter().any(|(replica, other)| other == node && !is_void(replica))
-        };
-        let missing: Vec<_> = wanted.iter().filter(|node| !is_here(node)).collect();
-        // Remove retired replicas (which lost their data) first, then replicas on unreachable
-        // nodes.
-        let is_extra =
-            |(replica, node): &(&_, &NodeName)| is_void(replica) || !wanted.contains(node);
-        let mut extra: Vec<_> = shard.voters.iter().filter(is_extra).collect();
-        extra
-            .sort_by_key(|(replica, node)| (!is_void(replica), reached.contains(*node), **replica));
-        let may_come = |node: &&NodeName| {
-            reached.contains(*node) && arriving.get(*node).copied().unwrap_or(0) < ARRIVING_MAX
-        };
-        let (add, remove) = if missing.is_empty() {
-            // Every node in the shard's planned placement already has a replica, so the change only
-            // removes a surplus replica.
-            let (replica, _) = extra.first()?;
-            (None, Some(**replica))
-        } else {
-            let full = shard.voters.len() >= wanted.len();
-            let remove = extra.first().filter(|_| full).map(|(replica, _)| **replica);
-            (Some(missing.into_iter().find(may_come)?.clone()), remove)
-        };
-        shard.keeps_majority(remove, usize::from(add.is_some()), reached).then_some((add, remove))
-    }
-
-    /// Applies a report from the leader of `shard`: the membership that its group committed at log
-    /// index `as_of`. Clears the shard's change if it is complete. Returns true if the state
-    /// changed.
-    pub fn report(
-        &mut self,
-        shard: ShardId,
-        as_of: u64,
-        voters: &Replicas,
-        learners: &Replicas,
-    ) -> bool {
-        if voters.keys().any(|replica| self.is_of_cancelled_split(shard, *replica)) {
-            return false;
-        }
-        let Some(shard) = self.shard_mut(shard) else { return false };
-        if as_of < shard.as_of {
-            return false;
-        }
-        let before = shard.clone();
-        shard.as_of = as_of;
-        shard.voters.clone_from(voters);
-        shard.learners.clone_from(learners);
-        let over = shard.change.as_ref().is_some_and(|change| change.is_over(voters, learners));
-        if over {
-            shard.change = None;
-        }
-        shard.prune_retired();
-        *shard != before
-    }
-
     /// Returns the meta group's replicas, one on every member. A leaving node keeps its replica
     /// until all its shard replicas have moved.
     pub fn meta_replicas(&self) -> Replicas {
@@ -693,38 +563,8 @@ impl Shard {
         here.chain(comes.map(|(replica, node)| (*replica, node)))
     }
 
-    /// True if a majority of the voters would be up after a membership change, which cannot commit
-    /// otherwise. `remove` is the replica that the change removes, and `added` is the number of
-    /// replicas that it adds.
-    fn keeps_majority(
-        &self,
-        remove: Option<ReplicaNumber>,
-        added: usize,
-        reached: &BTreeSet<NodeName>,
-    ) -> bool {
-        let stay = self.voters.iter().filter(|(replica, _)| remove != Some(**replica));
-        let is_up = |(replica, node): &(&_, &NodeName)| {
-            reached.contains(*node) && !self.void.contains(replica)
-        };
-        2 * (stay.clone().filter(is_up).count() + added) > stay.count() + added
-    }
-
     fn names(&self, node: &NodeName) -> bool {
         self.all_replicas().any(|(_, other)| other == node)
-    }
-}
-
-impl ReplicaChange {
-    /// True if the change is complete, or fully rolled back, in a group with these replicas.
-    fn is_over(&self, voters: &Replicas, learners: &Replicas) -> bool {
-        let there = |replica: ReplicaNumber| {
-            voters.contains_key(&replica) || learners.contains_key(&replica)
-        };
-        let came = self.add.as_ref().is_none_or(|(replica, _)| voters.contains_key(replica));
-        let went = self.remove.is_none_or(|replica| !there(replica));
-        let undone =
-            self.cancelled && self.add.as_ref().is_none_or(|(replica, _)| !there(*replica));
-        (came && went) || undone
     }
 }
 
