@@ -31,6 +31,7 @@ use super::types::{
     StoredMembership, TransferRequest, Vote, VoteReply, VoteRequest,
 };
 use crate::command::Proposal;
+pub(super) use crate::command::fields::{read_bool, read_text};
 use crate::util::coding::{Cursor, put_slice, put_varint};
 
 const BLANK: u8 = 0;
@@ -248,18 +249,6 @@ pub(super) fn read_transfer_request(cursor: &mut Cursor<'_>) -> Option<TransferR
     let from = read_vote(cursor)?;
     let to = cursor.varint()?;
     Some(TransferRequest::new(from, to, read_maybe_log_id(cursor)?))
-}
-
-pub(super) fn read_text<'a>(cursor: &mut Cursor<'a>) -> Option<&'a str> {
-    std::str::from_utf8(cursor.slice()?).ok()
-}
-
-pub(super) fn read_bool(cursor: &mut Cursor<'_>) -> Option<bool> {
-    match cursor.u8()? {
-        0 => Some(false),
-        1 => Some(true),
-        _ => None,
-    }
 }
 
 #[cfg(test)]

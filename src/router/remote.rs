@@ -41,27 +41,31 @@
 
 mod leases;
 mod locks;
+mod messages;
 mod snapshots;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use uuid::Uuid;
 
 pub(super) use self::locks::{Decisions, EncounteredLock};
 use self::locks::{put_decisions, put_ids, put_locks, read_decisions, read_ids, read_locks};
+pub(crate) use self::messages::CountedShard;
+pub use self::messages::ShardStatistics;
+pub(super) use self::messages::{
+    KeyBatch, ReadRequest, ReadResponse, ReadResult, RemoteRead, ShardChanges, UnservedShard,
+};
 pub(super) use self::snapshots::Step;
 use self::snapshots::{put_step, put_taken, read_step, read_taken};
 use super::merge::{ReadItem, ReadPage};
 use super::query::{PageLimits, Query};
 use super::selection::Selection;
 use crate::cluster::NodeName;
-use crate::command::TxnId;
+use crate::command::fields::{read_bool, read_count, read_key, read_many, read_text};
 use crate::error::{Error, Reason, Result};
 use crate::raft::ask::AskKind;
-use crate::shard::leases::{LeaseQuery, LeaseReport};
-use crate::shard::{Freshness, ReadDocument, ViewInfo};
+use crate::shard::{Freshness, ReadDocument};
 use crate::state_machine::Changes;
 use crate::storage::Direction;
 use crate::types::{Key, LeaseId, ShardId, Value, Version};
@@ -100,163 +104,8 @@ const RAW: u8 = 2;
 /// Flag in the kind byte of a value whose key has a lease.
 const LEASED: u8 = 0x80;
 
-/// Maximum number of items to allocate before they are decoded.
-const PREALLOCATED_MAX: usize = 16;
-
 /// The error metadata keys that are forwarded. Other keys are dropped.
 const METADATA_KEYS: [&str; 4] = ["limit", "max", "got", "unit"];
-
-/// A read of some shards, in the form that is sent to other nodes.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum ReadRequest {
-    /// The documents under some keys.
-    Documents(KeyBatch),
-    /// A page of a range.
-    Page {
-        /// The range to read.
-        query: Query,
-        /// The maximum page size.
-        limits: PageLimits,
-    },
-    /// Shard statistics.
-    Figures,
-    /// Shard statistics, with exact counts where possible. Needs `Feature::ExactCounts`.
-    Counts,
-    /// Change log entries.
-    Changes {
-        /// The first sequence number to return, at least 1. The read waits for that change. `None`
-        /// requests only the next sequence number.
-        from: Option<u64>,
-        /// Maximum bytes to return. A single change may exceed it.
-        bytes_max: usize,
-    },
-    /// Which of these cross-shard transactions the primary shard has committed.
-    Decisions(Vec<TxnId>),
-    /// Lease state. Needs `Feature::Leases`.
-    Leases(LeaseQuery),
-    /// One step of the protocol that takes, reads and releases a snapshot.
-    Snapshot {
-        /// The snapshot id.
-        id: Uuid,
-        /// The protocol step to perform.
-        step: Step,
-    },
-}
-
-/// Keys to read, grouped by shard.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct KeyBatch {
-    /// The keys.
-    pub(super) keys: Vec<Key>,
-    /// The positions in `keys` of each shard's keys.
-    pub(super) positions: Vec<(ShardId, Vec<usize>)>,
-    /// Maximum total bytes of keys and values.
-    pub(super) bytes_max: usize,
-}
-
-impl KeyBatch {
-    /// Returns the positions of the keys in `shards`, in the order in which a request encodes them.
-    pub(super) fn positions_in(&self, shards: &[ShardId]) -> Vec<usize> {
-        let asked = self.positions.iter().filter(|(shard, _)| shards.contains(shard));
-        asked.flat_map(|(_, positions)| positions.iter().copied()).collect()
-    }
-}
-
-/// A read request to another node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct RemoteRead<W> {
-    pub(super) request: W,
-    /// The shards to read.
-    pub(super) shards: Vec<ShardId>,
-    pub(super) freshness: Freshness,
-    /// The time remaining for the response.
-    pub(super) left: Duration,
-}
-
-/// A node's successful response.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct ReadResponse {
-    pub(super) result: ReadResult,
-    /// The requested shards that the node does not serve.
-    pub(super) missing: Vec<UnservedShard>,
-    /// Locks that the read encountered. Their transactions may have committed.
-    pub(super) locks: Vec<EncounteredLock>,
-}
-
-impl ReadResponse {
-    /// Returns an empty response.
-    pub(super) const fn empty() -> Self {
-        Self { result: ReadResult::Taken(Vec::new()), missing: Vec::new(), locks: Vec::new() }
-    }
-}
-
-/// The results for the shards that are served.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum ReadResult {
-    /// The documents that exist, with the positions of their keys.
-    Documents(Vec<(usize, ReadDocument)>),
-    /// One page of a range, merged from the shards that the node serves.
-    Page(ReadPage),
-    /// Statistics per shard.
-    Figures(Vec<ShardStatistics>),
-    /// Statistics per shard, each marked as exact or estimated.
-    Counts(Vec<CountedShard>),
-    /// Change log entries per shard.
-    Changes(Vec<ShardChanges>),
-    /// Commit decisions per shard.
-    Decisions(Vec<Decisions>),
-    /// Lease state, merged from the shards that the node serves.
-    Leases(LeaseReport),
-    /// Metadata of each shard's new point-in-time view. Empty if the snapshot step creates no
-    /// views.
-    Taken(Vec<(ShardId, ViewInfo)>),
-}
-
-/// Changes of one shard.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct ShardChanges {
-    pub(super) shard: ShardId,
-    /// The sequence number of the next change, or 0 if the shard has no change log.
-    pub(super) next: u64,
-    /// The changes, or `None` if the first requested change is not retained.
-    pub(super) changes: Option<Changes>,
-}
-
-/// A shard that a node does not serve.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct UnservedShard {
-    pub(super) shard: ShardId,
-    /// The shard's leader, if known.
-    pub(super) leader: Option<NodeName>,
-}
-
-/// Statistics of one shard, as reported by one of its replicas.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ShardStatistics {
-    /// The shard id.
-    pub shard: ShardId,
-    /// The latest key version that the shard has assigned.
-    pub last_version: Version,
-    /// Commands applied since the replica was opened.
-    pub writes: u64,
-    /// Reads served since the replica was opened. A page counts as one read.
-    pub reads: u64,
-    /// The number of keys that are visible to reads.
-    pub keys: u64,
-    /// Total bytes of the visible keys and their values.
-    pub bytes: u64,
-    /// The leader, or `None` if there is currently none or the shard is not replicated.
-    pub leader: Option<NodeName>,
-    /// The nodes that have a replica of the shard; empty if the shard is not replicated.
-    pub replicas: Vec<NodeName>,
-}
-
-/// A shard's statistics, and whether its key and byte counts are exact.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct CountedShard {
-    pub(crate) statistics: ShardStatistics,
-    pub(crate) is_exact: bool,
-}
 
 impl RemoteRead<&ReadRequest> {
     /// Encodes the request.
@@ -721,23 +570,6 @@ fn put_count(buffer: &mut Vec<u8>, count: usize) {
     put_varint(buffer, count as u64);
 }
 
-pub(super) fn read_count(cursor: &mut Cursor<'_>) -> Option<usize> {
-    usize::try_from(cursor.varint()?).ok()
-}
-
-/// Reads a count, followed by that many items.
-fn read_many<T>(
-    cursor: &mut Cursor<'_>,
-    mut read: impl FnMut(&mut Cursor<'_>) -> Option<T>,
-) -> Option<Vec<T>> {
-    let count = read_count(cursor)?;
-    let mut all = Vec::with_capacity(count.min(PREALLOCATED_MAX));
-    for _ in 0..count {
-        all.push(read(cursor)?);
-    }
-    Some(all)
-}
-
 fn put_shards(buffer: &mut Vec<u8>, shards: &[ShardId]) {
     put_count(buffer, shards.len());
     for shard in shards {
@@ -753,14 +585,6 @@ fn read_shard(cursor: &mut Cursor<'_>) -> Option<ShardId> {
     Some(ShardId(u32::try_from(cursor.varint()?).ok()?))
 }
 
-pub(super) fn read_text<'a>(cursor: &mut Cursor<'a>) -> Option<&'a str> {
-    std::str::from_utf8(cursor.slice()?).ok()
-}
-
-fn read_key(cursor: &mut Cursor<'_>) -> Option<Key> {
-    Key::new(read_text(cursor)?.to_owned()).ok()
-}
-
 /// Decodes a key's version, followed by its TTL in seconds.
 fn read_version(cursor: &mut Cursor<'_>) -> Option<(Version, u32)> {
     Some((Version(cursor.varint()?), u32::try_from(cursor.varint()?).ok()?))
@@ -768,14 +592,6 @@ fn read_version(cursor: &mut Cursor<'_>) -> Option<(Version, u32)> {
 
 fn ttl(seconds: u32) -> Option<u32> {
     (seconds > 0).then_some(seconds)
-}
-
-pub(super) fn read_bool(cursor: &mut Cursor<'_>) -> Option<bool> {
-    match cursor.u8()? {
-        0 => Some(false),
-        1 => Some(true),
-        _ => None,
-    }
 }
 
 fn put_node(buffer: &mut Vec<u8>, node: Option<&NodeName>) {

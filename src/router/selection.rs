@@ -2,7 +2,7 @@
 
 use kvstore_json::{FieldTest, Pointer, Test, project};
 
-use super::remote::{read_bool, read_count, read_text};
+use crate::command::fields::{read_bool, read_count, read_text};
 use crate::types::Value;
 use crate::util::coding::{Cursor, put_slice, put_varint};
 

@@ -3,9 +3,12 @@
 use kvstore_json::{FieldTest, Pointer, Test};
 use kvstore_storage::fuzzing::seeds::run_sample;
 use proptest::prelude::*;
+use uuid::Uuid;
 
 use super::*;
+use crate::command::TxnId;
 use crate::router::fuzzing::{read_request, read_response};
+use crate::shard::ViewInfo;
 use crate::util::time::Timestamp;
 
 fn keys() -> impl Strategy<Value = Key> {

@@ -26,7 +26,7 @@
 //! | rows | batch number (varint), row count (varint), each: key (slice), flags (1): bit 0 it has a value, bit 1 it expires; value (slice), remaining lifetime in milliseconds (varint) |
 //! | serve | last version (varint) |
 //! | align clock | elapsed milliseconds (varint) |
-//! | transaction | see `txn.rs` |
+//! | transaction | see `txn_encoding.rs` |
 //! | two-phase commit step | see `txn_step.rs` |
 //! | consistency check | id (varint) |
 //! | lease command | see `lease.rs` |
@@ -40,7 +40,7 @@
 //! |---|---|
 //! | 0 | version, `1` |
 //! | varint | number of outcomes |
-//! | each | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` put many, count (varint); `4` tick; `5` mismatch, expected and actual version (varints); `6` request id used for another kind of write; `7` split, done (1); `8` closed; `9` transaction, see `txn.rs`; `10` two-phase commit step, see `txn_step.rs`; `11` locked; `12` delete many: keys processed, keys deleted, highest version to delete (varints); `13` deferred; `14` too large; `15` retry too large; `16` lease command, see `lease.rs` |
+//! | each | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` put many, count (varint); `4` tick; `5` mismatch, expected and actual version (varints); `6` request id used for another kind of write; `7` split, done (1); `8` closed; `9` transaction, see `txn_encoding.rs`; `10` two-phase commit step, see `txn_step.rs`; `11` locked; `12` delete many: keys processed, keys deleted, highest version to delete (varints); `13` deferred; `14` too large; `15` retry too large; `16` lease command, see `lease.rs` |
 //!
 //! Fixed-width numbers are little-endian, varints LEB128. Tags and versions are never reused for
 //! something else. Decoding never panics on invalid input, and never allocates more memory than the
@@ -50,6 +50,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use super::fields::{put_value, read_bool, read_key, read_many, read_text, read_value};
 use super::{
     Change, ChangeLogUpdate, Command, CopiedRow, LeaseCommand, LeaseOutcome, Outcome, Split,
     TtlSeconds, Txn, TxnOutcome, TxnStep, TxnStepResult,
@@ -86,9 +87,6 @@ const WITH_LIFE: u8 = 2;
 const WITH_REQUEST_ID: u8 = 1;
 const WITH_TTL: u8 = 2;
 const WITH_CONDITION: u8 = 4;
-
-const JSON: u8 = 1;
-const RAW: u8 = 2;
 
 const OUTCOME_PUT: u8 = 1;
 const OUTCOME_DELETE: u8 = 2;
@@ -196,11 +194,7 @@ impl Proposal {
             return None;
         }
         let stamp = Timestamp::from_millis(cursor.u64()?);
-        let count = cursor.varint()?;
-        let mut commands = Vec::new();
-        for _ in 0..count {
-            commands.push(self.command(&mut cursor)?);
-        }
+        let commands = read_many(&mut cursor, |cursor| self.command(cursor))?;
         (cursor.is_empty() && !commands.is_empty()).then_some((stamp, commands))
     }
 
@@ -211,7 +205,7 @@ impl Proposal {
         }
         let has = |flag: u8| flags & flag != 0;
         let request_id =
-            if has(WITH_REQUEST_ID) { Some(RequestId::new(text(cursor)?)?) } else { None };
+            if has(WITH_REQUEST_ID) { Some(RequestId::new(read_text(cursor)?)?) } else { None };
         let ttl = if has(WITH_TTL) { Some(ttl(cursor)?) } else { None };
         let if_version = if has(WITH_CONDITION) { Some(Version(cursor.varint()?)) } else { None };
         let change = match tag {
@@ -219,12 +213,9 @@ impl Proposal {
                 let (key, value) = self.entry(cursor)?;
                 Change::Put { key, value, ttl, if_version }
             }
-            DELETE if ttl.is_none() => Change::Delete { key: key(cursor)?, if_version },
+            DELETE if ttl.is_none() => Change::Delete { key: read_key(cursor)?, if_version },
             PUT_MANY if if_version.is_none() => {
-                let mut entries = Vec::new();
-                for _ in 0..cursor.varint()? {
-                    entries.push(self.entry(cursor)?);
-                }
+                let entries = read_many(cursor, |cursor| self.entry(cursor))?;
                 Change::PutMany { entries, ttl }
             }
             TICK if flags == 0 => Change::Tick,
@@ -236,7 +227,7 @@ impl Proposal {
             LEASE if flags <= WITH_REQUEST_ID => Change::Lease(LeaseCommand::read(cursor)?),
             HISTORY if flags == 0 => Change::History(history(cursor)?),
             DELETE_MANY if ttl.is_none() => {
-                Change::DeleteMany { keys: keys(cursor)?, upto: if_version }
+                Change::DeleteMany { keys: read_many(cursor, read_key)?, upto: if_version }
             }
             TXN_STEP if ttl.is_none() && if_version.is_none() => {
                 Change::TxnStep(Box::new(TxnStep::read(&self.0, cursor)?))
@@ -255,10 +246,7 @@ impl Proposal {
             RECEIVE => Split::Receive { attempt },
             ROWS => {
                 let number = cursor.varint()?;
-                let mut rows = Vec::new();
-                for _ in 0..cursor.varint()? {
-                    rows.push(self.row(cursor)?);
-                }
+                let rows = read_many(cursor, |cursor| self.row(cursor))?;
                 Split::Rows { attempt, number, rows }
             }
             ALIGN_CLOCK => Split::AlignClock { attempt, elapsed_ms: cursor.varint()? },
@@ -280,15 +268,7 @@ impl Proposal {
     }
 
     fn entry(&self, cursor: &mut Cursor<'_>) -> Option<(Key, Value)> {
-        let key = key(cursor)?;
-        let kind = cursor.u8()?;
-        let content = self.0.slice_ref(cursor.slice()?);
-        let value = match kind {
-            JSON => Value::Json(content),
-            RAW => Value::Raw(content),
-            _ => return None,
-        };
-        Some((key, value))
+        Some((read_key(cursor)?, read_value(&self.0, cursor)?))
     }
 }
 
@@ -400,37 +380,13 @@ fn put_split(buffer: &mut Vec<u8>, step: &Split) {
 
 fn put_entry(buffer: &mut Vec<u8>, key: &Key, value: &Value) {
     put_slice(buffer, key.as_bytes());
-    buffer.push(match value {
-        Value::Json(_) => JSON,
-        Value::Raw(_) => RAW,
-    });
-    put_slice(buffer, value.bytes());
-}
-
-fn text<'a>(cursor: &mut Cursor<'a>) -> Option<&'a str> {
-    std::str::from_utf8(cursor.slice()?).ok()
-}
-
-fn key(cursor: &mut Cursor<'_>) -> Option<Key> {
-    Key::new(text(cursor)?.to_owned()).ok()
-}
-
-fn keys(cursor: &mut Cursor<'_>) -> Option<Vec<Key>> {
-    let mut keys = Vec::new();
-    for _ in 0..cursor.varint()? {
-        keys.push(key(cursor)?);
-    }
-    Some(keys)
+    put_value(buffer, value);
 }
 
 fn history(cursor: &mut Cursor<'_>) -> Option<ChangeLogUpdate> {
     let from = cursor.varint()?;
-    let is_whole = match cursor.u8()? {
-        0 => false,
-        1 => true,
-        _ => return None,
-    };
-    Some(ChangeLogUpdate { from, expiring: keys(cursor)?, is_whole })
+    let is_whole = read_bool(cursor)?;
+    Some(ChangeLogUpdate { from, expiring: read_many(cursor, read_key)?, is_whole })
 }
 
 fn ttl(cursor: &mut Cursor<'_>) -> Option<TtlSeconds> {
@@ -504,10 +460,7 @@ pub fn decode_outcomes(bytes: &[u8]) -> Result<Vec<Outcome>, DecodeError> {
         if cursor.u8()? != VERSION {
             return None;
         }
-        let mut outcomes = Vec::new();
-        for _ in 0..cursor.varint()? {
-            outcomes.push(outcome(&mut cursor)?);
-        }
+        let outcomes = read_many(&mut cursor, outcome)?;
         cursor.is_empty().then_some(outcomes)
     };
     read().ok_or(DecodeError(bytes.len()))

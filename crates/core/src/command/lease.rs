@@ -23,6 +23,7 @@
 //! (slice).
 
 use super::TtlSeconds;
+use super::fields::read_bool;
 use crate::types::LeaseId;
 use crate::util::coding::{Cursor, put_slice, put_varint};
 use crate::util::time::Timestamp;
@@ -370,10 +371,6 @@ fn read_id(cursor: &mut Cursor<'_>) -> Option<LeaseId> {
 
 fn read_text(cursor: &mut Cursor<'_>) -> Option<String> {
     String::from_utf8(cursor.slice()?.to_vec()).ok()
-}
-
-fn read_bool(cursor: &mut Cursor<'_>) -> Option<bool> {
-    cursor.u8().filter(|byte| *byte <= 1).map(|byte| byte == 1)
 }
 
 #[cfg(test)]

@@ -5,9 +5,12 @@
 
 mod change_log;
 mod encoding;
+#[doc(hidden)]
+pub mod fields;
 mod lease;
 mod split;
 mod txn;
+mod txn_encoding;
 mod txn_step;
 mod txn_update;
 

@@ -18,7 +18,7 @@
 //! | item | bytes |
 //! |---|---|
 //! | step | tag (1), then as below; `1` prepare, `2` commit, `3` finish, `4` settle, `5` forget |
-//! | prepare | id (16), age (8), primary shard (varint), commit deadline (8), sub-transaction (see `txn.rs`) |
+//! | prepare | id (16), age (8), primary shard (varint), commit deadline (8), sub-transaction (see `txn_encoding.rs`) |
 //! | commit | id, age, commit deadline, fingerprint of the entire transaction (16), prepare numbers, sub-transaction, indexes of its conditions (count-prefixed varints), participants' failed conditions (likewise), read budget of each branch (2 varints), both branches |
 //! | prepare numbers | count (varint), each: shard, prepare number (varints) |
 //! | branch | operation count (varint), each: `0` belongs to the primary, `1` a result, `2` an error |
@@ -29,6 +29,7 @@
 
 use bytes::Bytes;
 
+use super::fields::read_many;
 use super::txn::{OperationError, OperationResult, Txn, TxnOutcome};
 use crate::types::ShardId;
 use crate::util::coding::{Cursor, put_varint};
@@ -275,7 +276,7 @@ impl TxnStep {
     pub(super) fn read(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<Self> {
         let tag = cursor.u8()?;
         if tag == FORGET {
-            return Some(Self::Forget { ids: many(cursor, read_id)? });
+            return Some(Self::Forget { ids: read_many(cursor, read_id)? });
         }
         let id = read_id(cursor)?;
         Some(match tag {
@@ -351,7 +352,7 @@ impl TxnStepResult {
             PREPARED => Self::Prepared {
                 vote: cursor.varint()?,
                 failed: read_positions(cursor)?,
-                lists: [many(cursor, foreseen)?, many(cursor, foreseen)?],
+                lists: [read_many(cursor, foreseen)?, read_many(cursor, foreseen)?],
             },
             ANSWERED => {
                 let committed = cursor.u8()? != 0;
@@ -382,7 +383,7 @@ pub fn put_votes(buffer: &mut Vec<u8>, votes: &[(ShardId, PrepareNumber)]) {
 /// Reads what [`put_votes`] wrote.
 #[doc(hidden)]
 pub fn read_votes(cursor: &mut Cursor<'_>) -> Option<PrepareNumbers> {
-    many(cursor, |cursor| Some((read_shard(cursor)?, cursor.varint()?)))
+    read_many(cursor, |cursor| Some((read_shard(cursor)?, cursor.varint()?)))
 }
 
 fn put_id(buffer: &mut Vec<u8>, id: TxnId) {
@@ -413,7 +414,7 @@ fn put_positions(buffer: &mut Vec<u8>, positions: &[u32]) {
 }
 
 fn read_positions(cursor: &mut Cursor<'_>) -> Option<Vec<u32>> {
-    many(cursor, |cursor| u32::try_from(cursor.varint()?).ok())
+    read_many(cursor, |cursor| u32::try_from(cursor.varint()?).ok())
 }
 
 fn put_decision(buffer: &mut Vec<u8>, succeeded: Option<bool>) {
@@ -456,21 +457,12 @@ fn read_prepared_result(tag: u8, cursor: &mut Cursor<'_>) -> Option<PreparedResu
 }
 
 fn read_list(cursor: &mut Cursor<'_>) -> Option<Vec<Option<PreparedResult>>> {
-    many(cursor, |cursor| {
+    read_many(cursor, |cursor| {
         Some(match cursor.u8()? {
             ON_PRIMARY => None,
             tag => Some(read_prepared_result(tag, cursor)?),
         })
     })
-}
-
-/// Reads a count-prefixed list.
-fn many<T>(cursor: &mut Cursor<'_>, read: impl Fn(&mut Cursor<'_>) -> Option<T>) -> Option<Vec<T>> {
-    let mut all = Vec::new();
-    for _ in 0..cursor.varint()? {
-        all.push(read(cursor)?);
-    }
-    Some(all)
 }
 
 #[cfg(test)]

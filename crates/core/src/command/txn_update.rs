@@ -5,7 +5,7 @@
 //! | tag (1) | fields |
 //! |---|---|
 //! | `1` touch | ttl in seconds (varint, 0: none) |
-//! | `2` replace | value (see `txn.rs`) |
+//! | `2` replace | value (see `txn_encoding.rs`) |
 //! | `3` leased put | value, lease reference (see `lease.rs`) |
 //! | `4` merge patch, `5` JSON Patch | text (slice), create (1), size limit (varint) |
 //! | `6` add | number (8), ttl, has a pointer (1), the pointer if any (slice), size limit (varint) |
@@ -15,7 +15,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kvstore_json::{Patch, Pointer};
 
-use super::txn::{Purpose, put_value, read_text, read_value};
+use super::fields::{put_value, read_text, read_value};
+use super::txn_encoding::Purpose;
 use super::{LeaseRef, TtlSeconds};
 use crate::types::Value;
 use crate::util::coding::{Cursor, put_slice, put_varint};
