@@ -23,7 +23,7 @@ export const kv = new Client({ connect: () => ({ transport }) });
 /** The client for admin calls. It does not retry. */
 export const admin = createClient(AdminService, transport);
 
-/** The client for node health and cordons. It does not retry. */
+/** The client for node health, cordons, events and continuous backup. It does not retry. */
 export const maintenance = createClient(MaintenanceService, transport);
 
 /** The generated stubs behind `kv`, for single pages and streams. They do not retry. */
@@ -37,6 +37,18 @@ export function errorOf(thrown: unknown): KvError {
 /** True if the error is transient, so that a retry may succeed. */
 export function passes({ kind }: KvError): boolean {
   return kind === "unavailable" || kind === "overloaded" || kind === "deadline-exceeded";
+}
+
+/** Returns `undefined` if the node runs an older release that does not implement the call. */
+export async function ifImplemented<T>(call: Promise<T>): Promise<T | undefined> {
+  try {
+    return await call;
+  } catch (thrown) {
+    if (errorOf(thrown).code === "UNIMPLEMENTED") {
+      return undefined;
+    }
+    throw thrown;
+  }
 }
 
 const ADVICE: Record<string, string> = {
@@ -60,7 +72,10 @@ const ADVICE: Record<string, string> = {
 };
 
 /** Returns advice for the user about an error, or an empty string if there is none. */
-export function advice({ kind, reason }: KvError): string {
+export function advice({ kind, reason, code }: KvError): string {
+  if (reason === "" && code === "UNIMPLEMENTED") {
+    return "This node runs an older release. Upgrade it, or open another node's console.";
+  }
   if (reason === "" && kind === "outcome-unknown") {
     return "The write may or may not have been applied. It is safe to retry.";
   }

@@ -58,7 +58,7 @@ async function fetchCluster(signal: AbortSignal): Promise<Cluster> {
     const { reachable = true, cordoned = false, degradationText = "" } = reports.get(node.id) ?? {};
     return { ...node, reachable, cordoned, degradationText };
   });
-  return { status, nodes: members, shards, settings };
+  return { status, nodes: members, shards, settings, pendingSplit: health?.pendingSplit };
 }
 
 function updated(last: Snapshot, cluster: Cluster): Snapshot {

@@ -12,6 +12,7 @@ export type Page =
   | "shards"
   | "node"
   | "slow"
+  | "events"
   | "backups"
   | "leases"
   | "metrics"

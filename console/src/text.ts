@@ -60,6 +60,11 @@ export function shortSpan(total: number): string {
   return parts.filter(Boolean).join(" ");
 }
 
+/** Formats a duration as a CLI argument, which has a single unit: "6h", "5400s". */
+export function spanArgument(total: number): string {
+  return /^\w+$/.test(shortSpan(total)) ? shortSpan(total) : `${total}s`;
+}
+
 /** Parses "90", "10m" or "1h 30m" as seconds. Returns `undefined` if the text is invalid. */
 export function seconds(text: string): number | undefined {
   const parts =
@@ -111,6 +116,11 @@ export function duration(seconds: number): string {
 /** Formats a date and time. */
 export function moment(time: number): string {
   return new Date(time).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "short" });
+}
+
+/** Formats a time in RFC 3339, in UTC and with milliseconds: "2026-01-31T09:41:00.250Z". */
+export function timestamp(time: number | bigint): string {
+  return new Date(Number(time)).toISOString();
 }
 
 export function clock(time: number): string {

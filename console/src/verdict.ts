@@ -5,6 +5,7 @@ import type {
   ClusterSettings,
   Node,
   NodeHealth,
+  PendingSplit,
   Shard,
   StatusResponse,
 } from "../gen/kvstore/admin/v1/admin_pb.js";
@@ -20,6 +21,7 @@ export interface Cluster {
   /** The node that answered. */
   readonly status: StatusResponse;
   readonly settings: ClusterSettings | undefined;
+  readonly pendingSplit?: PendingSplit | undefined;
 }
 
 export interface Problem {

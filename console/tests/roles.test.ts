@@ -36,12 +36,21 @@ function cases(last: string): Record<PageName, Case> {
     access: { shows: /ada.*orders.*grace.*oncall/ },
     backups: { role: "observer", shows: /No backups are scheduled/ },
     slow: { shows: /session:|users\// },
+    events: { role: "observer", shows: /Events.*(UTC|No events)/ },
     metrics: { role: "observer", shows: /Reads ?[\d.]*[1-9].*p99 ?\d/ },
     "": { role: "observer", shows: new RegExp(`Documents ?(about )?\\d{3}.*${last}`) },
   };
 }
 
-const OBSERVER_LINKS = ["Overview", "Metrics", "Cluster map", "Nodes", "Shards", "Backups"];
+const OBSERVER_LINKS = [
+  "Overview",
+  "Metrics",
+  "Events",
+  "Cluster map",
+  "Nodes",
+  "Shards",
+  "Backups",
+];
 const PREFIX_LINKS = ["Documents", "Leases and locks"];
 const LINKS: Record<Role, string[]> = {
   prefix: PREFIX_LINKS,

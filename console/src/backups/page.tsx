@@ -17,6 +17,7 @@ import {
   toast,
 } from "../ui/index.js";
 import { Pager } from "../ui/pager.js";
+import { ContinuousCard, useContinuousBackup } from "./continuous.js";
 import { BackupList } from "./list.js";
 import { ScheduleDialog } from "./schedule.js";
 import { Snippet } from "./snippet.js";
@@ -61,6 +62,8 @@ function AdminBackups({ route, view }: PageProps) {
     [pageToken],
   );
   useEffect(() => setRunning(list?.running !== undefined), [list]);
+  const continuous = useContinuousBackup();
+  const now = Number(view.cluster?.status.nowMs) || Date.now();
   const [editing, setEditing] = useState(false);
   const start = useAction(async () => {
     const { alreadyRunning } = await admin.startBackup({}, { timeoutMs: TIMEOUT_MS });
@@ -107,10 +110,9 @@ function AdminBackups({ route, view }: PageProps) {
       {list && (
         <>
           <Failures list={list} />
-          {configured && !pageToken && (
-            <Summary list={list} now={Number(view.cluster?.status.nowMs) || Date.now()} />
-          )}
+          {configured && !pageToken && <Summary list={list} now={now} />}
           {list.running && <Running backup={list.running} />}
+          {configured && !pageToken && <ContinuousCard status={continuous} list={list} now={now} />}
           {!list.target && <NoTarget node={list.node} />}
           {list.target && !list.targetError && <BackupList list={list} />}
         </>
@@ -125,8 +127,10 @@ function AdminBackups({ route, view }: PageProps) {
       {editing && (
         <ScheduleDialog
           schedule={list?.schedule}
+          continuous={continuous.value?.settings !== undefined}
           onClose={() => {
             setEditing(false);
+            continuous.again();
             again();
           }}
         />

@@ -2,7 +2,8 @@
 
 import { useState } from "preact/hooks";
 
-import { quoted } from "../text.js";
+import type { ListBackupsResponse } from "../../gen/kvstore/admin/v1/admin_pb.js";
+import { quoted, timestamp } from "../text.js";
 import { Button, Dialog, Field, Tabs } from "../ui/index.js";
 import { Snippet } from "./snippet.js";
 
@@ -10,6 +11,20 @@ const SCOPES = [
   { id: "cluster", label: "Whole cluster" },
   { id: "prefix", label: "One prefix" },
 ];
+
+/** Returns the command that restores the last restore point at or before `timeMs`. */
+export function restoreAtCommand(
+  { target, encrypted }: Pick<ListBackupsResponse, "target" | "encrypted">,
+  timeMs: bigint,
+  ...options: string[]
+): string {
+  return [
+    `kvstore backup restore ${quoted(target || "TARGET")}`,
+    `--at=${timestamp(timeMs)}`,
+    ...(encrypted ? ["--key-file=KEY_FILE"] : []),
+    ...options,
+  ].join(" \\\n  ");
+}
 
 interface RestoreProps {
   readonly name: string;

@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 
 import type { BackupSchedule } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { admin } from "../api.js";
-import { count, listed, seconds, shortSpan } from "../text.js";
+import { count, listed, seconds, shortSpan, spanArgument } from "../text.js";
 import { CliHint, ConfirmDialog, Field, Notice, toast } from "../ui/index.js";
 
 const INTERVAL_MIN = 60;
@@ -32,9 +32,12 @@ const isCount = (text = ""): boolean => /^\d*$/.test(text.trim()) && Number(text
 
 export function ScheduleDialog({
   schedule,
+  continuous,
   onClose,
 }: {
   schedule: BackupSchedule | undefined;
+  /** True if continuous backup is enabled. */
+  continuous: boolean;
   onClose: () => void;
 }) {
   const [enabled, setEnabled] = useState(true);
@@ -52,9 +55,7 @@ export function ScheduleDialog({
   const options = RULES.filter(({ field }) => rules[field] || schedule?.[field]).map(
     ({ field, option }) => ` ${option} ${rules[field]}`,
   );
-  const interval = shortSpan(everySeconds).includes(" ")
-    ? `${everySeconds}s`
-    : shortSpan(everySeconds);
+  const interval = spanArgument(everySeconds);
 
   const save = async (): Promise<void> => {
     const backups = enabled ? { everySeconds, ...rules } : { everySeconds: 0 };
@@ -113,7 +114,10 @@ export function ScheduleDialog({
           )}
         </>
       ) : (
-        <Notice tone="warn">Automatic backups stop. Existing backups are kept.</Notice>
+        <Notice tone="warn">
+          Automatic backups stop. Existing backups are kept.{" "}
+          {continuous && <strong>Removing the schedule also disables continuous backup.</strong>}
+        </Notice>
       )}
       {valid && (
         <CliHint command={`backup schedule --every ${enabled ? interval + options.join("") : 0}`} />

@@ -1,4 +1,5 @@
 import { CopyButton } from "../ui/index.js";
+import "./backups.css";
 
 /** A command or a setting to copy. */
 export function Snippet({ text, label }: { text: string; label: string }) {

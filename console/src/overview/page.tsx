@@ -9,6 +9,7 @@ import { CLUSTER_OVERVIEW, STANDALONE_OVERVIEW } from "../metrics/panels.js";
 import { useObserved } from "../observed.js";
 import { clock } from "../text.js";
 import { Moves } from "../topology/moves.js";
+import { SplitCountdown } from "../topology/split.js";
 import { CliHint, Failure, Loading, PageHeader, type PageProps } from "../ui/index.js";
 import { isAway, withAlarms, withSlowNodes } from "../verdict.js";
 import { Banner, Warnings } from "./banner.js";
@@ -18,7 +19,8 @@ import { useSlowResponders } from "./probes.js";
 import { Tiles } from "./tiles.js";
 import "./overview.css";
 
-export function OverviewPage({ view: { cluster, verdict, since, failure, heard } }: PageProps) {
+export function OverviewPage({ view, session }: PageProps) {
+  const { cluster, verdict, since, failure, heard } = view;
   const observed = useObserved();
   const polled = useHistory("", RANGES[0]);
   // The charts keep a stale history, because their axes show its age. Current values do not.
@@ -49,6 +51,7 @@ export function OverviewPage({ view: { cluster, verdict, since, failure, heard }
         />
       )}
       <Warnings alarms={alarms} />
+      <SplitCountdown view={view} session={session} />
       <Tiles cluster={cluster} history={history} />
       {!failure && <Failure error={polled.failure} retry={polled.again} />}
       <SilentNotice silent={history?.silent ?? []} what="the rates and latencies" />

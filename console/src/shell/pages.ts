@@ -8,6 +8,7 @@ import {
   LayoutDashboard,
   LockKeyhole,
   Network,
+  ScrollText,
   Server,
   Timer,
   Users,
@@ -19,6 +20,7 @@ import { BackupsPage } from "../backups/page.js";
 import { BrowsePage } from "../browse/page.js";
 import { NewDocumentPage } from "../document/new.js";
 import { DocumentPage } from "../document/page.js";
+import { EventsPage } from "../events/page.js";
 import { LeasesPage } from "../leases/page.js";
 import { MetricsPage } from "../metrics/page.js";
 import { SlowCallsPage } from "../metrics/slow.js";
@@ -43,6 +45,7 @@ export const PAGES: Record<Page, PageEntry> = {
   "": { component: OverviewPage, needs: "observe" },
   metrics: { component: MetricsPage, needs: "observe" },
   slow: { component: SlowCallsPage, needs: "admin" },
+  events: { component: EventsPage, needs: "observe" },
   keys: { component: BrowsePage, needs: "read" },
   document: { component: DocumentPage, needs: "read", parent: "keys" },
   new: { component: NewDocumentPage, needs: "write", parent: "keys" },
@@ -59,6 +62,7 @@ export const NAVIGATION: Record<string, readonly (readonly [Page, string, IconNo
     ["", "Overview", LayoutDashboard],
     ["metrics", "Metrics", ChartLine],
     ["slow", "Slow calls", Timer],
+    ["events", "Events", ScrollText],
   ],
   Data: [
     ["keys", "Documents", FolderTree],

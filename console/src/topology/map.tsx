@@ -15,6 +15,7 @@ import { Moves } from "./moves.js";
 import { NodeCard } from "./node-card.js";
 import { type ClusterProps, clusterPage, ShardState, sizeOf, UnknownShard } from "./parts.js";
 import { leaderCandidates, replicasByNode, replicasOf, shardNamed, zonesOf } from "./placement.js";
+import { SplitCountdown } from "./split.js";
 
 export const ClusterPage = clusterPage("Cluster map", ClusterMap);
 
@@ -41,6 +42,7 @@ function ClusterMap(props: ClusterProps) {
         actions={<CheckButton {...props} />}
       />
       <UnknownShard {...props} />
+      <SplitCountdown {...props} />
       <CheckCard {...props} />
       <div class="row map-toolbar">
         <Legend />

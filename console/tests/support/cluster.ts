@@ -12,7 +12,7 @@ import { createGrpcWebTransport } from "@connectrpc/connect-web";
 import type { Browser, Page } from "playwright-core";
 
 import { Client } from "../../../clients/typescript/src/browser.js";
-import { AdminService } from "../../gen/kvstore/admin/v1/admin_pb.js";
+import { AdminService, MaintenanceService } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { launch, type VisitOptions, visit } from "./browser.js";
 import { PROGRAM, reservePorts, type Settings, TestNode } from "./nodes.js";
 import { type Site, serve } from "./site.js";
@@ -32,6 +32,8 @@ const ZONES = ["eu-west-1a", "eu-west-1b", "eu-west-1c"];
 export interface ClusterOptions {
   /** The nodes are named n1, n2 and so on. More than three nodes start with 16 shards. */
   readonly nodes?: number;
+  /** The other nodes join n1, instead of being initial members. */
+  readonly join?: boolean;
   /** Requires authentication, and creates a user with a token for each `Role`. */
   readonly auth?: boolean;
   /** Spreads the nodes over three zones. */
@@ -46,6 +48,7 @@ export class Cluster {
   /** Clients for n1, with all permissions. */
   readonly kv: Client;
   readonly admin;
+  readonly maintenance;
   #browser: Promise<Browser> | undefined;
 
   constructor(
@@ -65,6 +68,7 @@ export class Cluster {
       timeoutMs: 60_000,
     });
     this.admin = createClient(AdminService, transport);
+    this.maintenance = createClient(MaintenanceService, transport);
   }
 
   /** The console's URL, with a trailing slash. */
@@ -143,9 +147,11 @@ export async function startCluster(options: ClusterOptions = {}): Promise<Cluste
   for (const [index, node] of nodes.entries()) {
     Object.assign(
       node.settings,
-      size > 1 && {
-        "kvstore.cluster.members": nodes.map(({ id, grpc }) => `${id}=${grpc}`).join(),
-      },
+      options.join && index > 0 && { "kvstore.cluster.join": nodes[0]?.grpc },
+      !options.join &&
+        size > 1 && {
+          "kvstore.cluster.members": nodes.map(({ id, grpc }) => `${id}=${grpc}`).join(),
+        },
       size > 3 && { "kvstore.hash-ring.split-at-start": true },
       auth && { "kvstore.security.dir": `security/${node.id}` },
       options.zones && { "kvstore.node.zone": ZONES[index % ZONES.length] },

@@ -1,0 +1,143 @@
+// The events page, and continuous backup, which undoes a range delete.
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { after, test } from "node:test";
+import { promisify } from "node:util";
+
+import { create } from "@bufbuild/protobuf";
+import type { Page } from "playwright-core";
+
+import {
+  GetContinuousBackupResponseSchema,
+  ListEventsResponseSchema,
+} from "../gen/kvstore/admin/v1/admin_pb.js";
+import { deletedNothing, scopeOf } from "../src/events/scope.js";
+import { stub } from "./support/history.js";
+import { assertAccessible, eventually, MARKUP, PROGRAM, startCluster } from "./support/index.js";
+
+const cluster = await startCluster({ auth: true, backups: true });
+after(() => cluster.stop());
+
+/** Looks like an option, and needs quoting in a shell and escaping in HTML. */
+const PREFIX = `-it's $HOME ${MARKUP}/`;
+
+const button = (page: Page, name: string) => page.getByRole("button", { name });
+
+/** Runs a command from the page in a shell, which tests its quoting. */
+function shell(command: string) {
+  return promisify(execFile)("bash", ["-c", `kvstore() { "$0" "$@"; }; ${command}`, PROGRAM], {
+    cwd: cluster.directory,
+    env: cluster.env,
+  });
+}
+
+test("the commands on the pages enable continuous backup and undo a range delete", () =>
+  cluster.visit("#/backups", async (page) => {
+    await cluster.kv.put(`${PREFIX}1`, "Ada");
+    await shell(`${await page.getByText("--continuous 7d").innerText()} --point-every 1s`);
+    await eventually(
+      async () => (await cluster.maintenance.getContinuousBackup({})).windows.length > 0,
+    );
+    await cluster.kv.deleteRange({ prefix: PREFIX });
+    const { events } = await cluster.maintenance.listEvents({ kinds: ["range_delete"] });
+    const timeMs = events[0]?.timeMs ?? assert.fail("the delete was not recorded");
+    await eventually(async () =>
+      (await cluster.maintenance.getContinuousBackup({})).windows.some((w) => w.lastMs >= timeMs),
+    );
+
+    await page.getByRole("link", { name: "Events" }).click();
+    await page.getByLabel("Kind").selectOption("Range delete");
+    await page
+      .getByRole("row", { name: "grace" })
+      .getByText(new Date(Number(timeMs)).toISOString())
+      .waitFor();
+    await shell(await page.getByText("kvstore events --kind").innerText());
+    await button(page, "Undo").click();
+    const command = await page.getByText("kvstore backup restore").innerText();
+    await assertAccessible(page);
+    await shell(command);
+    assert.equal(await cluster.kv.get(`${PREFIX}1`), undefined);
+    await shell(command.replace("--dry-run", ""));
+    assert.equal((await cluster.kv.get(`${PREFIX}1`))?.text, '"Ada"');
+
+    await page.getByRole("link", { name: "Open Backups" }).click();
+    await page.getByText("The newest restore point is").waitFor();
+    await button(page, "Edit schedule").click();
+    await page.getByLabel("Back up on a schedule").uncheck();
+    await page.getByText("also disables continuous backup").waitFor();
+    await button(page, "Remove schedule").click();
+    await page.getByText("Disabled", { exact: true }).waitFor();
+  }));
+
+test("an observer sees a range delete without its user, keys or undo command", () =>
+  cluster.visit(
+    "#/events?kind=range_delete",
+    async (page) => {
+      await page.getByRole("cell", { name: "Range delete", exact: true }).waitFor();
+      assert.doesNotMatch(await page.locator("main").innerText(), /grace|HOME|Undo/);
+    },
+    { as: "observer" },
+  ));
+
+test("only a range that a restore can select exactly has an undo command", () => {
+  assert.deepEqual(scopeOf({ prefix: "a b/" }), { option: "--prefix='a b/'" });
+  assert.deepEqual(scopeOf({ all: "true" }), { option: "--all" });
+  assert.ok(deletedNothing({ deleted: "0", outcome: "complete" }));
+  assert.ok(!deletedNothing({ deleted: "0", outcome: "interrupted" }));
+  const truncated = { prefix: `${"é".repeat(256)}...` };
+  for (const details of [
+    {},
+    truncated,
+    { start: "a" },
+    { prefix: "a", end: "am" },
+    { prefix: "a\n" },
+  ]) {
+    assert.ok("obstacle" in scopeOf(details), JSON.stringify(details));
+  }
+});
+
+test("gaps, errors and an incomplete list are shown, and a delete in a gap has no command", () =>
+  cluster.visit("#/backups", async (page) => {
+    const windows = [
+      { firstMs: 1_000n, lastMs: 61_000n, points: 7n },
+      { firstMs: 181_000n, lastMs: 241_000n, points: 7n },
+    ];
+    const status = create(GetContinuousBackupResponseSchema, {
+      settings: { retentionSeconds: 3_600, intervalSeconds: 10 },
+      windows,
+      archiverError: MARKUP,
+    });
+    await stub(page, GetContinuousBackupResponseSchema, status);
+    await page.getByRole("row", { name: /Gap.*01:01\.000Z.*03:01\.000Z 2 min/ }).waitFor();
+    await page.getByRole("alert").getByText(MARKUP).waitFor();
+    await assertAccessible(page);
+
+    const list = create(ListEventsResponseSchema, {
+      events: [{ timeMs: 90_000n, kind: "range_delete", text: MARKUP, details: { prefix: "a/" } }],
+      truncated: true,
+      warning: "n2 did not respond",
+    });
+    await page.goto(`${cluster.url}#/events`);
+    await stub(page, ListEventsResponseSchema, list);
+    for (const text of [MARKUP, "n2 did not respond", "Only the newest"]) {
+      await page.getByText(text).waitFor();
+    }
+    await button(page, "Undo").click();
+    await page.getByText("No restorable window covers this time").waitFor();
+  }));
+
+test("a node of an older release causes no errors", () =>
+  cluster.visit("#/keys", async (page) => {
+    await page.route(/\/(ListEvents|GetContinuousBackup)$/, (route) =>
+      route.fulfill({
+        contentType: "application/grpc-web+proto",
+        headers: { "grpc-status": "12" },
+      }),
+    );
+    await page.getByRole("link", { name: "Events" }).click();
+    await page.getByText("does not record events").waitFor();
+    await page.getByRole("link", { name: "Backups" }).click();
+    await page.getByText("Latest backup").waitFor();
+    assert.doesNotMatch(await page.locator("main").innerText(), /Continuous|UNIMPLEMENTED/);
+  }));
