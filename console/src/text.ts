@@ -60,9 +60,10 @@ export function shortSpan(total: number): string {
   return parts.filter(Boolean).join(" ");
 }
 
-/** Formats a duration as a CLI argument, which has a single unit: "6h", "5400s". */
+/** Formats a duration as a CLI argument, which has a single unit: "6h", "90m". */
 export function spanArgument(total: number): string {
-  return /^\w+$/.test(shortSpan(total)) ? shortSpan(total) : `${total}s`;
+  const unit = (["d", "h", "m"] as const).find((unit) => total % UNITS[unit] === 0) ?? "s";
+  return total === 0 ? "0" : `${total / UNITS[unit]}${unit}`;
 }
 
 /** Parses "90", "10m" or "1h 30m" as seconds. Returns `undefined` if the text is invalid. */

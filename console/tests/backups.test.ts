@@ -42,7 +42,7 @@ test("the schedule is validated, saved and removed", () =>
     await page.getByLabel("Daily").fill("7");
     await page.getByText("deletes the others").waitFor();
     await assertAccessible(page);
-    const command = await page.getByText("kvstore backup schedule").innerText();
+    const command = await page.getByRole("dialog").getByText("kvstore backup schedule").innerText();
     await page.keyboard.press("Enter");
     await page.getByText("Every day").waitFor();
     const saved = await schedule();

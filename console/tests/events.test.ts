@@ -26,16 +26,21 @@ const button = (page: Page, name: string) => page.getByRole("button", { name });
 
 /** Runs a command from the page in a shell, which tests its quoting. */
 function shell(command: string) {
-  return promisify(execFile)("bash", ["-c", `kvstore() { "$0" "$@"; }; ${command}`, PROGRAM], {
-    cwd: cluster.directory,
-    env: cluster.env,
-  });
+  return promisify(execFile)(
+    "bash",
+    ["--norc", "-c", `kvstore() { "$0" "$@"; }; ${command}`, PROGRAM],
+    {
+      cwd: cluster.directory,
+      env: cluster.env,
+    },
+  );
 }
 
 test("the commands on the pages enable continuous backup and undo a range delete", () =>
   cluster.visit("#/backups", async (page) => {
     await cluster.kv.put(`${PREFIX}1`, "Ada");
-    await shell(`${await page.getByText("--continuous 7d").innerText()} --point-every 1s`);
+    const enable = await page.getByText("--continuous 7d").innerText();
+    await shell(enable.replace("7d", "1h --point-every 1s"));
     await eventually(
       async () => (await cluster.maintenance.getContinuousBackup({})).windows.length > 0,
     );
@@ -68,6 +73,11 @@ test("the commands on the pages enable continuous backup and undo a range delete
     await page.getByText("also disables continuous backup").waitFor();
     await button(page, "Remove schedule").click();
     await page.getByText("Disabled", { exact: true }).waitFor();
+
+    await cluster.cli("backup", "schedule", "--every", "1d");
+    await page.reload();
+    await shell(await page.getByText("schedule --continuous 7d").innerText());
+    assert.equal((await cluster.admin.listBackups({})).schedule?.everySeconds, 86_400);
   }));
 
 test("an observer sees a range delete without its user, keys or undo command", () =>
@@ -124,7 +134,7 @@ test("gaps, errors and an incomplete list are shown, and a delete in a gap has n
       await page.getByText(text).waitFor();
     }
     await button(page, "Undo").click();
-    await page.getByText("No restorable window covers this time").waitFor();
+    await page.getByText(/No restorable window covers this time.*01:01\.000Z/).waitFor();
   }));
 
 test("a node of an older release causes no errors", () =>

@@ -1,7 +1,5 @@
 // Continuous backup: its settings, and the periods that can be restored.
 
-import { Fragment } from "preact";
-
 import type {
   GetContinuousBackupResponse,
   ListBackupsResponse,
@@ -27,6 +25,14 @@ export function useContinuousBackup(): Loaded<GetContinuousBackupResponse | unde
   );
 }
 
+/** Returns the time of the newest restore point. Windows of different chains may overlap. */
+export function lastPoint(windows: readonly RestorableWindow[]): bigint | undefined {
+  return windows
+    .map(({ lastMs }) => lastMs)
+    .sort((left, right) => Number(left - right))
+    .at(-1);
+}
+
 interface ContinuousProps {
   readonly status: Loaded<GetContinuousBackupResponse | undefined>;
   readonly list: ListBackupsResponse;
@@ -39,7 +45,7 @@ export function ContinuousCard({ status: { value, failure, again }, list, now }:
     return <Failure error={failure} retry={again} />;
   }
   const { settings, windows, archiverError, targetError } = value;
-  const newest = windows.at(-1);
+  const newest = lastPoint(windows);
   return (
     <Card
       title="Continuous backup"
@@ -48,8 +54,11 @@ export function ContinuousCard({ status: { value, failure, again }, list, now }:
         `A restore point every ${span(settings.intervalSeconds)} while keys change, kept for ${span(settings.retentionSeconds)}.`
       }
       actions={
-        <Badge dot tone={!settings ? "neutral" : archiverError || targetError ? "bad" : "good"}>
-          {settings ? "Enabled" : "Disabled"}
+        <Badge
+          dot
+          tone={!settings ? "neutral" : archiverError ? "bad" : targetError ? "warn" : "good"}
+        >
+          {!settings ? "Disabled" : archiverError ? "Failing" : "Enabled"}
         </Badge>
       }
     >
@@ -64,25 +73,25 @@ export function ContinuousCard({ status: { value, failure, again }, list, now }:
           <strong>The restore points cannot be listed:</strong> {targetError}
         </Notice>
       )}
-      {newest && (
+      {newest !== undefined && (
         <>
           <p>
             The newest restore point is{" "}
-            <strong>{span(Math.max(0, now - Number(newest.lastMs)) / 1000)} old</strong>.
+            <strong>{span(Math.max(0, now - Number(newest)) / 1000)} old</strong>.
           </p>
           <Windows windows={windows} />
           <p>
             To restore into an empty cluster, run this command with any restorable time. To restore
-            some keys into this cluster, use <code>--prefix</code> instead of{" "}
-            <code>--endpoint</code>.
+            some keys into this cluster, use <code class="backup-option">--prefix</code> instead of{" "}
+            <code class="backup-option">--endpoint</code>.
           </p>
           <Snippet
-            text={restoreAtCommand(list, newest.lastMs, "--endpoint=NEW_NODE:9090")}
+            text={restoreAtCommand(list, newest, "--endpoint=NEW_NODE:9090")}
             label="Copy the point-in-time command"
           />
         </>
       )}
-      {settings && !newest && !targetError && (
+      {settings && newest === undefined && !targetError && (
         <p>Nothing is restorable yet. The first window begins when the next backup completes.</p>
       )}
       {settings ? (
@@ -106,7 +115,15 @@ export function ContinuousCard({ status: { value, failure, again }, list, now }:
 
 /** Lists the windows and the gaps between them, newest first. */
 function Windows({ windows }: { windows: readonly RestorableWindow[] }) {
-  const newestFirst = [...windows].reverse();
+  const rows = windows.flatMap(({ firstMs, lastMs, points }, index) => {
+    const previous = lastPoint(windows.slice(0, index));
+    return [
+      previous !== undefined && previous < firstMs && (
+        <Period key={`gap ${index}`} from={previous} to={firstMs} />
+      ),
+      <Period key={index} from={firstMs} to={lastMs} points={points} />,
+    ];
+  });
   return (
     <Table
       label="Restorable windows"
@@ -119,15 +136,7 @@ function Windows({ windows }: { windows: readonly RestorableWindow[] }) {
         { label: "Restore points", numeric: true },
       ]}
     >
-      {newestFirst.map(({ firstMs, lastMs, points }, index) => {
-        const older = newestFirst[index + 1];
-        return (
-          <Fragment key={String(firstMs)}>
-            <Period from={firstMs} to={lastMs} points={points} />
-            {older && older.lastMs < firstMs && <Period from={older.lastMs} to={firstMs} />}
-          </Fragment>
-        );
-      })}
+      {rows.reverse()}
     </Table>
   );
 }

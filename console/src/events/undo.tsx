@@ -2,7 +2,7 @@
 
 import type { ClusterEvent } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { admin } from "../api.js";
-import { useContinuousBackup } from "../backups/continuous.js";
+import { lastPoint, useContinuousBackup } from "../backups/continuous.js";
 import { restoreAtCommand } from "../backups/restore.js";
 import { Snippet } from "../backups/snippet.js";
 import { useLoaded } from "../load.js";
@@ -54,13 +54,16 @@ function Command({ timeMs, scope }: { timeMs: bigint; scope: string }) {
   const covered = windows.some(({ firstMs, lastMs }) => firstMs <= timeMs && timeMs <= lastMs);
   // The command may still work from a machine that can read the target, when this node cannot.
   if (!covered && !targetError) {
-    const newest = windows.at(-1);
-    return settings && !archiverError && newest && newest.lastMs < timeMs ? (
-      <Loading label="Waiting for the next restore point" />
-    ) : (
+    const earlier = lastPoint(windows.filter(({ lastMs }) => lastMs < timeMs));
+    if (settings && !archiverError && earlier !== undefined && earlier === lastPoint(windows)) {
+      return <Loading label="Waiting for the next restore point" />;
+    }
+    return (
       <Notice tone="warn">
-        No restorable window covers this time{!settings && ", and continuous backup is disabled"}.
-        Restore the keys from an earlier restore point or backup instead.
+        No restorable window covers this time{!settings && ", and continuous backup is disabled"}.{" "}
+        {earlier === undefined
+          ? "Restore the keys from an earlier backup instead."
+          : `The last restore point before it is ${timestamp(earlier)}, which lacks later writes.`}
       </Notice>
     );
   }
@@ -77,9 +80,9 @@ function Command({ timeMs, scope }: { timeMs: bigint; scope: string }) {
         label="Copy the undo command"
       />
       <p>
-        The command shows what would change. Run it again without <code>--dry-run</code> to restore
-        the missing keys from the last restore point before the delete. Existing keys are kept, and
-        leased keys are not restored.
+        The command shows what would change. Run it again without{" "}
+        <code class="backup-option">--dry-run</code> to restore the missing keys from the last
+        restore point before the delete. Existing keys are kept, and leased keys are not restored.
       </p>
       <small>
         Run it on a machine that can read the target{list.value.encrypted && " and the key file"}.

@@ -128,7 +128,7 @@ function Prediction({ split: { shards, keyGroups } }: { split: PendingSplit }) {
         <small>Scans the stored keys.</small>
       </div>
       <Failure error={failure} />
-      {prediction?.warning && <Notice tone="warn">{prediction.warning}</Notice>}
+      {prediction?.warning && <Notice tone="warn">{sentence(prediction.warning)}</Notice>}
       {prediction?.exact === false && (
         <small>These are estimates, because the cluster has too many keys to read them all.</small>
       )}
@@ -143,7 +143,12 @@ function ShardSizes({ prediction: { shards } }: { prediction: PredictSplitRespon
     <Table
       label="Predicted shard sizes"
       class="split-sizes"
-      heads={["Shard", { label: "Keys", numeric: true }, { label: "Size", numeric: true }, "Share"]}
+      heads={[
+        "Shard",
+        { label: "Keys", numeric: true },
+        { label: "Size", numeric: true },
+        "Share of size",
+      ]}
     >
       {shards.map((shard, id) => {
         const share = Number(shard.bytes) / (total || 1);

@@ -4623,7 +4623,7 @@ export const ContinuousBackupSchema: GenMessage<ContinuousBackup> = /*@__PURE__*
  */
 export type GetContinuousBackupRequest = Message<"kvstore.admin.v1.GetContinuousBackupRequest"> & {
   /**
-   * If true, the node does not read its backup target, and the response has only the settings.
+   * If true, the node does not read its backup target, and `windows` is empty.
    *
    * @generated from field: bool settings_only = 1;
    */
