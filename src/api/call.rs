@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::kv::validate;
 use super::memory::CallMemory;
+use super::middleware::audit::AuditedCall;
 use crate::access::{Caller, Connection};
 use crate::error::Result;
 use crate::types::{RequestId, RequestLimits};
@@ -64,6 +65,8 @@ pub(super) struct Call {
     /// The caller and its permissions.
     pub(super) caller: Caller,
     pub(super) memory: CallMemory,
+    /// The request's details for the audit log. Only set for a range delete.
+    pub(super) origin: Option<Arc<AuditedCall>>,
 }
 
 impl Call {
@@ -81,12 +84,18 @@ impl Call {
             has_client_deadline: asked.is_some(),
             caller,
             memory: CallMemory::default(),
+            origin: None,
         }
     }
 
     /// Attaches the tracker that counts the call's responses against the client's memory budget.
     pub(super) fn charged_to(self, memory: CallMemory) -> Self {
         Self { memory, ..self }
+    }
+
+    /// Attaches the audit details that the authentication layer has added to a range delete.
+    pub(super) fn audited(self, extensions: &Extensions) -> Self {
+        Self { origin: extensions.get().cloned(), ..self }
     }
 
     /// Validates the request id of a write and scopes it to the user.

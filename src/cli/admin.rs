@@ -9,6 +9,7 @@ use super::args::{Connection, OutputArgs};
 use super::error::{Error, Result};
 use super::findings::Finding;
 use super::output::{Output, age, count, print_message, size, time, to_count, visible};
+use super::pending_split;
 use crate::net::{Client, Failure};
 use crate::proto::admin::{
     CompactRequest, FlushRequest, GetClusterHealthRequest, GetClusterHealthResponse,
@@ -265,6 +266,7 @@ fn show_status(
             "cordoned": own.cordoned,
             "degradation": own.degradation,
             "splitCancellation": health.split_cancellation,
+            "pendingSplit": pending_split::to_json(health.pending_split.as_ref()),
             "shards": status.shards,
             "uptimeSeconds": status.uptime_seconds,
             "diskBytes": to_count(status.disk_bytes),
@@ -297,6 +299,7 @@ fn show_status(
     if !health.split_cancellation.is_empty() {
         rows.push(pair("split cancelled", &health.split_cancellation));
     }
+    rows.extend(health.pending_split.iter().map(|it| pair("split", pending_split::notice(it))));
     rows.extend(status.damage.into_iter().map(|damage| pair("damage", damage)));
     if status.backup_seconds > 0.0 {
         let now = SystemClock.now().as_millis();

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use super::admin::{InspectArgs, cluster_health, mark_estimate, pair, row};
 use super::args::seconds;
 use super::error::Result;
-use super::output::{Output, age, size, to_count};
-use super::{check, recover, split};
+use super::output::{Output, age, print_message, size, to_count};
+use super::{check, pending_split, recover, split};
 use crate::api::SPLITTING;
 use crate::proto::admin::{
     AddNodeRequest, ClusterSettings, CordonNodeRequest, DrainNodeRequest, FinishUpgradeRequest,
@@ -152,7 +152,9 @@ async fn list_nodes(look: &InspectArgs, output: &mut Output) -> Result<()> {
     let client = look.connection.client();
     let found = client.list_nodes(ListNodesRequest {}).await?;
     if look.form.is_json() {
-        let reports = cluster_health(&client).await?.nodes;
+        let health = cluster_health(&client).await?;
+        let split = pending_split::to_json(health.pending_split.as_ref());
+        let reports = health.nodes;
         let node = |node: Node| {
             let health = reports.iter().find(|report| report.id == node.id);
             json!({
@@ -171,7 +173,8 @@ async fn list_nodes(look: &InspectArgs, output: &mut Output) -> Result<()> {
             })
         };
         let nodes: Vec<Value> = found.nodes.into_iter().map(node).collect();
-        return output.json(&json!({ "epoch": found.epoch, "nodes": nodes }));
+        return output
+            .json(&json!({ "epoch": found.epoch, "nodes": nodes, "pendingSplit": split }));
     }
     let heading =
         ["NODE", "ADDRESS", "STATE", "REPLICAS", "LEADS", "MOVING", "WEIGHT", "META", "ZONE"];
@@ -201,7 +204,14 @@ async fn list_nodes(look: &InspectArgs, output: &mut Output) -> Result<()> {
     };
     rows.extend(found.nodes.into_iter().map(node));
     output.table(&rows)?;
-    notes.iter().try_for_each(|note| output.line(note))
+    notes.iter().try_for_each(|note| output.line(note))?;
+    output.finish()?;
+
+    // The notice goes to standard error, because scripts parse the table.
+    if let Some(split) = cluster_health(&client).await?.pending_split {
+        print_message(&pending_split::notice(&split));
+    }
+    Ok(())
 }
 
 /// `kvstore shard ...`.

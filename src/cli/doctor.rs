@@ -20,6 +20,7 @@ use super::args::{ConfigArgs, Connection};
 use super::error::{Error, Result};
 use super::findings::Finding;
 use super::output::{Output, count};
+use super::pending_split;
 use crate::net::Endpoint;
 use crate::proto::admin::{
     ListNodesRequest, ListShardsRequest, Node, ObserveRequest, ObserveResponse, SilentNode,
@@ -110,7 +111,12 @@ async fn check_cluster(connection: &Connection) -> Result<(Vec<Finding>, usize)>
     let silent: BTreeSet<String> = observed.silent.iter().map(|node| node.id.clone()).collect();
     let answered = observed.nodes.len();
     let mut findings = of_nodes(observed);
-    for node in cluster_health(&client).await?.nodes.iter().filter(|node| node.cordoned) {
+    let health = cluster_health(&client).await?;
+    if let Some(split) = &health.pending_split {
+        let members: Vec<_> = nodes.iter().map(|node| node.id.as_str()).collect();
+        findings.push(pending_split::finding(split, &members));
+    }
+    for node in health.nodes.iter().filter(|node| node.cordoned) {
         let text = "is cordoned, so it gives up its leaderships and is not replaced automatically";
         let remedy = format!("after the maintenance, run kvstore node uncordon {}", node.id);
         findings.push(Finding::warn("cordoned", &[&node.id], text.to_owned(), &remedy));

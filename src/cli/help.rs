@@ -14,7 +14,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         ],
     ),
     ("Coordinate", &["lease", "lock"]),
-    ("Monitor", &["status", "health", "top", "doctor", "stats", "slow"]),
+    ("Monitor", &["status", "health", "top", "doctor", "events", "stats", "slow"]),
     ("Manage the cluster", &["node", "shard", "cluster", "backup", "compact", "flush", "engine"]),
     ("Security", &["user", "role", "token", "whoami", "cert"]),
     ("Tools", &["config", "bench", "completions", "man"]),

@@ -22,6 +22,7 @@ mod doctor;
 mod document;
 mod engine;
 mod error;
+mod events;
 mod filter;
 mod findings;
 mod help;
@@ -30,6 +31,7 @@ mod lease;
 mod lock;
 mod man;
 mod output;
+mod pending_split;
 mod range;
 mod recover;
 mod reference;
@@ -145,6 +147,8 @@ enum Command {
     /// Diagnose problems and suggest fixes
     #[command(after_help = doctor::HELP)]
     Doctor(Box<doctor::Doctor>),
+    /// List recent range deletes, elections, alarms and other events
+    Events(events::Events),
     /// List the slowest requests of the last hour
     Slow(admin::InspectArgs),
     /// Check readiness; exit with 0 if the node is ready, else 1
@@ -283,6 +287,7 @@ fn execute(command: Command, output: &mut Output) -> Result<()> {
         Command::Status(status) => block_on(status.run(output)),
         Command::Top(top) => block_on(top.run(output)),
         Command::Doctor(doctor) => block_on(doctor.run(output)),
+        Command::Events(events) => block_on(events.run(output)),
         Command::Slow(look) => block_on(look.slow(output)),
         Command::Health(look) => block_on(look.health(output)),
         Command::Node(node) => block_on(node.run(output)),

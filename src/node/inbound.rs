@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::{BoxFuture, Either, join_all};
 
-use super::controller::SPLIT_SPACE_REQUEST;
+use super::controller::{SPLIT_COUNTDOWN_REQUEST, SPLIT_SPACE_REQUEST};
 use super::disk_pressure::DISK_FULL_NOTICE;
 use super::space_recovery::SIZE_REQUEST;
 use super::{Node, users};
@@ -165,6 +165,13 @@ impl Inbound {
             Some(AskKind::SplitSpace) if payload == SPLIT_SPACE_REQUEST => {
                 respond(node.respond_with_split_space())
             }
+            Some(AskKind::SplitCountdown) if payload == SPLIT_COUNTDOWN_REQUEST => {
+                respond(node.respond_with_countdown())
+            }
+            Some(AskKind::SplitPrediction) => {
+                let response = Arc::clone(node).respond_with_prediction(payload);
+                Box::pin(async move { Reply::Told(response.await).encode() })
+            }
             Some(AskKind::ReplicaSize) if payload == SIZE_REQUEST => {
                 respond(node.respond_with_size(envelope.group))
             }
@@ -178,7 +185,11 @@ impl Inbound {
             Some(AskKind::Inspect) => delegate(handlers.map(|it| &it.inspect), payload),
             // A one-byte request that has trailing bytes counts as unknown.
             Some(
-                AskKind::Read | AskKind::SplitSpace | AskKind::ReplicaSize | AskKind::DiskFull,
+                AskKind::Read
+                | AskKind::SplitSpace
+                | AskKind::SplitCountdown
+                | AskKind::ReplicaSize
+                | AskKind::DiskFull,
             )
             | None => delegate(handlers.map(|it| &it.read), payload),
         }

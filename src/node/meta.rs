@@ -4,7 +4,7 @@
 //! (`access/document.rs`). Each is stored under its own key in an ordinary group, with the same
 //! log, snapshots, reads and writes as a shard. Every node has a replica, and some of the replicas
 //! vote. This module only reads the documents, updates them with compare-and-set, and notifies
-//! subscribers.
+//! subscribers. The group also stores the event list (`events/`).
 //!
 //! The users are separate from the cluster state, because an older release would drop unknown
 //! fields when it rewrites the state.
@@ -32,7 +32,8 @@ use tokio::time::{Instant, timeout_at};
 use crate::access::{Access, Document, Freshness};
 use crate::cluster::{ClusterState, TransitionError};
 use crate::command::{Change, Command, Outcome};
-use crate::error::{Error, Reason, Result};
+use crate::error::{Error, Kind, Reason, Result};
+use crate::node::events::{Event, EventQueue, events_between};
 use crate::node::route::ShardRoute;
 use crate::raft::replica::Replica;
 use crate::raft::types::random_id;
@@ -56,6 +57,11 @@ trait MetaDocument: Clone + PartialEq {
 
     /// Reloads the document from the local replica, and notifies subscribers.
     fn reload(meta: &Meta) -> Result<Option<VersionedDocument<Self>>>;
+
+    /// Returns the events that describe the change from `before` to this document.
+    fn events_since(&self, _before: &Self) -> Vec<Event> {
+        Vec::new()
+    }
 }
 
 impl MetaDocument for ClusterState {
@@ -71,6 +77,10 @@ impl MetaDocument for ClusterState {
 
     fn reload(meta: &Meta) -> Result<Option<VersionedDocument<Self>>> {
         meta.reload()
+    }
+
+    fn events_since(&self, before: &Self) -> Vec<Event> {
+        events_between(before, self)
     }
 }
 
@@ -111,6 +121,8 @@ pub struct Meta {
     /// Authorizes this node's requests, and is kept in sync with `users`.
     access: Arc<Access>,
     change_timeout: Duration,
+    /// Receives this node's events, including the changes of the cluster state that it commits.
+    pub(super) events: Arc<EventQueue>,
 }
 
 impl Meta {
@@ -121,6 +133,7 @@ impl Meta {
         shards: Vec<Arc<ShardRoute>>,
         access: Arc<Access>,
         change_timeout: Duration,
+        events: EventQueue,
     ) -> Self {
         // Do not trust the stored user list until it is revalidated, because the users may have
         // changed while this node was down.
@@ -134,6 +147,7 @@ impl Meta {
             users: Mutex::default(),
             access,
             change_timeout,
+            events: Arc::new(events),
         }
     }
 
@@ -142,7 +156,7 @@ impl Meta {
         &self.route
     }
 
-    fn replica(&self) -> Result<Arc<Replica>> {
+    pub(super) fn replica(&self) -> Result<Arc<Replica>> {
         self.route.local_replica().ok_or_else(|| {
             let message = "this node has not joined its cluster yet; nothing was changed";
             Error::new(Reason::NotServing, message)
@@ -289,8 +303,25 @@ impl Meta {
             if document == *before.document {
                 return Ok((value, None));
             }
-            if self.store(&document, before.version, deadline).await? {
+
+            let stored = self.store(&document, before.version, deadline).await;
+            self.record_change(document.events_since(&before.document), &stored);
+            if stored? {
                 return Ok((value, Some(before.version)));
+            }
+        }
+    }
+
+    /// Records the `events` of a change, unless the change was certainly not `stored`.
+    fn record_change(&self, events: Vec<Event>, stored: &Result<bool>) {
+        for mut event in events {
+            match stored {
+                Ok(true) => self.events.record(event),
+                Err(error) if error.kind() == Kind::Unknown => {
+                    event.text.push_str(" (unconfirmed: the change may not have been committed)");
+                    self.events.record(event.with("outcome", "unknown"));
+                }
+                Ok(false) | Err(_) => {}
             }
         }
     }

@@ -19,6 +19,7 @@
 //! | keeping peer connections open | `maintenance` |
 //! | measuring downtime for TTLs | `saved_clocks` |
 //! | the replicated cluster state | `meta` |
+//! | the replicated list of recent events | `events/` |
 //! | propagating user changes, and bounding their staleness | `users` |
 //! | moving replicas, replacing nodes, splitting the first shard | `controller/` |
 //! | adopting data that was written without Raft | `takeover` |
@@ -44,6 +45,7 @@ mod coalesced_heartbeats;
 mod controller;
 mod corruption;
 mod disk_pressure;
+pub(crate) mod events;
 mod health;
 mod inbound;
 mod leader_placement;
@@ -77,14 +79,17 @@ use arc_swap::ArcSwap;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use self::check::Checks;
-pub(crate) use self::controller::SplitPolicy;
+use self::controller::PublishedCountdown;
+pub(crate) use self::controller::{Countdown, SplitPolicy};
 use self::corruption::CorruptReplicas;
 pub use self::corruption::{RESTORE, check_meta, lose_log, lost_meta};
+use self::events::EventQueue;
 pub use self::inbound::Inbound;
 pub(crate) use self::inbound::PeerHandlers;
 pub use self::meta::Meta;
@@ -196,6 +201,10 @@ pub struct Node {
     checks: Checks,
     health: Arc<HealthTable>,
     split_policy: OnceLock<SplitPolicy>,
+    /// The countdown of the automatic split, while this node leads the meta group.
+    split_countdown: Mutex<Option<PublishedCountdown>>,
+    /// Allows one prediction of the shard sizes at a time.
+    split_predictions: Arc<Semaphore>,
     /// The shard clocks as they were last written to disk.
     saved_clocks: Mutex<SavedClocks>,
     downtime: Downtime,
@@ -239,6 +248,7 @@ impl Node {
                 routes.clone(),
                 options.access,
                 patience,
+                EventQueue::new(settings.node.clone(), Arc::clone(&settings.clock)),
             )),
             saved_clocks: Mutex::new(SavedClocks::load(&settings, &directory)),
             downtime,
@@ -257,6 +267,8 @@ impl Node {
             checks: Checks::default(),
             health: Arc::default(),
             split_policy: OnceLock::new(),
+            split_countdown: Mutex::default(),
+            split_predictions: Arc::new(Semaphore::new(1)),
             directory,
             is_standalone: AtomicBool::new(options.is_alone),
             bootstrap: founding,
@@ -308,6 +320,8 @@ impl Node {
             run(Box::pin(Arc::clone(self).repair_corrupt_replicas())),
             run(Box::pin(controller::split(Arc::clone(self)))),
             run(Box::pin(Arc::clone(self).run_check_jobs())),
+            run(Box::pin(Arc::clone(self).record_elections())),
+            run(Box::pin(Arc::clone(self).replicate_events())),
         ]
     }
 
@@ -337,6 +351,11 @@ impl Node {
     /// The handle for reading and updating the cluster state.
     pub const fn meta(&self) -> &Arc<Meta> {
         &self.meta
+    }
+
+    /// The queue in which this node records events.
+    pub(crate) fn events(&self) -> &Arc<EventQueue> {
+        &self.meta.events
     }
 
     /// Returns true if all nodes of the cluster support `feature`.

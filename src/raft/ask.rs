@@ -15,6 +15,8 @@ pub(crate) enum AskKind {
     DiskFull = 17,
     Health = 18,
     ReplicaSize = 19,
+    SplitCountdown = 20,
+    SplitPrediction = 21,
 }
 
 impl AskKind {
@@ -33,6 +35,8 @@ impl AskKind {
             Self::DiskFull,
             Self::Health,
             Self::ReplicaSize,
+            Self::SplitCountdown,
+            Self::SplitPrediction,
         ];
         all.into_iter().find(|kind| *kind as u8 == first)
     }
@@ -56,6 +60,8 @@ mod tests {
             (17, AskKind::DiskFull),
             (18, AskKind::Health),
             (19, AskKind::ReplicaSize),
+            (20, AskKind::SplitCountdown),
+            (21, AskKind::SplitPrediction),
         ] {
             assert_eq!(AskKind::of(&[byte, 0]), Some(kind));
         }

@@ -9,6 +9,8 @@
 //! parent's position and version bound.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::join_all;
 use tokio::time::Instant;
@@ -48,6 +50,8 @@ struct Part {
     upto: Option<Version>,
     /// The number of keys that were removed.
     deleted: u64,
+    /// The number of keys that were removed in all shards.
+    progress: Arc<AtomicU64>,
 }
 
 impl Router {
@@ -58,14 +62,16 @@ impl Router {
     /// The errors of reads and of [`Self::put`] if nothing was deleted. Otherwise OUTCOME_UNKNOWN,
     /// with the count so far in `deleted`; a retry deletes the remaining keys.
     pub async fn delete_range(&self, range: Query, deadline: Instant) -> Result<u64> {
-        self.delete_range_with(range, DeleteCommands::ManyKeys, deadline).await
+        self.delete_range_with(range, DeleteCommands::ManyKeys, &Arc::default(), deadline).await
     }
 
-    /// As [`Self::delete_range`], with commands of the given size.
+    /// As [`Self::delete_range`], with commands of the given size. Counts the deleted keys in
+    /// `progress`, which the caller can still read after it has dropped the future.
     pub(crate) async fn delete_range_with(
         &self,
         range: Query,
         commands: DeleteCommands,
+        progress: &Arc<AtomicU64>,
         deadline: Instant,
     ) -> Result<u64> {
         let ReadPage { items, resume_after, .. } =
@@ -76,7 +82,14 @@ impl Router {
         let found: BTreeSet<ShardId> =
             items.iter().map(|item| slices.shard_of(item.key.as_bytes())).collect();
         let has_keys = |shard: &ShardId| resume_after.is_some() || found.contains(shard);
-        let part = |shard| Part { shard, commands, left: range.clone(), upto: None, deleted: 0 };
+        let part = |shard| Part {
+            shard,
+            commands,
+            left: range.clone(),
+            upto: None,
+            deleted: 0,
+            progress: Arc::clone(progress),
+        };
         let mut parts: Vec<Part> =
             slices.shards_in([range.range()]).into_iter().filter(has_keys).map(part).collect();
 
@@ -208,6 +221,7 @@ impl Part {
             return Err(rejection_error(outcome, None));
         };
         self.deleted += u64::from(deleted);
+        self.progress.fetch_add(deleted.into(), Ordering::Relaxed);
         self.upto = Some(upto);
         Ok(done as usize)
     }

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | Report that the node is not ready, and transfer leadership | 1/4 |
 //! | Close the ports, send GOAWAY, end sessions, and let running requests finish | 3/4 |
-//! | Wait for the background tasks | 7/8 |
+//! | Replicate the last events, and wait for the background tasks | 7/8 |
 //! | Stop the Raft groups, and flush the engines | all of it |
 //!
 //! No step is needed for durability, because acknowledged writes are in the log. Blocked threads
@@ -77,6 +77,10 @@ impl Server {
         let workers = self.workers;
         // This only fails if joining a thread panics.
         let _ = spawn_blocking(move || workers.stop()).await;
+        if let Some(node) = cluster.node() {
+            // The audit log has the events that are lost after a timeout.
+            let _ = timeout_at(started + limit * 13 / 16, node.flush_events()).await;
+        }
         self.tasks.extend(cluster.take_tasks());
         join_or_abort(self.tasks, started + limit * 7 / 8).await;
         cluster.stop().await;

@@ -284,6 +284,8 @@ impl Handler<'_> {
         let loading = agent.begin_load(request.fingerprint).await?;
         let key_groups = key_groups(agent, request.supports_key_groups)?;
 
+        self.record_restore_step("begun", "the restore of a backup began or resumed");
+
         let slice = |parts: Option<u64>| RestoredSlice {
             next: parts.unwrap_or_default(),
             done: parts.is_none(),
@@ -339,13 +341,17 @@ impl Handler<'_> {
             };
             response.pending =
                 self.admin.api.change_users(&self.caller, &target, replace).await?.pending;
+            self.record_restore_step("users", "the users and roles of a backup were restored");
         }
         if schedule.is_some() {
             let change = UpdateClusterSettingsRequest { backups: schedule, ..Default::default() };
             self.admin.cluster().change_settings(change).await?;
+            self.record_restore_step("schedule", "the backup schedule of a backup was restored");
         }
         if let Some(end) = end {
+            let is_aborted = end.give_up;
             end_restore(&self.admin.operations.agent, end).await?;
+            self.record_restore_end(is_aborted);
         }
         Ok(response)
     }

@@ -176,7 +176,9 @@ impl<'a> Handler<'a> {
         request: EndRestoreRequest,
     ) -> Result<EndRestoreResponse> {
         self.begin(CLUSTER, &changes::of_fields(None, &request)).map(drop)?;
+        let is_aborted = request.give_up;
         backups::end_restore(&self.admin.operations.agent, request).await?;
+        self.record_restore_end(is_aborted);
         Ok(EndRestoreResponse {})
     }
 

@@ -2,7 +2,7 @@
 
 use super::handlers::Handler;
 use super::member::Member;
-use super::{AdminApi, CLUSTER};
+use super::{AdminApi, CLUSTER, pending_split};
 use crate::api::call::Call;
 use crate::api::kv::validate;
 use crate::api::middleware::admin_call::describe_change;
@@ -70,12 +70,21 @@ impl Handler<'_> {
     }
 
     /// Returns the local cluster member, without which the server does not support `feature`.
-    fn member(&self, feature: &str) -> Result<&Member> {
+    pub(super) fn member(&self, feature: &str) -> Result<&Member> {
         self.admin.cluster().as_member().ok_or_else(|| {
             let message = format!("this server does not support {feature}");
             Error::new(Reason::FailedPrecondition, message)
         })
     }
+}
+
+/// Like [`cluster_health`], and adds the pending split, which may need a request to another node.
+pub(super) async fn cluster_health_with_split(admin: &AdminApi) -> GetClusterHealthResponse {
+    let mut response = cluster_health(admin).unwrap_or_default();
+    if let Some(Ok(node)) = admin.cluster().as_member().map(Member::node) {
+        response.pending_split = pending_split::describe(node).await;
+    }
+    response
 }
 
 /// Returns the health of all members as this node sees it, once it has joined. Reads only memory.

@@ -2,6 +2,7 @@
 
 use kvstore_core::operations::Rpc;
 
+use super::delete_record::{Bounds, DeleteRecord};
 use crate::access::{Permission, allow};
 use crate::api::{Api, call::Call};
 use crate::cluster::Feature;
@@ -32,8 +33,12 @@ impl Api {
                 Ok(()) => DeleteCommands::ManyKeys,
                 Err(_) => DeleteCommands::OneKey,
             };
-            let deleted = router.delete_range_with(query, commands, call.deadline).await?;
-            Ok(DeleteRangeResponse { deleted })
+
+            let bounds = Bounds { prefix: &prefix, start: &start_key, end: &end_key };
+            let record = DeleteRecord::begin(self, &call, bounds);
+            let result = router.delete_range_with(query, commands, record.deleted(), call.deadline).await;
+            record.end(&result);
+            Ok(DeleteRangeResponse { deleted: result? })
         })
         .await
     }

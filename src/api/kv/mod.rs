@@ -10,6 +10,7 @@
 
 mod count;
 pub(super) mod delete_range;
+mod delete_record;
 mod leases;
 mod operation_errors;
 mod range;

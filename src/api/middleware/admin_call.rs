@@ -23,6 +23,7 @@ use tonic::body::Body;
 
 use crate::access::{CallPermit, Caller};
 use crate::api::middleware::audit::{Audit, AuditedCall, OK, denial_of, result_of};
+use crate::node::events::on_behalf_of;
 use crate::telemetry::traces::current;
 
 /// The logged result of a change that may or may not have been applied.
@@ -90,7 +91,8 @@ impl AdminCall {
         Self { audit, caller, logs_reads, entry, _running: running }
     }
 
-    /// Runs `handler` with this admin call as the task-local current call.
+    /// Runs `handler` with this admin call as the task-local current call, and attributes the
+    /// handler's events to the caller.
     pub(super) fn run<F, E>(self, handler: F) -> AdminFuture<E>
     where
         F: Future<Output = Result<Response<Body>, E>> + Send + 'static,
@@ -98,6 +100,7 @@ impl AdminCall {
     {
         let call = Arc::new(self);
         let ending = Arc::clone(&call);
+        let handler = on_behalf_of(call.caller.name().unwrap_or_default(), handler);
         let handler = CURRENT.scope(Arc::clone(&call), handler).inspect(move |answer| {
             if let Ok(answer) = answer {
                 ending.end(answer);

@@ -1,9 +1,9 @@
-//! The audit log, which records admin calls and denied requests.
+//! The audit log, which records admin calls, range deletes and denied requests.
 //!
 //! Each entry is an event of the `audit` logger, which is always enabled. `kvstore.audit.file`
-//! sends the log to a separate file, with one JSON object per line. Successful reads and writes are
-//! not logged. Entries never contain a key, value or secret: a denied key is identified by its
-//! hash.
+//! sends the log to a separate file, with one JSON object per line. Other reads and writes are not
+//! logged. Entries never contain a value or secret. Their only keys are the bounds of a range delete
+//! and the prefix of a live restore; a denied key is identified by its hash.
 //!
 //! Every denied admin call is logged. Other denials are rate-limited to one entry per minute for
 //! each caller and reason, and the next entry includes the number of suppressed denials.
@@ -21,6 +21,7 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 use crate::access::{ANONYMOUS, Caller, KEY_HASH};
 use crate::api::rest::paths;
 use crate::error::{Error, Kind, Reason};
+use crate::node::events::Event;
 
 /// The path prefixes of the administrative gRPC services, whose method names are distinct.
 const ADMIN_SERVICES: [&str; 2] =
@@ -62,7 +63,7 @@ struct SuppressedDenials {
 
 /// The request details needed for an audit entry. Cheap to create, because most calls are not
 /// logged.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub(in crate::api) struct AuditedCall {
     address: Option<IpAddr>,
     uri: Uri,
@@ -185,6 +186,33 @@ impl Audit {
             changes,
             result,
             "admin"
+        );
+    }
+
+    /// Logs the range delete that `event` describes, once it has ended.
+    pub(in crate::api) fn range_delete(
+        &self,
+        caller: &Caller,
+        origin: Option<&AuditedCall>,
+        event: &Event,
+        deleted: u64,
+        result: &str,
+    ) {
+        tracing::info!(
+            target: "audit",
+            node = self.node,
+            user = caller.name().unwrap_or(ANONYMOUS),
+            credential = caller.credential(),
+            address = origin.map(AuditedCall::address).unwrap_or_default(),
+            forwarded_for = origin.map(AuditedCall::forwarded_for).unwrap_or_default(),
+            x_request_id = origin.map(AuditedCall::x_request_id).unwrap_or_default(),
+            method = origin.map(AuditedCall::method).unwrap_or_default(),
+            action = "DeleteRange",
+            resource = event.describe_restricted(),
+            began_ms = event.time_ms,
+            deleted,
+            result,
+            "range delete"
         );
     }
 

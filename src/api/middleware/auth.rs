@@ -51,6 +51,9 @@ use crate::util::time::{Clock as _, SystemClock};
 const BASIC_CHALLENGE: HeaderValue =
     HeaderValue::from_static("Basic realm=\"kvstore: any name, a token as password\"");
 
+/// The paths of `DeleteRange`, whose handler writes an audit entry with the client's address.
+const RANGE_DELETE_PATHS: [&str; 2] = ["/kvstore.v1.KvService/DeleteRange", "/api/v1/delete-range"];
+
 /// The access level that a path requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RequiredRole {
@@ -203,6 +206,13 @@ where
     }
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
+        if RANGE_DELETE_PATHS.contains(&request.uri().path()) {
+            let connection = request.extensions().get::<Arc<Connection>>();
+            let address = connection.map(|it| it.address.ip()).or_else(|| open_address(&request));
+            let origin = Arc::new(AuditedCall::new(address, &request));
+            request.extensions_mut().insert(origin);
+        }
+
         let Some(connection) = request.extensions().get::<Arc<Connection>>() else {
             let path = request.uri().path();
             let is_of_admin_api = admin_method(path).is_some() || paths::is_for_admins(path);

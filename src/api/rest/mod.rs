@@ -76,13 +76,15 @@ struct BufferedRequest<'a> {
     caller: Caller,
     memory: CallMemory,
     headers: &'a HeaderMap,
+    extensions: &'a http::Extensions,
     content: Bytes,
     values: ValueForm,
 }
 
 impl BufferedRequest<'_> {
     fn call(&self, api: &Api) -> Call {
-        Call::new(self.caller.clone(), self.headers, api.limits()).charged_to(self.memory.clone())
+        let call = Call::new(self.caller.clone(), self.headers, api.limits());
+        call.charged_to(self.memory.clone()).audited(self.extensions)
     }
 
     /// Returns a request field from the query or body. A body that is a plain JSON document is not
@@ -139,6 +141,7 @@ impl Rest {
             caller,
             memory: CallMemory::of(&head.extensions),
             headers: &head.headers,
+            extensions: &head.extensions,
             content: charset::utf8(&head.headers, content)?,
             values: ValueForm::Quoted,
         };

@@ -28,12 +28,16 @@
 
 mod reconcile;
 mod replica_moves;
+mod split_countdown;
 mod split_policy;
+mod split_prediction;
 mod split_space;
 mod splitting;
 
 pub(super) use self::reconcile::reconcile_cluster;
 pub(super) use self::replica_moves::move_replicas;
+pub(crate) use self::split_countdown::Countdown;
+pub(super) use self::split_countdown::{PublishedCountdown, SPLIT_COUNTDOWN_REQUEST};
 pub(crate) use self::split_policy::SplitPolicy;
 pub(super) use self::split_space::SPLIT_SPACE_REQUEST;
 pub(super) use self::splitting::split;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
+use super::split_countdown::{Countdown, PostponementTimer};
 use super::split_policy::{SplitAnnouncer, SplitSpaceGate, SplitTimer};
 use crate::cluster::{ClusterState, NodeLifecycle, NodeName};
 use crate::error::Result;
@@ -41,22 +42,25 @@ const UPGRADE_AFTER: Duration = Duration::from_hours(1);
 pub(crate) async fn reconcile_cluster(node: Arc<Node>) {
     let mut watch = FailureDetector::default();
     let mut announcer = SplitAnnouncer::default();
+    let mut postponement = PostponementTimer::new();
     loop {
         let version = node.meta().version();
         announcer.update(&node).await;
 
         let replica = node.meta().route().local_replica().filter(|replica| replica.is_leader());
         let mut pause = POLL_INTERVAL;
-        match (replica, node.meta().state()) {
-            (Some(replica), Some(state)) => {
-                if let Err(error) = reconcile_once(&node, &replica, &state, &mut watch).await {
-                    tracing::debug!(%error, "cluster reconciliation failed; will retry");
-                }
-                if !state.is_settled() {
-                    pause = BUSY_INTERVAL;
-                }
+        let state = node.meta().state().inspect(|state| postponement.follow(state));
+        if let (Some(replica), Some(state)) = (replica, state) {
+            let pass = reconcile_once(&node, &replica, &state, &mut watch, &postponement);
+            if let Err(error) = pass.await {
+                tracing::debug!(%error, "cluster reconciliation failed; will retry");
             }
-            _ => watch = FailureDetector::default(),
+            if !state.is_settled() {
+                pause = BUSY_INTERVAL;
+            }
+        } else {
+            watch = FailureDetector::default();
+            *node.split_countdown.lock() = None;
         }
 
         let _ = timeout(pause, node.meta().changed(version)).await;
@@ -150,6 +154,7 @@ async fn reconcile_once(
     replica: &Replica,
     state: &ClusterState,
     watch: &mut FailureDetector,
+    postponement: &PostponementTimer,
 ) -> Result<()> {
     let election_timeout = node.settings().election_timeout;
     let answering = replica.answering(election_timeout * REACHED_TIMEOUTS);
@@ -177,18 +182,35 @@ async fn reconcile_once(
     let gone = watch.silent_for(election_timeout * GONE_TIMEOUTS);
     let policy = node.split_policy();
     let epoch = state.placement.epoch;
-    let is_split_due = watch.split.is_due(policy, state, &healthy)
-        && watch.split_space.is_open(node, state, &reached).await;
+    let mut countdown = watch.split.countdown(policy, state, &healthy);
+    if let Countdown::Running(remaining) = &mut countdown {
+        *remaining = postponement.remaining().max(*remaining);
+    }
+    if countdown == Countdown::Running(Duration::ZERO)
+        && let Some(reason) = watch.split_space.obstacle(node, state, &reached).await
+    {
+        countdown = Countdown::Waiting(reason);
+    }
+    let is_split_due = countdown == Countdown::Running(Duration::ZERO);
+    node.publish_countdown(state, countdown);
+
+    let postponement_request = state.split_postponement().request;
 
     let plan = |state: &mut ClusterState| {
-        // The grace period is void if the members have changed since this pass read the state.
+        // The countdown is void if the members or the postponement have changed since this pass read
+        // the state.
         let has_begun = is_split_due
             && state.placement.epoch == epoch
+            && state.split_postponement().request == postponement_request
             && state.split_automatically(policy.preference, &reached);
         state.plan_moves(&reached, &gone) || has_begun
     };
     if plan(&mut state.clone()) {
         node.meta().change(|state| Ok(plan(state))).await?;
+    }
+
+    if state.awaits_split() {
+        postponement.checkpoint(node).await?;
     }
 
     let Some(membership) = replica.committed_membership() else { return replica.end_joint().await };

@@ -3,14 +3,16 @@
 //! A join looks the same whether the cluster grows or a machine is being replaced, and a split
 //! cannot be undone. The meta group's leader therefore waits for a grace period, in which the
 //! operator can remove the old node. The period starts again whenever the members change, a node is
-//! down, a replica moves, or another leader is elected.
+//! down, a replica moves, or another leader is elected. It also starts again when an operator
+//! removes a postponement, which would otherwise start the split without a warning.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::cluster::{ClusterState, Epoch, NodeName, SplitPreference, describe_key_groups};
+use super::split_countdown::Countdown;
+use crate::cluster::{ClusterState, Epoch, NodeName, SplitPreference, describe_key_groups, list};
 use crate::node::Node;
 
 /// A node's settings for the split. The default splits without a grace period.
@@ -32,30 +34,53 @@ impl SplitPolicy {
     }
 }
 
-/// The start of the grace period, with the placement epoch for which it runs.
+/// Measures the grace period.
 #[derive(Default)]
-pub(super) struct SplitTimer(Option<(Epoch, Instant)>);
+pub(super) struct SplitTimer {
+    /// The start of the grace period, with the placement epoch for which it runs.
+    started: Option<(Epoch, Instant)>,
+    /// The number of the last postponement request that the timer has seen.
+    postponement_request: u64,
+}
 
 impl SplitTimer {
-    /// Returns true if the grace period is over.
-    pub(super) fn is_due(
+    /// Returns the rest of the grace period, or why the period is not running.
+    pub(super) fn countdown(
         &mut self,
         policy: SplitPolicy,
         state: &ClusterState,
         reached: &BTreeSet<NodeName>,
-    ) -> bool {
+    ) -> Countdown {
+        let postponement = state.split_postponement();
+        if postponement.request != self.postponement_request && postponement.seconds == 0 {
+            self.started = None;
+        }
+        self.postponement_request = postponement.request;
+
         let delay = policy.delay(state);
         let epoch = state.placement.epoch;
         let is_running = state.has_outgrown_one_shard()
             && (delay.is_zero() || state.is_settled())
             && state.clone().split_automatically(policy.preference, reached);
 
-        self.0 = match self.0 {
+        self.started = match self.started {
             _ if !is_running => None,
             Some((known, since)) if known == epoch => Some((known, since)),
             _ => Some((epoch, Instant::now())),
         };
-        self.0.is_some_and(|(_, since)| since.elapsed() >= delay)
+        if let Some((_, since)) = self.started {
+            return Countdown::Running(delay.saturating_sub(since.elapsed()));
+        }
+
+        let missing = state.missing_for_split(reached);
+        Countdown::Waiting(if missing.is_empty() {
+            "the countdown starts once no replicas are moving and no node is leaving".to_owned()
+        } else {
+            format!(
+                "the countdown starts once all nodes are healthy; waiting for {}",
+                list(missing)
+            )
+        })
     }
 }
 
@@ -68,22 +93,22 @@ pub(super) struct SplitSpaceGate {
 impl SplitSpaceGate {
     const LOG_INTERVAL: Duration = Duration::from_mins(10);
 
-    /// Returns true if the automatic split may begin.
-    pub(super) async fn is_open(
+    /// Returns why the automatic split may not begin, if it may not.
+    pub(super) async fn obstacle(
         &mut self,
         node: &Node,
         state: &ClusterState,
         reached: &BTreeSet<NodeName>,
-    ) -> bool {
+    ) -> Option<String> {
         let mut planned = state.clone();
         planned.split_automatically(node.split_policy().preference, reached);
-        let Err(error) = node.check_split_space(&planned).await else { return true };
+        let error = node.check_split_space(&planned).await.err()?;
 
         if self.logged_at.is_none_or(|at| at.elapsed() >= Self::LOG_INTERVAL) {
             self.logged_at = Some(Instant::now());
             tracing::warn!("postponing the automatic split: {}", error.message());
         }
-        false
+        Some(error.message().to_owned())
     }
 }
 
@@ -142,7 +167,7 @@ fn notice(policy: SplitPolicy, state: &ClusterState) -> Option<String> {
         // The node that copies the data logs the effects of an immediate split.
         Ok(_) if delay.is_zero() => None,
         Ok(layout) => Some(format!(
-            "the cluster has more nodes than replicas, and will split into {layout} once it has been stable for {delay:?} (kvstore.hash-ring.split-after). If you are replacing a machine, run `kvstore node remove` for the old node before then. To split now, run `kvstore cluster split`. What a split changes: {}",
+            "the cluster has more nodes than replicas, and will split into {layout} once it has been stable for {delay:?} (kvstore.hash-ring.split-after). If you are replacing a machine, run `kvstore node remove` for the old node before then. To split now, run `kvstore cluster split`; to postpone the split, add `--postpone 24h`. What a split changes: {}",
             layout.split_effects().join("; ")
         )),
         Err(why) => Some(format!(
@@ -160,6 +185,17 @@ mod tests {
     use crate::node::sim::newcomer;
 
     const GRACE: Duration = Duration::from_mins(30);
+
+    impl SplitTimer {
+        fn is_due(
+            &mut self,
+            policy: SplitPolicy,
+            state: &ClusterState,
+            up: &BTreeSet<NodeName>,
+        ) -> bool {
+            self.countdown(policy, state, up) == Countdown::Running(Duration::ZERO)
+        }
+    }
 
     fn four_nodes() -> (SplitPolicy, ClusterState, BTreeSet<NodeName>) {
         let names: BTreeSet<_> = ["n1", "n2", "n3", "n4"].map(NodeName::from).into();
@@ -184,6 +220,23 @@ mod tests {
         }
         let policy = SplitPolicy { starts_large: true, ..policy };
         assert!(timer.is_due(policy, &state, &all));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn removing_a_postponement_restarts_the_grace_period_but_its_expiry_does_not() {
+        let (policy, mut state, all) = four_nodes();
+        let mut timer = SplitTimer::default();
+        state.version = 4;
+        state.postpone_split(7_200).expect("allowed");
+        assert_eq!(timer.countdown(policy, &state, &all), Countdown::Running(GRACE));
+        advance(GRACE).await;
+
+        let mut expired = state.clone();
+        expired.shorten_split_postponement(state.split_postponement(), 0);
+        assert!(timer.is_due(policy, &expired, &all));
+
+        state.postpone_split(0).expect("allowed");
+        assert_eq!(timer.countdown(policy, &state, &all), Countdown::Running(GRACE));
     }
 
     #[test]

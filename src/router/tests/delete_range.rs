@@ -53,7 +53,9 @@ async fn below_cluster_version_3_each_key_has_its_own_command() {
     let bench = Bench::new(1);
     bench.batch_put(entries("a/", 0..1_100)).await.expect("stored");
     bench.put("b", "1").await;
-    let deleted = bench.router.delete_range_with(below("a/"), DeleteCommands::OneKey, deadline());
+    let progress = std::sync::Arc::default();
+    let deleted =
+        bench.router.delete_range_with(below("a/"), DeleteCommands::OneKey, &progress, deadline());
     assert_eq!(deleted.await.expect("done"), 1_100);
     assert_eq!(bench.router.figures().await.expect("they are here")[0].writes, 2 + 1_100);
     assert_eq!(left(&bench.router, "").await, ["b"]);

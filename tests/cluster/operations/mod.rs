@@ -2,6 +2,7 @@
 
 mod check;
 mod counts;
+mod events;
 pub(crate) mod inspect;
 pub(crate) mod readiness;
 mod revocation;

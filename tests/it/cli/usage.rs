@@ -48,6 +48,7 @@ const REJECTED: &[(&str, &str)] = &[
     ("config --set server.port=1 --security security/admin", "--security would"),
     ("cluster split --key-group-delimiter :", "--key-group-segments"),
     ("cluster split --dry-run --yes", "cannot be used with"),
+    ("cluster split --postpone 1h --dry-run", "cannot be used with"),
     ("cert create --renew --name balancer", "--name would"),
     ("cert create --user ada --name balancer", "--name would"),
     ("cert create n2=one n2=two", "listed twice"),

@@ -3,5 +3,6 @@
 mod alarms;
 mod console;
 mod disk;
+mod events;
 mod health;
 mod metrics;

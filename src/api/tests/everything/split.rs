@@ -13,7 +13,7 @@ use super::lifecycle::Operator;
 use super::world::SplitSpan;
 use crate::api::ClusterAdmin as _;
 use crate::backup::key_group_rule;
-use crate::cluster::ShardLayout;
+use crate::cluster::{Capability, ClusterState, ShardLayout};
 use crate::error::Reason;
 use crate::node::sim::{Cluster, NodeIndex, Weather};
 use crate::proto::admin::SplitClusterRequest;
@@ -21,6 +21,8 @@ use crate::raft::Replica;
 use crate::raft::types::GroupId;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+const POSTPONEMENT_SECONDS: u32 = 3;
 
 /// The progress of a split.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -114,7 +116,11 @@ impl Operator<'_> {
         });
         let span = SplitSpan { started: world.now(), ended: None, cluster_version };
         world.split.set(Some(span));
+        let postponed_until = self.postpone_split().await?;
         self.admit(3).await?;
+        if let Some(until) = postponed_until {
+            self.check_postponed(until).await?;
+        }
         if let Some(layout) = self.client.deployment.manual_split.get() {
             self.request_split(*layout).await?;
             if world.one_in(2) && self.cancel_split().await? {
@@ -132,6 +138,40 @@ impl Operator<'_> {
         world.sleep_ms(100..300).await;
         self.nemesis.heal().await;
         ended
+    }
+
+    /// Sometimes postpones the automatic split. Returns the time before which it must not begin.
+    async fn postpone_split(&self) -> Check<Option<Instant>> {
+        let client = self.client;
+        let is_automatic = client.deployment.manual_split.get().is_none();
+        let is_supported = self.cluster_version() >= Capability::SplitPostponement.since();
+        if !is_automatic || !is_supported || !self.world.one_in(3) {
+            return Ok(None);
+        }
+
+        let until = Instant::now() + Duration::from_secs(POSTPONEMENT_SECONDS.into());
+        let postponed = client.until_ok("postponing the split", async || {
+            let postpone = |state: &mut ClusterState| state.postpone_split(POSTPONEMENT_SECONDS);
+            client.call(async |at, _| at.node.meta().change(postpone).await).await
+        });
+        postponed.await.map(|()| Some(until))
+    }
+
+    /// Restarts the meta group's leader, and checks that the split does not begin before `until`.
+    async fn check_postponed(&mut self, until: Instant) -> Check {
+        if let Some(leader) = self.cluster.leader(GroupId::META) {
+            self.cluster.crash(leader, true);
+            self.nemesis.start(leader).await;
+        }
+
+        while Instant::now() < until {
+            if stage(self.cluster) != Stage::NotStarted {
+                return Err("a postponed split has begun early".to_owned());
+            }
+            sleep(POLL_INTERVAL * 20).await;
+        }
+        self.world.count("split: postponed");
+        Ok(())
     }
 
     async fn request_split(&self, layout: ShardLayout) -> Check {

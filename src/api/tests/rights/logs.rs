@@ -89,3 +89,26 @@ async fn backup_calls_are_audited() {
     }
     assert!(log.contains("resource=\"cluster\""), "{log}");
 }
+
+#[tokio::test]
+async fn range_delete_is_audited_if_its_client_disconnects() {
+    let node = Guarded::new();
+    let log = Log::default();
+    let lines = log.clone();
+    let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(move || lines.clone());
+    let _guard = capture_with(subscriber.finish());
+    node.bench.kv().put(put("a/1")).await.expect("stored");
+
+    // Disconnect at the call's first wait, which is for the shard's commit thread.
+    let mut client = KvServiceClient::new(node.channel_for('W'));
+    let request = DeleteRangeRequest { prefix: Some("a/".to_owned()), ..Default::default() };
+    let mut call = Box::pin(client.delete_range(request));
+    let result = if futures::poll!(&mut call).is_pending() { "Cancelled" } else { "Ok" };
+    drop(call);
+
+    let log = String::from_utf8_lossy(&log.0.lock()).into_owned();
+    let entry = log.lines().find(|line| line.contains("action=\"DeleteRange\"")).expect("an entry");
+    for field in [r#"user="user-W""#, r#"prefix \"a/\""#, &format!("result={result:?}")] {
+        assert!(entry.contains(field), "{entry}");
+    }
+}

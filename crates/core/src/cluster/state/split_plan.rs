@@ -102,6 +102,17 @@ impl ClusterState {
         }
     }
 
+    /// True if a node is set to `manual` or a split was cancelled, so that only an operator can
+    /// start the split.
+    pub fn splits_only_on_request(&self, own: SplitPreference) -> bool {
+        self.split_cancellation().is_some() || self.preferences(own).any(|(_, it)| it.manual)
+    }
+
+    /// Returns the nodes that a split needs, but that are not in `reached`.
+    pub fn missing_for_split(&self, reached: &BTreeSet<NodeName>) -> Vec<&NodeName> {
+        self.usable().filter(|node| !reached.contains(*node)).collect()
+    }
+
     /// Returns the layout of an automatic split. `own` holds the calling node's settings, which may
     /// not be published yet.
     ///
@@ -172,7 +183,12 @@ impl ClusterState {
         published.chain([("this node".to_owned(), own)])
     }
 
-    fn choose_layout(
+    /// Returns the layout that `request` selects, given the nodes' settings.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request contradicts the settings, or needs a newer cluster version.
+    pub fn choose_layout(
         &self,
         request: SplitRequest,
         own: SplitPreference,
@@ -213,7 +229,7 @@ impl ClusterState {
         layout: ShardLayout,
         reached: &BTreeSet<NodeName>,
     ) -> Result<(), TransitionError> {
-        let down: Vec<_> = self.usable().filter(|node| !reached.contains(*node)).collect();
+        let down = self.missing_for_split(reached);
         if !down.is_empty() {
             return refuse(format!(
                 "a split needs all nodes, but cannot reach {}; start or remove the unreachable nodes",

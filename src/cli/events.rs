@@ -1,0 +1,116 @@
+//! `kvstore events` lists what happened in the cluster.
+
+use std::collections::BTreeMap;
+
+use clap::builder::PossibleValuesParser;
+use serde_json::{Value, json};
+use tonic::Code;
+
+use super::admin::{InspectArgs, row};
+use super::args::ttl;
+use super::error::{Error, Result};
+use super::output::{Output, print_message, visible};
+use crate::node::events::EventKind;
+use crate::proto::admin::{ClusterEvent, ListEventsRequest};
+use crate::util::time::{Clock as _, SystemClock};
+
+const HELP: &str = "Examples:
+  kvstore events
+  kvstore events --kind range_delete --since 1h
+
+Events are listed newest first, with times in UTC. The time of a range delete is just before its
+first key was deleted, so `kvstore backup restore --at TIME` brings the keys back.
+Only admins see users and keys.";
+
+/// `kvstore events`.
+#[derive(clap::Args)]
+#[command(after_help = HELP)]
+pub(super) struct Events {
+    /// List only events of this kind; may be repeated
+    #[arg(long, value_name = "KIND", value_parser = PossibleValuesParser::new(EventKind::ALL.map(EventKind::name)))]
+    kind: Vec<String>,
+    /// List only events of this recent period, such as 15m, 1h or 7d
+    #[arg(long, value_name = "DURATION", value_parser = ttl)]
+    since: Option<u32>,
+    /// Maximum number of events, from 1 to 1000
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    limit: u32,
+    #[command(flatten)]
+    look: InspectArgs,
+}
+
+impl Events {
+    pub(super) async fn run(self, output: &mut Output) -> Result<()> {
+        let now_ms = SystemClock.now().as_millis();
+        let mut request = ListEventsRequest::default();
+        request.limit = self.limit;
+        request.kinds = self.kind;
+        request.since_ms = self.since.map_or(0, |it| now_ms.saturating_sub(u64::from(it) * 1_000));
+
+        let list = match self.look.connection.client().list_events(request).await {
+            Err(failure) if failure.code == Code::Unimplemented => {
+                let message = "the node runs an older release that records no events; upgrade it";
+                return Err(Error::Failed(message.to_owned()));
+            }
+            response => response?,
+        };
+        if self.look.form.is_json() {
+            return output.json(&json!({
+                "events": list.events.iter().map(to_json).collect::<Vec<_>>(),
+                "truncated": list.truncated,
+                "warning": list.warning,
+            }));
+        }
+
+        let mut rows = vec![row(["TIME", "KIND", "NODE", "USER", "EVENT"])];
+        rows.extend(list.events.iter().map(to_row));
+        output.table(&rows)?;
+        output.finish()?;
+
+        if list.truncated {
+            print_message("there are older events; raise --limit, or select some with --kind");
+        }
+        if !list.warning.is_empty() {
+            print_message(&format!("warning: {}", list.warning));
+        }
+        Ok(())
+    }
+}
+
+/// Formats milliseconds since the Unix epoch as in RFC 3339: `2026-12-28T09:41:00.120Z`.
+pub(super) fn utc_time(millis: u64) -> String {
+    let time = i64::try_from(millis).ok().and_then(|it| jiff::Timestamp::from_millisecond(it).ok());
+    time.map_or_else(|| format!("{millis}ms"), |time| format!("{time:.3}"))
+}
+
+fn to_row(event: &ClusterEvent) -> Vec<String> {
+    let time = utc_time(event.time_ms);
+    let user = if event.user.is_empty() { "-" } else { &event.user };
+    let cells = [&time, &event.kind, &event.node, user, &event.text];
+    cells.iter().map(|cell| visible(cell, false).into_owned()).collect()
+}
+
+fn to_json(event: &ClusterEvent) -> Value {
+    json!({
+        "time": utc_time(event.time_ms),
+        "timeMs": event.time_ms,
+        "kind": event.kind,
+        "node": event.node,
+        "user": event.user,
+        "text": event.text,
+        "details": event.details.iter().collect::<BTreeMap<_, _>>(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn row_has_milliseconds_and_no_control_characters() {
+        let mut event = ClusterEvent::default();
+        event.time_ms = 1_798_450_860_100;
+        event.text = "a\n\u{1b}[2J".to_owned();
+        assert_eq!(to_row(&event), ["2026-12-28T09:41:00.100Z", "", "", "-", r"a\n\u001b[2J"]);
+    }
+}

@@ -1,0 +1,158 @@
+//! The stored events of one kind: a ring buffer of pages in the meta group.
+//!
+//! Page number `n` is a JSON document under the key `events/KIND/SLOT`, where `SLOT` is `n` modulo
+//! [`PAGES`]. A node appends to the newest page with compare-and-set. Once that page is full, the
+//! next page replaces the oldest one, so no row ever has to be deleted.
+//!
+//! An event may be in several pages, after an update or a retried write. Readers merge the copies.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{Event, EventKind};
+use crate::command::Change;
+use crate::error::Result;
+use crate::state_machine::record::{StoredDocument, document_key};
+use crate::storage::Reader;
+use crate::types::{Key, Value, Version};
+
+/// The number of pages of each kind.
+const PAGES: u64 = 16;
+
+/// A page accepts events until it has this size.
+const PAGE_BYTES: usize = 8 << 10;
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Page {
+    number: u64,
+    events: Vec<Event>,
+}
+
+/// One slot of the ring.
+struct Slot {
+    version: Version,
+    /// `None` if the slot is unused or cannot be decoded.
+    page: Option<Page>,
+}
+
+/// A copy of the ring of one kind.
+pub(super) struct PageRing {
+    kind: EventKind,
+    slots: Vec<Slot>,
+}
+
+fn key(kind: EventKind, number: u64) -> String {
+    format!("events/{}/{}", kind.name(), number % PAGES)
+}
+
+fn encode(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("events are serializable as JSON")
+}
+
+impl PageRing {
+    /// Reads the ring from a replica of the meta group. Performs blocking I/O.
+    pub(super) fn read(engine: &dyn Reader, kind: EventKind) -> Result<Self> {
+        let mut slots = Vec::new();
+        for number in 0..PAGES {
+            let row = engine.get(&document_key(key(kind, number).as_bytes()))?;
+            let stored = row.as_ref().and_then(|row| StoredDocument::decode(&row.value));
+            let version = stored.as_ref().map_or(Version::ABSENT, |stored| stored.version);
+            let page = stored.and_then(|stored| serde_json::from_slice(stored.json_text()?).ok());
+            slots.push(Slot { version, page });
+        }
+        Ok(Self { kind, slots })
+    }
+
+    /// Returns all stored events in no particular order, including duplicates.
+    pub(super) fn into_events(self) -> impl Iterator<Item = Event> {
+        let kind = self.kind;
+        let events = self.slots.into_iter().filter_map(|slot| slot.page).flat_map(|it| it.events);
+        events.map(move |event| Event { kind, ..event })
+    }
+
+    /// Returns the write that appends the first events of `queued`, and how many it appends.
+    pub(super) fn append(&self, queued: &[Event]) -> (Change, usize) {
+        let pages = self.slots.iter().filter_map(|slot| slot.page.as_ref());
+        let mut page = pages.max_by_key(|page| page.number).cloned().unwrap_or_default();
+        let mut bytes = encode(&page).len();
+        if bytes >= PAGE_BYTES {
+            page = Page { number: page.number + 1, events: Vec::new() };
+            bytes = 0;
+        }
+
+        let mut appended = 0;
+        for event in queued {
+            if bytes >= PAGE_BYTES {
+                break;
+            }
+            match page.events.iter_mut().find(|stored| stored.id() == event.id()) {
+                Some(stored) => stored.update(event),
+                None => page.events.push(event.clone()),
+            }
+            bytes += encode(event).len();
+            appended += 1;
+        }
+
+        let change = Change::Put {
+            key: Key::new(key(self.kind, page.number)).expect("the key of a page is valid"),
+            value: Value::Json(Bytes::from(encode(&page))),
+            ttl: None,
+            if_version: Some(self.slots[slot_of(page.number)].version),
+        };
+        (change, appended)
+    }
+}
+
+fn slot_of(number: u64) -> usize {
+    usize::try_from(number % PAGES).expect("there are few slots")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Appends all of `queued`, as the meta group would.
+    fn append_all(ring: &mut PageRing, mut queued: &[Event]) {
+        while !queued.is_empty() {
+            let (change, appended) = ring.append(queued);
+            let Change::Put { value, if_version, .. } = change else { panic!("{change:?}") };
+            assert!(value.bytes().len() < 2 * PAGE_BYTES);
+
+            let page: Page = serde_json::from_slice(value.bytes()).expect("a page");
+            let slot = &mut ring.slots[slot_of(page.number)];
+            assert_eq!(if_version, Some(slot.version));
+            *slot = Slot { version: Version(slot.version.0 + 1), page: Some(page) };
+            queued = &queued[appended..];
+        }
+    }
+
+    fn empty_ring() -> PageRing {
+        let slots = (0..PAGES).map(|_| Slot { version: Version::ABSENT, page: None }).collect();
+        PageRing { kind: EventKind::Alarm, slots }
+    }
+
+    fn event(sequence: u64) -> Event {
+        Event { sequence, ..Event::new(EventKind::Alarm, &"x".repeat(200)) }
+    }
+
+    #[test]
+    fn full_ring_keeps_the_newest_events_without_a_gap() {
+        let mut ring = empty_ring();
+        append_all(&mut ring, &(0..1_000).map(event).collect::<Vec<_>>());
+
+        let mut kept: Vec<u64> = ring.into_events().map(|event| event.sequence).collect();
+        kept.sort_unstable();
+        assert!((400..600).contains(&kept.len()), "{}", kept.len());
+        assert!(kept.iter().copied().eq(kept[0]..1_000));
+    }
+
+    #[test]
+    fn retried_write_neither_duplicates_nor_reverts_an_event() {
+        let mut ring = empty_ring();
+        let updated = Event { revision: 1, ..event(0) };
+        for copy in [event(0), updated.clone(), event(0)] {
+            append_all(&mut ring, &[copy]);
+        }
+        assert_eq!(ring.into_events().collect::<Vec<_>>(), [updated]);
+    }
+}

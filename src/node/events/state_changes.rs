@@ -1,0 +1,116 @@
+//! Derives membership and split events from a change of the cluster state. The node that commits
+//! the change records them, so no transition has to know about events.
+
+use std::time::Duration;
+
+use jiff::SignedDuration;
+
+use super::{Event, EventKind};
+use crate::cluster::{ClusterState, NodeLifecycle, NodeName};
+
+/// Returns the events that turn `before` into `after`.
+pub(in crate::node) fn events_between(before: &ClusterState, after: &ClusterState) -> Vec<Event> {
+    let departed = before.members.keys().filter(|name| !after.members.contains_key(*name));
+    let names = after.members.keys().chain(departed);
+
+    let mut events: Vec<_> = names.filter_map(|name| member_change(name, before, after)).collect();
+    events.extend(split_change(before, after));
+    if before.has_version() && after.version > before.version {
+        let text = format!("the cluster was upgraded to version {}", after.version);
+        events.push(Event::new(EventKind::Membership, &text).with("change", "upgraded"));
+    }
+    events
+}
+
+fn member_change(name: &NodeName, before: &ClusterState, after: &ClusterState) -> Option<Event> {
+    let (change, text) = match (before.members.get(name), after.members.get(name)) {
+        (None, _) => ("joined", "joined the cluster"),
+        (_, None) => ("left", "left the cluster"),
+        (Some(old), Some(new)) if old.life != new.life => match new.life {
+            NodeLifecycle::Member => ("restored", "is a full member again"),
+            NodeLifecycle::Draining => ("draining", "is being drained"),
+            NodeLifecycle::Leaving => ("leaving", "is being removed"),
+            NodeLifecycle::Lost => {
+                ("lost", "was declared lost, and its replicas are being rebuilt")
+            }
+        },
+        (Some(old), Some(new)) if old.meta != new.meta => ("renewed", "rejoined after losing data"),
+        _ => match (before.is_cordoned(name), after.is_cordoned(name)) {
+            (false, true) => ("cordoned", "was cordoned"),
+            (true, false) => ("uncordoned", "was uncordoned"),
+            _ => return None,
+        },
+    };
+
+    let event = Event::new(EventKind::Membership, &format!("node {name} {text}"));
+    Some(event.with("member", name).with("change", change))
+}
+
+fn split_change(before: &ClusterState, after: &ClusterState) -> Option<Event> {
+    let postponement = after.split_postponement();
+    let (change, text) = if before.whole.is_some() && after.whole.is_none() {
+        ("done", format!("the cluster was split into {}", after.layout()))
+    } else if !before.is_splitting() && after.is_splitting() {
+        ("begun", format!("the split into {} began", after.layout()))
+    } else if before.is_splitting() && after.awaits_split() {
+        let reason = after.split_cancellation().unwrap_or_default();
+        ("cancelled", format!("the split was cancelled, because {reason}"))
+    } else if postponement.request == before.split_postponement().request {
+        return None;
+    } else if postponement.seconds == 0 {
+        ("resumed", "the postponement of the automatic split was removed".to_owned())
+    } else {
+        let delay = Duration::from_secs(postponement.seconds.into());
+        let delay = SignedDuration::try_from(delay).unwrap_or(SignedDuration::MAX);
+        ("postponed", format!("the automatic split was postponed by {delay:#}"))
+    };
+    Some(Event::new(EventKind::Split, &text).with("change", change))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::cluster::{Capability, Settings, SplitPreference};
+    use crate::node::sim::newcomer;
+
+    #[test]
+    fn each_transition_is_described() {
+        let names: BTreeSet<_> = ["n1", "n2", "n3", "n4"].map(NodeName::from).into();
+        let founders = names.iter().map(newcomer).collect();
+        let mut state = ClusterState::found_whole(founders, 4, Settings::default());
+        state.version = Capability::Events.since();
+        let mut check = |transition: &dyn Fn(&mut ClusterState) -> bool, expected: &[&str]| {
+            let before = state.clone();
+            assert!(transition(&mut state), "{expected:?}");
+            let texts: Vec<_> =
+                events_between(&before, &state).into_iter().map(|it| it.text).collect();
+            assert_eq!(texts, expected);
+        };
+
+        let n4 = NodeName::from("n4");
+        check(&|state| state.cordon(&n4, &[1, 2, 3]).is_ok(), &["node n4 was cordoned"]);
+        check(&|state| state.uncordon(&n4).is_ok(), &["node n4 was uncordoned"]);
+        check(&|state| state.uncordon(&n4).is_ok(), &[]);
+        check(
+            &|state| state.postpone_split(86_400).is_ok(),
+            &["the automatic split was postponed by 24h"],
+        );
+        check(&|state| state.shorten_split_postponement(state.split_postponement(), 60), &[]);
+        check(
+            &|state| state.postpone_split(0).is_ok(),
+            &["the postponement of the automatic split was removed"],
+        );
+        check(
+            &|state| state.split_automatically(SplitPreference::default(), &names),
+            &["the split into 4 shards with no key groups began"],
+        );
+        check(
+            &|state| state.cancel_split("a disk was full").is_ok(),
+            &["the split was cancelled, because a disk was full"],
+        );
+        check(&|state| state.remove(&n4).is_ok(), &["node n4 is being removed"]);
+        check(&|state| state.members.remove(&n4).is_some(), &["node n4 left the cluster"]);
+    }
+}
