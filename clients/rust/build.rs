@@ -11,7 +11,7 @@ const FILES: [&str; 2] = ["kvstore/v1/kv.proto", "kvstore/admin/v1/admin.proto"]
 
 /// Admin messages that are `#[non_exhaustive]`, so that they can gain fields without breaking Rust
 /// programs. List every new message here.
-const EXTENSIBLE: [&str; 11] = [
+const EXTENSIBLE: &[&str] = &[
     "GetClusterHealthRequest",
     "GetClusterHealthResponse",
     "CordonNodeRequest",
@@ -23,6 +23,23 @@ const EXTENSIBLE: [&str; 11] = [
     "RevokeLeasesRequest",
     "RevokeLeasesResponse",
     "NodeHealth",
+    "ContinuousBackup",
+    "GetContinuousBackupRequest",
+    "GetContinuousBackupResponse",
+    "RestorableWindow",
+    "SetContinuousBackupRequest",
+    "SetContinuousBackupResponse",
+    "ListEventsRequest",
+    "ListEventsResponse",
+    "ClusterEvent",
+    "RecordRestoreRequest",
+    "RecordRestoreResponse",
+    "PendingSplit",
+    "PostponeSplitRequest",
+    "PostponeSplitResponse",
+    "PredictSplitRequest",
+    "PredictSplitResponse",
+    "PredictedShard",
 ];
 
 /// The methods that release 0.3.0 added to `AdminService`.

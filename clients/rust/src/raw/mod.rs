@@ -372,6 +372,18 @@ impl Client {
         cancel_split: maintenance(CancelSplitRequest) -> CancelSplitResponse, mutation;
         /// Revokes one page of an owner's leases. Idempotent.
         revoke_leases: maintenance(RevokeLeasesRequest) -> RevokeLeasesResponse, slow_write;
+        /// Returns the settings of continuous backup, and the restorable periods.
+        get_continuous_backup: maintenance(GetContinuousBackupRequest) -> GetContinuousBackupResponse, read;
+        /// Enables, changes or disables continuous backup. Idempotent.
+        set_continuous_backup: maintenance(SetContinuousBackupRequest) -> SetContinuousBackupResponse, slow_write;
+        /// Returns the most recent events of the cluster.
+        list_events: maintenance(ListEventsRequest) -> ListEventsResponse, read;
+        /// Records the end of a restore into a live cluster.
+        record_restore: maintenance(RecordRestoreRequest) -> RecordRestoreResponse, mutation;
+        /// Delays the automatic split.
+        postpone_split: maintenance(PostponeSplitRequest) -> PostponeSplitResponse, write;
+        /// Predicts the size of each shard after a split.
+        predict_split: maintenance(PredictSplitRequest) -> PredictSplitResponse, slow_write;
     }
 }
 

@@ -130,6 +130,12 @@ pub enum Capability {
     SplitCancellation,
     /// Leases belong to one incarnation of a user, and count against that user's share.
     LeaseShares,
+    /// Touches appear in the change log, and snapshots can export the keys that have changed.
+    ContinuousBackup,
+    /// The cluster keeps a replicated list of recent events.
+    Events,
+    /// The automatic split can be postponed, and every node knows its countdown.
+    SplitPostponement,
 }
 
 impl Capability {
@@ -146,6 +152,9 @@ impl Capability {
             Self::MeteredConditions => "metered conditions",
             Self::SplitCancellation => "cancelled splits",
             Self::LeaseShares => "lease shares",
+            Self::ContinuousBackup => "continuous backups",
+            Self::Events => "cluster events",
+            Self::SplitPostponement => "postponed splits",
         }
     }
 }

@@ -251,8 +251,8 @@ type Alarm struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A stable identifier: no_leader, at_risk, read_only, disk_full, disk_filling, slow_disk, behind,
 	// damaged, backup_failed, backup_late, mixed_versions, clocks_apart, certificate_ended,
-	// certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded or
-	// many_leases. Later releases may add more.
+	// certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded,
+	// many_leases or restore_point_late. Later releases may add more.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// "page" (act now) or "warn" (act within days).
 	Severity string `protobuf:"bytes,2,opt,name=severity,proto3" json:"severity,omitempty"`
@@ -7874,8 +7874,10 @@ type GetClusterHealthResponse struct {
 	Nodes []*NodeHealth `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// A human-readable reason why the last split was cancelled. Empty once another split has begun.
 	SplitCancellation string `protobuf:"bytes,2,opt,name=split_cancellation,json=splitCancellation,proto3" json:"split_cancellation,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// The automatic split that the cluster is heading for. Absent if there is none.
+	PendingSplit  *PendingSplit `protobuf:"bytes,3,opt,name=pending_split,json=pendingSplit,proto3" json:"pending_split,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetClusterHealthResponse) Reset() {
@@ -7920,6 +7922,13 @@ func (x *GetClusterHealthResponse) GetSplitCancellation() string {
 		return x.SplitCancellation
 	}
 	return ""
+}
+
+func (x *GetClusterHealthResponse) GetPendingSplit() *PendingSplit {
+	if x != nil {
+		return x.PendingSplit
+	}
+	return nil
 }
 
 // The health of one node. The measurements are absent for a node that is down or standalone, and
@@ -8409,6 +8418,1026 @@ func (x *RevokeLeasesResponse) GetNextPageToken() string {
 		return x.NextPageToken
 	}
 	return ""
+}
+
+// The settings of continuous backup.
+type ContinuousBackup struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// How long restore points are kept, in seconds: 60 to 31,622,400.
+	RetentionSeconds uint32 `protobuf:"varint,1,opt,name=retention_seconds,json=retentionSeconds,proto3" json:"retention_seconds,omitempty"`
+	// The interval between restore points, in seconds: 1 to 300.
+	IntervalSeconds uint32 `protobuf:"varint,2,opt,name=interval_seconds,json=intervalSeconds,proto3" json:"interval_seconds,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *ContinuousBackup) Reset() {
+	*x = ContinuousBackup{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[134]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ContinuousBackup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ContinuousBackup) ProtoMessage() {}
+
+func (x *ContinuousBackup) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[134]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ContinuousBackup.ProtoReflect.Descriptor instead.
+func (*ContinuousBackup) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{134}
+}
+
+func (x *ContinuousBackup) GetRetentionSeconds() uint32 {
+	if x != nil {
+		return x.RetentionSeconds
+	}
+	return 0
+}
+
+func (x *ContinuousBackup) GetIntervalSeconds() uint32 {
+	if x != nil {
+		return x.IntervalSeconds
+	}
+	return 0
+}
+
+// Requests the status of continuous backup.
+type GetContinuousBackupRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// If true, the node does not read its backup target, and `windows` is empty.
+	SettingsOnly  bool `protobuf:"varint,1,opt,name=settings_only,json=settingsOnly,proto3" json:"settings_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetContinuousBackupRequest) Reset() {
+	*x = GetContinuousBackupRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[135]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetContinuousBackupRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetContinuousBackupRequest) ProtoMessage() {}
+
+func (x *GetContinuousBackupRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[135]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetContinuousBackupRequest.ProtoReflect.Descriptor instead.
+func (*GetContinuousBackupRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{135}
+}
+
+func (x *GetContinuousBackupRequest) GetSettingsOnly() bool {
+	if x != nil {
+		return x.SettingsOnly
+	}
+	return false
+}
+
+// The status of continuous backup.
+type GetContinuousBackupResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The settings. Absent if continuous backup is disabled.
+	Settings *ContinuousBackup `protobuf:"bytes,1,opt,name=settings,proto3" json:"settings,omitempty"`
+	// This cluster's restorable periods in `kvstore.backup.url`, oldest first. The times between them
+	// cannot be restored. At most the newest 100 are listed.
+	Windows []*RestorableWindow `protobuf:"bytes,2,rep,name=windows,proto3" json:"windows,omitempty"`
+	// The reason why the target cannot be listed, in which case `windows` is empty. Empty otherwise.
+	TargetError string `protobuf:"bytes,3,opt,name=target_error,json=targetError,proto3" json:"target_error,omitempty"`
+	// The reason why no new restore points are being written. Empty if there is no known problem.
+	ArchiverError string `protobuf:"bytes,4,opt,name=archiver_error,json=archiverError,proto3" json:"archiver_error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetContinuousBackupResponse) Reset() {
+	*x = GetContinuousBackupResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[136]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetContinuousBackupResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetContinuousBackupResponse) ProtoMessage() {}
+
+func (x *GetContinuousBackupResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[136]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetContinuousBackupResponse.ProtoReflect.Descriptor instead.
+func (*GetContinuousBackupResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{136}
+}
+
+func (x *GetContinuousBackupResponse) GetSettings() *ContinuousBackup {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+func (x *GetContinuousBackupResponse) GetWindows() []*RestorableWindow {
+	if x != nil {
+		return x.Windows
+	}
+	return nil
+}
+
+func (x *GetContinuousBackupResponse) GetTargetError() string {
+	if x != nil {
+		return x.TargetError
+	}
+	return ""
+}
+
+func (x *GetContinuousBackupResponse) GetArchiverError() string {
+	if x != nil {
+		return x.ArchiverError
+	}
+	return ""
+}
+
+// A period that `kvstore backup restore --at` can restore.
+type RestorableWindow struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The time of the first restore point, in milliseconds since the Unix epoch.
+	FirstMs uint64 `protobuf:"varint,1,opt,name=first_ms,json=firstMs,proto3" json:"first_ms,omitempty"`
+	// The last restorable time, in milliseconds since the Unix epoch.
+	LastMs uint64 `protobuf:"varint,2,opt,name=last_ms,json=lastMs,proto3" json:"last_ms,omitempty"`
+	// The number of restore points.
+	Points        uint64 `protobuf:"varint,3,opt,name=points,proto3" json:"points,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestorableWindow) Reset() {
+	*x = RestorableWindow{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[137]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestorableWindow) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestorableWindow) ProtoMessage() {}
+
+func (x *RestorableWindow) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[137]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestorableWindow.ProtoReflect.Descriptor instead.
+func (*RestorableWindow) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{137}
+}
+
+func (x *RestorableWindow) GetFirstMs() uint64 {
+	if x != nil {
+		return x.FirstMs
+	}
+	return 0
+}
+
+func (x *RestorableWindow) GetLastMs() uint64 {
+	if x != nil {
+		return x.LastMs
+	}
+	return 0
+}
+
+func (x *RestorableWindow) GetPoints() uint64 {
+	if x != nil {
+		return x.Points
+	}
+	return 0
+}
+
+// Changes the settings of continuous backup.
+type SetContinuousBackupRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The new settings. Absent to disable continuous backup, which keeps the existing restore points.
+	Settings      *ContinuousBackup `protobuf:"bytes,1,opt,name=settings,proto3" json:"settings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetContinuousBackupRequest) Reset() {
+	*x = SetContinuousBackupRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[138]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetContinuousBackupRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetContinuousBackupRequest) ProtoMessage() {}
+
+func (x *SetContinuousBackupRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[138]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetContinuousBackupRequest.ProtoReflect.Descriptor instead.
+func (*SetContinuousBackupRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{138}
+}
+
+func (x *SetContinuousBackupRequest) GetSettings() *ContinuousBackup {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+// The settings have been changed.
+type SetContinuousBackupResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetContinuousBackupResponse) Reset() {
+	*x = SetContinuousBackupResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[139]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetContinuousBackupResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetContinuousBackupResponse) ProtoMessage() {}
+
+func (x *SetContinuousBackupResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[139]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetContinuousBackupResponse.ProtoReflect.Descriptor instead.
+func (*SetContinuousBackupResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{139}
+}
+
+// Selects events.
+type ListEventsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The maximum number of events: 1 to 1,000. 0 means 100.
+	Limit uint32 `protobuf:"varint,1,opt,name=limit,proto3" json:"limit,omitempty"`
+	// If not empty, only events of these kinds are returned. See ClusterEvent.
+	Kinds []string `protobuf:"bytes,2,rep,name=kinds,proto3" json:"kinds,omitempty"`
+	// If not 0, only events at or after this time are returned, in milliseconds since the Unix epoch.
+	SinceMs       uint64 `protobuf:"varint,3,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListEventsRequest) Reset() {
+	*x = ListEventsRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[140]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListEventsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListEventsRequest) ProtoMessage() {}
+
+func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[140]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
+func (*ListEventsRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{140}
+}
+
+func (x *ListEventsRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *ListEventsRequest) GetKinds() []string {
+	if x != nil {
+		return x.Kinds
+	}
+	return nil
+}
+
+func (x *ListEventsRequest) GetSinceMs() uint64 {
+	if x != nil {
+		return x.SinceMs
+	}
+	return 0
+}
+
+// The most recent events.
+type ListEventsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The events, newest first.
+	Events []*ClusterEvent `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
+	// True if more events match than `limit` allows.
+	Truncated bool `protobuf:"varint,2,opt,name=truncated,proto3" json:"truncated,omitempty"`
+	// A human-readable reason why the list may lack events. Empty otherwise.
+	Warning       string `protobuf:"bytes,3,opt,name=warning,proto3" json:"warning,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListEventsResponse) Reset() {
+	*x = ListEventsResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[141]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListEventsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListEventsResponse) ProtoMessage() {}
+
+func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[141]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
+func (*ListEventsResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{141}
+}
+
+func (x *ListEventsResponse) GetEvents() []*ClusterEvent {
+	if x != nil {
+		return x.Events
+	}
+	return nil
+}
+
+func (x *ListEventsResponse) GetTruncated() bool {
+	if x != nil {
+		return x.Truncated
+	}
+	return false
+}
+
+func (x *ListEventsResponse) GetWarning() string {
+	if x != nil {
+		return x.Warning
+	}
+	return ""
+}
+
+// Something that happened in the cluster.
+type ClusterEvent struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The time by the clock of `node`, in milliseconds since the Unix epoch. For a range delete, the
+	// time just before its first key was deleted.
+	TimeMs uint64 `protobuf:"varint,1,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	// One of range_delete, election, membership, alarm, split and restore. Later releases may add more.
+	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The node that recorded the event.
+	Node string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
+	// The user who caused the event. Empty if there is none, and for callers without the admin role.
+	User string `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`
+	// A human-readable description. It contains keys only for callers with the admin role.
+	Text string `protobuf:"bytes,5,opt,name=text,proto3" json:"text,omitempty"`
+	// The event's details by name, such as `prefix`, `start`, `end` and `deleted` for a range delete.
+	// Keys are omitted for callers without the admin role.
+	Details       map[string]string `protobuf:"bytes,6,rep,name=details,proto3" json:"details,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClusterEvent) Reset() {
+	*x = ClusterEvent{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[142]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClusterEvent) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClusterEvent) ProtoMessage() {}
+
+func (x *ClusterEvent) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[142]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClusterEvent.ProtoReflect.Descriptor instead.
+func (*ClusterEvent) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{142}
+}
+
+func (x *ClusterEvent) GetTimeMs() uint64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
+}
+
+func (x *ClusterEvent) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *ClusterEvent) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *ClusterEvent) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *ClusterEvent) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *ClusterEvent) GetDetails() map[string]string {
+	if x != nil {
+		return x.Details
+	}
+	return nil
+}
+
+// Describes a restore into a live cluster.
+type RecordRestoreRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the backup, or the time of the restore point.
+	Source string `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
+	// The prefix under which the keys were written.
+	Prefix string `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// The number of keys that were written.
+	Written uint64 `protobuf:"varint,3,opt,name=written,proto3" json:"written,omitempty"`
+	// The number of keys that were deleted.
+	Deleted uint64 `protobuf:"varint,4,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	// False if the restore failed after it had begun to write.
+	Complete      bool `protobuf:"varint,5,opt,name=complete,proto3" json:"complete,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecordRestoreRequest) Reset() {
+	*x = RecordRestoreRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[143]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecordRestoreRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecordRestoreRequest) ProtoMessage() {}
+
+func (x *RecordRestoreRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[143]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecordRestoreRequest.ProtoReflect.Descriptor instead.
+func (*RecordRestoreRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{143}
+}
+
+func (x *RecordRestoreRequest) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *RecordRestoreRequest) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *RecordRestoreRequest) GetWritten() uint64 {
+	if x != nil {
+		return x.Written
+	}
+	return 0
+}
+
+func (x *RecordRestoreRequest) GetDeleted() uint64 {
+	if x != nil {
+		return x.Deleted
+	}
+	return 0
+}
+
+func (x *RecordRestoreRequest) GetComplete() bool {
+	if x != nil {
+		return x.Complete
+	}
+	return false
+}
+
+// The restore has been recorded.
+type RecordRestoreResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecordRestoreResponse) Reset() {
+	*x = RecordRestoreResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[144]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecordRestoreResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecordRestoreResponse) ProtoMessage() {}
+
+func (x *RecordRestoreResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[144]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecordRestoreResponse.ProtoReflect.Descriptor instead.
+func (*RecordRestoreResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{144}
+}
+
+// An automatic split that has not begun.
+type PendingSplit struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of shards after the split. 0 if the nodes' settings disagree.
+	Shards uint32 `protobuf:"varint,1,opt,name=shards,proto3" json:"shards,omitempty"`
+	// The key group rule after the split. Absent if whole keys are hashed.
+	KeyGroups *KeyGroupRule `protobuf:"bytes,2,opt,name=key_groups,json=keyGroups,proto3" json:"key_groups,omitempty"`
+	// The seconds until the split begins. Absent while the countdown is not running.
+	RemainingSeconds *float64 `protobuf:"fixed64,3,opt,name=remaining_seconds,json=remainingSeconds,proto3,oneof" json:"remaining_seconds,omitempty"`
+	// A human-readable reason why the countdown is not running. Empty while it runs.
+	WaitingFor string `protobuf:"bytes,4,opt,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
+	// True if an operator has postponed the split, and that postponement has not ended.
+	Postponed bool `protobuf:"varint,5,opt,name=postponed,proto3" json:"postponed,omitempty"`
+	// Human-readable descriptions of what the split changes.
+	Effects       []string `protobuf:"bytes,6,rep,name=effects,proto3" json:"effects,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PendingSplit) Reset() {
+	*x = PendingSplit{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[145]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PendingSplit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PendingSplit) ProtoMessage() {}
+
+func (x *PendingSplit) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[145]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PendingSplit.ProtoReflect.Descriptor instead.
+func (*PendingSplit) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{145}
+}
+
+func (x *PendingSplit) GetShards() uint32 {
+	if x != nil {
+		return x.Shards
+	}
+	return 0
+}
+
+func (x *PendingSplit) GetKeyGroups() *KeyGroupRule {
+	if x != nil {
+		return x.KeyGroups
+	}
+	return nil
+}
+
+func (x *PendingSplit) GetRemainingSeconds() float64 {
+	if x != nil && x.RemainingSeconds != nil {
+		return *x.RemainingSeconds
+	}
+	return 0
+}
+
+func (x *PendingSplit) GetWaitingFor() string {
+	if x != nil {
+		return x.WaitingFor
+	}
+	return ""
+}
+
+func (x *PendingSplit) GetPostponed() bool {
+	if x != nil {
+		return x.Postponed
+	}
+	return false
+}
+
+func (x *PendingSplit) GetEffects() []string {
+	if x != nil {
+		return x.Effects
+	}
+	return nil
+}
+
+// Delays the automatic split.
+type PostponeSplitRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The split does not begin automatically for this many seconds from now, at most 31,622,400. This
+	// replaces an earlier postponement, and 0 removes it.
+	Seconds       uint32 `protobuf:"varint,1,opt,name=seconds,proto3" json:"seconds,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PostponeSplitRequest) Reset() {
+	*x = PostponeSplitRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[146]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PostponeSplitRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PostponeSplitRequest) ProtoMessage() {}
+
+func (x *PostponeSplitRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[146]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PostponeSplitRequest.ProtoReflect.Descriptor instead.
+func (*PostponeSplitRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{146}
+}
+
+func (x *PostponeSplitRequest) GetSeconds() uint32 {
+	if x != nil {
+		return x.Seconds
+	}
+	return 0
+}
+
+// The split is postponed.
+type PostponeSplitResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The end of the postponement, in milliseconds since the Unix epoch. 0 if it was removed.
+	UntilMs       uint64 `protobuf:"varint,1,opt,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PostponeSplitResponse) Reset() {
+	*x = PostponeSplitResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[147]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PostponeSplitResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PostponeSplitResponse) ProtoMessage() {}
+
+func (x *PostponeSplitResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[147]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PostponeSplitResponse.ProtoReflect.Descriptor instead.
+func (*PostponeSplitResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{147}
+}
+
+func (x *PostponeSplitResponse) GetUntilMs() uint64 {
+	if x != nil {
+		return x.UntilMs
+	}
+	return 0
+}
+
+// The layout for which to predict the shard sizes.
+type PredictSplitRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// See SplitClusterRequest.
+	Shards *uint32 `protobuf:"varint,1,opt,name=shards,proto3,oneof" json:"shards,omitempty"`
+	// See SplitClusterRequest.
+	KeyGroups     *KeyGroupRule `protobuf:"bytes,2,opt,name=key_groups,json=keyGroups,proto3" json:"key_groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PredictSplitRequest) Reset() {
+	*x = PredictSplitRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[148]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PredictSplitRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PredictSplitRequest) ProtoMessage() {}
+
+func (x *PredictSplitRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[148]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PredictSplitRequest.ProtoReflect.Descriptor instead.
+func (*PredictSplitRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{148}
+}
+
+func (x *PredictSplitRequest) GetShards() uint32 {
+	if x != nil && x.Shards != nil {
+		return *x.Shards
+	}
+	return 0
+}
+
+func (x *PredictSplitRequest) GetKeyGroups() *KeyGroupRule {
+	if x != nil {
+		return x.KeyGroups
+	}
+	return nil
+}
+
+// The predicted shard sizes.
+type PredictSplitResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The shards, in order.
+	Shards []*PredictedShard `protobuf:"bytes,1,rep,name=shards,proto3" json:"shards,omitempty"`
+	// False if the sizes are estimates, because the cluster has too many keys to read them all.
+	Exact bool `protobuf:"varint,2,opt,name=exact,proto3" json:"exact,omitempty"`
+	// A human-readable warning about uneven shards. Empty if they are even enough.
+	Warning       string `protobuf:"bytes,3,opt,name=warning,proto3" json:"warning,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PredictSplitResponse) Reset() {
+	*x = PredictSplitResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[149]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PredictSplitResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PredictSplitResponse) ProtoMessage() {}
+
+func (x *PredictSplitResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[149]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PredictSplitResponse.ProtoReflect.Descriptor instead.
+func (*PredictSplitResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{149}
+}
+
+func (x *PredictSplitResponse) GetShards() []*PredictedShard {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *PredictSplitResponse) GetExact() bool {
+	if x != nil {
+		return x.Exact
+	}
+	return false
+}
+
+func (x *PredictSplitResponse) GetWarning() string {
+	if x != nil {
+		return x.Warning
+	}
+	return ""
+}
+
+// The predicted size of one shard.
+type PredictedShard struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of keys.
+	Keys uint64 `protobuf:"varint,1,opt,name=keys,proto3" json:"keys,omitempty"`
+	// The bytes of its keys and values.
+	Bytes         uint64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PredictedShard) Reset() {
+	*x = PredictedShard{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[150]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PredictedShard) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PredictedShard) ProtoMessage() {}
+
+func (x *PredictedShard) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[150]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PredictedShard.ProtoReflect.Descriptor instead.
+func (*PredictedShard) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{150}
+}
+
+func (x *PredictedShard) GetKeys() uint64 {
+	if x != nil {
+		return x.Keys
+	}
+	return 0
+}
+
+func (x *PredictedShard) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
 }
 
 var File_kvstore_admin_v1_admin_proto protoreflect.FileDescriptor
@@ -8964,10 +9993,11 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x13DeleteTokenResponse\x12\x18\n" +
 	"\adeleted\x18\x01 \x01(\bR\adeleted\x12\x18\n" +
 	"\apending\x18\x02 \x03(\tR\apending\"\x19\n" +
-	"\x17GetClusterHealthRequest\"}\n" +
+	"\x17GetClusterHealthRequest\"\xc2\x01\n" +
 	"\x18GetClusterHealthResponse\x122\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x1c.kvstore.admin.v1.NodeHealthR\x05nodes\x12-\n" +
-	"\x12split_cancellation\x18\x02 \x01(\tR\x11splitCancellation\"\xa2\x03\n" +
+	"\x12split_cancellation\x18\x02 \x01(\tR\x11splitCancellation\x12C\n" +
+	"\rpending_split\x18\x03 \x01(\v2\x1e.kvstore.admin.v1.PendingSplitR\fpendingSplit\"\xa2\x03\n" +
 	"\n" +
 	"NodeHealth\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
@@ -8999,7 +10029,75 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x06_owner\"V\n" +
 	"\x14RevokeLeasesResponse\x12\x16\n" +
 	"\x06leases\x18\x01 \x01(\x04R\x06leases\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken2\xe0\"\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"j\n" +
+	"\x10ContinuousBackup\x12+\n" +
+	"\x11retention_seconds\x18\x01 \x01(\rR\x10retentionSeconds\x12)\n" +
+	"\x10interval_seconds\x18\x02 \x01(\rR\x0fintervalSeconds\"A\n" +
+	"\x1aGetContinuousBackupRequest\x12#\n" +
+	"\rsettings_only\x18\x01 \x01(\bR\fsettingsOnly\"\xe5\x01\n" +
+	"\x1bGetContinuousBackupResponse\x12>\n" +
+	"\bsettings\x18\x01 \x01(\v2\".kvstore.admin.v1.ContinuousBackupR\bsettings\x12<\n" +
+	"\awindows\x18\x02 \x03(\v2\".kvstore.admin.v1.RestorableWindowR\awindows\x12!\n" +
+	"\ftarget_error\x18\x03 \x01(\tR\vtargetError\x12%\n" +
+	"\x0earchiver_error\x18\x04 \x01(\tR\rarchiverError\"^\n" +
+	"\x10RestorableWindow\x12\x19\n" +
+	"\bfirst_ms\x18\x01 \x01(\x04R\afirstMs\x12\x17\n" +
+	"\alast_ms\x18\x02 \x01(\x04R\x06lastMs\x12\x16\n" +
+	"\x06points\x18\x03 \x01(\x04R\x06points\"\\\n" +
+	"\x1aSetContinuousBackupRequest\x12>\n" +
+	"\bsettings\x18\x01 \x01(\v2\".kvstore.admin.v1.ContinuousBackupR\bsettings\"\x1d\n" +
+	"\x1bSetContinuousBackupResponse\"Z\n" +
+	"\x11ListEventsRequest\x12\x14\n" +
+	"\x05limit\x18\x01 \x01(\rR\x05limit\x12\x14\n" +
+	"\x05kinds\x18\x02 \x03(\tR\x05kinds\x12\x19\n" +
+	"\bsince_ms\x18\x03 \x01(\x04R\asinceMs\"\x84\x01\n" +
+	"\x12ListEventsResponse\x126\n" +
+	"\x06events\x18\x01 \x03(\v2\x1e.kvstore.admin.v1.ClusterEventR\x06events\x12\x1c\n" +
+	"\ttruncated\x18\x02 \x01(\bR\ttruncated\x12\x18\n" +
+	"\awarning\x18\x03 \x01(\tR\awarning\"\xfa\x01\n" +
+	"\fClusterEvent\x12\x17\n" +
+	"\atime_ms\x18\x01 \x01(\x04R\x06timeMs\x12\x12\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +
+	"\x04node\x18\x03 \x01(\tR\x04node\x12\x12\n" +
+	"\x04user\x18\x04 \x01(\tR\x04user\x12\x12\n" +
+	"\x04text\x18\x05 \x01(\tR\x04text\x12E\n" +
+	"\adetails\x18\x06 \x03(\v2+.kvstore.admin.v1.ClusterEvent.DetailsEntryR\adetails\x1a:\n" +
+	"\fDetailsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x96\x01\n" +
+	"\x14RecordRestoreRequest\x12\x16\n" +
+	"\x06source\x18\x01 \x01(\tR\x06source\x12\x16\n" +
+	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x18\n" +
+	"\awritten\x18\x03 \x01(\x04R\awritten\x12\x18\n" +
+	"\adeleted\x18\x04 \x01(\x04R\adeleted\x12\x1a\n" +
+	"\bcomplete\x18\x05 \x01(\bR\bcomplete\"\x17\n" +
+	"\x15RecordRestoreResponse\"\x86\x02\n" +
+	"\fPendingSplit\x12\x16\n" +
+	"\x06shards\x18\x01 \x01(\rR\x06shards\x12=\n" +
+	"\n" +
+	"key_groups\x18\x02 \x01(\v2\x1e.kvstore.admin.v1.KeyGroupRuleR\tkeyGroups\x120\n" +
+	"\x11remaining_seconds\x18\x03 \x01(\x01H\x00R\x10remainingSeconds\x88\x01\x01\x12\x1f\n" +
+	"\vwaiting_for\x18\x04 \x01(\tR\n" +
+	"waitingFor\x12\x1c\n" +
+	"\tpostponed\x18\x05 \x01(\bR\tpostponed\x12\x18\n" +
+	"\aeffects\x18\x06 \x03(\tR\aeffectsB\x14\n" +
+	"\x12_remaining_seconds\"0\n" +
+	"\x14PostponeSplitRequest\x12\x18\n" +
+	"\aseconds\x18\x01 \x01(\rR\aseconds\"2\n" +
+	"\x15PostponeSplitResponse\x12\x19\n" +
+	"\buntil_ms\x18\x01 \x01(\x04R\auntilMs\"|\n" +
+	"\x13PredictSplitRequest\x12\x1b\n" +
+	"\x06shards\x18\x01 \x01(\rH\x00R\x06shards\x88\x01\x01\x12=\n" +
+	"\n" +
+	"key_groups\x18\x02 \x01(\v2\x1e.kvstore.admin.v1.KeyGroupRuleR\tkeyGroupsB\t\n" +
+	"\a_shards\"\x80\x01\n" +
+	"\x14PredictSplitResponse\x128\n" +
+	"\x06shards\x18\x01 \x03(\v2 .kvstore.admin.v1.PredictedShardR\x06shards\x12\x14\n" +
+	"\x05exact\x18\x02 \x01(\bR\x05exact\x12\x18\n" +
+	"\awarning\x18\x03 \x01(\tR\awarning\":\n" +
+	"\x0ePredictedShard\x12\x12\n" +
+	"\x04keys\x18\x01 \x01(\x04R\x04keys\x12\x14\n" +
+	"\x05bytes\x18\x02 \x01(\x04R\x05bytes2\xe0\"\n" +
 	"\fAdminService\x12K\n" +
 	"\x06Status\x12\x1f.kvstore.admin.v1.StatusRequest\x1a .kvstore.admin.v1.StatusResponse\x12N\n" +
 	"\aObserve\x12 .kvstore.admin.v1.ObserveRequest\x1a!.kvstore.admin.v1.ObserveResponse\x12l\n" +
@@ -9055,14 +10153,21 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"DeleteUser\x12#.kvstore.admin.v1.DeleteUserRequest\x1a$.kvstore.admin.v1.DeleteUserResponse\"#\x82\xd3\xe4\x93\x02\x1d*\x1b/api/v1/access/users/{name}\x12\x80\x01\n" +
 	"\bAddToken\x12!.kvstore.admin.v1.AddTokenRequest\x1a\".kvstore.admin.v1.AddTokenResponse\"-\x82\xd3\xe4\x93\x02':\x01*\"\"/api/v1/access/users/{user}/tokens\x12~\n" +
-	"\vDeleteToken\x12$.kvstore.admin.v1.DeleteTokenRequest\x1a%.kvstore.admin.v1.DeleteTokenResponse\"\"\x82\xd3\xe4\x93\x02\x1c*\x1a/api/v1/access/tokens/{id}2\xf2\x03\n" +
+	"\vDeleteToken\x12$.kvstore.admin.v1.DeleteTokenRequest\x1a%.kvstore.admin.v1.DeleteTokenResponse\"\"\x82\xd3\xe4\x93\x02\x1c*\x1a/api/v1/access/tokens/{id}2\xd6\b\n" +
 	"\x12MaintenanceService\x12i\n" +
 	"\x10GetClusterHealth\x12).kvstore.admin.v1.GetClusterHealthRequest\x1a*.kvstore.admin.v1.GetClusterHealthResponse\x12W\n" +
 	"\n" +
 	"CordonNode\x12#.kvstore.admin.v1.CordonNodeRequest\x1a$.kvstore.admin.v1.CordonNodeResponse\x12]\n" +
 	"\fUncordonNode\x12%.kvstore.admin.v1.UncordonNodeRequest\x1a&.kvstore.admin.v1.UncordonNodeResponse\x12Z\n" +
 	"\vCancelSplit\x12$.kvstore.admin.v1.CancelSplitRequest\x1a%.kvstore.admin.v1.CancelSplitResponse\x12]\n" +
-	"\fRevokeLeases\x12%.kvstore.admin.v1.RevokeLeasesRequest\x1a&.kvstore.admin.v1.RevokeLeasesResponseBn\n" +
+	"\fRevokeLeases\x12%.kvstore.admin.v1.RevokeLeasesRequest\x1a&.kvstore.admin.v1.RevokeLeasesResponse\x12r\n" +
+	"\x13GetContinuousBackup\x12,.kvstore.admin.v1.GetContinuousBackupRequest\x1a-.kvstore.admin.v1.GetContinuousBackupResponse\x12r\n" +
+	"\x13SetContinuousBackup\x12,.kvstore.admin.v1.SetContinuousBackupRequest\x1a-.kvstore.admin.v1.SetContinuousBackupResponse\x12W\n" +
+	"\n" +
+	"ListEvents\x12#.kvstore.admin.v1.ListEventsRequest\x1a$.kvstore.admin.v1.ListEventsResponse\x12`\n" +
+	"\rRecordRestore\x12&.kvstore.admin.v1.RecordRestoreRequest\x1a'.kvstore.admin.v1.RecordRestoreResponse\x12`\n" +
+	"\rPostponeSplit\x12&.kvstore.admin.v1.PostponeSplitRequest\x1a'.kvstore.admin.v1.PostponeSplitResponse\x12]\n" +
+	"\fPredictSplit\x12%.kvstore.admin.v1.PredictSplitRequest\x1a&.kvstore.admin.v1.PredictSplitResponseBn\n" +
 	"\x1aio.github.kvstore.admin.v1B\n" +
 	"AdminProtoP\x01ZBgithub.com/kvstore/kvstore/clients/go/gen/kvstore/admin/v1;adminv1b\x06proto3"
 
@@ -9078,7 +10183,7 @@ func file_kvstore_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_kvstore_admin_v1_admin_proto_rawDescData
 }
 
-var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 135)
+var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 153)
 var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*StatusRequest)(nil),                 // 0: kvstore.admin.v1.StatusRequest
 	(*StatusResponse)(nil),                // 1: kvstore.admin.v1.StatusResponse
@@ -9214,10 +10319,28 @@ var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*CancelSplitResponse)(nil),           // 131: kvstore.admin.v1.CancelSplitResponse
 	(*RevokeLeasesRequest)(nil),           // 132: kvstore.admin.v1.RevokeLeasesRequest
 	(*RevokeLeasesResponse)(nil),          // 133: kvstore.admin.v1.RevokeLeasesResponse
-	nil,                                   // 134: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	(*ContinuousBackup)(nil),              // 134: kvstore.admin.v1.ContinuousBackup
+	(*GetContinuousBackupRequest)(nil),    // 135: kvstore.admin.v1.GetContinuousBackupRequest
+	(*GetContinuousBackupResponse)(nil),   // 136: kvstore.admin.v1.GetContinuousBackupResponse
+	(*RestorableWindow)(nil),              // 137: kvstore.admin.v1.RestorableWindow
+	(*SetContinuousBackupRequest)(nil),    // 138: kvstore.admin.v1.SetContinuousBackupRequest
+	(*SetContinuousBackupResponse)(nil),   // 139: kvstore.admin.v1.SetContinuousBackupResponse
+	(*ListEventsRequest)(nil),             // 140: kvstore.admin.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),            // 141: kvstore.admin.v1.ListEventsResponse
+	(*ClusterEvent)(nil),                  // 142: kvstore.admin.v1.ClusterEvent
+	(*RecordRestoreRequest)(nil),          // 143: kvstore.admin.v1.RecordRestoreRequest
+	(*RecordRestoreResponse)(nil),         // 144: kvstore.admin.v1.RecordRestoreResponse
+	(*PendingSplit)(nil),                  // 145: kvstore.admin.v1.PendingSplit
+	(*PostponeSplitRequest)(nil),          // 146: kvstore.admin.v1.PostponeSplitRequest
+	(*PostponeSplitResponse)(nil),         // 147: kvstore.admin.v1.PostponeSplitResponse
+	(*PredictSplitRequest)(nil),           // 148: kvstore.admin.v1.PredictSplitRequest
+	(*PredictSplitResponse)(nil),          // 149: kvstore.admin.v1.PredictSplitResponse
+	(*PredictedShard)(nil),                // 150: kvstore.admin.v1.PredictedShard
+	nil,                                   // 151: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	nil,                                   // 152: kvstore.admin.v1.ClusterEvent.DetailsEntry
 }
 var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
-	134, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	151, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
 	2,   // 1: kvstore.admin.v1.StatusResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	2,   // 2: kvstore.admin.v1.ObserveResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	5,   // 3: kvstore.admin.v1.ObserveResponse.nodes:type_name -> kvstore.admin.v1.NodeFigures
@@ -9270,113 +10393,134 @@ var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
 	114, // 50: kvstore.admin.v1.SetUserRequest.roles:type_name -> kvstore.admin.v1.Names
 	114, // 51: kvstore.admin.v1.SetUserRequest.certificates:type_name -> kvstore.admin.v1.Names
 	125, // 52: kvstore.admin.v1.GetClusterHealthResponse.nodes:type_name -> kvstore.admin.v1.NodeHealth
-	0,   // 53: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
-	3,   // 54: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
-	7,   // 55: kvstore.admin.v1.AdminService.GetMetricsHistory:input_type -> kvstore.admin.v1.GetMetricsHistoryRequest
-	11,  // 56: kvstore.admin.v1.AdminService.InspectNode:input_type -> kvstore.admin.v1.InspectNodeRequest
-	14,  // 57: kvstore.admin.v1.AdminService.GetNodeConfig:input_type -> kvstore.admin.v1.GetNodeConfigRequest
-	16,  // 58: kvstore.admin.v1.AdminService.ListClusterSlow:input_type -> kvstore.admin.v1.ListClusterSlowRequest
-	18,  // 59: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
-	21,  // 60: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
-	23,  // 61: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
-	25,  // 62: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
-	27,  // 63: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
-	29,  // 64: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
-	48,  // 65: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
-	52,  // 66: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
-	31,  // 67: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
-	35,  // 68: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
-	36,  // 69: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
-	39,  // 70: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
-	41,  // 71: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
-	43,  // 72: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
-	54,  // 73: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
-	56,  // 74: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
-	58,  // 75: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
-	61,  // 76: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
-	63,  // 77: kvstore.admin.v1.AdminService.ListBackups:input_type -> kvstore.admin.v1.ListBackupsRequest
-	68,  // 78: kvstore.admin.v1.AdminService.StartBackup:input_type -> kvstore.admin.v1.StartBackupRequest
-	70,  // 79: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
-	74,  // 80: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
-	76,  // 81: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
-	78,  // 82: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
-	80,  // 83: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
-	83,  // 84: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
-	87,  // 85: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
-	90,  // 86: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
-	92,  // 87: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
-	94,  // 88: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
-	98,  // 89: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
-	100, // 90: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
-	102, // 91: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
-	104, // 92: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
-	110, // 93: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
-	112, // 94: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
-	115, // 95: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
-	117, // 96: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
-	119, // 97: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
-	121, // 98: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
-	123, // 99: kvstore.admin.v1.MaintenanceService.GetClusterHealth:input_type -> kvstore.admin.v1.GetClusterHealthRequest
-	126, // 100: kvstore.admin.v1.MaintenanceService.CordonNode:input_type -> kvstore.admin.v1.CordonNodeRequest
-	128, // 101: kvstore.admin.v1.MaintenanceService.UncordonNode:input_type -> kvstore.admin.v1.UncordonNodeRequest
-	130, // 102: kvstore.admin.v1.MaintenanceService.CancelSplit:input_type -> kvstore.admin.v1.CancelSplitRequest
-	132, // 103: kvstore.admin.v1.MaintenanceService.RevokeLeases:input_type -> kvstore.admin.v1.RevokeLeasesRequest
-	1,   // 104: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
-	4,   // 105: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
-	8,   // 106: kvstore.admin.v1.AdminService.GetMetricsHistory:output_type -> kvstore.admin.v1.GetMetricsHistoryResponse
-	12,  // 107: kvstore.admin.v1.AdminService.InspectNode:output_type -> kvstore.admin.v1.InspectNodeResponse
-	15,  // 108: kvstore.admin.v1.AdminService.GetNodeConfig:output_type -> kvstore.admin.v1.GetNodeConfigResponse
-	17,  // 109: kvstore.admin.v1.AdminService.ListClusterSlow:output_type -> kvstore.admin.v1.ListClusterSlowResponse
-	19,  // 110: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
-	22,  // 111: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
-	24,  // 112: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
-	26,  // 113: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
-	28,  // 114: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
-	30,  // 115: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
-	49,  // 116: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
-	53,  // 117: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
-	32,  // 118: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
-	47,  // 119: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
-	37,  // 120: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
-	40,  // 121: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
-	42,  // 122: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
-	44,  // 123: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
-	55,  // 124: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
-	57,  // 125: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
-	59,  // 126: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
-	62,  // 127: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
-	64,  // 128: kvstore.admin.v1.AdminService.ListBackups:output_type -> kvstore.admin.v1.ListBackupsResponse
-	69,  // 129: kvstore.admin.v1.AdminService.StartBackup:output_type -> kvstore.admin.v1.StartBackupResponse
-	71,  // 130: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
-	75,  // 131: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
-	77,  // 132: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
-	79,  // 133: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
-	81,  // 134: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
-	86,  // 135: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
-	89,  // 136: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
-	91,  // 137: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
-	93,  // 138: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
-	95,  // 139: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
-	99,  // 140: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
-	101, // 141: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
-	103, // 142: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
-	105, // 143: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
-	111, // 144: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
-	113, // 145: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
-	116, // 146: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
-	118, // 147: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
-	120, // 148: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
-	122, // 149: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
-	124, // 150: kvstore.admin.v1.MaintenanceService.GetClusterHealth:output_type -> kvstore.admin.v1.GetClusterHealthResponse
-	127, // 151: kvstore.admin.v1.MaintenanceService.CordonNode:output_type -> kvstore.admin.v1.CordonNodeResponse
-	129, // 152: kvstore.admin.v1.MaintenanceService.UncordonNode:output_type -> kvstore.admin.v1.UncordonNodeResponse
-	131, // 153: kvstore.admin.v1.MaintenanceService.CancelSplit:output_type -> kvstore.admin.v1.CancelSplitResponse
-	133, // 154: kvstore.admin.v1.MaintenanceService.RevokeLeases:output_type -> kvstore.admin.v1.RevokeLeasesResponse
-	104, // [104:155] is the sub-list for method output_type
-	53,  // [53:104] is the sub-list for method input_type
-	53,  // [53:53] is the sub-list for extension type_name
-	53,  // [53:53] is the sub-list for extension extendee
-	0,   // [0:53] is the sub-list for field type_name
+	145, // 53: kvstore.admin.v1.GetClusterHealthResponse.pending_split:type_name -> kvstore.admin.v1.PendingSplit
+	134, // 54: kvstore.admin.v1.GetContinuousBackupResponse.settings:type_name -> kvstore.admin.v1.ContinuousBackup
+	137, // 55: kvstore.admin.v1.GetContinuousBackupResponse.windows:type_name -> kvstore.admin.v1.RestorableWindow
+	134, // 56: kvstore.admin.v1.SetContinuousBackupRequest.settings:type_name -> kvstore.admin.v1.ContinuousBackup
+	142, // 57: kvstore.admin.v1.ListEventsResponse.events:type_name -> kvstore.admin.v1.ClusterEvent
+	152, // 58: kvstore.admin.v1.ClusterEvent.details:type_name -> kvstore.admin.v1.ClusterEvent.DetailsEntry
+	38,  // 59: kvstore.admin.v1.PendingSplit.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	38,  // 60: kvstore.admin.v1.PredictSplitRequest.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	150, // 61: kvstore.admin.v1.PredictSplitResponse.shards:type_name -> kvstore.admin.v1.PredictedShard
+	0,   // 62: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
+	3,   // 63: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
+	7,   // 64: kvstore.admin.v1.AdminService.GetMetricsHistory:input_type -> kvstore.admin.v1.GetMetricsHistoryRequest
+	11,  // 65: kvstore.admin.v1.AdminService.InspectNode:input_type -> kvstore.admin.v1.InspectNodeRequest
+	14,  // 66: kvstore.admin.v1.AdminService.GetNodeConfig:input_type -> kvstore.admin.v1.GetNodeConfigRequest
+	16,  // 67: kvstore.admin.v1.AdminService.ListClusterSlow:input_type -> kvstore.admin.v1.ListClusterSlowRequest
+	18,  // 68: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
+	21,  // 69: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
+	23,  // 70: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
+	25,  // 71: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
+	27,  // 72: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
+	29,  // 73: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
+	48,  // 74: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
+	52,  // 75: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
+	31,  // 76: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
+	35,  // 77: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
+	36,  // 78: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
+	39,  // 79: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
+	41,  // 80: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
+	43,  // 81: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
+	54,  // 82: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
+	56,  // 83: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
+	58,  // 84: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
+	61,  // 85: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
+	63,  // 86: kvstore.admin.v1.AdminService.ListBackups:input_type -> kvstore.admin.v1.ListBackupsRequest
+	68,  // 87: kvstore.admin.v1.AdminService.StartBackup:input_type -> kvstore.admin.v1.StartBackupRequest
+	70,  // 88: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
+	74,  // 89: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
+	76,  // 90: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
+	78,  // 91: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
+	80,  // 92: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
+	83,  // 93: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
+	87,  // 94: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
+	90,  // 95: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
+	92,  // 96: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
+	94,  // 97: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
+	98,  // 98: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
+	100, // 99: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
+	102, // 100: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
+	104, // 101: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
+	110, // 102: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
+	112, // 103: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
+	115, // 104: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
+	117, // 105: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
+	119, // 106: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
+	121, // 107: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
+	123, // 108: kvstore.admin.v1.MaintenanceService.GetClusterHealth:input_type -> kvstore.admin.v1.GetClusterHealthRequest
+	126, // 109: kvstore.admin.v1.MaintenanceService.CordonNode:input_type -> kvstore.admin.v1.CordonNodeRequest
+	128, // 110: kvstore.admin.v1.MaintenanceService.UncordonNode:input_type -> kvstore.admin.v1.UncordonNodeRequest
+	130, // 111: kvstore.admin.v1.MaintenanceService.CancelSplit:input_type -> kvstore.admin.v1.CancelSplitRequest
+	132, // 112: kvstore.admin.v1.MaintenanceService.RevokeLeases:input_type -> kvstore.admin.v1.RevokeLeasesRequest
+	135, // 113: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:input_type -> kvstore.admin.v1.GetContinuousBackupRequest
+	138, // 114: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:input_type -> kvstore.admin.v1.SetContinuousBackupRequest
+	140, // 115: kvstore.admin.v1.MaintenanceService.ListEvents:input_type -> kvstore.admin.v1.ListEventsRequest
+	143, // 116: kvstore.admin.v1.MaintenanceService.RecordRestore:input_type -> kvstore.admin.v1.RecordRestoreRequest
+	146, // 117: kvstore.admin.v1.MaintenanceService.PostponeSplit:input_type -> kvstore.admin.v1.PostponeSplitRequest
+	148, // 118: kvstore.admin.v1.MaintenanceService.PredictSplit:input_type -> kvstore.admin.v1.PredictSplitRequest
+	1,   // 119: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
+	4,   // 120: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
+	8,   // 121: kvstore.admin.v1.AdminService.GetMetricsHistory:output_type -> kvstore.admin.v1.GetMetricsHistoryResponse
+	12,  // 122: kvstore.admin.v1.AdminService.InspectNode:output_type -> kvstore.admin.v1.InspectNodeResponse
+	15,  // 123: kvstore.admin.v1.AdminService.GetNodeConfig:output_type -> kvstore.admin.v1.GetNodeConfigResponse
+	17,  // 124: kvstore.admin.v1.AdminService.ListClusterSlow:output_type -> kvstore.admin.v1.ListClusterSlowResponse
+	19,  // 125: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
+	22,  // 126: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
+	24,  // 127: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
+	26,  // 128: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
+	28,  // 129: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
+	30,  // 130: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
+	49,  // 131: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
+	53,  // 132: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
+	32,  // 133: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
+	47,  // 134: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
+	37,  // 135: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
+	40,  // 136: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
+	42,  // 137: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
+	44,  // 138: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
+	55,  // 139: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
+	57,  // 140: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
+	59,  // 141: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
+	62,  // 142: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
+	64,  // 143: kvstore.admin.v1.AdminService.ListBackups:output_type -> kvstore.admin.v1.ListBackupsResponse
+	69,  // 144: kvstore.admin.v1.AdminService.StartBackup:output_type -> kvstore.admin.v1.StartBackupResponse
+	71,  // 145: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
+	75,  // 146: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
+	77,  // 147: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
+	79,  // 148: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
+	81,  // 149: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
+	86,  // 150: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
+	89,  // 151: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
+	91,  // 152: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
+	93,  // 153: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
+	95,  // 154: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
+	99,  // 155: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
+	101, // 156: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
+	103, // 157: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
+	105, // 158: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
+	111, // 159: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
+	113, // 160: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
+	116, // 161: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
+	118, // 162: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
+	120, // 163: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
+	122, // 164: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
+	124, // 165: kvstore.admin.v1.MaintenanceService.GetClusterHealth:output_type -> kvstore.admin.v1.GetClusterHealthResponse
+	127, // 166: kvstore.admin.v1.MaintenanceService.CordonNode:output_type -> kvstore.admin.v1.CordonNodeResponse
+	129, // 167: kvstore.admin.v1.MaintenanceService.UncordonNode:output_type -> kvstore.admin.v1.UncordonNodeResponse
+	131, // 168: kvstore.admin.v1.MaintenanceService.CancelSplit:output_type -> kvstore.admin.v1.CancelSplitResponse
+	133, // 169: kvstore.admin.v1.MaintenanceService.RevokeLeases:output_type -> kvstore.admin.v1.RevokeLeasesResponse
+	136, // 170: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:output_type -> kvstore.admin.v1.GetContinuousBackupResponse
+	139, // 171: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:output_type -> kvstore.admin.v1.SetContinuousBackupResponse
+	141, // 172: kvstore.admin.v1.MaintenanceService.ListEvents:output_type -> kvstore.admin.v1.ListEventsResponse
+	144, // 173: kvstore.admin.v1.MaintenanceService.RecordRestore:output_type -> kvstore.admin.v1.RecordRestoreResponse
+	147, // 174: kvstore.admin.v1.MaintenanceService.PostponeSplit:output_type -> kvstore.admin.v1.PostponeSplitResponse
+	149, // 175: kvstore.admin.v1.MaintenanceService.PredictSplit:output_type -> kvstore.admin.v1.PredictSplitResponse
+	119, // [119:176] is the sub-list for method output_type
+	62,  // [62:119] is the sub-list for method input_type
+	62,  // [62:62] is the sub-list for extension type_name
+	62,  // [62:62] is the sub-list for extension extendee
+	0,   // [0:62] is the sub-list for field type_name
 }
 
 func init() { file_kvstore_admin_v1_admin_proto_init() }
@@ -9405,13 +10549,15 @@ func file_kvstore_admin_v1_admin_proto_init() {
 	file_kvstore_admin_v1_admin_proto_msgTypes[115].OneofWrappers = []any{}
 	file_kvstore_admin_v1_admin_proto_msgTypes[125].OneofWrappers = []any{}
 	file_kvstore_admin_v1_admin_proto_msgTypes[132].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[145].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[148].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvstore_admin_v1_admin_proto_rawDesc), len(file_kvstore_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   135,
+			NumMessages:   153,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -2013,11 +2013,17 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	MaintenanceService_GetClusterHealth_FullMethodName = "/kvstore.admin.v1.MaintenanceService/GetClusterHealth"
-	MaintenanceService_CordonNode_FullMethodName       = "/kvstore.admin.v1.MaintenanceService/CordonNode"
-	MaintenanceService_UncordonNode_FullMethodName     = "/kvstore.admin.v1.MaintenanceService/UncordonNode"
-	MaintenanceService_CancelSplit_FullMethodName      = "/kvstore.admin.v1.MaintenanceService/CancelSplit"
-	MaintenanceService_RevokeLeases_FullMethodName     = "/kvstore.admin.v1.MaintenanceService/RevokeLeases"
+	MaintenanceService_GetClusterHealth_FullMethodName    = "/kvstore.admin.v1.MaintenanceService/GetClusterHealth"
+	MaintenanceService_CordonNode_FullMethodName          = "/kvstore.admin.v1.MaintenanceService/CordonNode"
+	MaintenanceService_UncordonNode_FullMethodName        = "/kvstore.admin.v1.MaintenanceService/UncordonNode"
+	MaintenanceService_CancelSplit_FullMethodName         = "/kvstore.admin.v1.MaintenanceService/CancelSplit"
+	MaintenanceService_RevokeLeases_FullMethodName        = "/kvstore.admin.v1.MaintenanceService/RevokeLeases"
+	MaintenanceService_GetContinuousBackup_FullMethodName = "/kvstore.admin.v1.MaintenanceService/GetContinuousBackup"
+	MaintenanceService_SetContinuousBackup_FullMethodName = "/kvstore.admin.v1.MaintenanceService/SetContinuousBackup"
+	MaintenanceService_ListEvents_FullMethodName          = "/kvstore.admin.v1.MaintenanceService/ListEvents"
+	MaintenanceService_RecordRestore_FullMethodName       = "/kvstore.admin.v1.MaintenanceService/RecordRestore"
+	MaintenanceService_PostponeSplit_FullMethodName       = "/kvstore.admin.v1.MaintenanceService/PostponeSplit"
+	MaintenanceService_PredictSplit_FullMethodName        = "/kvstore.admin.v1.MaintenanceService/PredictSplit"
 )
 
 // MaintenanceServiceClient is the client API for MaintenanceService service.
@@ -2041,6 +2047,20 @@ type MaintenanceServiceClient interface {
 	// Revokes the leases of one owner, which deletes their keys. One call examines at most 1,000
 	// leases, so repeat it with `next_page_token`. Not atomic, and safe to retry.
 	RevokeLeases(ctx context.Context, in *RevokeLeasesRequest, opts ...grpc.CallOption) (*RevokeLeasesResponse, error)
+	// Returns the settings of continuous backup, and the periods that can be restored.
+	GetContinuousBackup(ctx context.Context, in *GetContinuousBackupRequest, opts ...grpc.CallOption) (*GetContinuousBackupResponse, error)
+	// Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a backup
+	// schedule, a usable target or a change log, and below cluster version 4.
+	SetContinuousBackup(ctx context.Context, in *SetContinuousBackupRequest, opts ...grpc.CallOption) (*SetContinuousBackupResponse, error)
+	// Returns the most recent events of the cluster, newest first.
+	ListEvents(ctx context.Context, in *ListEventsRequest, opts ...grpc.CallOption) (*ListEventsResponse, error)
+	// Records the end of a restore into a live cluster, which otherwise looks like ordinary writes.
+	RecordRestore(ctx context.Context, in *RecordRestoreRequest, opts ...grpc.CallOption) (*RecordRestoreResponse, error)
+	// Delays the automatic split. FAILED_PRECONDITION once the split has begun, and below cluster
+	// version 4.
+	PostponeSplit(ctx context.Context, in *PostponeSplitRequest, opts ...grpc.CallOption) (*PostponeSplitResponse, error)
+	// Predicts the size of each shard after a split, from the stored keys. Changes nothing.
+	PredictSplit(ctx context.Context, in *PredictSplitRequest, opts ...grpc.CallOption) (*PredictSplitResponse, error)
 }
 
 type maintenanceServiceClient struct {
@@ -2101,6 +2121,66 @@ func (c *maintenanceServiceClient) RevokeLeases(ctx context.Context, in *RevokeL
 	return out, nil
 }
 
+func (c *maintenanceServiceClient) GetContinuousBackup(ctx context.Context, in *GetContinuousBackupRequest, opts ...grpc.CallOption) (*GetContinuousBackupResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetContinuousBackupResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_GetContinuousBackup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *maintenanceServiceClient) SetContinuousBackup(ctx context.Context, in *SetContinuousBackupRequest, opts ...grpc.CallOption) (*SetContinuousBackupResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SetContinuousBackupResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_SetContinuousBackup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *maintenanceServiceClient) ListEvents(ctx context.Context, in *ListEventsRequest, opts ...grpc.CallOption) (*ListEventsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListEventsResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_ListEvents_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *maintenanceServiceClient) RecordRestore(ctx context.Context, in *RecordRestoreRequest, opts ...grpc.CallOption) (*RecordRestoreResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RecordRestoreResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_RecordRestore_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *maintenanceServiceClient) PostponeSplit(ctx context.Context, in *PostponeSplitRequest, opts ...grpc.CallOption) (*PostponeSplitResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PostponeSplitResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_PostponeSplit_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *maintenanceServiceClient) PredictSplit(ctx context.Context, in *PredictSplitRequest, opts ...grpc.CallOption) (*PredictSplitResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PredictSplitResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_PredictSplit_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // MaintenanceServiceServer is the server API for MaintenanceService service.
 // All implementations must embed UnimplementedMaintenanceServiceServer
 // for forward compatibility.
@@ -2122,6 +2202,20 @@ type MaintenanceServiceServer interface {
 	// Revokes the leases of one owner, which deletes their keys. One call examines at most 1,000
 	// leases, so repeat it with `next_page_token`. Not atomic, and safe to retry.
 	RevokeLeases(context.Context, *RevokeLeasesRequest) (*RevokeLeasesResponse, error)
+	// Returns the settings of continuous backup, and the periods that can be restored.
+	GetContinuousBackup(context.Context, *GetContinuousBackupRequest) (*GetContinuousBackupResponse, error)
+	// Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a backup
+	// schedule, a usable target or a change log, and below cluster version 4.
+	SetContinuousBackup(context.Context, *SetContinuousBackupRequest) (*SetContinuousBackupResponse, error)
+	// Returns the most recent events of the cluster, newest first.
+	ListEvents(context.Context, *ListEventsRequest) (*ListEventsResponse, error)
+	// Records the end of a restore into a live cluster, which otherwise looks like ordinary writes.
+	RecordRestore(context.Context, *RecordRestoreRequest) (*RecordRestoreResponse, error)
+	// Delays the automatic split. FAILED_PRECONDITION once the split has begun, and below cluster
+	// version 4.
+	PostponeSplit(context.Context, *PostponeSplitRequest) (*PostponeSplitResponse, error)
+	// Predicts the size of each shard after a split, from the stored keys. Changes nothing.
+	PredictSplit(context.Context, *PredictSplitRequest) (*PredictSplitResponse, error)
 	mustEmbedUnimplementedMaintenanceServiceServer()
 }
 
@@ -2146,6 +2240,24 @@ func (UnimplementedMaintenanceServiceServer) CancelSplit(context.Context, *Cance
 }
 func (UnimplementedMaintenanceServiceServer) RevokeLeases(context.Context, *RevokeLeasesRequest) (*RevokeLeasesResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method RevokeLeases not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) GetContinuousBackup(context.Context, *GetContinuousBackupRequest) (*GetContinuousBackupResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method GetContinuousBackup not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) SetContinuousBackup(context.Context, *SetContinuousBackupRequest) (*SetContinuousBackupResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method SetContinuousBackup not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) ListEvents(context.Context, *ListEventsRequest) (*ListEventsResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ListEvents not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) RecordRestore(context.Context, *RecordRestoreRequest) (*RecordRestoreResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method RecordRestore not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) PostponeSplit(context.Context, *PostponeSplitRequest) (*PostponeSplitResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method PostponeSplit not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) PredictSplit(context.Context, *PredictSplitRequest) (*PredictSplitResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method PredictSplit not implemented")
 }
 func (UnimplementedMaintenanceServiceServer) mustEmbedUnimplementedMaintenanceServiceServer() {}
 func (UnimplementedMaintenanceServiceServer) testEmbeddedByValue()                            {}
@@ -2258,6 +2370,114 @@ func _MaintenanceService_RevokeLeases_Handler(srv interface{}, ctx context.Conte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _MaintenanceService_GetContinuousBackup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetContinuousBackupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).GetContinuousBackup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_GetContinuousBackup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).GetContinuousBackup(ctx, req.(*GetContinuousBackupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _MaintenanceService_SetContinuousBackup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetContinuousBackupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).SetContinuousBackup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_SetContinuousBackup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).SetContinuousBackup(ctx, req.(*SetContinuousBackupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _MaintenanceService_ListEvents_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListEventsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).ListEvents(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_ListEvents_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).ListEvents(ctx, req.(*ListEventsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _MaintenanceService_RecordRestore_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RecordRestoreRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).RecordRestore(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_RecordRestore_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).RecordRestore(ctx, req.(*RecordRestoreRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _MaintenanceService_PostponeSplit_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PostponeSplitRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).PostponeSplit(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_PostponeSplit_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).PostponeSplit(ctx, req.(*PostponeSplitRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _MaintenanceService_PredictSplit_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PredictSplitRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).PredictSplit(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_PredictSplit_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).PredictSplit(ctx, req.(*PredictSplitRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // MaintenanceService_ServiceDesc is the grpc.ServiceDesc for MaintenanceService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -2284,6 +2504,30 @@ var MaintenanceService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RevokeLeases",
 			Handler:    _MaintenanceService_RevokeLeases_Handler,
+		},
+		{
+			MethodName: "GetContinuousBackup",
+			Handler:    _MaintenanceService_GetContinuousBackup_Handler,
+		},
+		{
+			MethodName: "SetContinuousBackup",
+			Handler:    _MaintenanceService_SetContinuousBackup_Handler,
+		},
+		{
+			MethodName: "ListEvents",
+			Handler:    _MaintenanceService_ListEvents_Handler,
+		},
+		{
+			MethodName: "RecordRestore",
+			Handler:    _MaintenanceService_RecordRestore_Handler,
+		},
+		{
+			MethodName: "PostponeSplit",
+			Handler:    _MaintenanceService_PostponeSplit_Handler,
+		},
+		{
+			MethodName: "PredictSplit",
+			Handler:    _MaintenanceService_PredictSplit_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

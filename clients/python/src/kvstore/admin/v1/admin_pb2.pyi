@@ -146,8 +146,8 @@ class Alarm(google.protobuf.message.Message):
     name: builtins.str
     """A stable identifier: no_leader, at_risk, read_only, disk_full, disk_filling, slow_disk, behind,
     damaged, backup_failed, backup_late, mixed_versions, clocks_apart, certificate_ended,
-    certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded or
-    many_leases. Later releases may add more.
+    certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded,
+    many_leases or restore_point_late. Later releases may add more.
     """
     severity: builtins.str
     """"page" (act now) or "warn" (act within days)."""
@@ -3478,19 +3478,26 @@ class GetClusterHealthResponse(google.protobuf.message.Message):
 
     NODES_FIELD_NUMBER: builtins.int
     SPLIT_CANCELLATION_FIELD_NUMBER: builtins.int
+    PENDING_SPLIT_FIELD_NUMBER: builtins.int
     split_cancellation: builtins.str
     """A human-readable reason why the last split was cancelled. Empty once another split has begun."""
     @property
     def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NodeHealth]:
         """The members, ordered by id. Empty until the responding node has joined its cluster."""
 
+    @property
+    def pending_split(self) -> global___PendingSplit:
+        """The automatic split that the cluster is heading for. Absent if there is none."""
+
     def __init__(
         self,
         *,
         nodes: collections.abc.Iterable[global___NodeHealth] | None = ...,
         split_cancellation: builtins.str = ...,
+        pending_split: global___PendingSplit | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["nodes", b"nodes", "split_cancellation", b"split_cancellation"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["pending_split", b"pending_split"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["nodes", b"nodes", "pending_split", b"pending_split", "split_cancellation", b"split_cancellation"]) -> None: ...
 
 global___GetClusterHealthResponse = GetClusterHealthResponse
 
@@ -3696,3 +3703,459 @@ class RevokeLeasesResponse(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["leases", b"leases", "next_page_token", b"next_page_token"]) -> None: ...
 
 global___RevokeLeasesResponse = RevokeLeasesResponse
+
+@typing.final
+class ContinuousBackup(google.protobuf.message.Message):
+    """The settings of continuous backup."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    RETENTION_SECONDS_FIELD_NUMBER: builtins.int
+    INTERVAL_SECONDS_FIELD_NUMBER: builtins.int
+    retention_seconds: builtins.int
+    """How long restore points are kept, in seconds: 60 to 31,622,400."""
+    interval_seconds: builtins.int
+    """The interval between restore points, in seconds: 1 to 300."""
+    def __init__(
+        self,
+        *,
+        retention_seconds: builtins.int = ...,
+        interval_seconds: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["interval_seconds", b"interval_seconds", "retention_seconds", b"retention_seconds"]) -> None: ...
+
+global___ContinuousBackup = ContinuousBackup
+
+@typing.final
+class GetContinuousBackupRequest(google.protobuf.message.Message):
+    """Requests the status of continuous backup."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SETTINGS_ONLY_FIELD_NUMBER: builtins.int
+    settings_only: builtins.bool
+    """If true, the node does not read its backup target, and `windows` is empty."""
+    def __init__(
+        self,
+        *,
+        settings_only: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["settings_only", b"settings_only"]) -> None: ...
+
+global___GetContinuousBackupRequest = GetContinuousBackupRequest
+
+@typing.final
+class GetContinuousBackupResponse(google.protobuf.message.Message):
+    """The status of continuous backup."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SETTINGS_FIELD_NUMBER: builtins.int
+    WINDOWS_FIELD_NUMBER: builtins.int
+    TARGET_ERROR_FIELD_NUMBER: builtins.int
+    ARCHIVER_ERROR_FIELD_NUMBER: builtins.int
+    target_error: builtins.str
+    """The reason why the target cannot be listed, in which case `windows` is empty. Empty otherwise."""
+    archiver_error: builtins.str
+    """The reason why no new restore points are being written. Empty if there is no known problem."""
+    @property
+    def settings(self) -> global___ContinuousBackup:
+        """The settings. Absent if continuous backup is disabled."""
+
+    @property
+    def windows(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RestorableWindow]:
+        """This cluster's restorable periods in `kvstore.backup.url`, oldest first. The times between them
+        cannot be restored. At most the newest 100 are listed.
+        """
+
+    def __init__(
+        self,
+        *,
+        settings: global___ContinuousBackup | None = ...,
+        windows: collections.abc.Iterable[global___RestorableWindow] | None = ...,
+        target_error: builtins.str = ...,
+        archiver_error: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["settings", b"settings"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["archiver_error", b"archiver_error", "settings", b"settings", "target_error", b"target_error", "windows", b"windows"]) -> None: ...
+
+global___GetContinuousBackupResponse = GetContinuousBackupResponse
+
+@typing.final
+class RestorableWindow(google.protobuf.message.Message):
+    """A period that `kvstore backup restore --at` can restore."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    FIRST_MS_FIELD_NUMBER: builtins.int
+    LAST_MS_FIELD_NUMBER: builtins.int
+    POINTS_FIELD_NUMBER: builtins.int
+    first_ms: builtins.int
+    """The time of the first restore point, in milliseconds since the Unix epoch."""
+    last_ms: builtins.int
+    """The last restorable time, in milliseconds since the Unix epoch."""
+    points: builtins.int
+    """The number of restore points."""
+    def __init__(
+        self,
+        *,
+        first_ms: builtins.int = ...,
+        last_ms: builtins.int = ...,
+        points: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["first_ms", b"first_ms", "last_ms", b"last_ms", "points", b"points"]) -> None: ...
+
+global___RestorableWindow = RestorableWindow
+
+@typing.final
+class SetContinuousBackupRequest(google.protobuf.message.Message):
+    """Changes the settings of continuous backup."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SETTINGS_FIELD_NUMBER: builtins.int
+    @property
+    def settings(self) -> global___ContinuousBackup:
+        """The new settings. Absent to disable continuous backup, which keeps the existing restore points."""
+
+    def __init__(
+        self,
+        *,
+        settings: global___ContinuousBackup | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["settings", b"settings"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["settings", b"settings"]) -> None: ...
+
+global___SetContinuousBackupRequest = SetContinuousBackupRequest
+
+@typing.final
+class SetContinuousBackupResponse(google.protobuf.message.Message):
+    """The settings have been changed."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___SetContinuousBackupResponse = SetContinuousBackupResponse
+
+@typing.final
+class ListEventsRequest(google.protobuf.message.Message):
+    """Selects events."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    LIMIT_FIELD_NUMBER: builtins.int
+    KINDS_FIELD_NUMBER: builtins.int
+    SINCE_MS_FIELD_NUMBER: builtins.int
+    limit: builtins.int
+    """The maximum number of events: 1 to 1,000. 0 means 100."""
+    since_ms: builtins.int
+    """If not 0, only events at or after this time are returned, in milliseconds since the Unix epoch."""
+    @property
+    def kinds(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """If not empty, only events of these kinds are returned. See ClusterEvent."""
+
+    def __init__(
+        self,
+        *,
+        limit: builtins.int = ...,
+        kinds: collections.abc.Iterable[builtins.str] | None = ...,
+        since_ms: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["kinds", b"kinds", "limit", b"limit", "since_ms", b"since_ms"]) -> None: ...
+
+global___ListEventsRequest = ListEventsRequest
+
+@typing.final
+class ListEventsResponse(google.protobuf.message.Message):
+    """The most recent events."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    EVENTS_FIELD_NUMBER: builtins.int
+    TRUNCATED_FIELD_NUMBER: builtins.int
+    WARNING_FIELD_NUMBER: builtins.int
+    truncated: builtins.bool
+    """True if more events match than `limit` allows."""
+    warning: builtins.str
+    """A human-readable reason why the list may lack events. Empty otherwise."""
+    @property
+    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ClusterEvent]:
+        """The events, newest first."""
+
+    def __init__(
+        self,
+        *,
+        events: collections.abc.Iterable[global___ClusterEvent] | None = ...,
+        truncated: builtins.bool = ...,
+        warning: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["events", b"events", "truncated", b"truncated", "warning", b"warning"]) -> None: ...
+
+global___ListEventsResponse = ListEventsResponse
+
+@typing.final
+class ClusterEvent(google.protobuf.message.Message):
+    """Something that happened in the cluster."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    @typing.final
+    class DetailsEntry(google.protobuf.message.Message):
+        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: builtins.int
+        VALUE_FIELD_NUMBER: builtins.int
+        key: builtins.str
+        value: builtins.str
+        def __init__(
+            self,
+            *,
+            key: builtins.str = ...,
+            value: builtins.str = ...,
+        ) -> None: ...
+        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+
+    TIME_MS_FIELD_NUMBER: builtins.int
+    KIND_FIELD_NUMBER: builtins.int
+    NODE_FIELD_NUMBER: builtins.int
+    USER_FIELD_NUMBER: builtins.int
+    TEXT_FIELD_NUMBER: builtins.int
+    DETAILS_FIELD_NUMBER: builtins.int
+    time_ms: builtins.int
+    """The time by the clock of `node`, in milliseconds since the Unix epoch. For a range delete, the
+    time just before its first key was deleted.
+    """
+    kind: builtins.str
+    """One of range_delete, election, membership, alarm, split and restore. Later releases may add more."""
+    node: builtins.str
+    """The node that recorded the event."""
+    user: builtins.str
+    """The user who caused the event. Empty if there is none, and for callers without the admin role."""
+    text: builtins.str
+    """A human-readable description. It contains keys only for callers with the admin role."""
+    @property
+    def details(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+        """The event's details by name, such as `prefix`, `start`, `end` and `deleted` for a range delete.
+        Keys are omitted for callers without the admin role.
+        """
+
+    def __init__(
+        self,
+        *,
+        time_ms: builtins.int = ...,
+        kind: builtins.str = ...,
+        node: builtins.str = ...,
+        user: builtins.str = ...,
+        text: builtins.str = ...,
+        details: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["details", b"details", "kind", b"kind", "node", b"node", "text", b"text", "time_ms", b"time_ms", "user", b"user"]) -> None: ...
+
+global___ClusterEvent = ClusterEvent
+
+@typing.final
+class RecordRestoreRequest(google.protobuf.message.Message):
+    """Describes a restore into a live cluster."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SOURCE_FIELD_NUMBER: builtins.int
+    PREFIX_FIELD_NUMBER: builtins.int
+    WRITTEN_FIELD_NUMBER: builtins.int
+    DELETED_FIELD_NUMBER: builtins.int
+    COMPLETE_FIELD_NUMBER: builtins.int
+    source: builtins.str
+    """The name of the backup, or the time of the restore point."""
+    prefix: builtins.str
+    """The prefix under which the keys were written."""
+    written: builtins.int
+    """The number of keys that were written."""
+    deleted: builtins.int
+    """The number of keys that were deleted."""
+    complete: builtins.bool
+    """False if the restore failed after it had begun to write."""
+    def __init__(
+        self,
+        *,
+        source: builtins.str = ...,
+        prefix: builtins.str = ...,
+        written: builtins.int = ...,
+        deleted: builtins.int = ...,
+        complete: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["complete", b"complete", "deleted", b"deleted", "prefix", b"prefix", "source", b"source", "written", b"written"]) -> None: ...
+
+global___RecordRestoreRequest = RecordRestoreRequest
+
+@typing.final
+class RecordRestoreResponse(google.protobuf.message.Message):
+    """The restore has been recorded."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___RecordRestoreResponse = RecordRestoreResponse
+
+@typing.final
+class PendingSplit(google.protobuf.message.Message):
+    """An automatic split that has not begun."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SHARDS_FIELD_NUMBER: builtins.int
+    KEY_GROUPS_FIELD_NUMBER: builtins.int
+    REMAINING_SECONDS_FIELD_NUMBER: builtins.int
+    WAITING_FOR_FIELD_NUMBER: builtins.int
+    POSTPONED_FIELD_NUMBER: builtins.int
+    EFFECTS_FIELD_NUMBER: builtins.int
+    shards: builtins.int
+    """The number of shards after the split. 0 if the nodes' settings disagree."""
+    remaining_seconds: builtins.float
+    """The seconds until the split begins. Absent while the countdown is not running."""
+    waiting_for: builtins.str
+    """A human-readable reason why the countdown is not running. Empty while it runs."""
+    postponed: builtins.bool
+    """True if an operator has postponed the split, and that postponement has not ended."""
+    @property
+    def key_groups(self) -> global___KeyGroupRule:
+        """The key group rule after the split. Absent if whole keys are hashed."""
+
+    @property
+    def effects(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Human-readable descriptions of what the split changes."""
+
+    def __init__(
+        self,
+        *,
+        shards: builtins.int = ...,
+        key_groups: global___KeyGroupRule | None = ...,
+        remaining_seconds: builtins.float | None = ...,
+        waiting_for: builtins.str = ...,
+        postponed: builtins.bool = ...,
+        effects: collections.abc.Iterable[builtins.str] | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_remaining_seconds", b"_remaining_seconds", "key_groups", b"key_groups", "remaining_seconds", b"remaining_seconds"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_remaining_seconds", b"_remaining_seconds", "effects", b"effects", "key_groups", b"key_groups", "postponed", b"postponed", "remaining_seconds", b"remaining_seconds", "shards", b"shards", "waiting_for", b"waiting_for"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_remaining_seconds", b"_remaining_seconds"]) -> typing.Literal["remaining_seconds"] | None: ...
+
+global___PendingSplit = PendingSplit
+
+@typing.final
+class PostponeSplitRequest(google.protobuf.message.Message):
+    """Delays the automatic split."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SECONDS_FIELD_NUMBER: builtins.int
+    seconds: builtins.int
+    """The split does not begin automatically for this many seconds from now, at most 31,622,400. This
+    replaces an earlier postponement, and 0 removes it.
+    """
+    def __init__(
+        self,
+        *,
+        seconds: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["seconds", b"seconds"]) -> None: ...
+
+global___PostponeSplitRequest = PostponeSplitRequest
+
+@typing.final
+class PostponeSplitResponse(google.protobuf.message.Message):
+    """The split is postponed."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    UNTIL_MS_FIELD_NUMBER: builtins.int
+    until_ms: builtins.int
+    """The end of the postponement, in milliseconds since the Unix epoch. 0 if it was removed."""
+    def __init__(
+        self,
+        *,
+        until_ms: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["until_ms", b"until_ms"]) -> None: ...
+
+global___PostponeSplitResponse = PostponeSplitResponse
+
+@typing.final
+class PredictSplitRequest(google.protobuf.message.Message):
+    """The layout for which to predict the shard sizes."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SHARDS_FIELD_NUMBER: builtins.int
+    KEY_GROUPS_FIELD_NUMBER: builtins.int
+    shards: builtins.int
+    """See SplitClusterRequest."""
+    @property
+    def key_groups(self) -> global___KeyGroupRule:
+        """See SplitClusterRequest."""
+
+    def __init__(
+        self,
+        *,
+        shards: builtins.int | None = ...,
+        key_groups: global___KeyGroupRule | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_shards", b"_shards", "key_groups", b"key_groups", "shards", b"shards"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_shards", b"_shards", "key_groups", b"key_groups", "shards", b"shards"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_shards", b"_shards"]) -> typing.Literal["shards"] | None: ...
+
+global___PredictSplitRequest = PredictSplitRequest
+
+@typing.final
+class PredictSplitResponse(google.protobuf.message.Message):
+    """The predicted shard sizes."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SHARDS_FIELD_NUMBER: builtins.int
+    EXACT_FIELD_NUMBER: builtins.int
+    WARNING_FIELD_NUMBER: builtins.int
+    exact: builtins.bool
+    """False if the sizes are estimates, because the cluster has too many keys to read them all."""
+    warning: builtins.str
+    """A human-readable warning about uneven shards. Empty if they are even enough."""
+    @property
+    def shards(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PredictedShard]:
+        """The shards, in order."""
+
+    def __init__(
+        self,
+        *,
+        shards: collections.abc.Iterable[global___PredictedShard] | None = ...,
+        exact: builtins.bool = ...,
+        warning: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["exact", b"exact", "shards", b"shards", "warning", b"warning"]) -> None: ...
+
+global___PredictSplitResponse = PredictSplitResponse
+
+@typing.final
+class PredictedShard(google.protobuf.message.Message):
+    """The predicted size of one shard."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    KEYS_FIELD_NUMBER: builtins.int
+    BYTES_FIELD_NUMBER: builtins.int
+    keys: builtins.int
+    """The number of keys."""
+    bytes: builtins.int
+    """The bytes of its keys and values."""
+    def __init__(
+        self,
+        *,
+        keys: builtins.int = ...,
+        bytes: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "keys", b"keys"]) -> None: ...
+
+global___PredictedShard = PredictedShard

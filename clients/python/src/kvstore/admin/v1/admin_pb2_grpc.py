@@ -1678,6 +1678,36 @@ class MaintenanceServiceStub(object):
                 request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.RevokeLeasesRequest.SerializeToString,
                 response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.RevokeLeasesResponse.FromString,
                 )
+        self.GetContinuousBackup = channel.unary_unary(
+                '/kvstore.admin.v1.MaintenanceService/GetContinuousBackup',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetContinuousBackupRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetContinuousBackupResponse.FromString,
+                )
+        self.SetContinuousBackup = channel.unary_unary(
+                '/kvstore.admin.v1.MaintenanceService/SetContinuousBackup',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.SetContinuousBackupRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.SetContinuousBackupResponse.FromString,
+                )
+        self.ListEvents = channel.unary_unary(
+                '/kvstore.admin.v1.MaintenanceService/ListEvents',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ListEventsRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ListEventsResponse.FromString,
+                )
+        self.RecordRestore = channel.unary_unary(
+                '/kvstore.admin.v1.MaintenanceService/RecordRestore',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.RecordRestoreRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.RecordRestoreResponse.FromString,
+                )
+        self.PostponeSplit = channel.unary_unary(
+                '/kvstore.admin.v1.MaintenanceService/PostponeSplit',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.PostponeSplitRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.PostponeSplitResponse.FromString,
+                )
+        self.PredictSplit = channel.unary_unary(
+                '/kvstore.admin.v1.MaintenanceService/PredictSplit',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictSplitRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictSplitResponse.FromString,
+                )
 
 
 class MaintenanceServiceServicer(object):
@@ -1724,6 +1754,50 @@ class MaintenanceServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetContinuousBackup(self, request, context):
+        """Returns the settings of continuous backup, and the periods that can be restored.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetContinuousBackup(self, request, context):
+        """Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a backup
+        schedule, a usable target or a change log, and below cluster version 4.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListEvents(self, request, context):
+        """Returns the most recent events of the cluster, newest first.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RecordRestore(self, request, context):
+        """Records the end of a restore into a live cluster, which otherwise looks like ordinary writes.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PostponeSplit(self, request, context):
+        """Delays the automatic split. FAILED_PRECONDITION once the split has begun, and below cluster
+        version 4.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PredictSplit(self, request, context):
+        """Predicts the size of each shard after a split, from the stored keys. Changes nothing.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_MaintenanceServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -1751,6 +1825,36 @@ def add_MaintenanceServiceServicer_to_server(servicer, server):
                     servicer.RevokeLeases,
                     request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.RevokeLeasesRequest.FromString,
                     response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.RevokeLeasesResponse.SerializeToString,
+            ),
+            'GetContinuousBackup': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetContinuousBackup,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetContinuousBackupRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetContinuousBackupResponse.SerializeToString,
+            ),
+            'SetContinuousBackup': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetContinuousBackup,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.SetContinuousBackupRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.SetContinuousBackupResponse.SerializeToString,
+            ),
+            'ListEvents': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListEvents,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ListEventsRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ListEventsResponse.SerializeToString,
+            ),
+            'RecordRestore': grpc.unary_unary_rpc_method_handler(
+                    servicer.RecordRestore,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.RecordRestoreRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.RecordRestoreResponse.SerializeToString,
+            ),
+            'PostponeSplit': grpc.unary_unary_rpc_method_handler(
+                    servicer.PostponeSplit,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.PostponeSplitRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.PostponeSplitResponse.SerializeToString,
+            ),
+            'PredictSplit': grpc.unary_unary_rpc_method_handler(
+                    servicer.PredictSplit,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictSplitRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictSplitResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -1845,5 +1949,107 @@ class MaintenanceService(object):
         return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.MaintenanceService/RevokeLeases',
             kvstore_dot_admin_dot_v1_dot_admin__pb2.RevokeLeasesRequest.SerializeToString,
             kvstore_dot_admin_dot_v1_dot_admin__pb2.RevokeLeasesResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def GetContinuousBackup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.MaintenanceService/GetContinuousBackup',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.GetContinuousBackupRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.GetContinuousBackupResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def SetContinuousBackup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.MaintenanceService/SetContinuousBackup',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.SetContinuousBackupRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.SetContinuousBackupResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListEvents(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.MaintenanceService/ListEvents',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.ListEventsRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.ListEventsResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def RecordRestore(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.MaintenanceService/RecordRestore',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.RecordRestoreRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.RecordRestoreResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def PostponeSplit(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.MaintenanceService/PostponeSplit',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.PostponeSplitRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.PostponeSplitResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def PredictSplit(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.MaintenanceService/PredictSplit',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictSplitRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictSplitResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

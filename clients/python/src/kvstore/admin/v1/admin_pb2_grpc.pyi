@@ -1202,6 +1202,46 @@ class MaintenanceServiceStub:
     leases, so repeat it with `next_page_token`. Not atomic, and safe to retry.
     """
 
+    GetContinuousBackup: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.GetContinuousBackupRequest,
+        kvstore.admin.v1.admin_pb2.GetContinuousBackupResponse,
+    ]
+    """Returns the settings of continuous backup, and the periods that can be restored."""
+
+    SetContinuousBackup: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.SetContinuousBackupRequest,
+        kvstore.admin.v1.admin_pb2.SetContinuousBackupResponse,
+    ]
+    """Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a backup
+    schedule, a usable target or a change log, and below cluster version 4.
+    """
+
+    ListEvents: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.ListEventsRequest,
+        kvstore.admin.v1.admin_pb2.ListEventsResponse,
+    ]
+    """Returns the most recent events of the cluster, newest first."""
+
+    RecordRestore: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.RecordRestoreRequest,
+        kvstore.admin.v1.admin_pb2.RecordRestoreResponse,
+    ]
+    """Records the end of a restore into a live cluster, which otherwise looks like ordinary writes."""
+
+    PostponeSplit: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.PostponeSplitRequest,
+        kvstore.admin.v1.admin_pb2.PostponeSplitResponse,
+    ]
+    """Delays the automatic split. FAILED_PRECONDITION once the split has begun, and below cluster
+    version 4.
+    """
+
+    PredictSplit: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.PredictSplitRequest,
+        kvstore.admin.v1.admin_pb2.PredictSplitResponse,
+    ]
+    """Predicts the size of each shard after a split, from the stored keys. Changes nothing."""
+
 class MaintenanceServiceAsyncStub:
     """Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service."""
 
@@ -1243,6 +1283,46 @@ class MaintenanceServiceAsyncStub:
     """Revokes the leases of one owner, which deletes their keys. One call examines at most 1,000
     leases, so repeat it with `next_page_token`. Not atomic, and safe to retry.
     """
+
+    GetContinuousBackup: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.GetContinuousBackupRequest,
+        kvstore.admin.v1.admin_pb2.GetContinuousBackupResponse,
+    ]
+    """Returns the settings of continuous backup, and the periods that can be restored."""
+
+    SetContinuousBackup: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.SetContinuousBackupRequest,
+        kvstore.admin.v1.admin_pb2.SetContinuousBackupResponse,
+    ]
+    """Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a backup
+    schedule, a usable target or a change log, and below cluster version 4.
+    """
+
+    ListEvents: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.ListEventsRequest,
+        kvstore.admin.v1.admin_pb2.ListEventsResponse,
+    ]
+    """Returns the most recent events of the cluster, newest first."""
+
+    RecordRestore: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.RecordRestoreRequest,
+        kvstore.admin.v1.admin_pb2.RecordRestoreResponse,
+    ]
+    """Records the end of a restore into a live cluster, which otherwise looks like ordinary writes."""
+
+    PostponeSplit: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.PostponeSplitRequest,
+        kvstore.admin.v1.admin_pb2.PostponeSplitResponse,
+    ]
+    """Delays the automatic split. FAILED_PRECONDITION once the split has begun, and below cluster
+    version 4.
+    """
+
+    PredictSplit: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.PredictSplitRequest,
+        kvstore.admin.v1.admin_pb2.PredictSplitResponse,
+    ]
+    """Predicts the size of each shard after a split, from the stored keys. Changes nothing."""
 
 class MaintenanceServiceServicer(metaclass=abc.ABCMeta):
     """Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service."""
@@ -1295,5 +1375,57 @@ class MaintenanceServiceServicer(metaclass=abc.ABCMeta):
         """Revokes the leases of one owner, which deletes their keys. One call examines at most 1,000
         leases, so repeat it with `next_page_token`. Not atomic, and safe to retry.
         """
+
+    @abc.abstractmethod
+    def GetContinuousBackup(
+        self,
+        request: kvstore.admin.v1.admin_pb2.GetContinuousBackupRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.GetContinuousBackupResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.GetContinuousBackupResponse]]:
+        """Returns the settings of continuous backup, and the periods that can be restored."""
+
+    @abc.abstractmethod
+    def SetContinuousBackup(
+        self,
+        request: kvstore.admin.v1.admin_pb2.SetContinuousBackupRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.SetContinuousBackupResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.SetContinuousBackupResponse]]:
+        """Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a backup
+        schedule, a usable target or a change log, and below cluster version 4.
+        """
+
+    @abc.abstractmethod
+    def ListEvents(
+        self,
+        request: kvstore.admin.v1.admin_pb2.ListEventsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.ListEventsResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.ListEventsResponse]]:
+        """Returns the most recent events of the cluster, newest first."""
+
+    @abc.abstractmethod
+    def RecordRestore(
+        self,
+        request: kvstore.admin.v1.admin_pb2.RecordRestoreRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.RecordRestoreResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.RecordRestoreResponse]]:
+        """Records the end of a restore into a live cluster, which otherwise looks like ordinary writes."""
+
+    @abc.abstractmethod
+    def PostponeSplit(
+        self,
+        request: kvstore.admin.v1.admin_pb2.PostponeSplitRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.PostponeSplitResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.PostponeSplitResponse]]:
+        """Delays the automatic split. FAILED_PRECONDITION once the split has begun, and below cluster
+        version 4.
+        """
+
+    @abc.abstractmethod
+    def PredictSplit(
+        self,
+        request: kvstore.admin.v1.admin_pb2.PredictSplitRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.PredictSplitResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.PredictSplitResponse]]:
+        """Predicts the size of each shard after a split, from the stored keys. Changes nothing."""
 
 def add_MaintenanceServiceServicer_to_server(servicer: MaintenanceServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
