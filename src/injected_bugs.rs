@@ -15,6 +15,12 @@ use crate::util::time::Timestamp;
 pub(crate) enum Bug {
     /// The log is not synced: written data counts as durable.
     SkippedSync,
+    /// The change log omits touches, so restore points miss changed expiry times.
+    UnloggedTouch,
+    /// A restore point omits locked keys, and so the unfinished parts of committed transactions.
+    UnexportedLocks,
+    /// A restore point assumes that its base contains everything up to the previous point.
+    UnanchoredBase,
     /// A Raft vote is granted before it is durable.
     UnsyncedVote,
     /// A leader treats a missing response as success, and commits entries without a quorum.

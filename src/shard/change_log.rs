@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::{Shard, key_text};
-use crate::command::{Change, ChangeLogUpdate, Command};
+use crate::command::{Change, ChangeLogUpdate, Command, EntryRules};
 use crate::error::{Error, Reason, Result};
 use crate::raft::Replica;
 use crate::raft::blocking::offload;
@@ -53,6 +53,11 @@ impl Shard {
                 self.backfill_expiry_index(&replica).await
             }
             Some(marks) if !marks.is_whole => self.backfill_expiry_index(&replica).await,
+            Some(marks)
+                if !marks.has_touches && replica.state().rules() == EntryRules::Version4 =>
+            {
+                self.change_history(ChangeLogUpdate::default()).await
+            }
             Some(marks) => {
                 let now = replica.now();
                 let cut = if replica.lacks_disk_space() { cut_for_low_space } else { cut };

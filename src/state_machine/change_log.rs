@@ -11,18 +11,19 @@
 //! advances only to the time up to which all expired keys have been processed.
 //!
 //! The row `00 68` stores the [`ChangeLogBounds`]: next change number (8), oldest retained change
-//! number (8), total bytes of all rows ever written (8), and a flag (1) that is set once the expiry
-//! index includes the keys from before the change log started.
+//! number (8), total bytes of all rows ever written (8), and flags (1). Bit 0 is set once the expiry
+//! index includes the keys from before the change log started, and bit 1 once touches are recorded.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::events::{Header, put_gone, put_leased, put_stored};
+use super::events::{Header, put_gone, put_leased, put_stored, put_touched};
 use super::record::{CHANGES_END, EXPIRIES_END, EXPIRY, HISTORY, RowKey};
 use super::{CommandBatch, Lifetime, Removal};
-use crate::command::ChangeLogUpdate;
+use crate::command::{ChangeLogUpdate, EntryRules};
 use crate::error::{Error, Reason, Result};
+use crate::injected_bugs::{self, Bug};
 use crate::storage::{Direction, KeyRange, Reader};
 use crate::types::{Key, Value, Version};
 use crate::util::coding::Cursor;
@@ -45,6 +46,9 @@ pub struct ChangeLogBounds {
     pub first: u64,
     /// True if every key with a TTL is in the expiry index.
     pub is_whole: bool,
+    /// True if touches are recorded. The flag is stored, because a leader that has not yet learned
+    /// of cluster version 4 must not cause a touch to be missing from a continuous backup.
+    pub(crate) has_touches: bool,
     /// Total bytes of all changes so far, including trimmed changes.
     bytes: u64,
     /// The time at which the next key expires.
@@ -89,7 +93,14 @@ impl ChangeLogBounds {
     }
 
     const fn new() -> Self {
-        Self { next: 1, first: 1, is_whole: false, bytes: 0, due: Timestamp::NEVER }
+        Self {
+            next: 1,
+            first: 1,
+            is_whole: false,
+            has_touches: false,
+            bytes: 0,
+            due: Timestamp::NEVER,
+        }
     }
 
     fn encode(self) -> [u8; 25] {
@@ -97,7 +108,7 @@ impl ChangeLogBounds {
         row[..8].copy_from_slice(&self.next.to_le_bytes());
         row[8..16].copy_from_slice(&self.first.to_le_bytes());
         row[16..24].copy_from_slice(&self.bytes.to_le_bytes());
-        row[24] = self.is_whole.into();
+        row[24] = u8::from(self.is_whole) | u8::from(self.has_touches) << 1;
         row
     }
 
@@ -106,9 +117,12 @@ impl ChangeLogBounds {
         let next = cursor.u64()?;
         let first = cursor.u64()?;
         let bytes = cursor.u64()?;
-        let is_whole = cursor.u8()? != 0;
+        let flags = cursor.u8()?;
+
+        let is_whole = flags & 1 != 0;
+        let has_touches = flags & 2 != 0;
         let due = Timestamp::NEVER;
-        cursor.is_empty().then_some(Self { next, first, is_whole, bytes, due })
+        cursor.is_empty().then_some(Self { next, first, is_whole, has_touches, bytes, due })
     }
 
     /// Returns true if the change with the given sequence number is within the age and size limits,
@@ -194,6 +208,14 @@ impl CommandBatch<'_> {
         }
     }
 
+    /// Records a touch, which watchers skip but continuous backup needs.
+    pub(super) fn note_touched(&mut self, key: &Key, version: Version) {
+        let is_recorded = self.head.history.is_some_and(|marks| marks.has_touches);
+        if is_recorded && !injected_bugs::is(Bug::UnloggedTouch) {
+            put_touched(&mut self.writing.events, key, version);
+        }
+    }
+
     /// Adds a key to the expiry index.
     pub(super) fn note_expiry(&mut self, key: &[u8], version: Version, expires_at: Timestamp) {
         let Some(marks) = &mut self.head.history else { return };
@@ -269,6 +291,7 @@ impl CommandBatch<'_> {
     pub(super) fn update_change_log(&mut self, step: &ChangeLogUpdate) -> Result<()> {
         let marks = self.head.history.get_or_insert_with(ChangeLogBounds::new);
         marks.is_whole |= step.is_whole;
+        marks.has_touches |= self.rules == EntryRules::Version4;
 
         let from = step.from.clamp(marks.first, marks.next);
         if from > marks.first {

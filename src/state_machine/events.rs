@@ -12,6 +12,7 @@
 //! | `1` put of JSON text, `2` put of raw bytes | key (slice), version (varint), TTL in milliseconds (varint, 0 for none), value (slice) |
 //! | `3` deleted, `4` expired | key (slice), version (varint) |
 //! | `5` leased put of JSON text, `6` of raw bytes | key (slice), version, lease (varints), value (slice) |
+//! | `7` touched, which only continuous backup reads | key (slice), version (varint) |
 //!
 //! A row without events makes watchers reread the shard's state, for example because the change was
 //! too large to record. Fixed-width numbers are little-endian. Tags are never renumbered.
@@ -28,6 +29,7 @@ const DELETED: u8 = 3;
 const EXPIRED: u8 = 4;
 const LEASED_JSON: u8 = 5;
 const LEASED_RAW: u8 = 6;
+const TOUCHED: u8 = 7;
 
 /// Size in bytes of the header that precedes the events in a change log row.
 pub(super) const HEADER_BYTES: usize = 16;
@@ -133,35 +135,83 @@ pub(super) fn put_gone(events: &mut Vec<u8>, key: &[u8], version: Version, has_e
     put_varint(events, version.0);
 }
 
-/// Decodes the events of a change row, in order, without copying the values. Returns `None` if the
-/// row is malformed.
+/// Appends the event of a touch, which changes only a key's expiry time.
+pub(super) fn put_touched(events: &mut Vec<u8>, key: &Key, version: Version) {
+    events.push(TOUCHED);
+    put_slice(events, key.as_bytes());
+    put_varint(events, version.0);
+}
+
+/// An event that borrows from its row.
+struct EncodedEvent<'a> {
+    tag: u8,
+    key: &'a str,
+    version: Version,
+    /// The TTL or the lease of a put, and otherwise 0.
+    lifetime: u64,
+    value: &'a [u8],
+}
+
+impl<'a> EncodedEvent<'a> {
+    fn read(cursor: &mut Cursor<'a>) -> Option<Self> {
+        let tag = cursor.u8()?;
+        let key = std::str::from_utf8(cursor.slice()?).ok()?;
+        let version = Version(cursor.varint()?);
+
+        let mut event = Self { tag, key, version, lifetime: 0, value: &[] };
+        match tag {
+            PUT_JSON | PUT_RAW | LEASED_JSON | LEASED_RAW => {
+                event.lifetime = cursor.varint()?;
+                event.value = cursor.slice()?;
+            }
+            DELETED | EXPIRED | TOUCHED => {}
+            _ => return None,
+        }
+        Some(event)
+    }
+}
+
+/// True if a change row has no events, so that its readers must reread the shard's state.
+pub(crate) const fn is_resync_marker(row: &[u8]) -> bool {
+    row.len() == HEADER_BYTES
+}
+
+/// Returns the key of each event of a change row, including touches. Returns `None` if the row is
+/// malformed.
+pub(crate) fn changed_keys(row: &[u8]) -> Option<Vec<&str>> {
+    let mut cursor = Cursor::new(row.get(HEADER_BYTES..)?);
+    let mut keys = Vec::new();
+    while !cursor.is_empty() {
+        keys.push(EncodedEvent::read(&mut cursor)?.key);
+    }
+    Some(keys)
+}
+
+/// Decodes the events of a change row, in order, without copying the values. Touches are omitted.
+/// Returns `None` if the row is malformed.
 pub fn decode_events(row: &Bytes) -> Option<Vec<Event>> {
     let mut cursor = Cursor::new(row.get(HEADER_BYTES..)?);
     let mut events = Vec::new();
 
     while !cursor.is_empty() {
-        let tag = cursor.u8()?;
-        let key = Key::new(std::str::from_utf8(cursor.slice()?).ok()?.to_owned()).ok()?;
-        let version = Version(cursor.varint()?);
+        let EncodedEvent { tag, key, version, lifetime, value } = EncodedEvent::read(&mut cursor)?;
+        let value = || match tag {
+            PUT_JSON | LEASED_JSON => Value::Json(row.slice_ref(value)),
+            _ => Value::Raw(row.slice_ref(value)),
+        };
 
         let kind = match tag {
             PUT_JSON | PUT_RAW => {
-                let lives_ms = Some(cursor.varint()?).filter(|lives| *lives > 0);
-                let value = row.slice_ref(cursor.slice()?);
-                let value = if tag == PUT_JSON { Value::Json(value) } else { Value::Raw(value) };
-                EventKind::Put { value, lives_ms }
+                EventKind::Put { value: value(), lives_ms: (lifetime > 0).then_some(lifetime) }
             }
             LEASED_JSON | LEASED_RAW => {
-                let lease = LeaseId::new(cursor.varint()?)?;
-                let value = row.slice_ref(cursor.slice()?);
-                let value = if tag == LEASED_JSON { Value::Json(value) } else { Value::Raw(value) };
-                EventKind::PutLeased { value, lease }
+                EventKind::PutLeased { value: value(), lease: LeaseId::new(lifetime)? }
             }
             DELETED => EventKind::Deleted,
             EXPIRED => EventKind::Expired,
-            _ => return None,
+            _ => continue,
         };
-        events.push(Event { key, version, kind });
+        events.push(Event { key: Key::new(key.to_owned()).ok()?, version, kind });
     }
 
     Some(events)
@@ -183,7 +233,9 @@ mod tests {
         let first = row.len();
         put(&mut row, &Value::Raw(Bytes::new()), Some(5_000));
         put_gone(&mut row, b"b", Version(8), false);
+        put_touched(&mut row, &key("t"), Version(2));
         put_gone(&mut row, b"c", Version(9), true);
+        assert_eq!(changed_keys(&row), Some(vec!["a", "a", "b", "t", "c"]));
         assert_eq!(Header::decode(&row), Some(header));
         let event = |name, version, kind| Event { key: key(name), version: Version(version), kind };
         let stored = |value, lives_ms| EventKind::Put { value, lives_ms };

@@ -29,6 +29,7 @@ pub(crate) use self::change_log::read_changes;
 pub use self::change_log::{ChangeLogBounds, Changes};
 pub(crate) use self::entry::{EntryEffect, ReadFailure, apply_entry, write_too_large};
 pub use self::events::{Event, EventKind, decode_events};
+pub(crate) use self::events::{changed_keys, is_resync_marker};
 pub(crate) use self::fingerprint::Fingerprint;
 pub use self::record::StoredRow;
 pub(crate) use self::split::{CopyProgress, ShardHeader};

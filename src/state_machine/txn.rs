@@ -222,6 +222,7 @@ impl CommandBatch<'_> {
             }
             ValidatedOperation::Touch { key, value, version, expires_at } => {
                 self.set_expiry(key, &value, version, expires_at);
+                self.note_touched(key, version);
                 OperationResult::Touch(version)
             }
         })

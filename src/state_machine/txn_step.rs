@@ -218,7 +218,10 @@ impl CommandBatch<'_> {
         let expires_at = expires_at.map(|at| at.max(soon));
         match value {
             None => self.remove(key, version, Removal::Deleted),
-            Some(value) if is_touch => self.set_expiry(key, value, version, expires_at),
+            Some(value) if is_touch => {
+                self.set_expiry(key, value, version, expires_at);
+                self.note_touched(key, version);
+            }
             Some(value) => self.store_as(key, value, Lifetime { expires_at, lease }, version),
         }
 

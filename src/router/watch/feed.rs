@@ -32,7 +32,7 @@ use crate::router::remote::ShardChanges;
 use crate::router::shard_map::ShardMap;
 use crate::router::typed_read::Read;
 use crate::router::{Freshness, Router};
-use crate::state_machine::{Changes, Event, decode_events};
+use crate::state_machine::{Changes, Event, decode_events, is_resync_marker};
 use crate::types::ShardId;
 
 /// Total size of a node's buffers of recent changes, before scaling to the node's memory. It is
@@ -89,9 +89,10 @@ struct RecentChanges {
 pub(super) struct Change {
     /// Unique within this process, unlike the sequence number, which each shard assigns separately.
     pub(super) id: u64,
-    /// The events in order. If there are none, watchers must reset, that is, scan the current state
-    /// again.
+    /// The events in order. A record that has only touches has none.
     pub(super) events: Vec<Event>,
+    /// True if watchers must reset, that is, scan the current state again.
+    pub(super) is_reset: bool,
     pub(super) bytes: usize,
     pub(super) checksum: NonZeroU32,
 }
@@ -273,12 +274,15 @@ impl RecentChanges {
 pub(super) fn decode(changes: &Changes) -> Vec<Change> {
     static NEXT_ID: AtomicU64 = AtomicU64::new(0);
     let decode = |row: &bytes::Bytes| {
-        let events = decode_events(row).unwrap_or_else(|| {
+        let events = decode_events(row);
+        if events.is_none() {
             tracing::error!("corrupt change log record; watchers must read their keys again");
-            Vec::new()
-        });
+        }
+
+        let is_reset = events.is_none() || is_resync_marker(row);
+        let events = events.unwrap_or_default();
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
-        Change { id, events, bytes: row.len(), checksum: checksum(row) }
+        Change { id, events, is_reset, bytes: row.len(), checksum: checksum(row) }
     };
     changes.rows.iter().map(decode).collect()
 }

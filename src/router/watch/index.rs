@@ -138,7 +138,7 @@ impl Index {
     /// Notifies the watchers that match `changes`, which start at sequence number `from` in
     /// `shard`.
     pub(super) fn notify(&self, shard: ShardId, from: u64, changes: &[Arc<Change>]) {
-        if changes.iter().any(|change| change.events.is_empty()) {
+        if changes.iter().any(|change| change.is_reset) {
             return self.notify_all(shard, from);
         }
 
@@ -226,6 +226,7 @@ mod tests {
         Arc::new(Change {
             id: 0,
             events: keys.iter().map(event).collect(),
+            is_reset: keys.is_empty(),
             bytes: 1,
             checksum: std::num::NonZeroU32::MIN,
         })

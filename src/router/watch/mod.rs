@@ -442,7 +442,7 @@ impl Watcher {
 
                 cursor.is_unread = !changes.is_empty();
                 for change in changes {
-                    if change.events.is_empty() {
+                    if change.is_reset {
                         return Ok(None);
                     }
                     cursor.next += 1;

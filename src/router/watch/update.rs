@@ -125,7 +125,13 @@ mod tests {
                 kind: EventKind::Deleted,
             });
             let checksum = NonZeroU32::MIN;
-            batch.push(Arc::new(Change { id, events: events.into(), bytes: 1, checksum }));
+            batch.push(Arc::new(Change {
+                id,
+                events: events.into(),
+                is_reset: false,
+                bytes: 1,
+                checksum,
+            }));
         }
         batch.token = next.map(|next| Token {
             format: Format::WithChecksums,

@@ -117,7 +117,8 @@ pub struct DecodeError(usize);
 pub enum EntryRules {
     /// Only updates, field conditions and lease conditions count against the work budget.
     Version3,
-    /// Every document that a transaction reads counts against the work budget.
+    /// Every document that a transaction reads counts against the work budget, and an update of the
+    /// change log makes it record touches.
     Version4,
 }
 
@@ -142,9 +143,9 @@ impl Proposal {
         commands: impl Iterator<Item = &'a Command> + Clone,
     ) -> Self {
         let is_marked = rules == EntryRules::Version4
-            && commands
-                .clone()
-                .any(|command| matches!(command.change, Change::Txn(_) | Change::TxnStep(_)));
+            && commands.clone().any(|command| {
+                matches!(command.change, Change::Txn(_) | Change::TxnStep(_) | Change::History(_))
+            });
 
         let size: usize = commands.clone().map(|command| command.change.size_bytes() + 32).sum();
         let count = commands.clone().count();
