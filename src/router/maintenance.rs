@@ -26,7 +26,7 @@ const TRANSACTIONS_TICK: Duration = Duration::from_millis(250);
 pub(crate) async fn maintain_change_logs(
     router: Router,
     allows: impl Fn(Feature) -> bool,
-    limits: ChangeLogLimits,
+    limits: impl Fn() -> ChangeLogLimits,
     stopping: CancellationToken,
 ) {
     // Poll at `TICK`, which is shorter than `HISTORY_TICK`, because a new node's first clients may
@@ -45,7 +45,7 @@ pub(crate) async fn maintain_change_logs(
         let led = router.shards().iter().filter(|shard| {
             shard.route().local_replica().is_some_and(|replica| replica.is_leader())
         });
-        let kept = join_all(led.map(|shard| shard.keep_history(limits)));
+        let kept = join_all(led.map(|shard| shard.keep_history(limits())));
         // Only log these errors, because clients' writes already report a full queue or a failed
         // disk. The next tick retries.
         for error in stopping.run_until_cancelled(kept).await.into_iter().flatten() {

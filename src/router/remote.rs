@@ -33,7 +33,7 @@
 //! | changes | shard, next sequence number (varint, 0: no change log), first sequence number returned (varint, 0: not retained), number of rows (varint), each a slice |
 //! | decisions | see `locks.rs` |
 //! | leases (kind `8`) | see `leases.rs` |
-//! | views | see `snapshots.rs` |
+//! | views, and export pages (kind `9`) | see `snapshots.rs` |
 //! | value | kind (1): `0` omitted, `1` JSON text, `2` raw, plus 128 if the key has a lease; the lease (varint), if any; bytes (slice), unless omitted |
 //!
 //! Varints are LEB128. Only ids have a fixed width. Tags and versions are never reused. Decoding
@@ -57,7 +57,7 @@ pub(super) use self::messages::{
     KeyBatch, ReadRequest, ReadResponse, ReadResult, RemoteRead, ShardChanges, UnservedShard,
 };
 pub(super) use self::snapshots::Step;
-use self::snapshots::{put_step, put_taken, read_step, read_taken};
+use self::snapshots::{put_exported, put_step, put_taken, read_exported, read_step, read_taken};
 use super::merge::{ReadItem, ReadPage};
 use super::query::{PageLimits, Query};
 use super::selection::Selection;
@@ -82,6 +82,7 @@ const DECISIONS: u8 = 5;
 const SNAPSHOT: u8 = 6;
 const COUNTS: u8 = 7;
 const LEASES: u8 = 8;
+const EXPORTED: u8 = 9;
 
 /// Flag in the kind byte of a response that lists locks.
 const WITH_LOCKS: u8 = 0x80;
@@ -249,6 +250,7 @@ pub(super) fn encode_response(answer: &Result<ReadResponse>) -> Bytes {
                 ReadResult::Decisions(_) => DECISIONS,
                 ReadResult::Leases(_) => LEASES,
                 ReadResult::Taken(_) => SNAPSHOT,
+                ReadResult::Exported(_) => EXPORTED,
             };
             buffer.push(if locks.is_empty() { kind } else { kind | WITH_LOCKS });
 
@@ -344,6 +346,7 @@ fn put_result(buffer: &mut Vec<u8>, result: &ReadResult) {
         ReadResult::Leases(report) => leases::put_report(buffer, report),
         ReadResult::Decisions(decisions) => put_decisions(buffer, decisions),
         ReadResult::Taken(taken) => put_taken(buffer, taken),
+        ReadResult::Exported(pages) => put_exported(buffer, pages),
     }
 }
 
@@ -381,6 +384,7 @@ fn read_result(kind: u8, bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadR
         LEASES => ReadResult::Leases(leases::read_report(cursor)?),
         DECISIONS => ReadResult::Decisions(read_decisions(cursor)?),
         SNAPSHOT => ReadResult::Taken(read_taken(cursor)?),
+        EXPORTED => ReadResult::Exported(read_exported(bytes, cursor)?),
         _ => return None,
     })
 }

@@ -22,6 +22,7 @@ use super::remote::{ReadRequest, ReadResponse, RemoteRead, Step, encode_response
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::peers::RequestHandler;
+use crate::shard::export;
 use crate::shard::lease_census::OWNERS_MAX;
 use crate::shard::leases::{LISTED_BYTES, LeaseQuery};
 
@@ -128,6 +129,7 @@ fn size_bytes(request: &ReadRequest, shards: usize) -> usize {
         }
         ReadRequest::Page { limits, .. }
         | ReadRequest::Snapshot { step: Step::Page { limits, .. }, .. } => limits.bytes,
+        ReadRequest::Snapshot { step: Step::Export(_), .. } => export::PAGE_BYTES + DOCUMENT_BYTES,
         ReadRequest::Figures | ReadRequest::Counts => shards.saturating_mul(STATISTICS_BYTES),
         ReadRequest::Leases(query) => match query {
             LeaseQuery::Find(ids) | LeaseQuery::Unreleased(ids) => ids.len() * LISTED_BYTES,

@@ -14,6 +14,7 @@
 //! participant. The primary shard's view reveals this, and the pending writes are then added to the
 //! participant's view.
 
+mod export;
 mod key_group;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -510,6 +511,7 @@ impl Router {
                 };
                 answer.result = ReadResult::Page(page?);
             }
+            Step::Export(request) => answer.result = export::read_local(views, request).await?,
             Step::Hold | Step::Take { .. } | Step::End { .. } => {}
         }
 

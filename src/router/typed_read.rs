@@ -14,6 +14,7 @@ use super::remote::{
 };
 use crate::command::TxnId;
 use crate::error::{Error, Reason, Result};
+use crate::shard::export::{ExportPage, ExportRequest};
 use crate::shard::leases::{LeaseQuery, LeaseReport};
 use crate::shard::{ReadDocument, ViewInfo};
 use crate::types::{Key, ShardId};
@@ -129,5 +130,11 @@ impl Read<Vec<(ShardId, ViewInfo)>> {
     /// Applies the `committed` transactions to the snapshot `id`. The response is an empty list.
     pub(super) fn resolve_intents(id: Uuid, committed: Vec<(TxnId, bool)>) -> Self {
         read!(ReadRequest::Snapshot { id, step: Step::Decide(committed) } => Taken)
+    }
+}
+
+impl Read<Vec<ExportPage>> {
+    pub(super) fn export(id: Uuid, request: ExportRequest) -> Self {
+        read!(ReadRequest::Snapshot { id, step: Step::Export(request) } => Exported)
     }
 }

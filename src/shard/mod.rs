@@ -15,6 +15,7 @@
 //! Used by `router/`, and by `server`, which creates the shards and advances their clocks.
 
 mod change_log;
+pub(crate) mod export;
 pub(crate) mod lease_census;
 pub(crate) mod leases;
 mod locks;

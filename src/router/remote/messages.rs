@@ -9,6 +9,7 @@ use crate::cluster::NodeName;
 use crate::command::TxnId;
 use crate::router::merge::ReadPage;
 use crate::router::query::{PageLimits, Query};
+use crate::shard::export::ExportPage;
 use crate::shard::leases::{LeaseQuery, LeaseReport};
 use crate::shard::{Freshness, ReadDocument, ViewInfo};
 use crate::state_machine::Changes;
@@ -118,6 +119,8 @@ pub(in crate::router) enum ReadResult {
     /// Metadata of each shard's new point-in-time view. Empty if the snapshot step creates no
     /// views.
     Taken(Vec<(ShardId, ViewInfo)>),
+    /// One export page per shard.
+    Exported(Vec<ExportPage>),
 }
 
 /// Changes of one shard.

@@ -2,9 +2,11 @@
 //!
 //! | item | bytes |
 //! |---|---|
-//! | step | id (16), tag (1), and its fields: `1` write barrier; `2` take, held (1); `3` decisions, ids as in `locks.rs`; `4` decide, number of transactions (varint), each: id (16), succeeded (1); `5` page, as in a page request; `6` end, milliseconds (varint) |
+//! | step | id (16), tag (1), and its fields: `1` write barrier; `2` take, held (1); `3` decisions, ids as in `locks.rs`; `4` decide, number of transactions (varint), each: id (16), succeeded (1); `5` page, as in a page request; `6` end, milliseconds (varint); `7` export, the request as JSON (slice) |
+//! | export page | its outcome as JSON, its rows (slices) |
 //! | view | shard, next sequence number (varint, 0: no change log), number of prepared transactions (varint), each: id (16), primary shard, prepare number (varints) |
 
+use bytes::Bytes;
 use uuid::Uuid;
 
 use super::locks::{put_id, put_ids, read_id, read_ids};
@@ -12,8 +14,9 @@ use super::{put_count, put_query, read_bool, read_count, read_many, read_query, 
 use crate::command::TxnId;
 use crate::router::query::{PageLimits, Query};
 use crate::shard::ViewInfo;
+use crate::shard::export::{ExportPage, ExportRequest};
 use crate::types::ShardId;
-use crate::util::coding::{Cursor, put_varint};
+use crate::util::coding::{Cursor, put_slice, put_varint};
 
 const HOLD: u8 = 1;
 const TAKE: u8 = 2;
@@ -21,6 +24,7 @@ const DECISIONS: u8 = 3;
 const DECIDE: u8 = 4;
 const PAGE: u8 = 5;
 const END: u8 = 6;
+const EXPORT: u8 = 7;
 
 /// One step of the protocol that takes, reads and releases a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +43,8 @@ pub(in crate::router) enum Step {
     Page { query: Query, limits: PageLimits },
     /// Releases the views once they have been idle for this many milliseconds.
     End { after_ms: u64 },
+    /// Exports a page of changes from each view. Needs `Capability::ContinuousBackup`.
+    Export(ExportRequest),
 }
 
 pub(super) fn put_step(buffer: &mut Vec<u8>, id: Uuid, step: &Step) {
@@ -68,6 +74,10 @@ pub(super) fn put_step(buffer: &mut Vec<u8>, id: Uuid, step: &Step) {
             buffer.push(END);
             put_varint(buffer, *after_ms);
         }
+        Step::Export(request) => {
+            buffer.push(EXPORT);
+            put_json(buffer, request);
+        }
     }
 }
 
@@ -86,6 +96,7 @@ pub(super) fn read_step(cursor: &mut Cursor<'_>) -> Option<(Uuid, Step)> {
             Step::Page { query, limits }
         }
         END => Step::End { after_ms: cursor.varint()? },
+        EXPORT => Step::Export(serde_json::from_slice(cursor.slice()?).ok()?),
         _ => return None,
     };
     Some((id, step))
@@ -114,4 +125,24 @@ pub(super) fn read_taken(cursor: &mut Cursor<'_>) -> Option<Vec<(ShardId, ViewIn
         })?;
         Some((shard, ViewInfo { next_change, held }))
     })
+}
+
+pub(super) fn put_exported(buffer: &mut Vec<u8>, pages: &[ExportPage]) {
+    put_count(buffer, pages.len());
+    for ExportPage { rows, outcome } in pages {
+        put_json(buffer, outcome);
+        put_slice(buffer, rows);
+    }
+}
+
+/// `cursor` must point into `bytes`, which the pages share.
+pub(super) fn read_exported(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<Vec<ExportPage>> {
+    read_many(cursor, |cursor| {
+        let outcome = serde_json::from_slice(cursor.slice()?).ok()?;
+        Some(ExportPage { rows: bytes.slice_ref(cursor.slice()?), outcome })
+    })
+}
+
+fn put_json(buffer: &mut Vec<u8>, value: &impl serde::Serialize) {
+    put_slice(buffer, &serde_json::to_vec(value).expect("strings and numbers serialize to JSON"));
 }
