@@ -48,12 +48,12 @@ const RANKS: [(&str, u32); 29] = [
     ("raft", 5),
     ("node", 6),
     ("shard", 7),
-    ("backup", 8),
     ("router", 8),
-    ("api", 9),
-    ("server", 10),
-    ("bench", 11),
-    ("cli", 12),
+    ("backup", 9),
+    ("api", 10),
+    ("server", 11),
+    ("bench", 12),
+    ("cli", 13),
 ];
 
 /// Synchronous modules: they use no async runtime.

@@ -340,6 +340,19 @@ def blocked_backups(stage: Stage) -> None:
     node.clears("backup_late")
 
 
+def blocked_restore_points(stage: Stage) -> None:
+    """Puts a file where restore points need a directory."""
+    place = stage.home / "place" / "points"
+    node = stage.one(KVSTORE_BACKUP_URL=str(place.parent))
+    place.parent.mkdir(mode=0o700, exist_ok=True)
+    place.touch()
+    node.run("backup", "schedule", "--every", "1h", "--continuous", "1h", "--point-every", "1s")
+    node.raises("restore_point_late")
+    assert "version" in node.put()
+    place.unlink()
+    node.clears("restore_point_late")
+
+
 def unfinished_upgrade(stage: Stage) -> None:
     """Upgrades one node, and the others a day later."""
     first, *others = nodes = stage.three(KVSTORE_CLUSTER_VERSIONMAX="1")
@@ -448,6 +461,7 @@ def leaked_leases(stage: Stage) -> None:
 STORIES = [
     *(killed_nodes, slow_and_full_disks, stalled_follower, filling_disk, failed_disk, flipped_bit, bad_memory),
     *(blocked_backups, unfinished_upgrade, wrong_clock, old_certificate, few_files, open_address, large_key_group),
+    blocked_restore_points,
 ]
 #: Stories that need minutes of CPU in a debug build, by their alarm. They run only when named.
 LONG_STORIES = {"many_leases": leaked_leases}

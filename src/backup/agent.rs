@@ -23,7 +23,9 @@ use uuid::Uuid;
 
 use super::catalog::SharedCatalog;
 use super::job::JobProgress;
+use super::key_count::count_keys;
 use super::node_target::TargetSettings;
+use super::points::ArchiverState;
 use super::rpc::{self, BackupRequest, decode_answer, encode_answer, from_json, to_json};
 use super::target::is_name;
 use super::target_check::PROBE_TIMEOUT;
@@ -81,6 +83,7 @@ struct Inner {
     target: OnceLock<TargetSettings>,
     catalog: SharedCatalog,
     progress: JobProgress,
+    archiver: ArchiverState,
 }
 
 struct Run {
@@ -105,7 +108,7 @@ pub struct ShardCheckpoint {
     pub shard: u32,
     /// The node that holds the checkpoint.
     pub node: String,
-    /// The number of keys, as counted by the engine.
+    /// The number of keys, which is an estimate for a large shard.
     pub keys: u64,
     /// An upper bound on the key versions in the checkpoint.
     pub last_version: u64,
@@ -171,6 +174,7 @@ impl Agent {
             target,
             catalog: Arc::default(),
             progress: JobProgress::default(),
+            archiver: ArchiverState::default(),
         }))
     }
 
@@ -189,6 +193,14 @@ impl Agent {
 
     pub(super) fn progress(&self) -> &JobProgress {
         &self.0.progress
+    }
+
+    pub(super) fn archiver(&self) -> &ArchiverState {
+        &self.0.archiver
+    }
+
+    pub(super) fn throttle(&self) -> &Throttle {
+        &self.0.throttle
     }
 
     pub(super) fn request_ids_run(&self) -> &AtomicU64 {
@@ -414,7 +426,7 @@ impl Agent {
             return Err(Error::new(Reason::NotServing, "the shard is being split or restored"));
         }
         let (engine, now) = (replica.state().engine(), replica.now());
-        let (directory, keys) = (self.directory(run, shard), engine.status().keys);
+        let directory = self.directory(run, shard);
         let mut in_time = !held;
         let taken = &mut || {
             if held {
@@ -439,10 +451,12 @@ impl Agent {
         let files = blocking(|| checkpoint_files(&*self.0.fs, &directory))?.into_iter();
         let files =
             files.map(|it| CheckpointFileInfo { name: it.name, bytes: it.bytes, uid: it.uid });
+
+        let shards = self.serving().map_or(1, |shards| shards.len());
         Ok(ShardCheckpoint {
             shard,
             node: self.node()?.name().0.clone(),
-            keys,
+            keys: blocking(|| count_keys(&*engine, shards)),
             last_version: replica.state().last_version().0,
             now_ms: now.as_millis(),
             files: files.collect(),

@@ -236,7 +236,7 @@ fn write(
         has_leases |= copied_leases::has_leases(&*engine)?;
         engine.checkpoint(&path.join(shard_directory(number)))?;
         has_leases |= copied_leases::has_leases(&*engine)?;
-        keys += engine.status().keys;
+        keys += super::key_count::count_keys(&*engine, shards.len());
     }
     let mut files = Vec::new();
     collect(path, "", &mut files)?;

@@ -85,7 +85,7 @@ fn inconsistent_backup_is_stored_only_on_request() {
         let node = (0..5).find(|node| !cluster.holders(group).contains(node)).expect("two nodes");
         cluster.network.cut(node, cluster.leader(group).expect("it is led"));
         let agent = play.agents.lock()[&node].clone();
-        let source = Source::Node { agent: &agent, engine: "lsm", scheduled: true };
+        let source = Source::Node { agent: &agent, engine: "lsm", scheduled: true, anchor: None };
         let target = BackupTarget::in_memory(Arc::default(), None).await.expect("it is empty");
         let create = |consistency| Box::pin(create_from(&source, &target, None, consistency, &()));
         let error = create(Consistency::Required).await.expect_err("no consistent cut");
@@ -136,7 +136,7 @@ fn backup_restarts_when_a_node_dies_during_the_transfer() {
         // The files of the last shard are not among the first concurrent transfers.
         let victim = cluster.leader(GroupId(5)).expect("it is led");
         let agent = play.agents.lock()[&((victim + 1) % 5)].clone();
-        let source = Source::Node { agent: &agent, engine: "lsm", scheduled: true };
+        let source = Source::Node { agent: &agent, engine: "lsm", scheduled: true, anchor: None };
         let target = BackupTarget::in_memory(Arc::default(), None).await.expect("it is empty");
         let crash = CrashDuringTransfer { cluster, victim, warnings: Mutex::default() };
         let backup = Box::pin(create_from(&source, &target, None, Consistency::Required, &crash));

@@ -25,6 +25,10 @@ pub(super) fn read(
     prepared: &VerifiedBackup,
     mut visit: impl FnMut(LeaseId, LoadedLease) -> Result<()>,
 ) -> Result<()> {
+    if let Some(overlay) = &prepared.overlay {
+        return overlay.leases(visit);
+    }
+
     for (shard, rows) in prepared.contents.shards.iter().zip(&prepared.shards) {
         rows.read(KeyRange::new(&LEASE, Some(&LEASES_END)), |entry: EntryRef<'_>| {
             let (id, lease) =

@@ -5,7 +5,7 @@
 //!
 //! | field | contents |
 //! |---|---|
-//! | `magic`, `version` | `"kvstore-backup"`; `2`, or `3` with `keyGroups` or leases |
+//! | `magic`, `version` | `"kvstore-backup"`; `2`, `3` with `keyGroups` or leases, or `4` with `anchor` |
 //! | `cluster`, `engine` | the source; the backup can be restored into any cluster with any engine |
 //! | `madeMs` | start time, in milliseconds since the Unix epoch |
 //! | `consistent` | true if the backup is consistent across shards |
@@ -13,11 +13,13 @@
 //! | `users` | roles, users and tokens; omitted if they are the defaults |
 //! | `settings` | the cluster settings and the backup schedule; release 0.2.0 neither writes nor reads this field |
 //! | `keyGroups` | the key group rule of the shards; omitted if there is none |
+//! | `anchor` | the last restore point before the backup began; omitted without continuous backup |
 //! | `shards` | array of `shard`, `node`, `keys`, `lastVersion`, `nowMs`, `files`; a file has `name`, `bytes` and, if it is an SSTable, `uid` |
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::points::PointName;
 use super::settings::SavedSettings;
 use super::target::is_name;
 use crate::access::Document;
@@ -35,6 +37,9 @@ const VERSION_KEY_GROUPS: u32 = 3;
 /// The version of a backup with leases. Older releases would start to restore such a backup, and
 /// then report its first leased key as corrupt.
 const VERSION_LEASES: u32 = 3;
+
+/// The version of a backup that restore points may need. Older releases would prune it.
+const VERSION_ANCHOR: u32 = 4;
 
 /// The contents of a backup.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -62,6 +67,9 @@ pub struct BackupManifest {
     /// The rule by which keys were assigned to the shards.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) key_groups: Option<KeyGroups>,
+    /// The last restore point that was written before the backup began.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) anchor: Option<PointName>,
     /// The shards that owned keys when the backup was created.
     pub shards: Vec<ManifestShard>,
 }
@@ -74,7 +82,7 @@ pub struct ManifestShard {
     pub shard: u32,
     /// The node from which the shard was copied.
     pub node: String,
-    /// The number of keys, as counted by the engine.
+    /// The number of keys, which is an estimate for a large shard.
     pub keys: u64,
     /// An upper bound on the key versions in the shard.
     pub last_version: u64,
@@ -133,6 +141,7 @@ impl BackupManifest {
             users,
             settings: None,
             key_groups: None,
+            anchor: None,
             shards,
         }
     }
@@ -149,6 +158,15 @@ impl BackupManifest {
     pub(super) fn with_leases(mut self, has_leases: bool) -> Self {
         if has_leases {
             self.version = self.version.max(VERSION_LEASES);
+        }
+        self
+    }
+
+    /// Makes the backup a possible base of the restore points after `anchor`. Call this last.
+    pub(super) fn with_anchor(mut self, anchor: Option<PointName>) -> Self {
+        if anchor.is_some() {
+            self.version = VERSION_ANCHOR;
+            self.anchor = anchor;
         }
         self
     }
@@ -183,10 +201,10 @@ impl BackupManifest {
         let read = serde_json::from_slice::<Self>(json);
         let listed =
             read.map_err(|error| format!("the manifest has an unsupported format: {error}"))?;
-        if listed.magic != MAGIC || !(VERSION..=VERSION_KEY_GROUPS).contains(&listed.version) {
+        if listed.magic != MAGIC || !(VERSION..=VERSION_ANCHOR).contains(&listed.version) {
             let version = listed.version;
             return Err(format!(
-                "the manifest has version {version}; this release reads versions {VERSION} to {VERSION_KEY_GROUPS}"
+                "the manifest has version {version}; this release reads versions {VERSION} to {VERSION_ANCHOR}"
             ));
         }
         let names = listed.shards.iter().flat_map(|shard| &shard.files).map(|file| &file.name);
@@ -266,6 +284,18 @@ mod tests {
         assert_eq!(manifest.version, 2, "one shard has no rule");
         manifest.shards.extend(listed("y").shards);
         assert_eq!(manifest.with_key_groups(rule).version, 3);
+    }
+
+    #[test]
+    fn manifest_with_an_anchor_has_version_4() {
+        let json = r#"{"magic":"kvstore-backup","version":4,"engine":"lsm","madeMs":5,"shards":[],
+            "cluster":"00000000-0000-0000-0000-000000000000","consistent":true,
+            "anchor":{"timeMs":4,"id":1,"chain":9,"anchorMs":0,"interval":10,"followsGap":false}}"#;
+        let anchor = BackupManifest::decode(&seal(json.into())).expect("format 4").anchor;
+
+        assert_eq!(anchor.map(|anchor| anchor.time_ms), Some(4));
+        assert_eq!(listed("x").with_anchor(anchor).version, 4);
+        assert_eq!(listed("x").with_anchor(None).version, 2);
     }
 
     #[test]

@@ -9,7 +9,8 @@
 //! | creating a backup, from any process that can access the target | `create`; `source` abstracts the cluster |
 //! | backups that the nodes run, on schedule or on request | `schedule`, `job`; `node_target` opens their target, `target_check` checks it, and `catalog` lists it |
 //! | deleting old backups, concurrently with new ones | `prune`, `claim`; `ownership` recognizes the files that kvstore wrote |
-//! | verification, and the client side of a restore | `prepared`, `restore`, `parts`, `leases` |
+//! | verification, and the client side of a restore | `prepared`, `restore`, `parts`, `leases`; `live_restore` for a prefix; `aging` for TTLs |
+//! | continuous backup | `points` |
 //! | the node side of a restore | `load` |
 //! | single-node backups in the node's backup directory (format version 1) | `copy` |
 //!
@@ -20,6 +21,7 @@
 //! | `backups/NAME.json` | the manifest; it is written last, and commits the backup |
 //! | `backups/NAME/SHARD/…` | files that belong to this backup only |
 //! | `tables/UU/UID-BYTES.sst` | an immutable SSTable, shared by all backups that list it |
+//! | `points/…` | restore points (`points/format`) |
 //! | `running/…` | claims of the backups and prunes in progress |
 //! | `encrypted-KEY/…` | all of the above, if the target is encrypted |
 //!
@@ -29,6 +31,7 @@
 //! Used by `api/` and `server` for the node side, and by the command line for the rest.
 
 mod agent;
+mod aging;
 mod catalog;
 mod cipher;
 mod claim;
@@ -39,18 +42,22 @@ mod create;
 mod fault_tests;
 mod in_doubt;
 mod job;
+mod key_count;
 pub(crate) mod key_group_rule;
 mod leases;
+mod live_restore;
 mod load;
 mod manifest;
 mod node_target;
 mod ownership;
 mod parts;
+pub(crate) mod points;
 mod prepared;
 mod prune;
 mod restore;
 mod rpc;
 mod schedule;
+mod scratch_engine;
 mod settings;
 #[cfg(test)]
 pub(crate) mod simulated;
@@ -66,25 +73,26 @@ use std::fmt;
 
 pub(crate) use self::agent::BackupServer;
 pub use self::agent::{Agent, BackupHandler, FilePart, PART_BYTES, ShardCheckpoint};
+pub(crate) use self::aging::Aging;
 pub use self::cipher::Key;
 pub use self::consistent_cut::ConsistentCut;
 pub use self::copy::{Manifest, create as create_copy, is_copy, shard_directory, verify};
 pub use self::create::{BackupSummary, create};
 pub(crate) use self::create::{Consistency, create_with};
+pub use self::live_restore::{ConflictPolicy, PrefixRestore, restore_part};
+pub(crate) use self::live_restore::{LiveRestore, RestorePlan};
 pub use self::load::{LoadRow, RestoreProgress};
 pub use self::manifest::BackupManifest;
 pub(crate) use self::prepared::read_manifest;
 pub use self::prepared::{
     BackupListing, CorruptFile, VerifiedBackup, VerifyReport, check, list, newest,
 };
-pub(crate) use self::prune::prune_cluster;
 pub use self::prune::{PruneSummary, prune};
-pub(crate) use self::restore::load_all;
-pub use self::restore::{
-    ConflictPolicy, PrefixRestore, RestoreSummary, give_up, restore, restore_part,
-};
+pub(crate) use self::prune::{Retention, prune_cluster};
+pub(crate) use self::restore::{RestoreReport, load_all, preview_all};
+pub use self::restore::{RestoreSummary, give_up, restore};
 pub use self::schedule::Scheduler;
-pub(crate) use self::settings::SavedSettings;
+pub(crate) use self::settings::{SavedSettings, continuous_status};
 pub use self::target::BackupTarget;
 pub use crate::compat::backup::*;
 use crate::error::Error;

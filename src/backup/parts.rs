@@ -69,7 +69,7 @@ pub(super) struct RestorePart {
     pub(super) rows: PartRows,
 }
 
-/// The documents, leases or request ids that one restore request carries. Never empty.
+/// The documents, leases or request ids that one restore request carries.
 #[derive(Debug, Clone)]
 pub(super) enum PartRows {
     Documents(Vec<LoadedRow>),
@@ -99,7 +99,10 @@ pub(super) fn partition(
         batcher.push(slice_of(lease_hash(id), layout.shards), lease, bytes)
     })?;
     batcher.finish()?;
-    request_ids(prepared, layout, |slice, ids| emit(slice, PartRows::RequestIds(ids)))?;
+    // The base of a restore point has the ids of its own time.
+    if prepared.overlay.is_none() {
+        request_ids(prepared, layout, |slice, ids| emit(slice, PartRows::RequestIds(ids)))?;
+    }
     Ok(keys)
 }
 

@@ -10,6 +10,7 @@ use tempfile::TempDir;
 
 use super::Progress;
 use super::manifest::{BackupManifest, ManifestFile, ManifestShard, path_of};
+use super::points::Overlay;
 use super::target::{BackupTarget, check_name, scratch};
 use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::blocking;
@@ -33,6 +34,9 @@ pub struct VerifiedBackup {
     pub(super) checksum: u32,
     /// Each shard's checkpoint, in manifest order.
     pub(super) shards: Vec<Checkpoint>,
+    /// The changes since the backup, if this is a restore point. `name` and the times and versions
+    /// in `contents` are then those of the point.
+    pub(super) overlay: Option<Overlay>,
     /// The temporary directory that holds the backup's files while they are read.
     _files: TempDir,
 }
@@ -277,7 +281,14 @@ impl VerifiedBackup {
         contents: BackupManifest,
         shards: Vec<Checkpoint>,
     ) -> Result<Self> {
-        Ok(Self { name: String::new(), contents, checksum: 0, shards, _files: scratch()? })
+        Ok(Self {
+            name: String::new(),
+            contents,
+            checksum: 0,
+            shards,
+            overlay: None,
+            _files: scratch()?,
+        })
     }
 
     /// Opens the backup `name` and verifies all of its contents.
@@ -299,6 +310,6 @@ impl VerifiedBackup {
             shards.push(open(place, name, &contents, shard, &directory).await?);
             progress.advance(shard.files.iter().map(|file| file.bytes).sum());
         }
-        Ok(Self { name: name.to_owned(), contents, checksum, shards, _files: files })
+        Ok(Self { name: name.to_owned(), contents, checksum, shards, overlay: None, _files: files })
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Manifests are deleted first, so an interrupted prune leaves unreferenced files but never a
 //! broken backup. Files are deleted only while no backup is running (`claim`), and only if kvstore
-//! wrote them (`ownership`).
+//! wrote them (`ownership`). A backup that a retained restore point needs is always kept.
 
 #[cfg(test)]
 mod foreign_file_tests;
@@ -10,6 +10,7 @@ mod foreign_file_tests;
 mod shared_target_tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use serde::Serialize;
 use uuid::Uuid;
@@ -17,6 +18,7 @@ use uuid::Uuid;
 use super::claim::{Claim, ClaimKind};
 use super::manifest::{BackupManifest, path_of};
 use super::ownership::{is_checkpoint_file, is_table};
+use super::points::PointIndex;
 use super::prepared::{BackupListing, list};
 use super::target::BackupTarget;
 use crate::cluster::RetentionPolicy;
@@ -41,6 +43,31 @@ pub struct PruneSummary {
     pub bytes: u64,
     /// True if file removal was left to the next prune, because a backup is running.
     pub postponed: bool,
+}
+
+/// What a prune keeps.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Retention {
+    /// Without any rule, all backups are kept.
+    pub(crate) backups: RetentionPolicy,
+    /// The period of restore points to keep. With `None`, all are kept.
+    pub(crate) points: Option<Duration>,
+}
+
+impl From<RetentionPolicy> for Retention {
+    fn from(backups: RetentionPolicy) -> Self {
+        Self { backups, points: None }
+    }
+}
+
+/// The result of [`prune_cluster`].
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct PruneReport {
+    #[serde(flatten)]
+    pub(crate) summary: PruneSummary,
+    /// The number of removed restore points.
+    pub(crate) removed_points: u64,
 }
 
 /// Returns the names of the backups to retain. `backups` are those of one cluster, oldest first.
@@ -82,17 +109,17 @@ pub async fn prune(
     keep: RetentionPolicy,
     dry_run: bool,
 ) -> Result<PruneSummary> {
-    prune_cluster(place, None, keep, dry_run).await
+    Ok(prune_cluster(place, None, keep.into(), dry_run).await?.summary)
 }
 
 /// Like [`prune`], but if a `cluster` is given, retains all backups of the other clusters.
 pub(crate) async fn prune_cluster(
     place: &BackupTarget,
     cluster: Option<Uuid>,
-    keep: RetentionPolicy,
+    keep: Retention,
     dry_run: bool,
-) -> Result<PruneSummary> {
-    if keep == RetentionPolicy::default() {
+) -> Result<PruneReport> {
+    if keep == Retention::default() {
         let message =
             "the retention policy must keep at least one backup, for example with keep-last 1";
         return Err(Error::new(Reason::InvalidRequest, message));
@@ -110,9 +137,9 @@ pub(crate) async fn prune_cluster(
 async fn prune_now(
     place: &BackupTarget,
     cluster: Option<Uuid>,
-    keep: RetentionPolicy,
+    keep: Retention,
     claim: Option<&Claim>,
-) -> Result<PruneSummary> {
+) -> Result<PruneReport> {
     // Check the claim files before listing the manifests. A backup whose claim is not found here
     // has either finished, or will wait until this prune releases its own claim.
     let postponed = match claim {
@@ -133,10 +160,32 @@ async fn prune_now(
 
     let mut kept = BTreeSet::new();
     for (id, backups) in &clusters {
-        if cluster.is_none_or(|cluster| cluster == *id) {
-            kept.extend(choose(keep, backups));
+        let has_rules = keep.backups != RetentionPolicy::default();
+        if has_rules && cluster.is_none_or(|cluster| cluster == *id) {
+            kept.extend(choose(keep.backups, backups));
         } else {
             kept.extend(backups.iter().map(|(name, _)| *name));
+        }
+    }
+
+    // List the points after the backups, so that the anchor of every listed backup is known. Remove
+    // them before the backups, so that no point outlives its base.
+    let mut report = PruneReport::default();
+    for index in PointIndex::list(place, cluster).await? {
+        let retained = index.retained(keep.points);
+        let is_base = |manifest: &BackupManifest| {
+            manifest.cluster == index.cluster
+                && manifest.anchor.is_some_and(|it| retained.needs(it))
+        };
+        kept.extend(
+            contents.iter().filter(|(_, manifest)| is_base(manifest)).map(|(name, _)| *name),
+        );
+
+        if keep.points.is_some() {
+            let removed = index.prune(place, &retained, claim.is_none()).await?;
+            report.removed_points += removed.points;
+            report.summary.files += removed.files;
+            report.summary.bytes += removed.bytes;
         }
     }
 
@@ -149,14 +198,16 @@ async fn prune_now(
         }
         place.remove(&go.iter().map(|name| path_of(name)).collect::<Vec<_>>()).await?;
     }
-    let mut pruned = PruneSummary { kept: stay, removed: go, postponed, ..PruneSummary::default() };
+    report.summary = PruneSummary { kept: stay, removed: go, postponed, ..report.summary };
     if postponed {
-        return Ok(pruned);
+        return Ok(report);
     }
+
     let (needed, released): (BTreeMap<_, _>, BTreeMap<_, _>) =
         contents.into_iter().partition(|(name, _)| kept.contains(name));
     let unneeded = unneeded(place, &paths(&needed), &paths(&released)).await?;
-    (pruned.files, pruned.bytes) = (unneeded.len() as u64, unneeded.values().sum());
+    report.summary.files += unneeded.len() as u64;
+    report.summary.bytes += unneeded.values().sum::<u64>();
     if claim.is_some() {
         let unneeded: Vec<_> = unneeded.into_keys().collect();
         for files in unneeded.chunks(FILES_MAX) {
@@ -167,7 +218,7 @@ async fn prune_now(
         }
         place.tidy(&unneeded);
     }
-    Ok(pruned)
+    Ok(report)
 }
 
 /// Returns the paths of all files that the manifests of `backups` list.

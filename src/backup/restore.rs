@@ -1,7 +1,4 @@
-//! The client side of a restore: loads a full backup into an empty cluster, or the keys under a
-//! prefix into a running cluster.
-//!
-//! # Full restore
+//! The client side of a restore: reads a backup's documents, and loads them into an empty cluster.
 //!
 //! One thread partitions the backup into parts (`parts`), and one sender per hash slice (target
 //! shard) uploads them in order. An interrupted restore skips the parts that the cluster already
@@ -10,24 +7,14 @@
 //! Nodes of an earlier release cannot load request ids, and only add a fixed gap to the versions.
 //! The restore detects such nodes, reports the lost ids, and itself computes the version floor, the
 //! lower bound for new key versions.
-//!
-//! # Prefix restore
-//!
-//! Rows are restored as ordinary writes with new versions, because a key's version must never
-//! decrease in a running cluster. Existing keys are overwritten only if the caller requests it.
-//! Leased keys are skipped with a warning, because such a key could recreate a released lock.
-//!
-//! A cluster that never had a write would assign versions from 1, and so reuse the versions of the
-//! backup's cluster. Such a cluster first gets a full restore without rows, which raises its
-//! version floor.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
-use futures::future::try_join;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
+use tokio::task::{JoinHandle, spawn_blocking};
 
+use super::aging::Aging;
 use super::in_doubt::Decisions;
 use super::parts::{PartRows, RestorePart, SCHEME, partition};
 use super::prepared::VerifiedBackup;
@@ -39,42 +26,17 @@ use crate::proto::admin::{
     BeginRestoreRequest, BeginRestoreResponse, EndRestoreRequest, LoadRequestIdsRequest,
     LoadRowsRequest, RestoredSlice,
 };
-use crate::proto::v1::{PutRequest, RangeRequest, StatsRequest, put_request};
+use crate::proto::v1::RangeRequest;
 use crate::raft::state::version_floor;
 use crate::state_machine::StoredRow;
 use crate::state_machine::locks::ResolvedIntent;
 use crate::state_machine::record::{StoredDocument, document_key};
 use crate::storage::{EntryRef, KeyRange};
-use crate::types::{LeaseId, Value, Version, beyond_prefix};
+use crate::types::{LeaseId, Value, Version};
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// Maximum number of parts (batches of rows) that wait to be sent to one target shard.
 const WAITING_MAX: usize = 2;
-
-/// Maximum in-flight writes of a prefix restore.
-const WRITES_MAX: usize = 256;
-
-/// How a prefix restore treats keys that already exist.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ConflictPolicy {
-    /// Write nothing if any key exists under the destination prefix.
-    Refuse,
-    /// Keep the existing values.
-    Keep,
-    /// Overwrite the existing values with the backup's values.
-    Replace,
-}
-
-/// A prefix to restore.
-#[derive(Debug, Clone)]
-pub struct PrefixRestore {
-    /// The key prefix in the backup.
-    pub prefix: String,
-    /// The prefix that replaces the original prefix in the restored keys.
-    pub to: String,
-    /// How to treat existing keys.
-    pub existing: ConflictPolicy,
-}
 
 /// The result of a restore.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -83,6 +45,29 @@ pub struct RestoreSummary {
     pub keys: u64,
     /// The number of existing keys that were left unchanged.
     pub kept: u64,
+}
+
+/// What a restore has done, or would do, to the keys.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct RestoreReport {
+    /// Keys that were written, including those loaded by an interrupted restore.
+    pub(crate) keys: u64,
+    /// Existing keys that were left unchanged although they differ from the backup, or may differ.
+    pub(crate) kept: u64,
+    /// Existing keys that already matched the backup.
+    pub(crate) unchanged: u64,
+    pub(crate) deleted: u64,
+    /// Leased keys that were skipped.
+    pub(crate) leased: u64,
+    /// Keys whose TTL has elapsed since the backup. They are skipped if the backup's age counts, and
+    /// otherwise revived.
+    pub(crate) elapsed: u64,
+}
+
+impl From<RestoreReport> for RestoreSummary {
+    fn from(report: RestoreReport) -> Self {
+        Self { keys: report.keys, kept: report.kept }
+    }
 }
 
 /// A document read from a backup.
@@ -94,8 +79,9 @@ pub(super) struct Row<'a> {
     pub(super) lease: Option<LeaseId>,
 }
 
-/// Calls `visit` for each document of the backup in `range`, shard by shard. Skips documents that
-/// had expired or whose lease had ended at backup time, and resolves in-doubt transactions.
+/// Calls `visit` for each document of the backup in `range`, shard by shard, and then for those of a
+/// restore point's overlay. Skips documents that had expired or whose lease had ended at the time of
+/// the backup or point, and resolves in-doubt transactions.
 pub(super) fn read(
     prepared: &VerifiedBackup,
     range: KeyRange<'_>,
@@ -103,6 +89,12 @@ pub(super) fn read(
 ) -> Result<(), Error> {
     let decisions = Decisions::read(prepared)?;
     let live_leases = leases::ids(prepared)?;
+    let mut visit_live = |mut row: Row<'_>, expires_ms: Option<u64>, now_ms: u64| {
+        row.lives_ms = expires_ms.map(|at| at.saturating_sub(now_ms));
+        let has_ended = row.lease.is_some_and(|id| !live_leases.contains(&id));
+        if row.lives_ms == Some(0) || has_ended { Ok(()) } else { visit(row) }
+    };
+
     for (shard, rows) in prepared.contents.shards.iter().zip(&prepared.shards) {
         let mut fates = decisions.resolved_intents(shard.shard, rows)?;
         fates.retain(|key, _| range.contains(&document_key(key.as_bytes())));
@@ -111,15 +103,15 @@ pub(super) fn read(
                         version: Version,
                         expires_at: Option<Timestamp>,
                         lease: Option<LeaseId>| {
-            let expires_ms = expires_at.map(Timestamp::as_millis);
-            if expires_ms.is_some_and(|at| at <= shard.now_ms)
-                || lease.is_some_and(|id| !live_leases.contains(&id))
+            if let Some(overlay) = &prepared.overlay
+                && overlay.replaces(key)?
             {
                 return Ok(());
             }
-            let lives_ms = expires_ms.map(|at| at - shard.now_ms);
-            visit(Row { key, value, version: version.0, lives_ms, lease })
+            let row = Row { key, value, version: version.0, lives_ms: None, lease };
+            visit_live(row, expires_at.map(Timestamp::as_millis), shard.now_ms)
         };
+
         rows.read(range, |entry: EntryRef<'_>| {
             // Before this row, emit the new keys that sort before it and exist only as write
             // intents of committed transactions.
@@ -155,7 +147,49 @@ pub(super) fn read(
             }
         }
     }
-    Ok(())
+
+    let Some(overlay) = &prepared.overlay else { return Ok(()) };
+    overlay.documents(range, |document| {
+        let StoredDocument { version: Version(version), lease, .. } = document.stored;
+        let value = document.stored.value();
+        let row = Row { key: document.key, value, version, lives_ms: None, lease };
+        visit_live(row, document.expires_ms, document.now_ms)
+    })
+}
+
+/// Waits for a blocking task.
+pub(super) async fn joined<T>(task: JoinHandle<Result<T, Error>>) -> Result<T, Error> {
+    task.await.unwrap_or_else(|error| Err(Error::new(Reason::Internal, error.to_string())))
+}
+
+/// Reports what a full restore would load, without changing the cluster.
+///
+/// # Errors
+///
+/// FAILED_PRECONDITION if the cluster holds keys.
+pub(crate) async fn preview_all(
+    client: &Client,
+    prepared: Arc<VerifiedBackup>,
+    aging: Aging,
+) -> Result<RestoreReport, BackupError> {
+    leases::check_target(client, &prepared).await?;
+    let probe = RangeRequest { limit: Some(1), keys_only: true, ..RangeRequest::default() };
+    if !client.range(probe).await?.items.is_empty() {
+        let message = "a full restore needs an empty cluster, but this cluster has keys; use --prefix or --all";
+        return Err(Error::new(Reason::FailedPrecondition, message).into());
+    }
+
+    let count = move || {
+        let mut report = RestoreReport::default();
+        read(&prepared, KeyRange::ALL, |row| {
+            let has_elapsed = aging.has_elapsed(row.lives_ms);
+            report.elapsed += u64::from(has_elapsed);
+            report.keys += u64::from(!(has_elapsed && aging.is_counted));
+            Ok(())
+        })?;
+        Ok(report)
+    };
+    Ok(joined(spawn_blocking(count)).await?)
 }
 
 /// Restores a full backup into an empty cluster. The cluster is serving when this returns.
@@ -169,28 +203,28 @@ pub async fn restore(
     prepared: Arc<VerifiedBackup>,
     progress: Arc<dyn Progress>,
 ) -> Result<RestoreSummary, BackupError> {
-    let (summary, end) = load_all(client, prepared, progress).await?;
+    let aging = Aging::new(&prepared, false);
+    let (report, end) = load_all(client, prepared, aging, progress).await?;
     client.end_restore(end).await?;
-    Ok(summary)
+    Ok(report.into())
 }
 
 /// Like [`restore`], but leaves the cluster in loading mode, and returns the request that ends it.
 pub(crate) async fn load_all(
     client: &Client,
     prepared: Arc<VerifiedBackup>,
+    aging: Aging,
     progress: Arc<dyn Progress>,
-) -> Result<(RestoreSummary, EndRestoreRequest), BackupError> {
+) -> Result<(RestoreReport, EndRestoreRequest), BackupError> {
     leases::check_target(client, &prepared).await?;
-    let (begun, target) = begin(client, &prepared).await?;
+    let (begun, target) = begin(client, &prepared, aging.is_counted).await?;
     let (run, last_version) = (begun.run, prepared.contents.last_version());
     progress.begin(prepared.contents.keys());
     let (senders, receivers): (Vec<_>, Vec<_>) =
         begun.slices.iter().map(|_| channel(WAITING_MAX)).unzip();
-    let queue = move || queue_parts(&prepared, &begun, target, &senders, &*progress);
-    let queued = tokio::task::spawn_blocking(queue);
-    let queued = async {
-        queued.await.unwrap_or_else(|error| Err(Error::new(Reason::Internal, error.to_string())))
-    };
+    let queue = move || queue_parts(&prepared, &begun, target, aging, &senders, &*progress);
+    let queued = joined(spawn_blocking(queue));
+
     let send = async |mut parts: Receiver<RestorePart>| {
         while let Some(RestorePart { slice, number, rows }) = parts.recv().await {
             match rows {
@@ -212,12 +246,11 @@ pub(crate) async fn load_all(
     };
     let count = receivers.len();
     let sent = stream::iter(receivers).map(send).buffer_unordered(count).try_collect::<()>();
-    let (sent, keys) = futures::future::join(sent, queued).await;
+    let (sent, report) = futures::future::join(sent, queued).await;
     // Report a sender's error first, because a failed sender also makes the reader fail.
     sent?;
-    let keys = keys?;
     let last_version = target.last_version(last_version);
-    Ok((RestoreSummary { keys, kept: 0 }, EndRestoreRequest { run, last_version, give_up: false }))
+    Ok((report?, EndRestoreRequest { run, last_version, give_up: false }))
 }
 
 /// Whether the node that receives a restore runs the current kvstore release or an earlier one.
@@ -244,8 +277,10 @@ impl TargetRelease {
 async fn begin(
     client: &Client,
     prepared: &VerifiedBackup,
+    counts_age: bool,
 ) -> Result<(BeginRestoreResponse, TargetRelease), BackupError> {
-    let fingerprint = prepared.checksum.wrapping_add(SCHEME);
+    // A restore that treats TTLs differently starts over.
+    let fingerprint = prepared.checksum.wrapping_add(SCHEME) ^ u32::from(counts_age) << 31;
     let begun = client
         .begin_restore(BeginRestoreRequest { fingerprint, supports_key_groups: true })
         .await?;
@@ -258,15 +293,16 @@ async fn begin(
 }
 
 /// Queues the parts of the backup that the target shards have not loaded yet, and warns about
-/// request ids that cannot be restored. Returns the number of unexpired documents in the backup,
-/// including those already loaded. Performs blocking I/O, and waits while a queue is full.
+/// request ids that cannot be restored. The report includes the documents that were already
+/// loaded. Performs blocking I/O, and waits while a queue is full.
 fn queue_parts(
     prepared: &VerifiedBackup,
     begun: &BeginRestoreResponse,
     target: TargetRelease,
+    aging: Aging,
     senders: &[Sender<RestorePart>],
     progress: &dyn Progress,
-) -> Result<u64, Error> {
+) -> Result<RestoreReport, Error> {
     let layout = ShardLayout {
         shards: u32::try_from(begun.slices.len()).expect("a cluster has few slices"),
         key_groups: key_group_rule::decode(begun.key_groups.as_ref())?,
@@ -279,11 +315,26 @@ fn queue_parts(
         ));
     }
     let (mut ids_skipped, mut ids_were_loaded) = (false, false);
-    let keys = partition(prepared, layout, |part| {
+    let mut report = RestoreReport::default();
+    partition(prepared, layout, |mut part| {
         let RestoredSlice { next, done } = begun.slices[part.slice as usize];
-        match &part.rows {
-            PartRows::Documents(rows) => progress.advance(rows.len() as u64),
-            PartRows::Leases(_) => {}
+        // Age the rows after partitioning, because a resumed restore must find the same parts.
+        match &mut part.rows {
+            PartRows::Documents(rows) => {
+                progress.advance(rows.len() as u64);
+                rows.retain_mut(|row| {
+                    let has_elapsed = aging.has_elapsed(row.lives_ms);
+                    report.elapsed += u64::from(has_elapsed);
+                    row.lives_ms = row.lives_ms.map(|lives_ms| aging.remaining_ms(lives_ms));
+                    !(has_elapsed && aging.is_counted)
+                });
+                report.keys += rows.len() as u64;
+            }
+            PartRows::Leases(leases) => {
+                for lease in leases {
+                    lease.lives_ms = aging.remaining_ms(lease.lives_ms);
+                }
+            }
             PartRows::RequestIds(_) if done || target == TargetRelease::Earlier => {
                 ids_skipped = true;
                 return Ok(());
@@ -316,7 +367,10 @@ fn queue_parts(
             "request ids of the backup may be missing, because {cause}; a retried write from before the backup may be applied twice"
         ));
     }
-    Ok(keys)
+    if prepared.overlay.is_some() {
+        progress.warn("restore points have no request ids, so a retried write from before the point may be applied twice");
+    }
+    Ok(report)
 }
 
 /// Aborts an interrupted restore of this backup and lets the cluster serve without any keys.
@@ -325,151 +379,8 @@ fn queue_parts(
 ///
 /// FAILED_PRECONDITION if the cluster holds keys.
 pub async fn give_up(client: &Client, prepared: &VerifiedBackup) -> Result<(), BackupError> {
-    let (begun, target) = begin(client, prepared).await?;
+    let (begun, target) = begin(client, prepared, false).await?;
     let last_version = target.last_version(prepared.contents.last_version());
     client.end_restore(EndRestoreRequest { run: begun.run, last_version, give_up: true }).await?;
     Ok(())
-}
-
-/// Ensures that the cluster's key versions are at least as high as the backup's. If necessary,
-/// raises them by running a restore without rows, which works only if the cluster has never had a
-/// write. The error explains why the versions could not be raised.
-async fn ensure_newer_versions(client: &Client, prepared: &VerifiedBackup) -> Result<(), String> {
-    let stats = client.stats(StatsRequest {}).await;
-    let stats = stats
-        .map_err(|failure| format!("this cluster's key versions cannot be read: {failure}"))?;
-    let newest = stats.shards.iter().map(|shard| shard.version).fold(0.0, f64::max);
-    #[expect(clippy::cast_precision_loss, reason = "versions stay below 2^53")]
-    let of_backup = prepared.contents.last_version() as f64;
-    if newest >= of_backup {
-        return Ok(());
-    }
-    if newest > 0.0 {
-        return Err("this cluster was written to before the restore, and its key versions are lower than those in the backup"
-            .to_owned());
-    }
-    let raise = async {
-        // Check that no full restore is in progress, because `give_up` would discard its progress.
-        // A read serves as the check, because reads fail during a full restore.
-        let probe = RangeRequest { limit: Some(1), keys_only: true, ..RangeRequest::default() };
-        client.range(probe).await?;
-        give_up(client, prepared).await
-    };
-    raise.await.map_err(|trouble| {
-        format!("this cluster's key versions cannot be advanced to those in the backup: {trouble}")
-    })
-}
-
-/// Restores the keys under a prefix into a running cluster.
-///
-/// # Errors
-///
-/// FAILED_PRECONDITION if keys already exist and the policy is [`ConflictPolicy::Refuse`].
-pub async fn restore_part(
-    client: &Client,
-    prepared: Arc<VerifiedBackup>,
-    part: PrefixRestore,
-    progress: Arc<dyn Progress>,
-) -> Result<RestoreSummary, BackupError> {
-    let PrefixRestore { prefix, to, existing } = part;
-    if existing == ConflictPolicy::Refuse {
-        let page = RangeRequest {
-            prefix: Some(to.clone()),
-            limit: Some(1),
-            keys_only: true,
-            ..RangeRequest::default()
-        };
-        if let Some(item) = client.range(page).await?.items.first() {
-            let message = format!(
-                "the key {:?} already exists; nothing was written: pass --existing keep or replace, or restore under another prefix with --to",
-                item.key
-            );
-            return Err(Error::new(Reason::FailedPrecondition, message).into());
-        }
-    }
-    // Warn only if the keys keep their names, because clients cannot hold old versions of keys that
-    // are restored under another prefix.
-    if let Err(cause) = ensure_newer_versions(client, &prepared).await
-        && to == prefix
-    {
-        progress.warn(&format!(
-            "do not use key versions from the backed-up cluster for conditional writes to this cluster, because {cause}"
-        ));
-    }
-    progress.begin(0);
-    let (sender, receiver) = channel(WRITES_MAX);
-    let reading = tokio::task::spawn_blocking(move || {
-        let start = document_key(prefix.as_bytes());
-        let end = beyond_prefix(&start);
-        let mut leased = 0_u64;
-        read(&prepared, KeyRange::new(&start, end.as_deref()), |row| {
-            if row.lease.is_some() {
-                leased += 1;
-                return Ok(());
-            }
-            let rest = row.key.strip_prefix(&prefix).unwrap_or(row.key);
-            let put = put(format!("{to}{rest}"), row.value, row.lives_ms, existing)?;
-            sender.blocking_send(put).map_err(|_| {
-                Error::new(Reason::Internal, "the task that writes the restore's keys has stopped")
-            })
-        })?;
-        Ok(leased)
-    });
-    let reading = async {
-        let read = reading.await;
-        read.unwrap_or_else(|error| Err(Error::new(Reason::Internal, error.to_string())))
-            .map_err(BackupError::Here)
-    };
-    let (keys, kept) = (AtomicU64::new(0), AtomicU64::new(0));
-    let write = async |put: PutRequest| {
-        let key = put.key.clone();
-        match client.put(put).await {
-            Ok(_) => keys.fetch_add(1, Ordering::Relaxed),
-            Err(failure) if failure.reason == "VERSION_MISMATCH" => {
-                if existing == ConflictPolicy::Refuse {
-                    let message = format!(
-                        "another client wrote {key:?} during the restore; its value was kept"
-                    );
-                    return Err(Error::new(Reason::FailedPrecondition, message).into());
-                }
-                kept.fetch_add(1, Ordering::Relaxed)
-            }
-            Err(failure) => return Err(BackupError::Call(failure)),
-        };
-        progress.advance(1);
-        Ok(())
-    };
-    let puts = stream::unfold(receiver, async |mut receiver: Receiver<PutRequest>| {
-        let put = receiver.recv().await?;
-        Some((put, receiver))
-    });
-    let writing = puts.map(write).buffer_unordered(WRITES_MAX).try_collect::<()>();
-    let ((), leased) = try_join(writing, reading).await?;
-    if leased > 0 {
-        let noun = if leased == 1 { "key" } else { "keys" };
-        progress.warn(&format!(
-            "skipped {leased} leased {noun}, because only a full restore recreates leases"
-        ));
-    }
-    Ok(RestoreSummary { keys: keys.into_inner(), kept: kept.into_inner() })
-}
-
-fn put(
-    key: String,
-    value: Value,
-    lives_ms: Option<u64>,
-    existing: ConflictPolicy,
-) -> Result<PutRequest, Error> {
-    let content = match value {
-        Value::Json(text) => {
-            let text = String::from_utf8(text.to_vec());
-            put_request::Content::Value(text.map_err(|_| {
-                Error::new(Reason::Corruption, format!("the value of {key:?} is not valid UTF-8"))
-            })?)
-        }
-        Value::Raw(bytes) => put_request::Content::Raw(bytes),
-    };
-    let ttl = lives_ms.map(|lives| u32::try_from(lives.div_ceil(1_000)).unwrap_or(u32::MAX));
-    let if_version = (existing != ConflictPolicy::Replace).then_some(0);
-    Ok(PutRequest { key, content: Some(content), ttl, if_version, ..PutRequest::default() })
 }

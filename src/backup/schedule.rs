@@ -20,10 +20,11 @@ use tokio_util::sync::CancellationToken;
 use super::agent::Agent;
 use super::create::{Consistency, create_from};
 use super::node_target::{TargetSettings, on_thread};
-use super::prune::prune_cluster;
+use super::points::{Base, PointIndex};
+use super::prune::{Retention, prune_cluster};
 use super::source::Source;
 use super::{BackupError, BackupTarget, Progress as _};
-use crate::cluster::{BackupJob, ClusterState, CompletedBackup, Feature, RetentionPolicy};
+use crate::cluster::{BackupJob, ClusterState, CompletedBackup, ContinuousBackup, Feature};
 use crate::error::Result;
 use crate::node::Node;
 use crate::util::time::{Clock as _, SystemClock};
@@ -179,7 +180,15 @@ impl Scheduler {
     async fn create_and_prune(&self, scheduled: bool) -> Result<AttemptOutcome, BackupError> {
         let (agent, begun) = (&self.agent, SystemClock.now());
         let target = agent.target_settings()?.open().await?;
-        let source = Source::Node { agent, engine: &self.engine, scheduled };
+        let node = agent.node()?;
+        let is_continuous = node.meta().state().is_some_and(|it| it.continuous_backup().is_some());
+        let anchor = if is_continuous {
+            PointIndex::newest(&target, node.cluster(), begun.as_millis()).await?
+        } else {
+            None
+        };
+
+        let source = Source::Node { agent, engine: &self.engine, scheduled, anchor };
         let added =
             create_from(&source, &target, None, Consistency::Required, agent.progress()).await?;
         tracing::info!(
@@ -189,6 +198,10 @@ impl Scheduler {
             "created a {} backup",
             kind(scheduled)
         );
+        if let Some(anchor) = anchor {
+            Base { name: added.name.clone(), anchor }.publish(&target, node.cluster()).await?;
+        }
+
         let pruned = if scheduled { self.prune(&target).await } else { Ok(false) };
         let took = SystemClock.now().saturating_since(begun);
         let made = CompletedBackup {
@@ -201,16 +214,20 @@ impl Scheduler {
         Ok(AttemptOutcome { made: Some(made), error, is_prune_postponed })
     }
 
-    /// Applies the schedule's retention policy to this cluster's backups. Returns true if a running
+    /// Applies the schedule's retention policy to this cluster's backups and restore points. Returns true if a running
     /// backup has postponed the removal of their files.
     async fn prune(&self, target: &BackupTarget) -> Result<bool> {
         let node = self.agent.node()?;
-        let keep = node.meta().state().and_then(|state| Some(state.backups.as_ref()?.keep));
-        let Some(keep) = keep.filter(|keep| *keep != RetentionPolicy::default()) else {
-            return Ok(false);
+        let Some(state) = node.meta().state() else { return Ok(false) };
+        let retention = Retention {
+            backups: state.backups.as_ref().map(|plan| plan.keep).unwrap_or_default(),
+            points: state.continuous_backup().map(ContinuousBackup::retention),
         };
+        if retention == Retention::default() {
+            return Ok(false);
+        }
 
-        Ok(prune_cluster(target, Some(node.cluster()), keep, false).await?.postponed)
+        Ok(prune_cluster(target, Some(node.cluster()), retention, false).await?.summary.postponed)
     }
 
     /// Repeats a postponed prune. Returns true if it was postponed again.

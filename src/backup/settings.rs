@@ -3,7 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{ClusterState, RetentionPolicy};
-use crate::proto::admin::{BackupSchedule, ClusterSettings};
+use crate::net::{Client, Failure};
+use crate::proto::admin::{
+    BackupSchedule, ClusterSettings, ContinuousBackup, GetClusterSettingsRequest,
+    GetContinuousBackupRequest, GetContinuousBackupResponse,
+};
 
 /// The cluster-wide settings at the time of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,9 +20,49 @@ pub(crate) struct SavedSettings {
     /// The backup interval, or 0 if no backups were scheduled.
     every_seconds: u32,
     keep: RetentionPolicy,
+    /// The retention and the interval of restore points in seconds, with continuous backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    continuous: Option<(u32, u32)>,
+}
+
+/// Returns the settings and the error of continuous backup, which earlier releases do not have.
+pub(crate) async fn continuous_status(
+    client: &Client,
+) -> Result<GetContinuousBackupResponse, Failure> {
+    let mut request = GetContinuousBackupRequest::default();
+    request.settings_only = true;
+
+    match client.get_continuous_backup(request).await {
+        // Users who may only observe can read the schedule, but not this.
+        Err(failure)
+            if failure.is_unimplemented() || failure.code == tonic::Code::PermissionDenied =>
+        {
+            Ok(GetContinuousBackupResponse::default())
+        }
+        response => response,
+    }
 }
 
 impl SavedSettings {
+    /// Reads the current settings of a cluster.
+    pub(crate) async fn of_cluster(client: &Client) -> Result<Self, Failure> {
+        let settings = client.get_cluster_settings(GetClusterSettingsRequest {}).await?.settings;
+        let mut saved = Self::from(settings.unwrap_or_default());
+
+        if saved.every_seconds > 0 {
+            let continuous = continuous_status(client).await?.settings;
+            saved.continuous = continuous.map(|it| (it.retention_seconds, it.interval_seconds));
+        }
+        Ok(saved)
+    }
+
+    /// Returns the settings of continuous backup, if it was enabled.
+    pub(crate) fn continuous(&self) -> Option<ContinuousBackup> {
+        let mut settings = ContinuousBackup::default();
+        (settings.retention_seconds, settings.interval_seconds) = self.continuous?;
+        Some(settings)
+    }
+
     /// Returns the backup schedule, if there was one.
     pub(crate) fn schedule(&self) -> Option<BackupSchedule> {
         (self.every_seconds > 0).then_some(BackupSchedule {
@@ -61,6 +105,7 @@ impl From<ClusterSettings> for SavedSettings {
                 daily: schedule.keep_daily,
                 weekly: schedule.keep_weekly,
             },
+            continuous: None,
         }
     }
 }
@@ -75,6 +120,9 @@ impl From<&ClusterState> for SavedSettings {
             upgrade_by_hand: settings.upgrade_by_hand,
             every_seconds: plan.every_seconds,
             keep: plan.keep,
+            continuous: state
+                .continuous_backup()
+                .map(|it| (it.retention_seconds, it.interval_seconds)),
         }
     }
 }

@@ -6,6 +6,7 @@ use uuid::Uuid;
 
 use super::agent::{Agent, FilePart, FileVerdict, PART_BYTES, ShardCheckpoint};
 use super::manifest::{BackupManifest, ManifestFile, ManifestShard};
+use super::points::PointName;
 use super::settings::SavedSettings;
 use super::{BackupError, ConsistentCut, key_group_rule};
 use crate::access::Document;
@@ -13,8 +14,8 @@ use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::net::{BackupFile, Client};
 use crate::proto::admin::{
-    BackupShard, BeginBackupRequest, BeginBackupResponse, EndBackupRequest,
-    GetClusterSettingsRequest, ReadBackupRequest, VerifyBackupFileRequest,
+    BackupShard, BeginBackupRequest, BeginBackupResponse, EndBackupRequest, ReadBackupRequest,
+    VerifyBackupFileRequest,
 };
 
 /// The way in which a backup reaches the cluster.
@@ -22,8 +23,8 @@ pub(super) enum Source<'a> {
     /// Through the client API of any node.
     Client(&'a Client),
     /// Through a node's own agent. `engine` names the node's storage engine, and `scheduled` is
-    /// true if the schedule started the backup.
-    Node { agent: &'a Agent, engine: &'a str, scheduled: bool },
+    /// true if the schedule started the backup. `anchor` is a restore point that exists already.
+    Node { agent: &'a Agent, engine: &'a str, scheduled: bool, anchor: Option<PointName> },
 }
 
 /// A backup run whose checkpoints exist on the nodes.
@@ -39,18 +40,17 @@ impl<'a> Source<'a> {
     pub(super) async fn begin(&self, made_ms: u64) -> Result<StartedBackup, BackupError> {
         match self {
             Self::Client(client) => {
-                let settings =
-                    client.get_cluster_settings(GetClusterSettingsRequest {}).await?.settings;
+                let settings = SavedSettings::of_cluster(client).await?;
                 let begun =
                     client.begin_backup(BeginBackupRequest { supports_key_groups: true }).await?;
                 let run = Uuid::try_parse(&begun.run)
                     .map_err(|_| invalid_response("without a valid run id"))?;
                 let mut contents = listed(&begun, made_ms)?;
                 contents.scheduled = Some(false);
-                contents.settings = settings.map(SavedSettings::from);
+                contents.settings = Some(settings);
                 Ok(StartedBackup { run, contents })
             }
-            Self::Node { agent, engine, scheduled } => {
+            Self::Node { agent, engine, scheduled, anchor } => {
                 let users = agent.node()?.meta().users();
                 let users = users.map(|users| Document::clone(&users));
                 let users = users.filter(|users| *users != Document::default());
@@ -62,7 +62,8 @@ impl<'a> Source<'a> {
                 let from = (cluster, (*engine).to_owned());
                 let mut contents = BackupManifest::new(from, made_ms, consistent, users, shards)
                     .with_key_groups(agent.key_groups())
-                    .with_leases(has_leases);
+                    .with_leases(has_leases)
+                    .with_anchor(*anchor);
                 contents.scheduled = Some(*scheduled);
                 contents.settings =
                     agent.node()?.meta().state().as_deref().map(SavedSettings::from);
@@ -168,7 +169,7 @@ impl Parts<'_> {
 
 /// Runs `work` on the node's own runtime. Any peer connections that it opens must not depend on the
 /// caller's runtime, which blocks on disk I/O.
-async fn at_node<T, W, F>(agent: &Agent, work: W) -> Result<T>
+pub(super) async fn at_node<T, W, F>(agent: &Agent, work: W) -> Result<T>
 where
     T: Send + 'static,
     W: FnOnce(Agent) -> F,

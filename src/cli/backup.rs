@@ -2,28 +2,33 @@
 //! verified and restored offline, on the machine that stores them.
 
 mod metadata;
+mod points;
+mod restore;
+mod schedule;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
-use clap::{Subcommand, ValueEnum};
+use clap::Subcommand;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use self::metadata::{MetadataPlan, Part};
-use super::args::{ConfigArgs, Connection, OutputArgs, seconds};
+use self::restore::{RESTORE_HELP, Restore};
+use self::schedule::{SCHEDULE_HELP, Schedule};
+use super::args::{Connection, OutputArgs, seconds};
 use super::error::{Error, Result};
 use super::output::{Output, age, count, print_message, size, to_count};
+use crate::backup::points::{PointIndex, check_points};
 use crate::backup::{
-    self, BackupListing, BackupManifest, BackupTarget, ConflictPolicy, Consistency, Key, Manifest,
-    PrefixRestore, PruneSummary, VerifiedBackup, VerifyReport,
+    self, BackupListing, BackupManifest, BackupTarget, Consistency, Key, Manifest, PruneSummary,
+    Retention, VerifyReport,
 };
 use crate::cluster::RetentionPolicy;
 use crate::error::Reason;
-use crate::proto::admin::{BackupSchedule, CreateBackupRequest, GetClusterSettingsRequest};
-use crate::server;
+use crate::proto::admin::CreateBackupRequest;
 use crate::util::time::{Clock as _, SystemClock};
 
 /// `kvstore backup ...`.
@@ -49,22 +54,26 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// List the backups in a directory or bucket
+    /// List the backups and restorable periods in a directory or bucket
     List {
         /// Directory or URL that was given to `backup create`
         place: String,
+        /// List only the periods that `restore --at` can restore; JSON output needs this option to
+        /// show them
+        #[arg(long)]
+        windows: bool,
         #[command(flatten)]
         key: KeyArgs,
         #[command(flatten)]
         form: OutputArgs,
     },
-    /// Check backups for missing or corrupt files
+    /// Check backups and restore points for missing or corrupt files
     ///
     /// Exits with code 1 if a file is missing or corrupt.
     Verify {
         /// Directory or URL that was given to `backup create`, or a single-node copy
         place: String,
-        /// Verify only this backup
+        /// Verify only this backup, and no restore points
         #[arg(long, value_name = "NAME")]
         name: Option<String>,
         /// Read and verify all file contents; always done for single-node copies
@@ -75,7 +84,7 @@ pub(super) enum Command {
         #[command(flatten)]
         form: OutputArgs,
     },
-    /// Restore an empty cluster, or selected keys, from a backup
+    /// Restore an empty cluster, or selected keys, from a backup or a point in time
     #[command(after_help = RESTORE_HELP)]
     Restore(Box<Restore>),
     /// Delete old backups and files that are no longer referenced
@@ -126,6 +135,10 @@ pub(super) struct Prune {
     place: String,
     #[command(flatten)]
     keep: KeepArgs,
+    /// Keep only this period of restore points, such as 12h or 7d; 0 deletes all. By default, all
+    /// are kept
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    keep_points: Option<u32>,
     /// Delete only backups of this cluster; give its id as `backup list` shows it
     #[arg(long, value_name = "ID")]
     cluster: Option<String>,
@@ -138,32 +151,10 @@ pub(super) struct Prune {
     form: OutputArgs,
 }
 
-/// `kvstore backup schedule`.
-#[derive(clap::Args)]
-pub(super) struct Schedule {
-    /// Interval between backups, aligned to midnight UTC, such as 15m, 1h or 7d; 0 disables
-    /// scheduled backups
-    #[arg(long, value_name = "TIME", value_parser = seconds)]
-    every: Option<u32>,
-    #[command(flatten)]
-    keep: KeepArgs,
-    #[command(flatten)]
-    form: OutputArgs,
-    #[command(flatten)]
-    connection: Connection,
-}
-
-const SCHEDULE_HELP: &str =
-    "Without --every, shows the current schedule. One node backs up the whole cluster to its
-kvstore.backup.url, which is checked on every running node before the schedule changes.
-
-Retention rules that you do not name stay as they are, and the value 0 removes a rule. Without any
-rule, all backups are kept.";
-
 const INCONSISTENT: &str = "the backup is not a point-in-time snapshot: its shards were captured at different times, so it may contain only part of a transaction";
 
-const PRUNE_HELP: &str = "A backup is kept if any rule selects it. The rules apply separately to each cluster in the location,
-unless you select one with --cluster.
+const PRUNE_HELP: &str = "A backup is kept if any rule selects it, or if a restore point needs it. The rules apply separately to
+each cluster in the location, unless you select one with --cluster.
 Hours, days and weeks are in UTC. While a backup is running, unreferenced files are left for the
 next prune. Files that kvstore did not write are never removed.";
 
@@ -172,78 +163,6 @@ const CREATE_HELP: &str =
 
 Bucket credentials are read from the environment: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY,
 GOOGLE_APPLICATION_CREDENTIALS, or AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY.";
-
-const RESTORE_HELP: &str =
-    "The whole backup is verified before the first key is written. To resume an interrupted restore, run
-the same command again; the cluster rejects client requests until the restore completes.
-
-Only keys are restored by default, and the command lists what it left out. To replace a lost
-cluster, add --with users,schedule.
-
-A single-node copy (from `kvstore backup create` without a location) is restored into the empty data
-directory of a stopped node. The node configuration options apply only to this case.";
-
-/// `kvstore backup restore`.
-#[derive(clap::Args)]
-pub(super) struct Restore {
-    /// Directory or URL that was given to `backup create`, or a single-node copy
-    place: String,
-    /// Name of the backup; defaults to the newest
-    #[arg(long, value_name = "NAME")]
-    name: Option<String>,
-    /// Restore only keys with this prefix; the cluster does not have to be empty
-    #[arg(long, value_name = "TEXT", group = "part")]
-    prefix: Option<String>,
-    /// Like --prefix, but restore every key in the backup
-    #[arg(long, group = "part")]
-    all: bool,
-    /// Replace the prefix of the restored keys with this one
-    #[arg(long, value_name = "TEXT", requires = "part")]
-    to: Option<String>,
-    /// How to handle keys that already exist
-    #[arg(long, value_name = "HOW", default_value = "refuse", requires = "part")]
-    existing: ConflictPolicyArg,
-    /// Abort an interrupted restore and leave the cluster empty
-    #[arg(long, conflicts_with = "part")]
-    give_up: bool,
-    /// Restore these parts of the backup in addition to all keys, such as users,schedule
-    #[arg(long, value_name = "PARTS", value_delimiter = ',')]
-    #[arg(conflicts_with_all = ["part", "to", "existing", "give_up"])]
-    with: Vec<Part>,
-    /// Restore these parts of the backup and no keys; the cluster does not have to be empty
-    #[arg(long, value_name = "PARTS", value_delimiter = ',')]
-    #[arg(conflicts_with_all = ["part", "to", "existing", "give_up", "with"])]
-    only: Vec<Part>,
-    #[command(flatten)]
-    key: KeyArgs,
-    #[command(flatten)]
-    form: OutputArgs,
-    #[command(flatten)]
-    connection: Connection,
-    #[command(flatten)]
-    config: ConfigArgs,
-}
-
-/// `--existing`.
-#[derive(Debug, Clone, Copy, ValueEnum)]
-enum ConflictPolicyArg {
-    /// Fail without writing anything if any key exists
-    Refuse,
-    /// Keep the existing values
-    Keep,
-    /// Overwrite them with the values from the backup
-    Replace,
-}
-
-impl From<ConflictPolicyArg> for ConflictPolicy {
-    fn from(how: ConflictPolicyArg) -> Self {
-        match how {
-            ConflictPolicyArg::Refuse => Self::Refuse,
-            ConflictPolicyArg::Keep => Self::Keep,
-            ConflictPolicyArg::Replace => Self::Replace,
-        }
-    }
-}
 
 impl Command {
     pub(super) fn run(self, output: &mut Output) -> Result<()> {
@@ -262,7 +181,11 @@ impl Command {
                     create(&place, name, consistency, &form, &connection, output).await
                 })
             }
-            Self::List { place, key, form } => {
+            Self::List { place, windows: true, key, form } => super::block_on(async {
+                let indexes = PointIndex::list(&key.open(&place).await?, None).await?;
+                points::list_windows(&indexes, &form, output)
+            }),
+            Self::List { place, key, form, .. } => {
                 super::block_on(async { list(&key.open(&place).await?, &form, output).await })
             }
             Self::Verify { place, form, .. } if backup::is_copy(Path::new(&place)) => {
@@ -273,23 +196,7 @@ impl Command {
             Self::Verify { place, name, deep, key, form } => super::block_on(async {
                 verify(&key.open(&place).await?, name, deep, &form, output).await
             }),
-            Self::Restore(restore) if backup::is_copy(Path::new(&restore.place)) => {
-                if restore.prefix.is_some() || restore.give_up || restore.name.is_some() {
-                    return Err(Error::Usage(format!(
-                        "{} is a single-node copy, which can only be restored in full; omit --prefix, --name and --give-up",
-                        restore.place
-                    )));
-                }
-                let loaded = restore.config.load()?;
-                let manifest = server::restore(Path::new(&restore.place), &loaded.config)?;
-                let directory = loaded.config.storage.data_dir.display();
-                let said = format!(
-                    "restored into {directory}: {}; a node copy has no backup schedule or cluster settings",
-                    summary(&manifest)
-                );
-                restore.form.done(output, &said, &object(&manifest))
-            }
-            Self::Restore(restore) => super::block_on(restore.run(output)),
+            Self::Restore(restore) => restore.run(output),
             Self::Prune(prune) => super::block_on(prune.run(output)),
             Self::Schedule(schedule) => super::block_on(schedule.run(output)),
         }
@@ -404,6 +311,12 @@ async fn list(place: &BackupTarget, form: &OutputArgs, output: &mut Output) -> R
     }
     if !form.is_json() {
         output.table(&rows)?;
+
+        let indexes = PointIndex::list(place, None).await?;
+        if !indexes.is_empty() {
+            output.line("")?;
+            points::list_windows(&indexes, form, output)?;
+        }
     }
     if found.iter().all(|found| found.contents.is_ok()) {
         Ok(())
@@ -431,8 +344,8 @@ async fn verify(
     form: &OutputArgs,
     output: &mut Output,
 ) -> Result<()> {
-    let names = match name {
-        Some(name) => vec![name],
+    let names = match &name {
+        Some(name) => vec![name.clone()],
         None => backup::list(place).await?.into_iter().map(|found| found.name).collect(),
     };
     if names.is_empty() {
@@ -442,16 +355,25 @@ async fn verify(
         )));
     }
     let bar = Bar::of_bytes();
-    let checked = backup::check(place, &names, deep, &*bar).await?;
+    let mut checked = backup::check(place, &names, deep, &*bar).await?;
+    let points = match name {
+        Some(_) => 0,
+        None => check_points(place, deep, &mut checked, &*bar).await?,
+    };
     drop(bar);
+
     let VerifyReport { backups, files, bytes, damage } = &checked;
     if form.is_json() {
-        output.json(
-            &serde_json::to_value(&checked).expect("strings and numbers serialize to JSON"),
-        )?;
+        let mut object = json!(checked);
+        object["points"] = points.into();
+        output.json(&object)?;
     } else {
+        let points = match points {
+            0 => String::new(),
+            points => format!(", {}", count(points, "restore point", "restore points")),
+        };
         let checked = format!(
-            "{}, {}, {}",
+            "{}{points}, {}, {}",
             count(*backups, "backup", "backups"),
             count(*files, "file", "files"),
             size(*bytes)
@@ -475,78 +397,6 @@ async fn verify(
         }
     }
     if damage.is_empty() { Ok(()) } else { Err(Error::AlreadyReported) }
-}
-
-impl Restore {
-    async fn run(self, output: &mut Output) -> Result<()> {
-        let Self { place, name, prefix, to, existing, give_up, key, form, connection, .. } = self;
-        let prefix = prefix.or(self.all.then(String::new));
-        let place = key.open(&place).await?;
-        // Raise the open file limit, because a restore keeps the SSTables of all shards open at
-        // once.
-        server::raise_open_files();
-        let name = match name {
-            Some(name) => name,
-            None => backup::newest(&place).await?,
-        };
-        let client = connection.client();
-        let is_full = prefix.is_none() && !give_up;
-        let mut plan = MetadataPlan::default();
-        if is_full {
-            // Plan first, so that a rejected part fails the command before the download.
-            let manifest = backup::read_manifest(&place, &name).await?;
-            let parts = if self.only.is_empty() { &self.with } else { &self.only };
-            plan = MetadataPlan::new(&client, &name, &manifest, parts).await?;
-        }
-        if !self.only.is_empty() {
-            plan.apply(&client, None).await?;
-            let mut object = json!({ "name": name });
-            let parts = plan.describe(&mut object).join(", ");
-            if parts.is_empty() {
-                return Err(Error::AlreadyReported);
-            }
-            return form.done(output, &format!("{name}: restored {parts}"), &object);
-        }
-        let bar = Bar::of_bytes();
-        bar.0.set_message("checking");
-        let prepared = Arc::new(VerifiedBackup::open(&place, &name, &*bar).await?);
-        drop(bar);
-        if give_up {
-            backup::give_up(&client, &prepared).await?;
-            let said =
-                format!("aborted the restore of {name}; the cluster is empty and serves requests");
-            return form.done(output, &said, &json!({ "name": name, "gaveUp": true }));
-        }
-        if !prepared.contents.consistent {
-            print_message(INCONSISTENT);
-        }
-        let bar = Bar::of_keys();
-        bar.0.set_message("restoring");
-        let progress = Arc::clone(&bar) as Arc<dyn backup::Progress>;
-        let restored = match prefix {
-            None => {
-                let (restored, end) = backup::load_all(&client, prepared, progress).await?;
-                bar.0.finish_and_clear();
-                plan.apply(&client, Some(end)).await?;
-                restored
-            }
-            Some(prefix) => {
-                let to = to.unwrap_or_else(|| prefix.clone());
-                let part = PrefixRestore { prefix, to, existing: existing.into() };
-                backup::restore_part(&client, prepared, part, progress).await?
-            }
-        };
-        drop(bar);
-        let kept =
-            if restored.kept == 0 { String::new() } else { format!(", kept {}", restored.kept) };
-        let mut parts = vec![count(restored.keys, "key", "keys")];
-        let mut object = json!({ "name": name, "keys": restored.keys, "kept": restored.kept });
-        if is_full {
-            parts.extend(plan.describe(&mut object));
-            plan.report_left_out(&mut object);
-        }
-        form.done(output, &format!("{name}: restored {}{kept}", parts.join(", ")), &object)
-    }
 }
 
 impl Prune {
@@ -584,10 +434,13 @@ impl Prune {
             daily: self.keep.daily.unwrap_or_default(),
             weekly: self.keep.weekly.unwrap_or_default(),
         };
+        let points = self.keep_points.map(|seconds| Duration::from_secs(seconds.into()));
+        let keep = Retention { backups: keep, points };
+
         let place = self.key.open(&self.place).await?;
         let cluster = self.selected_cluster(&place).await?;
         let pruned = backup::prune_cluster(&place, cluster, keep, self.dry_run).await?;
-        let PruneSummary { kept, removed, files, bytes, postponed } = &pruned;
+        let PruneSummary { kept, removed, files, bytes, postponed } = &pruned.summary;
         if self.form.is_json() {
             return output.json(
                 &serde_json::to_value(&pruned).expect("strings and numbers serialize to JSON"),
@@ -596,6 +449,10 @@ impl Prune {
         let remove = if self.dry_run { "would remove" } else { "removed" };
         for name in removed {
             output.line(&format!("{remove} {name}"))?;
+        }
+        if pruned.removed_points > 0 {
+            let points = count(pruned.removed_points, "restore point", "restore points");
+            output.line(&format!("{remove} {points}"))?;
         }
         let backups = count(removed.len() as u64, "backup", "backups");
         let files = count(*files, "file", "files");
@@ -608,43 +465,6 @@ impl Prune {
             );
         }
         Ok(())
-    }
-}
-
-impl Schedule {
-    async fn run(self, output: &mut Output) -> Result<()> {
-        let client = self.connection.client();
-        let KeepArgs { last, hourly, daily, weekly } = self.keep;
-        let mut settings =
-            client.get_cluster_settings(GetClusterSettingsRequest {}).await?.settings;
-        if let Some(every_seconds) = self.every {
-            let current = settings.unwrap_or_default().backups.unwrap_or_default();
-            let schedule = BackupSchedule {
-                every_seconds,
-                keep_last: last.unwrap_or(current.keep_last),
-                keep_hourly: hourly.unwrap_or(current.keep_hourly),
-                keep_daily: daily.unwrap_or(current.keep_daily),
-                keep_weekly: weekly.unwrap_or(current.keep_weekly),
-            };
-            settings = client.schedule_backups(schedule).await?.settings;
-        }
-        let schedule = settings.unwrap_or_default().backups.unwrap_or_default();
-        let kept = [
-            ("last", schedule.keep_last),
-            ("hourly", schedule.keep_hourly),
-            ("daily", schedule.keep_daily),
-            ("weekly", schedule.keep_weekly),
-        ];
-        let object =
-            json!({ "everySeconds": schedule.every_seconds, "keep": BTreeMap::from(kept) });
-        if schedule.every_seconds == 0 {
-            return self.form.done(output, "no backups are scheduled", &object);
-        }
-        let rules = kept.iter().filter(|(_, number)| *number > 0);
-        let rules: Vec<_> = rules.map(|(rule, number)| format!("{rule} {number}")).collect();
-        let rules = if rules.is_empty() { "all".to_owned() } else { rules.join(", ") };
-        let every = age(f64::from(schedule.every_seconds));
-        self.form.done(output, &format!("a backup every {every}; kept: {rules}"), &object)
     }
 }
 

@@ -235,7 +235,7 @@ impl Server {
         let routes = grpc_service(&gate, routes, storage.cluster.service(), &shared.in_flight);
         ports.extend(grpc.map(|grpc| grpc.serve(routes, protocol(false), &shared)));
 
-        let mut tasks = storage.start_tasks(&config, &stopping);
+        let mut tasks = storage.start_tasks(loaded, &stopping);
         tasks.push(tokio::spawn(monitor.run(stopping.clone())));
         tasks.push(tokio::spawn(api.clone().follow_node_health()));
         tasks.extend(tls.map(|tls| tokio::spawn(tls.watch(stopping.clone()))));

@@ -4,6 +4,7 @@
 //!
 //! Sampling runs on a blocking thread, because it queries the file system.
 
+mod alarm_events;
 mod disk;
 mod leaderless;
 mod leases;
@@ -21,6 +22,7 @@ use std::time::{Duration, Instant};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
+use self::alarm_events::AlarmEvents;
 use self::leaderless::LeaderlessGroups;
 use self::leases::LeaseSampler;
 use self::recorder::{Recorder, follower_lags};
@@ -63,6 +65,7 @@ pub(super) struct Monitor {
     disk_reserve: u64,
     is_open: bool,
     alarms: Alarms,
+    alarm_events: AlarmEvents,
     trend: Trend,
     leaderless: LeaderlessGroups,
     skew: SkewDetector,
@@ -97,6 +100,7 @@ impl Monitor {
                 && !config.security.keeps_out()
                 && config.cluster.secret.is_empty(),
             alarms: Alarms::default(),
+            alarm_events: AlarmEvents::default(),
             trend: Trend::default(),
             leaderless: LeaderlessGroups::default(),
             skew: SkewDetector::new(storage.router.clone()),
@@ -152,6 +156,12 @@ impl Monitor {
         let disk = self.data.as_deref().and_then(disk::usable_space);
         let (figures, leads) = self.alarm_inputs(pace, disk, now);
         let alarms = self.alarms.evaluate(&figures, now);
+        if let Some(node) = self.cluster.node() {
+            for event in self.alarm_events.update(&alarms) {
+                node.events().record(event);
+            }
+        }
+
         self.observer.note(Observation { alarms, pace, disk, leads });
         self.record_history(&syncs, disk);
     }
@@ -218,6 +228,7 @@ impl Monitor {
             ..AlarmInputs::default()
         });
         figures.leases = self.leases.sample(now);
+        figures.restore_points = self.cluster.agent().restore_point_lag();
 
         let Some(node) = self.cluster.node() else { return (figures, 0) };
         figures.damaged = node.damage();

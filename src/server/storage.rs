@@ -11,7 +11,8 @@ use super::Error;
 use super::cluster::{Cluster, engine_reserve};
 use super::identity::DataDirectory;
 use crate::backup::Scheduler;
-use crate::config::{Config, Engine, SyncMode};
+use crate::backup::points::Archiver;
+use crate::config::{Config, Engine, LoadedConfig, SyncMode};
 use crate::error::Reason;
 use crate::router::Router;
 use crate::router::maintenance::{
@@ -54,11 +55,21 @@ impl Storage {
     /// the Raft log periodically.
     pub(super) fn start_tasks(
         &self,
-        config: &Config,
+        loaded: &LoadedConfig,
         stopping: &CancellationToken,
     ) -> Vec<JoinHandle<()>> {
-        let limits =
-            ChangeLogLimits { time: config.watch.history_time, bytes: config.watch.history_size };
+        let config = &loaded.config;
+        let usual = (config.watch.history_time, config.watch.history_size);
+        let archived = loaded.archived_history_limits();
+        let cluster = Arc::clone(&self.cluster);
+        let limits = move || {
+            // Until the state is known, keep what continuous backup may need.
+            let state = cluster.node().and_then(|node| node.meta().state());
+            let is_archived = state.is_none_or(|state| state.continuous_backup().is_some());
+            let (time, bytes) = if is_archived { archived } else { usual };
+            ChangeLogLimits { time, bytes }
+        };
+
         let cluster = Arc::clone(&self.cluster);
         let router = self.router.clone();
         if matches!(config.storage.engine, Engine::Lsm) {
@@ -74,7 +85,13 @@ impl Storage {
             place: config.backup.url.clone(),
             key_file: config.backup.key_file.clone(),
         };
+        let archiver = Archiver {
+            agent: self.cluster.agent(),
+            router: self.router.clone(),
+            has_change_log: !config.watch.history_time.is_zero(),
+        };
         let mut tasks = vec![
+            tokio::spawn(archiver.run(stopping.clone())),
             tokio::spawn(advance_clocks(self.router.clone(), stopping.clone())),
             tokio::spawn(history),
             tokio::spawn(maintain_leases(self.router.clone(), stopping.clone())),

@@ -10,10 +10,12 @@
 //! * `member`: the implementation of that trait for a node.
 //! * `backups`: backup and restore.
 //! * `disk_reads`: keeps a hung disk from blocking status requests.
+//! * `events`: the event list.
 //! * `inspect`: the metrics history, and the details of other nodes.
 //! * `maintenance`: the maintenance service.
 //! * `observe`: alarms and metrics collected from all nodes.
 //! * `overview`: the status of this node, and the lists of nodes and shards.
+//! * `pending_split`: the countdown, postponement and prediction of a split.
 //! * `preconditions`: conditional changes of users and roles.
 //! * `slow`: the slow request log.
 //! * `split`: the split of the initial shard.
@@ -23,13 +25,16 @@ mod authorize;
 pub(super) mod backups;
 mod changes;
 pub(super) mod cluster;
+mod continuous_backup;
 mod disk_reads;
+mod events;
 mod handlers;
 pub(super) mod inspect;
 mod maintenance;
 pub(super) mod member;
 pub(super) mod observe;
 mod overview;
+mod pending_split;
 mod preconditions;
 mod reused_names;
 pub(super) mod service;

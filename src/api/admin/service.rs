@@ -99,13 +99,20 @@ admin_services! {
     service maintenance_service_server::MaintenanceService {
         forwarded {
             GetClusterHealth get_cluster_health(GetClusterHealthRequest) -> GetClusterHealthResponse [Observe]
-                |admin, _, _| Ok(maintenance::cluster_health(admin).unwrap_or_default());
+                |admin, _, _| Ok(maintenance::cluster_health_with_split(admin).await);
+            GetContinuousBackup get_continuous_backup(GetContinuousBackupRequest) -> GetContinuousBackupResponse [Admin]
+                |admin, request, _| admin.continuous_backup(request).await;
         }
         handled {
             CordonNode cordon_node(CordonNodeRequest) -> CordonNodeResponse [Admin];
             UncordonNode uncordon_node(UncordonNodeRequest) -> UncordonNodeResponse [Admin];
             CancelSplit cancel_split(CancelSplitRequest) -> CancelSplitResponse [Admin];
+            PostponeSplit postpone_split(PostponeSplitRequest) -> PostponeSplitResponse [Admin];
+            PredictSplit predict_split(PredictSplitRequest) -> PredictSplitResponse [Admin];
+            ListEvents list_events(ListEventsRequest) -> ListEventsResponse [Observe];
+            RecordRestore record_restore(RecordRestoreRequest) -> RecordRestoreResponse [Admin];
             RevokeLeases revoke_leases(RevokeLeasesRequest) -> RevokeLeasesResponse [Admin];
+            SetContinuousBackup set_continuous_backup(SetContinuousBackupRequest) -> SetContinuousBackupResponse [Admin];
         }
         streaming {}
     }

@@ -26,8 +26,9 @@ async fn shared_target() -> BackupTarget {
 async fn prune_keeps_the_backups_and_shared_files_of_another_cluster() {
     let target = shared_target().await;
 
-    let pruned = prune_cluster(&target, Some(OURS), KEEP_ONE, false).await.expect("prunes");
+    let pruned = prune_cluster(&target, Some(OURS), KEEP_ONE.into(), false).await;
 
+    let pruned = pruned.expect("prunes").summary;
     assert_eq!(pruned.removed, ["a"]);
     assert_eq!(pruned.files, 1, "only the checkpoint file is unreferenced");
 }

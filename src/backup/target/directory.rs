@@ -54,6 +54,13 @@ impl Directory {
             let directory = self.0.join(&path);
             let entries = match fs::read_dir(&directory) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                // Another program's file may have the name of a parent folder, such as `points`.
+                Err(error)
+                    if error.kind() == io::ErrorKind::NotADirectory
+                        && path.starts_with("points/") =>
+                {
+                    continue;
+                }
                 entries => entries.map_err(|error| failed("list", &directory, &error))?,
             };
             for entry in entries {

@@ -10,7 +10,8 @@ use crate::cli::error::{Error, Result};
 use crate::cli::output::{count, print_message};
 use crate::net::Client;
 use crate::proto::admin::{
-    EndRestoreRequest, GetClusterSettingsRequest, RestoreMetadataRequest, WhoAmIRequest,
+    ContinuousBackup, EndRestoreRequest, RestoreMetadataRequest, SetContinuousBackupRequest,
+    WhoAmIRequest,
 };
 
 /// A value of `--with` and `--only`.
@@ -26,6 +27,8 @@ pub(super) enum Part {
 #[derive(Default)]
 pub(super) struct MetadataPlan {
     request: RestoreMetadataRequest,
+    /// The settings of continuous backup, which are a part of the schedule.
+    continuous: Option<ContinuousBackup>,
     /// The name and description of each part to restore.
     restored: Vec<(&'static str, String)>,
     /// The name of each part that is left out, and a warning about it.
@@ -40,8 +43,7 @@ impl MetadataPlan {
         manifest: &BackupManifest,
         parts: &[Part],
     ) -> Result<Self> {
-        let current = client.get_cluster_settings(GetClusterSettingsRequest {}).await?.settings;
-        let current = SavedSettings::from(current.unwrap_or_default());
+        let current = SavedSettings::of_cluster(client).await?;
         let mut plan = Self::default();
         plan.add_users(name, manifest.users.as_ref(), parts.contains(&Part::Users));
         plan.add_settings(
@@ -94,12 +96,16 @@ impl MetadataPlan {
         current: &SavedSettings,
         is_requested: bool,
     ) {
+        let continuous = saved.and_then(SavedSettings::continuous);
         match saved.and_then(SavedSettings::schedule) {
             Some(schedule) if is_requested => {
                 self.request.schedule = Some(schedule);
+                self.continuous = continuous;
                 self.restored.push(("schedule", "the backup schedule".to_owned()));
             }
-            Some(schedule) if current.schedule() != Some(schedule) => {
+            Some(schedule)
+                if (current.schedule(), current.continuous()) != (Some(schedule), continuous) =>
+            {
                 let warning = format!(
                     "the backup schedule; to restore it, run the command with --name {name} --only schedule"
                 );
@@ -139,6 +145,17 @@ impl MetadataPlan {
             );
         }
         warn_pending_nodes(&result?.pending);
+
+        if let Some(settings) = self.continuous {
+            let mut request = SetContinuousBackupRequest::default();
+            request.settings = Some(settings);
+            if let Err(failure) = client.set_continuous_backup(request).await {
+                print_message(&format!(
+                    "not restored: continuous backup ({failure}); to restore it, run `kvstore backup schedule --continuous {} --point-every {}`",
+                    settings.retention_seconds, settings.interval_seconds
+                ));
+            }
+        }
         Ok(())
     }
 

@@ -1,128 +1,27 @@
 //! A disaster recovery drill on five nodes that require TLS and authentication: back up under load
 //! with a node down, destroy the cluster, restore it with its users, and check keys and watchers.
-//!
-//! The drill starts its own processes, because `Cluster` connects without credentials.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Instant;
 
 use kvstore::net::Client;
-use kvstore::net::tls::CallerSecurity;
 use kvstore::proto::admin::ListShardsRequest;
 use kvstore::proto::v1::{PutRequest, WatchRequest, item, put_request};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use tempfile::TempDir;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::WAIT_TIMEOUT;
-use crate::harness::ports::free_address;
-use crate::harness::program;
+use super::site::{NODES, Site, until};
 use crate::support::operator::POLL_INTERVAL;
 use crate::support::process::Process;
 use crate::support::scenario::TURN;
 use crate::watch::mirror::read;
 
-const NODES: usize = 5;
 const WRITERS: usize = 3;
 
 /// The version and value of each key.
 type Documents = BTreeMap<String, (u64, String)>;
-
-/// Secured nodes, with their certificates and their backup target.
-struct Site {
-    nodes: Vec<Process>,
-    directory: TempDir,
-}
-
-impl Site {
-    fn new() -> Self {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let mut create = program();
-        create.current_dir(directory.path()).args(["cert", "create"]);
-        create.args((1..=NODES).map(|number| format!("n{number}=127.0.0.1")));
-        assert!(create.output().expect("it runs").status.success());
-        let addresses: Vec<(String, SocketAddr)> =
-            (1..=NODES).map(|number| (format!("n{number}"), free_address())).collect();
-        let members: Vec<_> =
-            addresses.iter().map(|(name, grpc)| format!("{name}={grpc}")).collect();
-        let nodes = addresses.iter().map(|(name, grpc)| {
-            let mut node = Process::new(name, *grpc, &directory.path().join(name), Vec::new());
-            node.set("KVSTORE_CLUSTER_MEMBERS", &members.join(","));
-            node.set("KVSTORE_HASHRING_SHARDS", "8");
-            node.set("KVSTORE_SECURITY_DIR", &format!("../security/{name}"));
-            node.set("KVSTORE_BACKUP_URL", "../scheduled");
-            node
-        });
-        Self { nodes: nodes.collect(), directory }
-    }
-
-    /// Starts a new cluster, and waits until all nodes are ready.
-    async fn start(&mut self) {
-        self.nodes.iter_mut().for_each(Process::start);
-        for endpoint in self.endpoints(0) {
-            let client = Client::new([endpoint.parse().expect("a URL")], WAIT_TIMEOUT);
-            let client = client.secured(&self.security("admin"));
-            until("a node is ready", async || client.is_ready().await.unwrap_or(false)).await;
-        }
-    }
-
-    fn endpoints(&self, first: usize) -> Vec<String> {
-        let nodes = self.nodes.iter().cycle().skip(first).take(NODES);
-        nodes.map(|node| format!("https://{}", node.grpc)).collect()
-    }
-
-    fn security(&self, user: &str) -> CallerSecurity {
-        CallerSecurity::read(&self.directory.path().join("security").join(user)).expect("it exists")
-    }
-
-    fn client(&self, user: &str, first: usize) -> Client {
-        let endpoints = self.endpoints(first).into_iter().map(|url| url.parse().expect("a URL"));
-        Client::new(endpoints, WAIT_TIMEOUT).secured(&self.security(user))
-    }
-
-    /// Runs a command as `user`. Returns its stdout, or its stderr if it fails.
-    fn try_run(&self, user: &str, line: &str) -> Result<String, String> {
-        let mut command = program();
-        command.current_dir(self.directory.path()).args(line.split(' '));
-        command.env("KVSTORE_ENDPOINTS", self.endpoints(0).join(",")).env("KVSTORE_TIMEOUT", "30s");
-        let output = command.env("KVSTORE_SECURITY_DIR", format!("security/{user}")).output();
-        let output = output.expect("it runs");
-        let text = |bytes| String::from_utf8(bytes).expect("text");
-        if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
-    }
-
-    fn run(&self, user: &str, line: &str) -> String {
-        self.try_run(user, line).unwrap_or_else(|error| panic!("{line}: {error}"))
-    }
-
-    /// Returns the users, roles, tokens and the backup schedule.
-    fn metadata(&self) -> [String; 4] {
-        ["user list", "role list", "token list", "backup schedule"]
-            .map(|line| self.run("ops", &format!("{line} -o json")))
-    }
-}
-
-impl Drop for Site {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            for node in &self.nodes {
-                println!("{}", node.tail());
-            }
-        }
-    }
-}
-
-async fn until(what: &str, condition: impl AsyncFn() -> bool) {
-    let deadline = Instant::now() + 2 * WAIT_TIMEOUT;
-    while !condition().await {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
 
 /// Writes numbered keys one after another, and counts the acknowledged writes.
 async fn write(client: Client, writer: usize, acknowledged: Arc<AtomicUsize>) {

@@ -5,4 +5,6 @@ pub(crate) mod faults;
 pub(crate) mod jobs;
 mod leases;
 pub(crate) mod recovery;
+mod site;
 pub(crate) mod under_load;
+mod undo;

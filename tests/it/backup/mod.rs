@@ -2,4 +2,5 @@
 
 mod commands;
 mod jobs;
+mod points;
 mod restore;

@@ -143,9 +143,13 @@ async fn no_kind_of_restore_reuses_a_version() {
 async fn restoring_an_empty_backup_raises_the_versions() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let node = TestNode::start().await;
-    for command in ["create", "restore"] {
-        kvstore(&node, &["backup", command, path_text(root.path())], b"").done();
-    }
+    kvstore(&node, &["backup", "create", path_text(root.path())], b"").done();
+    let restored = kvstore(&node, &["backup", "restore", path_text(root.path())], b"");
+    assert!(
+        restored.code == 0 && restored.err.contains("the backup has no keys"),
+        "{}",
+        restored.err
+    );
     assert_version_grows(&node, "k", &mut 1_000_000_000_000).await;
 }
 

@@ -51,7 +51,8 @@ pub use self::placement::{Epoch, Placement, Topology};
 pub use self::ring::{key_hash, slice_of};
 #[doc(hidden)]
 pub use self::state::{
-    BackupJob, BackupJobs, CheckOutcome, FailedBackup, SplitPreference, SplitRequest,
+    BackupJob, BackupJobs, CheckOutcome, ContinuousBackup, FailedBackup, SplitPostponement,
+    SplitPreference, SplitRequest,
 };
 pub use self::state::{
     BackupPlan, ClusterState, CompletedBackup, JoiningNode, NODES_MAX, NodeLifecycle, NodeRecord,

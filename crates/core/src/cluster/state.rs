@@ -51,12 +51,14 @@ use crate::types::ShardId;
 mod backup_jobs;
 mod backups;
 mod checks;
+mod continuous_backup;
 mod cordons;
 mod meta_voters;
 mod moves;
 mod renewed;
 mod split_cancellation;
 mod split_plan;
+mod split_postponement;
 mod transitions;
 mod unsplit;
 mod version;
@@ -68,8 +70,12 @@ pub use self::backups::{BackupPlan, CompletedBackup, RetentionPolicy};
 #[doc(hidden)]
 pub use self::checks::CheckOutcome;
 use self::checks::CheckRecord;
+#[doc(hidden)]
+pub use self::continuous_backup::ContinuousBackup;
 use self::split_cancellation::SplitCancellation;
 pub use self::split_plan::{SplitPreference, SplitRequest};
+#[doc(hidden)]
+pub use self::split_postponement::SplitPostponement;
 pub use self::unsplit::UnsplitShard;
 use self::wiped::Absence;
 
@@ -124,6 +130,9 @@ pub struct ClusterState {
     /// The backup that a node is running, and the last failure. Unused below cluster version 3.
     #[serde(default, skip_serializing_if = "BackupJobs::is_unused")]
     backup_jobs: BackupJobs,
+    /// The settings of continuous backup. `None` below cluster version 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    continuous_backup: Option<ContinuousBackup>,
     /// Pending replacements: maps a node that has yet to join to the node that it will replace.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub replacements: BTreeMap<NodeName, NodeName>,
@@ -145,6 +154,9 @@ pub struct ClusterState {
     /// The last cancelled split. `None` below cluster version 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     split_cancellation: Option<SplitCancellation>,
+    /// The latest postponement of the automatic split. `None` below cluster version 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    split_postponement: Option<SplitPostponement>,
     last_replica: ReplicaNumber,
     /// See [`UnknownFields`].
     #[serde(flatten)]
@@ -327,6 +339,7 @@ impl ClusterState {
             settings,
             backups: None,
             backup_jobs: BackupJobs::default(),
+            continuous_backup: None,
             replacements: BTreeMap::new(),
             cordons: BTreeSet::new(),
             checks: BTreeMap::new(),
@@ -334,6 +347,7 @@ impl ClusterState {
             configured_shards: None,
             split_preferences: BTreeMap::new(),
             split_cancellation: None,
+            split_postponement: None,
             last_replica: 0,
             unknown: UnknownFields::new(),
         };

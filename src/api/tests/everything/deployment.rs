@@ -116,7 +116,8 @@ impl Deployment {
         let stopping = CancellationToken::new();
         let of_task = Arc::clone(node);
         let allows = move |feature| of_task.allows(feature);
-        spawn(maintain_change_logs(router.clone(), allows, self.history, stopping.clone()));
+        let history = self.history;
+        spawn(maintain_change_logs(router.clone(), allows, move || history, stopping.clone()));
         spawn(maintain_leases(router.clone(), stopping.clone()));
         spawn(advance_clocks(router.clone(), stopping.clone()));
         spawn(resolve_orphaned_transactions(router.clone(), stopping.clone()));

@@ -118,3 +118,26 @@ fn lease_that_ends_despite_renewals_is_found() {
 fn keys_that_outlive_their_lease_are_found() {
     assert_found_by(Bug::DroppedLeaseMembers, run_leases, 0, &["keys outlive"]);
 }
+
+fn assert_restore_point_differs(bug: Bug, known_seed: u64) {
+    let run = |seed| run_with(seed, Full, workloads::of_restore_points);
+    assert_found_by(bug, run, known_seed, &["differs from its snapshot"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn restore_point_without_locked_keys_is_found() {
+    assert_restore_point_differs(Bug::UnexportedLocks, 1);
+}
+
+#[test]
+#[ignore = "long"]
+fn restore_point_without_touches_is_found() {
+    assert_restore_point_differs(Bug::UnloggedTouch, 0);
+}
+
+#[test]
+#[ignore = "long"]
+fn restore_point_with_a_wrong_base_is_found() {
+    assert_restore_point_differs(Bug::UnanchoredBase, 0);
+}

@@ -80,6 +80,8 @@ const RARE_EVENTS: &[&str] = &[
     "disk-full notice",
     "restore metadata: under load",
     "verify backup file: on a peer",
+    "restore point",
+    "restore point: pruned",
     "lease: renewed",
     "lease: detached",
     "lease: expired",
@@ -158,6 +160,12 @@ fn leases_work_under_faults() {
 fn documents_work_under_faults() {
     // In seed 31, a watch follows a replica that has not finished backfilling its expiry index.
     run_subset("everything::documents_work", &[31], workloads::of_documents);
+}
+
+#[test]
+#[ignore = "long"]
+fn restore_points_equal_their_snapshots_under_faults() {
+    run_subset("everything::restore_points", &[], workloads::of_restore_points);
 }
 
 #[test]

@@ -19,7 +19,7 @@ const KNOWN: &str = "PROWA";
 const WRITERS: &str = "PWA";
 
 /// The callers allowed to use each gRPC method. Key operations use a key in the prefix.
-pub(super) const METHODS: [(&str, &str); 81] = [
+pub(super) const METHODS: [(&str, &str); 87] = [
     ("/kvstore.v1.KvService/Get", "RA"),
     ("/kvstore.v1.KvService/BatchGet", "RA"),
     ("/kvstore.v1.KvService/Range", "RA"),
@@ -92,7 +92,13 @@ pub(super) const METHODS: [(&str, &str); 81] = [
     ("/kvstore.admin.v1.MaintenanceService/CordonNode", "A"),
     ("/kvstore.admin.v1.MaintenanceService/UncordonNode", "A"),
     ("/kvstore.admin.v1.MaintenanceService/CancelSplit", "A"),
+    ("/kvstore.admin.v1.MaintenanceService/PostponeSplit", "A"),
+    ("/kvstore.admin.v1.MaintenanceService/PredictSplit", "A"),
+    ("/kvstore.admin.v1.MaintenanceService/ListEvents", "OA"),
+    ("/kvstore.admin.v1.MaintenanceService/RecordRestore", "A"),
     ("/kvstore.admin.v1.MaintenanceService/RevokeLeases", "A"),
+    ("/kvstore.admin.v1.MaintenanceService/GetContinuousBackup", "A"),
+    ("/kvstore.admin.v1.MaintenanceService/SetContinuousBackup", "A"),
     ("/kvstore.raft.v1.RaftService/Handshake", ""),
     ("/kvstore.raft.v1.RaftService/Exchange", ""),
     ("/kvstore.raft.v1.RaftService/SendFiles", ""),

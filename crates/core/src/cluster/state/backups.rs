@@ -77,7 +77,8 @@ impl BackupPlan {
 }
 
 impl ClusterState {
-    /// Schedules a backup every `every_seconds` seconds. 0 disables scheduled backups.
+    /// Schedules a backup every `every_seconds` seconds. 0 disables scheduled backups, and continuous
+    /// backup with them.
     ///
     /// # Errors
     ///
@@ -89,6 +90,7 @@ impl ClusterState {
     ) -> Result<(), TransitionError> {
         if every_seconds == 0 {
             self.backups = None;
+            self.continuous_backup = None;
             return Ok(());
         }
         if !EVERY_SECONDS.contains(&every_seconds) {

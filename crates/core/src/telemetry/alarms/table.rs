@@ -94,6 +94,8 @@ pub struct ExtendedInputs {
     pub degraded: Vec<String>,
     /// The shard with the most leases: their number, and a description.
     pub leases: Option<(u64, String)>,
+    /// A description of the delay, if this node writes the restore points and they are overdue.
+    pub restore_points: Option<String>,
 }
 
 impl From<AlarmInputs> for ExtendedInputs {
@@ -396,6 +398,14 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
             (*count >= LEASES_MAX[usize::from(is_raised)]).then(|| text.clone())
         },
         remedy: "if a client leaks leases, stop it and run kvstore lease revoke --owner NAME, which also deletes their keys",
+    },
+    AlarmDefinition {
+        name: "restore_point_late",
+        description: "Continuous backup is more than three intervals and 30 seconds behind.",
+        severity: Warn,
+        after: Duration::ZERO,
+        condition: |inputs, _| inputs.restore_points.clone(),
+        remedy: "check kvstore.backup.url; if the change logs overflow, raise kvstore.watch.history-size or kvstore.backup.rate",
     },
 ];
 

@@ -139,6 +139,11 @@ fn alarm_cases() -> Vec<(&'static str, &'static str, ExtendedInputs)> {
             "80000 leases",
             healthy_except(|it| it.leases = Some((80_000, "shard-3 has 80000 leases".to_owned()))),
         ),
+        (
+            "restore_point_late",
+            "no such bucket",
+            healthy_except(|it| it.restore_points = Some("no such bucket".to_owned())),
+        ),
     ]
 }
 

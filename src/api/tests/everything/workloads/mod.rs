@@ -12,6 +12,7 @@ mod consistency;
 mod cordons;
 mod counts;
 mod delete_range;
+mod events;
 mod expiry;
 mod fenced_lock;
 mod full_disk;
@@ -23,6 +24,7 @@ mod patches;
 mod queries;
 mod registers;
 mod requests;
+mod restore_points;
 mod retries;
 mod snapshots;
 mod ttl_updates;
@@ -101,9 +103,11 @@ pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
         Box::new(watch::Watch::default()),
         Box::new(key_groups::KeyGroups { clients: u32::from(has_key_groups(seed)) }),
         Box::new(counts::Counts),
+        Box::new(restore_points::RestorePoints::new(u32::from(seed % 2 == 1), 1_500)),
         Box::new(backups::Backups::default()),
         Box::new(consistency::ConsistencyChecks),
         Box::new(cordons::Cordons { clients }),
+        Box::new(events::Events::new(u32::from(seed % 2 == 1))),
         Box::new(metadata::Metadata { clients }),
         Box::new(backup_files::BackupFiles { clients }),
         Box::new(full_disk::FullDisk::new(clients)),
@@ -139,5 +143,15 @@ pub(super) fn of_documents() -> Vec<Box<dyn Workload>> {
         Box::new(queries::Queries::default()),
         Box::new(watch::Watch::default()),
         Box::new(backups::Backups::default()),
+    ]
+}
+
+/// Like [`of_leases`], for continuous backup under transfers, touches and leases.
+pub(super) fn of_restore_points() -> Vec<Box<dyn Workload>> {
+    vec![
+        Box::new(bank::Bank),
+        Box::new(ttl_updates::TtlUpdates::default()),
+        Box::new(leases::Leases::default()),
+        Box::new(restore_points::RestorePoints::new(2, 400)),
     ]
 }

@@ -1,0 +1,158 @@
+//! `backup schedule`: shows or changes scheduled and continuous backups.
+
+use std::collections::BTreeMap;
+
+use serde_json::json;
+
+use super::KeepArgs;
+use crate::backup::continuous_status;
+use crate::cli::args::{Connection, OutputArgs, seconds, ttl};
+use crate::cli::error::{Error, Result};
+use crate::cli::output::{Output, age, print_message};
+use crate::cluster;
+use crate::net::Client;
+use crate::proto::admin::{
+    BackupSchedule, ContinuousBackup, GetClusterSettingsRequest, SetContinuousBackupRequest,
+};
+
+/// The default interval between restore points, in seconds.
+const POINT_INTERVAL_SECONDS: u32 = 10;
+
+pub(super) const SCHEDULE_HELP: &str =
+    "Without options, shows the current schedule. One node backs up the whole cluster to its
+kvstore.backup.url, which is checked on every running node before the schedule changes.
+
+Retention rules that you do not name stay as they are, and the value 0 removes a rule. Without any
+rule, all backups are kept.";
+
+/// `kvstore backup schedule`.
+#[derive(clap::Args)]
+pub(in crate::cli) struct Schedule {
+    /// Interval between backups, aligned to midnight UTC, such as 15m, 1h or 7d; 0 disables
+    /// scheduled and continuous backups
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    every: Option<u32>,
+    /// Also write restore points for `restore --at`, and keep them for this long, such as 7d; 0
+    /// stops writing them
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    continuous: Option<u32>,
+    /// Interval between restore points, from 1s to 5m; initially 10s
+    #[arg(long, value_name = "TIME", value_parser = ttl)]
+    point_every: Option<u32>,
+    #[command(flatten)]
+    keep: KeepArgs,
+    #[command(flatten)]
+    form: OutputArgs,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Schedule {
+    pub(super) async fn run(self, output: &mut Output) -> Result<()> {
+        let client = self.connection.client();
+        let continuous = self.continuous_change(&client).await?;
+
+        let settings = client.get_cluster_settings(GetClusterSettingsRequest {}).await?.settings;
+        let mut schedule = settings.unwrap_or_default().backups.unwrap_or_default();
+        if let Some(every_seconds) = self.every {
+            let KeepArgs { last, hourly, daily, weekly } = self.keep;
+            let changed = BackupSchedule {
+                every_seconds,
+                keep_last: last.unwrap_or(schedule.keep_last),
+                keep_hourly: hourly.unwrap_or(schedule.keep_hourly),
+                keep_daily: daily.unwrap_or(schedule.keep_daily),
+                keep_weekly: weekly.unwrap_or(schedule.keep_weekly),
+            };
+            let settings = client.schedule_backups(changed).await?.settings;
+            schedule = settings.unwrap_or_default().backups.unwrap_or_default();
+        }
+
+        if let Some(request) = continuous
+            && let Err(failure) = client.set_continuous_backup(request).await
+        {
+            if self.every.is_some() {
+                print_message("the schedule was changed, but continuous backup was not");
+            }
+            if failure.is_unimplemented() {
+                let message = "the node runs an earlier release, which has no continuous backup; upgrade it first";
+                return Err(Error::Failed(message.to_owned()));
+            }
+            return Err(failure.into());
+        }
+        self.show(&client, schedule, output).await
+    }
+
+    /// Returns the request for the options of continuous backup, if any is given.
+    async fn continuous_change(
+        &self,
+        client: &Client,
+    ) -> Result<Option<SetContinuousBackupRequest>> {
+        let usage = |message: &str| Err(Error::Usage(message.to_owned()));
+        let mut request = SetContinuousBackupRequest::default();
+        match (self.continuous, self.point_every) {
+            (None, None) => return Ok(None),
+            (Some(0), None) => return Ok(Some(request)),
+            (Some(0), Some(_)) => return usage("--point-every has no effect with --continuous 0"),
+            _ if self.every == Some(0) => {
+                return usage("continuous backup needs scheduled backups, which --every 0 removes");
+            }
+            _ => {}
+        }
+
+        let current = continuous_status(client).await?.settings;
+        let Some(retention) = self.continuous.or(current.map(|it| it.retention_seconds)) else {
+            return usage("--point-every needs continuous backup; add --continuous");
+        };
+        let interval = self.point_every.or(current.map(|it| it.interval_seconds));
+        let interval = interval.unwrap_or(POINT_INTERVAL_SECONDS);
+        // Reject invalid settings before the schedule changes.
+        cluster::ContinuousBackup::validate(retention, interval)
+            .map_err(|why| Error::Usage(why.0))?;
+
+        let settings = request.settings.insert(ContinuousBackup::default());
+        settings.retention_seconds = retention;
+        settings.interval_seconds = interval;
+        Ok(Some(request))
+    }
+
+    async fn show(
+        &self,
+        client: &Client,
+        schedule: BackupSchedule,
+        output: &mut Output,
+    ) -> Result<()> {
+        let kept = [
+            ("last", schedule.keep_last),
+            ("hourly", schedule.keep_hourly),
+            ("daily", schedule.keep_daily),
+            ("weekly", schedule.keep_weekly),
+        ];
+        let mut object =
+            json!({ "everySeconds": schedule.every_seconds, "keep": BTreeMap::from(kept) });
+        if schedule.every_seconds == 0 {
+            return self.form.done(output, "no backups are scheduled", &object);
+        }
+
+        let rules = kept.iter().filter(|(_, number)| *number > 0);
+        let rules: Vec<_> = rules.map(|(rule, number)| format!("{rule} {number}")).collect();
+        let rules = if rules.is_empty() { "all".to_owned() } else { rules.join(", ") };
+        let mut text =
+            format!("a backup every {}; kept: {rules}", age(schedule.every_seconds.into()));
+
+        let status = continuous_status(client).await?;
+        if let Some(settings) = status.settings {
+            object["continuous"] = json!({
+                "retentionSeconds": settings.retention_seconds,
+                "intervalSeconds": settings.interval_seconds,
+                "error": status.archiver_error,
+            });
+            let interval = age(settings.interval_seconds.into());
+            let retention = age(settings.retention_seconds.into());
+            text = format!("{text}; a restore point every {interval}, kept for {retention}");
+        }
+        if !status.archiver_error.is_empty() {
+            print_message(&status.archiver_error);
+        }
+        self.form.done(output, &text, &object)
+    }
+}
