@@ -24,9 +24,9 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::peers::Progress;
 use crate::peers::transport::{Failure, Lane, Receiver, Transport};
 use crate::raft::files::{directory_bytes, remove_files};
-use crate::raft::message::Reply;
+use crate::raft::message::{Reply, Request};
 use crate::raft::process::Process;
-use crate::raft::types::NodeName;
+use crate::raft::types::{GroupId, NodeName};
 use crate::util::fs::sim::SimFileSystem;
 use crate::util::fs::{FileSystem as _, read_file};
 
@@ -59,7 +59,8 @@ pub(super) struct Traffic {
     pub(super) delivered: u64,
     /// Requests or replies that were lost.
     pub(super) lost: u64,
-    /// Forwarded proposals that were applied and acknowledged.
+    /// Forwarded proposals to shards that were applied and acknowledged. The meta group does not
+    /// count, because nodes write events to it in the background.
     pub(super) forwarded: u64,
     /// Snapshots that were installed.
     pub(super) snapshots: u64,
@@ -317,6 +318,9 @@ async fn deliver_all(
                 continue;
             }
         };
+        let is_for_shard = lane == Lane::Callers
+            && Request::decode(&message).is_some_and(|(to, _)| to.group != GroupId::META);
+
         // A paused node blocks the channel, like a socket that is not being read.
         let process = &endpoint.process;
         process.run(async {}).await;
@@ -336,9 +340,7 @@ async fn deliver_all(
             network.trace(to, from, Instant::now(), &reply);
             match network.reply_fate(to, from, incarnation) {
                 Ok(true) => {
-                    if lane == Lane::Callers
-                        && matches!(Reply::decode(&reply), Some(Reply::Applied(..)))
-                    {
+                    if is_for_shard && matches!(Reply::decode(&reply), Some(Reply::Applied(..))) {
                         network.state.lock().traffic.forwarded += 1;
                     }
                     let _ = answer.send(Ok(reply));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, advance, sleep, sleep_until};
 
 use super::access;
 use super::cluster::{Cluster, Shape};
@@ -96,7 +96,9 @@ fn restart_of_all_nodes_resumes_a_postponement_at_its_last_checkpoint() {
             .change(|state| state.postpone_split(3_600))
             .await
             .expect("allowed");
-        sleep(Duration::from_mins(11)).await;
+        sleep(Duration::from_secs(1)).await;
+        advance(Duration::from_mins(11)).await;
+        sleep(PATIENCE).await;
 
         for index in 0..4 {
             cluster.crash(index, true);
