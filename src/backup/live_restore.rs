@@ -288,7 +288,7 @@ impl LiveRestore {
         // Earlier releases have no events, and only admins may record one.
         if let Err(failure) = client.record_restore(request).await
             && !failure.is_unimplemented()
-            && failure.code != tonic::Code::PermissionDenied
+            && failure.reason != Reason::NotAllowed.as_str()
         {
             self.progress.warn(&format!("the restore is missing from `kvstore events`: {failure}"));
         }

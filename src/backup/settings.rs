@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{ClusterState, RetentionPolicy};
+use crate::error::Reason;
 use crate::net::{Client, Failure};
 use crate::proto::admin::{
     BackupSchedule, ClusterSettings, ContinuousBackup, GetClusterSettingsRequest,
@@ -35,7 +36,7 @@ pub(crate) async fn continuous_status(
     match client.get_continuous_backup(request).await {
         // Users who may only observe can read the schedule, but not this.
         Err(failure)
-            if failure.is_unimplemented() || failure.code == tonic::Code::PermissionDenied =>
+            if failure.is_unimplemented() || failure.reason == Reason::NotAllowed.as_str() =>
         {
             Ok(GetContinuousBackupResponse::default())
         }

@@ -10,6 +10,7 @@ use super::admin::{InspectArgs, row};
 use super::args::ttl;
 use super::error::{Error, Result};
 use super::output::{Output, print_message, visible};
+use crate::backup::points::format_time;
 use crate::node::events::EventKind;
 use crate::proto::admin::{ClusterEvent, ListEventsRequest};
 use crate::util::time::{Clock as _, SystemClock};
@@ -77,14 +78,8 @@ impl Events {
     }
 }
 
-/// Formats milliseconds since the Unix epoch as in RFC 3339: `2026-12-28T09:41:00.120Z`.
-pub(super) fn utc_time(millis: u64) -> String {
-    let time = i64::try_from(millis).ok().and_then(|it| jiff::Timestamp::from_millisecond(it).ok());
-    time.map_or_else(|| format!("{millis}ms"), |time| format!("{time:.3}"))
-}
-
 fn to_row(event: &ClusterEvent) -> Vec<String> {
-    let time = utc_time(event.time_ms);
+    let time = format_time(event.time_ms);
     let user = if event.user.is_empty() { "-" } else { &event.user };
     let cells = [&time, &event.kind, &event.node, user, &event.text];
     cells.iter().map(|cell| visible(cell, false).into_owned()).collect()
@@ -92,7 +87,7 @@ fn to_row(event: &ClusterEvent) -> Vec<String> {
 
 fn to_json(event: &ClusterEvent) -> Value {
     json!({
-        "time": utc_time(event.time_ms),
+        "time": format_time(event.time_ms),
         "timeMs": event.time_ms,
         "kind": event.kind,
         "node": event.node,

@@ -10,10 +10,10 @@ use tokio::time::{Instant, sleep};
 use super::admin::{InspectArgs, cluster_health, mark_estimate};
 use super::args::seconds;
 use super::error::{Error, Result};
-use super::events::utc_time;
 use super::output::{Output, is_confirmed, print_message, size, to_count};
 use crate::api::SPLITTING;
 use crate::backup::key_group_rule;
+use crate::backup::points::format_time;
 use crate::cluster::{KeyGroups, ShardLayout};
 use crate::net::Client;
 use crate::proto::admin::{
@@ -120,7 +120,7 @@ impl SplitArgs {
         request.seconds = seconds;
         let until_ms = client.postpone_split(request).await?.until_ms;
 
-        let until = (until_ms > 0).then(|| utc_time(until_ms));
+        let until = (until_ms > 0).then(|| format_time(until_ms));
         let text = match &until {
             Some(until) => format!("the cluster does not split automatically before {until}"),
             None => "the automatic split is not postponed".to_owned(),

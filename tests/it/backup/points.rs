@@ -160,6 +160,8 @@ async fn deleted_prefix_is_restored_exactly_and_into_an_empty_cluster() {
     let (_, warnings) = warned(archived.backup(&empty, "restore", &format!("--at {time}")));
     assert!(warnings.contains("no request ids"), "{warnings}");
     assert_eq!(users(&empty), before);
+    let events = cli(&empty, "events --kind restore").done();
+    assert!(events.contains("the restore of a backup ended"), "{events}");
 
     let request = GetContinuousBackupRequest::default();
     let status =
