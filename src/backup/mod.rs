@@ -83,6 +83,9 @@ pub use self::live_restore::{ConflictPolicy, PrefixRestore, restore_part};
 pub(crate) use self::live_restore::{LiveRestore, RestorePlan};
 pub use self::load::{LoadRow, RestoreProgress};
 pub use self::manifest::BackupManifest;
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub use self::points::fuzzing;
 pub(crate) use self::prepared::read_manifest;
 pub use self::prepared::{
     BackupListing, CorruptFile, VerifiedBackup, VerifyReport, check, list, newest,

@@ -19,6 +19,8 @@
 
 mod archiver;
 mod format;
+#[cfg(any(test, feature = "testing"))]
+pub mod fuzzing;
 mod index;
 mod overlay;
 #[cfg(test)]

@@ -9,6 +9,7 @@ use super::*;
 use crate::command::TxnId;
 use crate::router::fuzzing::{read_request, read_response};
 use crate::shard::ViewInfo;
+use crate::shard::export::ExportRequest;
 use crate::util::time::Timestamp;
 
 fn keys() -> impl Strategy<Value = Key> {
@@ -174,6 +175,7 @@ proptest! {
             Step::Decide(vec![(TxnId(1 << 100), true), (TxnId(0), false)]),
             Step::Page { query, limits: PageLimits { items: limits.0, bytes: limits.1 } },
             Step::End { after_ms: millis },
+            Step::Export(ExportRequest::Changes { number: millis, skip: limits.0 }),
         ];
         let id = Uuid::from_u128(limits.1 as u128);
         let steps = steps.map(|step| (ReadRequest::Snapshot { id, step }, shards.clone()));

@@ -7,7 +7,7 @@ use kvstore::proto::v1::put_request;
 use tonic::transport::Channel;
 
 use crate::support::cli::kvstore;
-use crate::support::node::{TestNode, get, put, text};
+use crate::support::node::{TestNode, eventually, get, put, text};
 
 /// Settings for a restore target with more shards than the source.
 pub(super) const SPLIT: [&str; 2] =
@@ -34,6 +34,12 @@ async fn fill(node: &TestNode) {
         .delete(kvstore::proto::v1::DeleteRequest { key: "k/007".into(), ..Default::default() })
         .await
         .expect("deleted");
+
+    // A restore would otherwise warn about this key, depending on the machine's speed.
+    eventually("the key expires", || async {
+        node.client().await.get(get("t/short")).await.is_err()
+    })
+    .await;
 }
 
 fn files(directory: &Path) -> Vec<PathBuf> {
@@ -59,7 +65,7 @@ async fn backup_restores_into_a_cluster_with_a_different_shard_count() {
             kvstore(&node, &["backup", "create", directory, "--name", name, "-o", "json"], b"")
         };
         let first = create("one").json();
-        assert!(first["keys"].as_u64() >= Some(301) && first["consistent"] == true, "{first}");
+        assert!(first["keys"] == 301 && first["consistent"] == true, "{first}");
         let second = create("two").json();
         if engine == "lsm" {
             let (new, all) = (second["newBytes"].as_u64(), second["bytes"].as_u64());
@@ -80,14 +86,7 @@ async fn backup_restores_into_a_cluster_with_a_different_shard_count() {
         let restore = |more: &[&str]| {
             kvstore(&target, &[&["backup", "restore", directory][..], more].concat(), b"")
         };
-        // There is a warning if the backup has the key with the short TTL.
-        let restored = restore(&[]);
-        assert!(restored.out.starts_with(b"two: restored 30"), "{}", restored.err);
-        assert!(
-            restored.err.lines().all(|line| line.contains("revives 1 key")),
-            "{}",
-            restored.err
-        );
+        assert_eq!(restore(&[]).done(), "two: restored 301 keys\n");
         let mut client = target.client().await;
         for key in ["k/000", "k/299", "raw", "t/long"] {
             // Read the copy first, because both TTLs count down between the reads.
@@ -267,7 +266,7 @@ async fn scheduled_backups_run_and_report_failures() {
     assert!(said.contains("kept: last 2"), "{said}");
     until(&node, |status| status["backupSeconds"].as_f64() > Some(0.0)).await;
     let listed = kvstore(&node, &["backup", "list", &directory, "-o", "json"], b"").json();
-    assert!(listed["keys"].as_u64() >= Some(301), "{listed}");
+    assert!(listed["keys"] == 301, "{listed}");
 
     for (options, kept) in [
         ("--every 6d", "last 2"),

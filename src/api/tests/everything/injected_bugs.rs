@@ -41,26 +41,26 @@ fn assert_found_by(bug: Bug, run: impl Fn(u64) -> Report, known_seed: u64, sympt
 #[test]
 #[ignore = "long"]
 fn batch_before_the_version_is_loaded_is_found() {
-    assert_found(Bug::VersionNotLoaded, Full, 1, &["INVALID_REQUEST_ID", "retry/", "is torn"]);
+    assert_found(Bug::VersionNotLoaded, Full, 2, &["INVALID_REQUEST_ID", "retry/", "is torn"]);
 }
 
 #[test]
 #[ignore = "long"]
 fn torn_batch_at_the_split_is_found() {
-    assert_found(Bug::TornBatchAtSplit, UntilSplit, 1, &["is torn"]);
+    assert_found(Bug::TornBatchAtSplit, UntilSplit, 7, &["is torn"]);
 }
 
 #[test]
 #[ignore = "long"]
 fn torn_snapshot_at_the_split_is_found() {
-    assert_found(Bug::TornSnapshotAtSplit, UntilSplit, 5, &["in a BatchGet"]);
+    assert_found(Bug::TornSnapshotAtSplit, UntilSplit, 19, &["in a BatchGet"]);
 }
 
 #[test]
 #[ignore = "long"]
 fn read_that_ignores_later_locks_is_found() {
     let run = |seed| run_with(seed, Full, workloads::of_causality);
-    assert_found_by(Bug::IgnoredLaterLocks, run, 0, &["ahead of its twin"]);
+    assert_found_by(Bug::IgnoredLaterLocks, run, 5, &["ahead of its twin"]);
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn rejected_batch_retry_after_the_split_is_found() {
 #[test]
 #[ignore = "long"]
 fn key_that_reappears_after_the_split_is_found() {
-    assert_found(Bug::RelativeExpiryAtSplit, UntilSplit, 22, &["reappeared"]);
+    assert_found(Bug::RelativeExpiryAtSplit, UntilSplit, 25, &["reappeared"]);
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn clock_correction_that_counts_as_downtime_is_found() {
 #[ignore = "long"]
 fn outdated_guess_of_the_time_is_found() {
     let run = |seed| run_with(seed, WrongClocks, Vec::new);
-    assert_found_by(Bug::OutdatedGuess, run, 0, &["expire early"]);
+    assert_found_by(Bug::OutdatedGuess, run, 3, &["expire early"]);
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn request_ids_lost_in_a_restore_are_found() {
 #[test]
 #[ignore = "long"]
 fn lease_that_ends_despite_renewals_is_found() {
-    assert_found_by(Bug::IgnoredRenewal, run_leases, 4, &["ended early"]);
+    assert_found_by(Bug::IgnoredRenewal, run_leases, 6, &["ended early"]);
 }
 
 #[test]
