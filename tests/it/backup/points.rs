@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kvstore::proto::admin::GetContinuousBackupRequest;
 use kvstore::proto::admin::maintenance_service_client::MaintenanceServiceClient;
+use kvstore::proto::admin::{GetContinuousBackupRequest, ListBackupsRequest};
 use kvstore::util::time::{Clock as _, SystemClock};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -208,6 +208,11 @@ async fn prune_keeps_the_bases_of_points_until_the_points_are_removed() {
     let archived = Archived::start().await;
     let node = &archived.node;
     cli(node, "backup schedule --every 0").done();
+    eventually("no backup is running", || async {
+        let page = node.admin().await.list_backups(ListBackupsRequest::default()).await;
+        page.expect("a page").into_inner().running.is_none()
+    })
+    .await;
     archived.backup(node, "create", "--name manual").done();
 
     warned(archived.backup(node, "prune", "--keep-last 1"));
@@ -289,9 +294,11 @@ async fn restore_reports_revived_keys_and_can_count_the_age_of_the_backup() {
 
     // Repeat until a backup is fast enough to contain the short-lived key.
     eventually("a backup has the key", || async {
-        cli(&node, "put code/short 2 --ttl 2").done();
+        cli(&node, "put code/short 2 --ttl 6").done();
         cli(&node, &format!("backup create {target}")).done();
-        cli(&node, "get code/short").code == 0
+        json_lines(&cli(&node, "scan --prefix code/short").done())
+            .iter()
+            .any(|it| it["ttl"].as_u64() > Some(1))
     })
     .await;
     eventually("the key expires", || async { cli(&node, "get code/short").code == 3 }).await;
