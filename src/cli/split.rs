@@ -118,7 +118,13 @@ impl SplitArgs {
     async fn postpone(&self, client: &Client, seconds: u32, output: &mut Output) -> Result<()> {
         let mut request = PostponeSplitRequest::default();
         request.seconds = seconds;
-        let until_ms = client.postpone_split(request).await?.until_ms;
+        let until_ms = match client.postpone_split(request).await {
+            Err(failure) if failure.is_unimplemented() => {
+                let message = "the node runs an earlier release, which cannot postpone the split; upgrade it, or restart a node with kvstore.hash-ring.split: manual";
+                return Err(Error::Failed(message.to_owned()));
+            }
+            response => response?.until_ms,
+        };
 
         let until = (until_ms > 0).then(|| format_time(until_ms));
         let text = match &until {
