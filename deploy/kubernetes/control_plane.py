@@ -57,8 +57,22 @@ class ControlPlane:
         }
 
     def start(self) -> None:
-        client_port, peer_port, api_port = free_ports(3)
+        client_port, peer_port = free_ports(2)
         etcd, peer = f"http://127.0.0.1:{client_port}", f"http://127.0.0.1:{peer_port}"
+        self.spawn(
+            "etcd", "--data-dir=etcd", "--unsafe-no-fsync", f"--listen-client-urls={etcd}", f"--advertise-client-urls={etcd}",
+            f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}", f"--initial-cluster=default={peer}",
+        )
+        self.start_api_server(etcd)
+        self.spawn(
+            "kube-controller-manager", "--kubeconfig=kubeconfig", "--secure-port=0", "--leader-elect=false",
+            "--controllers=statefulset,garbagecollector,pvc-protection,serviceaccount,horizontalpodautoscaling",
+            "--horizontal-pod-autoscaler-sync-period=500ms",
+        )
+
+    def start_api_server(self, etcd_servers: str, *flags: str) -> None:
+        """Starts kube-apiserver, points kubectl at it, and waits until it is ready. tests/etcd/programs also calls this."""
+        [api_port] = free_ports(1)
         token = secrets.token_hex(16)
         (self.directory / "tokens.csv").write_text(f"{token},admin,admin,system:masters\n")
         self.shell(f"""
@@ -69,21 +83,12 @@ class ControlPlane:
             kubectl config use-context test
         """)
         self.spawn(
-            "etcd", "--data-dir=etcd", "--unsafe-no-fsync", f"--listen-client-urls={etcd}", f"--advertise-client-urls={etcd}",
-            f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}", f"--initial-cluster=default={peer}",
-        )
-        self.spawn(
-            "kube-apiserver", f"--etcd-servers={etcd}", "--bind-address=127.0.0.1", f"--secure-port={api_port}",
+            "kube-apiserver", f"--etcd-servers={etcd_servers}", "--bind-address=127.0.0.1", f"--secure-port={api_port}",
             "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.0.0.0/24",
             "--cert-dir=certs", "--token-auth-file=tokens.csv", "--authorization-mode=RBAC", "--service-account-issuer=test",
-            "--service-account-key-file=accounts.key", "--service-account-signing-key-file=accounts.key",
+            "--service-account-key-file=accounts.key", "--service-account-signing-key-file=accounts.key", *flags,
         )
         wait_until("kube-apiserver is ready", self.is_ready)
-        self.spawn(
-            "kube-controller-manager", "--kubeconfig=kubeconfig", "--secure-port=0", "--leader-elect=false",
-            "--controllers=statefulset,garbagecollector,pvc-protection,serviceaccount,horizontalpodautoscaling",
-            "--horizontal-pod-autoscaler-sync-period=500ms",
-        )
 
     def spawn(self, name: str, *arguments: str) -> None:
         with open(self.directory / f"{name}.log", "wb") as log:
@@ -113,6 +118,7 @@ class ControlPlane:
         for process in reversed(self.processes.values()):
             process.kill()
             process.wait()
+        self.processes.clear()
 
 
 class Namespace:
