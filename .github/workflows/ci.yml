@@ -22,10 +22,12 @@ jobs:
       fail-fast: false
       matrix:
         groups:
-          - lint test
-          - long simulations clippy
+          - lint test simulations clippy
+          - long
           - compat clients console
-          - docs deploy faults
+          - docs deploy faults etcd
+          - exhaustive
+          - packages
           - archive
     # scripts/install needs Debian, and the tests mount file systems and start containers.
     container:
