@@ -189,7 +189,7 @@ func (g *generator) comparison() *pb.Compare {
 func (g *generator) txnRequest() *pb.TxnRequest {
 	for {
 		request := g.nestedTxn(3)
-		if !hasUncheckedOverlap(request.Success) && !hasUncheckedOverlap(request.Failure) {
+		if !mayCrashEtcd(request.Success) && !mayCrashEtcd(request.Failure) {
 			return request
 		}
 	}
@@ -232,30 +232,22 @@ func txnOp(request *pb.TxnRequest) *pb.RequestOp {
 	return &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: request}}
 }
 
-// hasUncheckedOverlap reports whether a branch may put and delete one key in a way that etcd fails to reject. etcd's check
-// misses open-ended deletes and some deletes in nested transactions, and etcd panics if such a put has ignore_value.
-func hasUncheckedOverlap(branch []*pb.RequestOp) bool {
-	var puts [][]byte
+// mayCrashEtcd reports whether a branch may delete a key and then put it with ignore_value or ignore_lease. etcd's check
+// for duplicate keys misses open-ended deletes, and etcd panics when such a put finds no key.
+func mayCrashEtcd(branch []*pb.RequestOp) bool {
 	var deletes []*pb.DeleteRangeRequest
-	var collect func(operations []*pb.RequestOp, nested bool)
-	collect = func(operations []*pb.RequestOp, nested bool) {
-		for _, operation := range operations {
-			if put := operation.GetRequestPut(); put != nil {
-				puts = append(puts, put.Key)
-			}
-			if del := operation.GetRequestDeleteRange(); del != nil && (nested || bytes.Equal(del.RangeEnd, everything)) {
-				deletes = append(deletes, del)
-			}
-			if txn := operation.GetRequestTxn(); txn != nil {
-				collect(slices.Concat(txn.Success, txn.Failure), true)
-			}
+	var visit func(operation *pb.RequestOp) bool
+	visit = func(operation *pb.RequestOp) bool {
+		if del := operation.GetRequestDeleteRange(); del != nil {
+			deletes = append(deletes, del)
 		}
+		if put := operation.GetRequestPut(); put.GetIgnoreValue() || put.GetIgnoreLease() {
+			return slices.ContainsFunc(deletes, func(del *pb.DeleteRangeRequest) bool { return contains(del.Key, del.RangeEnd, put.Key) })
+		}
+		txn := operation.GetRequestTxn()
+		return slices.ContainsFunc(slices.Concat(txn.GetSuccess(), txn.GetFailure()), visit)
 	}
-	collect(branch, false)
-
-	return slices.ContainsFunc(deletes, func(del *pb.DeleteRangeRequest) bool {
-		return slices.ContainsFunc(puts, func(key []byte) bool { return contains(del.Key, del.RangeEnd, key) })
-	})
+	return slices.ContainsFunc(branch, visit)
 }
 
 func contains(start, end, key []byte) bool {

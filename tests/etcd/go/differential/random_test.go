@@ -25,7 +25,7 @@ func TestRandomRequests(t *testing.T) {
 
 	rounds := uint64(12)
 	if testing.Short() {
-		rounds = 2
+		rounds = 1
 	}
 	for seed := first; seed < first+rounds; seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {

@@ -248,4 +248,26 @@ func check(t *testing.T, workload traffic.Traffic, reports []report.ClientReport
 		}
 	}
 	t.Logf("validated %d revisions, %d requests (%d failed) and %d events", len(history), requests, failures, events)
+
+	// A validation that accepts a watch with a gap would prove nothing.
+	dropWatchResponse(t, reports)
+	result = validate.ValidateAndReturnVisualize(zap.NewNop(), config, reports, persisted, validationTimeout)
+	if result.Watch.Status != validate.Failure {
+		t.Errorf("the validation of a watch with a gap returned %q", result.Watch)
+	}
+}
+
+// dropWatchResponse removes the events of one response that later events follow.
+func dropWatchResponse(t *testing.T, reports []report.ClientReport) {
+	for _, client := range reports {
+		for _, watch := range client.Watch {
+			for i := 1; i < len(watch.Responses) && watch.Request.Revision > 0; i++ {
+				if len(watch.Responses[i-1].Events) > 0 && len(watch.Responses[i].Events) > 0 {
+					watch.Responses[i-1].Events = nil
+					return
+				}
+			}
+		}
+	}
+	t.Fatal("no watch received two consecutive responses with events")
 }
