@@ -7,6 +7,7 @@ lint:
     - STANDARD
     - COMMENTS
   ignore:
+    - proto/etcd # etcd determines these names.
     - proto/google
 breaking:
   use:

@@ -1,13 +1,15 @@
 //! Compiles the parts of the top-level `proto/` that only a node needs: the private protocols
-//! (tonic), the REST router and OpenAPI document (rest_over_grpc), and the descriptor set for
-//! reflection. `kvstore-client` generates the public messages and services.
+//! and the etcd API (tonic), the REST router and OpenAPI document (rest_over_grpc), and the descriptor
+//! sets for reflection. `kvstore-client` generates the public messages and services.
 
 use std::error::Error;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 #[path = "../../clients/rust/build/default_methods.rs"]
 mod default_methods;
+#[path = "build/etcd_schema.rs"]
+mod etcd_schema;
 #[path = "build/openapi.rs"]
 mod openapi;
 #[path = "build/routes.rs"]
@@ -28,6 +30,9 @@ const PRIVATE: [(&str, &str); 2] = [
     ("kvstore/raft/v1/raft.proto", "crate::proto::peer_codec::PeerCodec"),
     ("opentelemetry/proto/collector/trace/v1/trace_service.proto", "tonic_prost::ProstCodec"),
 ];
+
+/// The etcd v3 API.
+const ETCD: [&str; 3] = ["etcd/rpc.proto", "etcd/lock.proto", "etcd/election.proto"];
 
 /// The body of a default method in a REST trait.
 const UNIMPLEMENTED: &str = r#"
@@ -54,6 +59,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         builder.compile_fds(private.file_descriptor_set())?;
     }
 
+    generate_etcd(&out_dir)?;
+
     let options = rest_over_grpc::build::DescriptorOptions::new();
     let info = rest_over_grpc::build::OpenApiInfo::new("kvstore", "v1");
     let mut generator = rest_over_grpc::build::Generator::builder()
@@ -70,5 +77,20 @@ fn main() -> Result<(), Box<dyn Error>> {
     let generated = generated.into_iter().collect::<Result<Vec<_>, _>>()?;
     let document = openapi::complete(&generated, &compiler.file_descriptor_set())?;
     fs::write(out_dir.join("openapi.json"), document)?;
+    Ok(())
+}
+
+/// Generates the messages and services of the etcd API.
+fn generate_etcd(out_dir: &Path) -> Result<(), Box<dyn Error>> {
+    let mut compiler = protox::Compiler::new([PROTO])?;
+    compiler.include_imports(true).include_source_info(true).open_files(ETCD)?;
+    let descriptors = compiler.encode_file_descriptor_set();
+    fs::write(out_dir.join("etcd_descriptors.bin"), &descriptors)?;
+    fs::write(out_dir.join("etcd_schema.rs"), etcd_schema::generate(&compiler.descriptor_pool()))?;
+
+    tonic_prost_build::configure()
+        .bytes(".")
+        .codec_path("crate::proto::codec::PublicCodec")
+        .compile_fds(compiler.file_descriptor_set())?;
     Ok(())
 }

@@ -59,7 +59,9 @@ impl Client {
     pub async fn put(&mut self, key: String, value: Bytes) -> Result<(), Status> {
         match self {
             Self::Etcd(client) => {
-                client.put(etcd::PutRequest { key: key.into(), value }).await?;
+                client
+                    .put(etcd::PutRequest { key: key.into(), value, ..Default::default() })
+                    .await?;
             }
             Self::Kvstore(client) => {
                 let content = Some(kvstore::put_request::Content::Value(text(value)?));
@@ -78,11 +80,11 @@ impl Client {
         match self {
             Self::Etcd(client) => {
                 let operation = |(key, value): (String, Bytes)| {
-                    let put = etcd::PutRequest { key: key.into(), value };
+                    let put = etcd::PutRequest { key: key.into(), value, ..Default::default() };
                     etcd::RequestOp { request: Some(etcd::request_op::Request::RequestPut(put)) }
                 };
                 let success = pairs.into_iter().map(operation).collect();
-                let request = etcd::TxnRequest { compare: Vec::new(), success };
+                let request = etcd::TxnRequest { success, ..Default::default() };
                 let done = client.txn(request).await?.into_inner();
                 done.succeeded.then_some(()).ok_or_else(|| Status::aborted("nothing was stored"))
             }
@@ -106,13 +108,19 @@ impl Client {
         let succeeded = match self {
             Self::Etcd(client) => {
                 let operation = |(key, value): (String, Bytes)| {
-                    let put = etcd::PutRequest { key: key.into(), value };
+                    let put = etcd::PutRequest { key: key.into(), value, ..Default::default() };
                     etcd::RequestOp { request: Some(etcd::request_op::Request::RequestPut(put)) }
                 };
-                let compare =
-                    etcd::Compare { result: 1, target: 1, key: there.into(), create_revision: 0 };
+                let compare = etcd::Compare {
+                    result: etcd::compare::CompareResult::Greater.into(),
+                    target: etcd::compare::CompareTarget::Create.into(),
+                    key: there.into(),
+                    target_union: Some(etcd::compare::TargetUnion::CreateRevision(0)),
+                    range_end: Bytes::new(),
+                };
                 let success = pairs.map(operation).to_vec();
-                let request = etcd::TxnRequest { compare: vec![compare], success };
+                let request =
+                    etcd::TxnRequest { compare: vec![compare], success, failure: Vec::new() };
                 client.txn(request).await?.into_inner().succeeded
             }
             Self::Kvstore(client) => {

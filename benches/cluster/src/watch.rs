@@ -95,6 +95,7 @@ impl Events {
                 let create = etcd::WatchCreateRequest {
                     key: key.to_owned().into(),
                     range_end: end.to_owned().into(),
+                    ..Default::default()
                 };
                 let union = etcd::watch_request::RequestUnion::CreateRequest(create);
                 let request = etcd::WatchRequest { request_union: Some(union) };

@@ -6,6 +6,8 @@
 //! by those paths. Other code uses the short names [`v1`], [`admin`], [`raft`] and [`otlp`].
 
 #[doc(hidden)]
+pub mod etcd_schema;
+#[doc(hidden)]
 pub mod peer_codec;
 #[doc(hidden)]
 pub mod routes;
@@ -55,6 +57,36 @@ mod kvstore {
 )]
 pub mod otlp {
     include!(concat!(env!("OUT_DIR"), "/opentelemetry.proto.collector.trace.v1.rs"));
+}
+
+/// The etcd v3 API, which a cluster in etcd mode serves. Programs should use one of etcd's clients.
+#[doc(hidden)]
+#[allow(
+    missing_docs,
+    unreachable_pub,
+    clippy::all,
+    clippy::pedantic,
+    clippy::allow_attributes_without_reason,
+    clippy::unwrap_used,
+    reason = "generated code"
+)]
+pub mod etcd {
+    pub mod etcdserverpb {
+        include!(concat!(env!("OUT_DIR"), "/etcdserverpb.rs"));
+    }
+    pub mod mvccpb {
+        include!(concat!(env!("OUT_DIR"), "/mvccpb.rs"));
+    }
+    pub mod v3electionpb {
+        include!(concat!(env!("OUT_DIR"), "/v3electionpb.rs"));
+    }
+    pub mod v3lockpb {
+        include!(concat!(env!("OUT_DIR"), "/v3lockpb.rs"));
+    }
+
+    /// The encoded descriptors of these packages, for gRPC reflection.
+    pub const DESCRIPTORS: &[u8] =
+        include_bytes!(concat!(env!("OUT_DIR"), "/etcd_descriptors.bin"));
 }
 
 /// A REST router over the annotated methods, for programs that implement the services themselves.

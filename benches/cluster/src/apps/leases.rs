@@ -24,7 +24,7 @@ const TTL_SECONDS: u32 = 3_600;
 pub(super) async fn grant(system: System, node: Channel) -> Outcome<u64> {
     Ok(match system {
         System::Etcd => {
-            let request = etcd::LeaseGrantRequest { ttl: TTL_SECONDS.into() };
+            let request = etcd::LeaseGrantRequest { ttl: TTL_SECONDS.into(), id: 0 };
             LeaseClient::new(node).lease_grant(request).await?.into_inner().id.cast_unsigned()
         }
         System::Kvstore => {
