@@ -19,6 +19,7 @@
 mod batch;
 mod cover;
 mod delete_range;
+mod etcd;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -53,6 +54,7 @@ use tokio::time::{Instant, timeout_at};
 pub(crate) use self::batch::{Atomicity, Batch};
 use self::cover::CoverCache;
 pub(crate) use self::delete_range::DeleteCommands;
+pub(crate) use self::etcd::{EtcdFailure, EtcdResult, RangeReader, RevisionBounds};
 use self::leases::shares::CensusCache;
 pub(crate) use self::leases::shares::LeaseLimit;
 pub(crate) use self::merge::{ReadItem, ReadPage};
@@ -68,7 +70,10 @@ use self::snapshot::Snapshots;
 pub(crate) use self::statistics::ClusterCounts;
 use self::txn::Transactions;
 use self::watch::Hub;
-pub(crate) use self::watch::{BatchKey, ChangeBatch, WatchMessage, WatchUpdate};
+pub(crate) use self::watch::{
+    BatchKey, ChangeBatch, EventBatch, WatchId, WatchMessage, WatchOptions, WatchSet,
+    WatchSetUpdate, WatchUpdate, is_transient,
+};
 pub use self::watch::{Filter, Start, Watcher};
 use crate::budget::Account;
 use crate::cluster::{key_hash, slice_of};
@@ -351,8 +356,9 @@ pub(crate) fn rejection_error(outcome: Outcome, id: Option<&RequestId>) -> Error
             );
             Error::new(Reason::InvalidRequestId, message)
         }
-        other => {
-            Error::new(Reason::Internal, format!("unexpected outcome from the shard: {other:?}"))
-        }
+        other => match other.into_etcd().map(|outcome| outcome.result) {
+            Ok(Err(error)) => Error::new(Reason::FailedPrecondition, error.to_string()),
+            other => Error::new(Reason::Internal, format!("unexpected outcome from the shard: {other:?}")),
+        },
     }
 }

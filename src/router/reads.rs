@@ -473,6 +473,12 @@ impl Router {
                 }
                 Ok(ReadResult::Leases(report))
             }
+            ReadRequest::Etcd(read) => {
+                let outcomes = handles
+                    .iter()
+                    .map(|(id, handle)| self.shard_of_id(*id)?.read_etcd(handle, read));
+                outcomes.collect::<Result<_>>().map(ReadResult::Etcd)
+            }
             ReadRequest::Decisions(ids) => {
                 let told = handles.iter().map(|(id, handle)| decisions_of(*id, handle, ids));
                 told.collect::<Result<_>>().map(ReadResult::Decisions)
@@ -532,6 +538,7 @@ impl ReadRequest {
                 ids.len() <= SHORT_MAX
             }
             Self::Figures | Self::Counts | Self::Leases(_) => false,
+            Self::Etcd(read) => !read.may_scan(),
             // A watcher that is catching up reads old changes, which may be on disk.
             Self::Changes { from: Some(from), .. } => {
                 next_changes.all(|next| next.saturating_sub(*from) <= SHORT_MAX as u64)
@@ -551,6 +558,7 @@ impl ReadRequest {
             Self::Counts => ReadResult::Counts(Vec::new()),
             Self::Changes { .. } => ReadResult::Changes(Vec::new()),
             Self::Leases(_) => ReadResult::Leases(LeaseReport::default()),
+            Self::Etcd(_) => ReadResult::Etcd(Vec::new()),
             Self::Decisions(_) => ReadResult::Decisions(Vec::new()),
             Self::Snapshot { .. } => ReadResult::Taken(Vec::new()),
         }

@@ -16,6 +16,7 @@
 //! | selection | number of tests (varint), each: pointer (slice), comparison (1), operand (slice); number of fields (varint), each a slice; delimiter (slice), its search offset (varint), is a count (1), maximum rows to examine (varint) |
 //! | changes | first sequence number (varint, 0: only return the next sequence number), maximum bytes (varint) |
 //! | decisions | number of transactions (varint), each an id (16) |
+//! | etcd mode (kind `10`) | see `command/etcd/encoding.rs` |
 //! | snapshot step | see `snapshots.rs` |
 //!
 //! # Response
@@ -33,6 +34,7 @@
 //! | changes | shard, next sequence number (varint, 0: no change log), first sequence number returned (varint, 0: not retained), number of rows (varint), each a slice |
 //! | decisions | see `locks.rs` |
 //! | leases (kind `8`) | see `leases.rs` |
+//! | etcd mode (kind `10`) | see `command/etcd/encoding.rs` |
 //! | views, and export pages (kind `9`) | see `snapshots.rs` |
 //! | value | kind (1): `0` omitted, `1` JSON text, `2` raw, plus 128 if the key has a lease; the lease (varint), if any; bytes (slice), unless omitted |
 //!
@@ -62,6 +64,7 @@ use super::merge::{ReadItem, ReadPage};
 use super::query::{PageLimits, Query};
 use super::selection::Selection;
 use crate::cluster::NodeName;
+use crate::command::etcd::{EtcdOutcome, EtcdRead};
 use crate::command::fields::{read_bool, read_count, read_key, read_many, read_text};
 use crate::error::{Error, Reason, Result};
 use crate::raft::ask::AskKind;
@@ -83,6 +86,7 @@ const SNAPSHOT: u8 = 6;
 const COUNTS: u8 = 7;
 const LEASES: u8 = 8;
 const EXPORTED: u8 = 9;
+const ETCD: u8 = 10;
 
 /// Flag in the kind byte of a response that lists locks.
 const WITH_LOCKS: u8 = 0x80;
@@ -120,6 +124,7 @@ impl RemoteRead<&ReadRequest> {
             ReadRequest::Changes { .. } => CHANGES,
             ReadRequest::Decisions(_) => DECISIONS,
             ReadRequest::Leases(_) => LEASES,
+            ReadRequest::Etcd(_) => ETCD,
             ReadRequest::Snapshot { .. } => SNAPSHOT,
         };
         let freshness = match self.freshness {
@@ -158,6 +163,10 @@ impl RemoteRead<&ReadRequest> {
             ReadRequest::Leases(query) => {
                 put_shards(&mut buffer, &self.shards);
                 leases::put_query(&mut buffer, query);
+            }
+            ReadRequest::Etcd(read) => {
+                put_shards(&mut buffer, &self.shards);
+                read.put(&mut buffer);
             }
             ReadRequest::Decisions(ids) => {
                 put_shards(&mut buffer, &self.shards);
@@ -215,6 +224,10 @@ impl RemoteRead<ReadRequest> {
                 let shards = read_shards(&mut cursor)?;
                 (ReadRequest::Leases(leases::read_query(&mut cursor)?), shards)
             }
+            ETCD => {
+                let shards = read_shards(&mut cursor)?;
+                (ReadRequest::Etcd(EtcdRead::read(&mut cursor)?), shards)
+            }
             DECISIONS => {
                 let shards = read_shards(&mut cursor)?;
                 (ReadRequest::Decisions(read_ids(&mut cursor)?), shards)
@@ -249,6 +262,7 @@ pub(super) fn encode_response(answer: &Result<ReadResponse>) -> Bytes {
                 ReadResult::Changes(_) => CHANGES,
                 ReadResult::Decisions(_) => DECISIONS,
                 ReadResult::Leases(_) => LEASES,
+                ReadResult::Etcd(_) => ETCD,
                 ReadResult::Taken(_) => SNAPSHOT,
                 ReadResult::Exported(_) => EXPORTED,
             };
@@ -344,6 +358,12 @@ fn put_result(buffer: &mut Vec<u8>, result: &ReadResult) {
             }
         }
         ReadResult::Leases(report) => leases::put_report(buffer, report),
+        ReadResult::Etcd(outcomes) => {
+            put_count(buffer, outcomes.len());
+            for outcome in outcomes {
+                outcome.put(buffer);
+            }
+        }
         ReadResult::Decisions(decisions) => put_decisions(buffer, decisions),
         ReadResult::Taken(taken) => put_taken(buffer, taken),
         ReadResult::Exported(pages) => put_exported(buffer, pages),
@@ -382,6 +402,7 @@ fn read_result(kind: u8, bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadR
             Some(ShardChanges { shard, next, changes })
         })?),
         LEASES => ReadResult::Leases(leases::read_report(cursor)?),
+        ETCD => ReadResult::Etcd(read_many(cursor, |cursor| EtcdOutcome::read(Some(bytes), cursor))?),
         DECISIONS => ReadResult::Decisions(read_decisions(cursor)?),
         SNAPSHOT => ReadResult::Taken(read_taken(cursor)?),
         EXPORTED => ReadResult::Exported(read_exported(bytes, cursor)?),

@@ -25,6 +25,7 @@ use crate::peers::RequestHandler;
 use crate::shard::export;
 use crate::shard::lease_census::OWNERS_MAX;
 use crate::shard::leases::{LISTED_BYTES, LeaseQuery};
+use crate::state_machine::etcd;
 
 /// Memory budget for all responses in progress, before scaling to the node's memory.
 const MEMORY_BUDGET_BYTES: usize = 256 << 20;
@@ -134,9 +135,11 @@ fn size_bytes(request: &ReadRequest, shards: usize) -> usize {
         ReadRequest::Leases(query) => match query {
             LeaseQuery::Find(ids) | LeaseQuery::Unreleased(ids) => ids.len() * LISTED_BYTES,
             LeaseQuery::List { limit, .. } => limit.saturating_mul(LISTED_BYTES),
-            LeaseQuery::Keys(_) => DOCUMENT_BYTES,
+            LeaseQuery::Keys(_) | LeaseQuery::KeyPage { .. } => DOCUMENT_BYTES,
             LeaseQuery::Census => OWNERS_MAX * LISTED_BYTES,
         },
+        ReadRequest::Etcd(read) if read.may_scan() => etcd::PAGE_BYTES,
+        ReadRequest::Etcd(_) => DOCUMENT_BYTES,
         ReadRequest::Decisions(ids) => ids.len().saturating_mul(DECISION_BYTES),
         // Reserve nothing, because a long poll for changes would hold its share of the budget while
         // it waits, and block other requests.

@@ -13,6 +13,7 @@ use super::remote::{
     CountedShard, Decisions, KeyBatch, ReadRequest, ReadResult, ShardChanges, ShardStatistics, Step,
 };
 use crate::command::TxnId;
+use crate::command::etcd::{EtcdOutcome, EtcdRead};
 use crate::error::{Error, Reason, Result};
 use crate::shard::export::{ExportPage, ExportRequest};
 use crate::shard::leases::{LeaseQuery, LeaseReport};
@@ -100,6 +101,12 @@ impl Read<Vec<ShardChanges>> {
 impl Read<LeaseReport> {
     pub(super) fn leases(query: LeaseQuery) -> Self {
         read!(ReadRequest::Leases(query) => Leases)
+    }
+}
+
+impl Read<Vec<EtcdOutcome>> {
+    pub(super) fn etcd(read: EtcdRead) -> Self {
+        read!(ReadRequest::Etcd(read) => Etcd)
     }
 }
 

@@ -125,12 +125,10 @@ pub(super) fn validate_response(
             ReadResult::Taken(taken),
             ReadRequest::Snapshot { step: Step::Hold | Step::Decide(_) | Step::End { .. }, .. },
         ) if taken.is_empty() => {}
-        (ReadResult::Exported(pages), ReadRequest::Snapshot { step: Step::Export(_), .. }) => {
-            if pages.len() != served.len() {
-                return Err("the node did not return exactly one page for each shard that it read");
-            }
-        }
-        _ => return Err("the result type does not match the request type"),
+        (ReadResult::Exported(pages), ReadRequest::Snapshot { step: Step::Export(_), .. })
+            if pages.len() == served.len() => {}
+        (ReadResult::Etcd(outcomes), ReadRequest::Etcd(_)) if outcomes.len() == served.len() => {}
+        _ => return Err("the result type or count does not match the request"),
     }
 
     Ok(answer)

@@ -28,6 +28,10 @@ const SLACK: u32 = 8;
 /// While disk space is low, the size limit is divided by this number.
 const LOW_SPACE_DIVISOR: u64 = 8;
 
+/// In etcd mode, compacted changes are retained this long, because native watchers and continuous
+/// backup may not have read them yet.
+const COMPACTED_KEPT: Duration = Duration::from_mins(10);
+
 /// The retention limits of a shard's change log.
 #[derive(Debug, Clone, Copy)]
 pub struct ChangeLogLimits {
@@ -52,6 +56,7 @@ impl Shard {
                 self.change_history(ChangeLogUpdate::default()).await?;
                 self.backfill_expiry_index(&replica).await
             }
+            Some(marks) if marks.is_etcd() => self.trim_revisions(&replica, &marks, limits).await,
             Some(marks) if !marks.is_whole => self.backfill_expiry_index(&replica).await,
             Some(marks)
                 if !marks.has_touches && replica.state().rules() == EntryRules::Version4 =>
@@ -72,6 +77,39 @@ impl Shard {
                 }
             }
         }
+    }
+
+    /// Trims the history of etcd mode. Each command does a bounded part of the work.
+    async fn trim_revisions(
+        &self,
+        replica: &Replica,
+        bounds: &ChangeLogBounds,
+        limits: ChangeLogLimits,
+    ) -> Result<()> {
+        let is_low = replica.lacks_disk_space();
+        let cut = |limits| {
+            let cut = if is_low { cut_for_low_space } else { cut };
+            replica.state().with_engine(|engine| cut(engine, bounds, replica.now(), limits))
+        };
+
+        let mut from = cut(limits)?;
+        if bounds.compacted() > Some(bounds.first) {
+            let time = if is_low { Duration::ZERO } else { COMPACTED_KEPT };
+            from = from.max(cut(ChangeLogLimits { time, ..limits })?.min(bounds.compacted()));
+        }
+        let Some(from) = from else { return Ok(()) };
+
+        let mut first = bounds.first;
+        while first < from {
+            self.change_history(ChangeLogUpdate { from, ..ChangeLogUpdate::default() }).await?;
+
+            // A replica that has lost its leadership may not see the progress.
+            match replica.state().history() {
+                Some(trimmed) if trimmed.first > first => first = trimmed.first,
+                _ => break,
+            }
+        }
+        Ok(())
     }
 
     async fn change_history(&self, step: ChangeLogUpdate) -> Result<()> {

@@ -30,6 +30,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 pub use self::change_log::ChangeLogLimits;
 pub(crate) use self::views::{ViewInfo, decide};
+use crate::command::etcd::{EtcdOutcome, EtcdRead};
 use crate::command::{Change, Command};
 pub use crate::compat::shard::*;
 use crate::error::{Error, Reason, Result};
@@ -38,6 +39,7 @@ use crate::node::ShardRoute;
 use crate::raft::state::count::{DocumentCount, ScanPacer};
 use crate::raft::state::views::View;
 use crate::raft::{self, Replica};
+use crate::state_machine::etcd::read_etcd;
 use crate::state_machine::locks::ResolvedIntent;
 use crate::state_machine::record::{self, StoredDocument};
 use crate::state_machine::{Changes, read_changes};
@@ -303,6 +305,20 @@ impl Shard {
             Ok(())
         })?;
         Ok(found)
+    }
+
+    /// Runs a read of etcd mode on one state of the replica.
+    ///
+    /// # Errors
+    ///
+    /// NOT_SERVING during a restore, even for a stale read, because the shard then has no revision.
+    /// CORRUPTION or INTERNAL if the engine cannot be read.
+    pub(crate) fn read_etcd(&self, handle: &ReadHandle, read: &EtcdRead) -> Result<EtcdOutcome> {
+        handle.check_open(Freshness::Linearizable)?;
+        self.count_read();
+
+        let view = handle.0.state().with_engine(StorageEngine::view)?;
+        read_etcd(&*view, read)
     }
 
     /// Returns a reader of the shard's current state. Keep scans short, because each scan delays

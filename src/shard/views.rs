@@ -105,7 +105,7 @@ pub(crate) fn decide(shard: &Shard, view: &View, committed: &[(TxnId, bool)]) ->
     drop(rows);
 
     // Hide an expired intent only if the shard will never store it, or the key would reappear.
-    if shard.replica()?.state().rules() == EntryRules::Version4 {
+    if shard.replica()?.state().rules() >= EntryRules::Version4 {
         let clock = view.reader().clock();
         for fate in fates.values_mut() {
             if matches!(fate, ResolvedIntent::Stored { expires_at: Some(at), .. } if *at <= clock) {

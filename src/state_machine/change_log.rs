@@ -13,14 +13,17 @@
 //! The row `00 68` stores the [`ChangeLogBounds`]: next change number (8), oldest retained change
 //! number (8), total bytes of all rows ever written (8), and flags (1). Bit 0 is set once the expiry
 //! index includes the keys from before the change log started, and bit 1 once touches are recorded.
+//! Bit 2 marks etcd mode, in which the compacted revision plus 1 follows (8), or 0 if there is none.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::events::{Header, put_gone, put_leased, put_stored, put_touched};
 use super::record::{CHANGES_END, EXPIRIES_END, EXPIRY, HISTORY, RowKey};
 use super::{CommandBatch, Lifetime, Removal};
+use crate::command::etcd::Revision;
 use crate::command::{ChangeLogUpdate, EntryRules};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
@@ -34,8 +37,8 @@ use crate::util::time::Timestamp;
 const EXPIRED_MAX: usize = 2_000;
 
 /// Maximum total size of the events in one change log record. A larger change is stored as a record
-/// without events, which makes watchers reread the shard's state.
-const ROW_BYTES_MAX: usize = 24 << 20;
+/// without events, which makes watchers reread the shard's state. In etcd mode it is rejected.
+pub(super) const ROW_BYTES_MAX: usize = 24 << 20;
 
 /// The range of changes that a shard's change log retains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,6 +52,10 @@ pub struct ChangeLogBounds {
     /// True if touches are recorded. The flag is stored, because a leader that has not yet learned
     /// of cluster version 4 must not cause a touch to be missing from a continuous backup.
     pub(crate) has_touches: bool,
+    /// True if the shard is in etcd mode, where a change's number is its revision.
+    is_etcd: bool,
+    /// The oldest revision that clients may read, if a revision was ever compacted.
+    compacted: Option<Revision>,
     /// Total bytes of all changes so far, including trimmed changes.
     bytes: u64,
     /// The time at which the next key expires.
@@ -58,7 +65,7 @@ pub struct ChangeLogBounds {
 /// The change log state of a batch under construction.
 pub(super) struct ChangeLogWriter {
     /// The encoded events of the current command.
-    events: Vec<u8>,
+    pub(super) events: Vec<u8>,
     /// Expiry index rows that this batch has written or has read from the engine.
     expiring: BTreeMap<RowKey, Version>,
     /// The expiry time at which the next scan of the engine's expiry index starts. This batch needs
@@ -69,14 +76,7 @@ pub(super) struct ChangeLogWriter {
 impl ChangeLogBounds {
     /// Reads the bounds from `engine`. Returns `None` if the shard has no change log.
     pub(crate) fn read(engine: &dyn Reader) -> Result<Option<Self>> {
-        let Some(row) = engine.get(&HISTORY)? else { return Ok(None) };
-        let malformed = || {
-            Error::new(
-                Reason::Corruption,
-                "the record that stores the change log's bounds is malformed",
-            )
-        };
-        let mut marks = Self::decode(&row.value).ok_or_else(malformed)?;
+        let Some(mut marks) = Self::read_stored(engine)? else { return Ok(None) };
 
         let mut expiries =
             engine.scan(KeyRange::new(&EXPIRY, Some(&EXPIRIES_END)), Direction::Forward)?;
@@ -84,6 +84,50 @@ impl ChangeLogBounds {
             marks.due = time_of(row.key).ok_or_else(malformed)?;
         }
         Ok(Some(marks))
+    }
+
+    /// As [`Self::read`], without looking up when the next key expires.
+    pub(super) fn read_stored(engine: &dyn Reader) -> Result<Option<Self>> {
+        let malformed = || {
+            let message = "the record that stores the change log's bounds is malformed";
+            Error::new(Reason::Corruption, message)
+        };
+
+        let mut bounds = Ok(None);
+        engine.get_with(&HISTORY, &mut |row| {
+            bounds = Self::decode(row.value).map(Some).ok_or_else(malformed);
+        })?;
+        bounds
+    }
+
+    /// True if the shard is in etcd mode.
+    pub(crate) const fn is_etcd(&self) -> bool {
+        self.is_etcd
+    }
+
+    /// Returns the number of the last change, which is the current revision in etcd mode.
+    pub(crate) const fn revision(&self) -> Revision {
+        self.next - 1
+    }
+
+    /// Returns the oldest revision that clients may read in etcd mode, or `None` if all are readable.
+    pub(crate) const fn compacted(&self) -> Option<Revision> {
+        self.compacted
+    }
+
+    pub(super) fn compact_to(&mut self, revision: Revision) {
+        self.compacted = self.compacted.max(Some(revision));
+    }
+
+    /// Records that the changes before `first` are gone, which compacts their revisions.
+    pub(super) fn trim_to(&mut self, first: Revision) {
+        self.first = first;
+        self.compact_to(first);
+    }
+
+    /// Returns the bounds of an empty change log in etcd mode, where no key has a TTL.
+    pub(super) const fn for_etcd_mode() -> Self {
+        Self { is_whole: true, has_touches: true, is_etcd: true, ..Self::new() }
     }
 
     /// Returns a lower bound on the time at which the next key expires, or `None` while the expiry
@@ -98,21 +142,27 @@ impl ChangeLogBounds {
             first: 1,
             is_whole: false,
             has_touches: false,
+            is_etcd: false,
+            compacted: None,
             bytes: 0,
             due: Timestamp::NEVER,
         }
     }
 
-    fn encode(self) -> [u8; 25] {
-        let mut row = [0; 25];
-        row[..8].copy_from_slice(&self.next.to_le_bytes());
-        row[8..16].copy_from_slice(&self.first.to_le_bytes());
-        row[16..24].copy_from_slice(&self.bytes.to_le_bytes());
-        row[24] = u8::from(self.is_whole) | u8::from(self.has_touches) << 1;
+    fn encode(self) -> SmallVec<[u8; 33]> {
+        let mut row = SmallVec::from_slice(
+            [self.next, self.first, self.bytes].map(u64::to_le_bytes).as_flattened(),
+        );
+        row.push(
+            u8::from(self.is_whole) | u8::from(self.has_touches) << 1 | u8::from(self.is_etcd) << 2,
+        );
+        if self.is_etcd {
+            row.extend_from_slice(&self.compacted.map_or(0, |revision| revision + 1).to_le_bytes());
+        }
         row
     }
 
-    fn decode(row: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(row: &[u8]) -> Option<Self> {
         let mut cursor = Cursor::new(row);
         let next = cursor.u64()?;
         let first = cursor.u64()?;
@@ -121,8 +171,19 @@ impl ChangeLogBounds {
 
         let is_whole = flags & 1 != 0;
         let has_touches = flags & 2 != 0;
+        let is_etcd = flags & 4 != 0;
+        let compacted = if is_etcd { cursor.u64()?.checked_sub(1) } else { None };
         let due = Timestamp::NEVER;
-        cursor.is_empty().then_some(Self { next, first, is_whole, has_touches, bytes, due })
+        cursor.is_empty().then_some(Self {
+            next,
+            first,
+            is_whole,
+            has_touches,
+            is_etcd,
+            compacted,
+            bytes,
+            due,
+        })
     }
 
     /// Returns true if the change with the given sequence number is within the age and size limits,
@@ -243,7 +304,7 @@ impl CommandBatch<'_> {
     fn write_change(&mut self) {
         let Some(marks) = &mut self.head.history else { return };
         let events = &mut self.writing.events;
-        if events.len() > ROW_BYTES_MAX {
+        if events.len() > ROW_BYTES_MAX && !marks.is_etcd {
             events.clear();
         }
 
@@ -290,8 +351,14 @@ impl CommandBatch<'_> {
     /// log if there is none.
     pub(super) fn update_change_log(&mut self, step: &ChangeLogUpdate) -> Result<()> {
         let marks = self.head.history.get_or_insert_with(ChangeLogBounds::new);
+        if marks.is_etcd {
+            // The last change is retained, because the current revision must stay readable.
+            let end = step.from.min(marks.revision());
+            return self.trim_history(end);
+        }
+
         marks.is_whole |= step.is_whole;
-        marks.has_touches |= self.rules == EntryRules::Version4;
+        marks.has_touches |= self.rules >= EntryRules::Version4;
 
         let from = step.from.clamp(marks.first, marks.next);
         if from > marks.first {
@@ -412,8 +479,7 @@ pub(crate) fn read_changes(
     from: u64,
     bytes_max: usize,
 ) -> Result<Option<Changes>> {
-    let Some(row) = engine.get(&HISTORY)? else { return Ok(None) };
-    let marks = ChangeLogBounds::decode(&row.value).ok_or_else(malformed)?;
+    let Some(marks) = ChangeLogBounds::read_stored(engine)? else { return Ok(None) };
     if !(marks.first..=marks.next).contains(&from) {
         return Ok(None);
     }
@@ -443,7 +509,7 @@ pub(super) fn put_bounds(batch: &mut crate::storage::WriteBatch, marks: &ChangeL
     batch.put(&[&HISTORY], &[&marks.encode()], None);
 }
 
-fn change_key(number: u64) -> [u8; 10] {
+pub(super) fn change_key(number: u64) -> [u8; 10] {
     let mut key = [0; 10];
     key[..2].copy_from_slice(&HISTORY);
     key[2..].copy_from_slice(&number.to_be_bytes());

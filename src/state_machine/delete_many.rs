@@ -26,7 +26,7 @@ impl CommandBatch<'_> {
             if let Some((version, bytes)) = self.version_and_bytes(key)? {
                 read += bytes;
                 if version <= upto {
-                    self.delete(key);
+                    self.delete(key)?;
                     deleted += 1;
                 }
             }

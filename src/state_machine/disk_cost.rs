@@ -10,7 +10,10 @@
 //!
 //! No cost affects the result of a log entry, so the numbers can change without a cluster version.
 
-use crate::command::{Change, Command, Operation, Split, Txn, TxnStep, Update};
+use crate::command::etcd::EtcdCommand;
+use crate::command::{
+    Change, Command, EntryRules, LeaseCommand, Operation, Split, Txn, TxnStep, Update,
+};
 use crate::types::Key;
 
 /// Covers a request id's row, the header of a change log row, and the shard's metadata rows.
@@ -62,6 +65,8 @@ pub(crate) fn estimate(command: &Command) -> usize {
         Change::Split(Split::Rows { rows, .. }) => {
             rows.iter().map(|row| 3 * row.key.len() + 3 * ROW_BYTES).sum()
         }
+        // A key is also in the revision index, and in the rows that attach it to a lease.
+        Change::Lease(LeaseCommand::Etcd(_)) => size + OPERATION_BYTES,
         Change::Lease(_) => size * LEASE_BYTES_PER_BYTE,
         Change::Delete { .. } | Change::Tick | Change::Check { .. } | Change::Split(_) => 0,
     };
@@ -76,7 +81,7 @@ fn txn_overhead(txn: &Txn) -> usize {
 }
 
 /// True if the bytes that `command` writes depend on the size of stored documents.
-pub(crate) fn may_rewrite(command: &Command) -> bool {
+pub(crate) fn may_rewrite(command: &Command, rules: EntryRules) -> bool {
     let rewrites = |operation: &Operation| match operation {
         Operation::Update { update, .. } => match &**update {
             Update::Touch { .. } | Update::Patch { .. } => true,
@@ -91,6 +96,15 @@ pub(crate) fn may_rewrite(command: &Command) -> bool {
     let has_rewrite = |txn: &Txn| txn.operations.iter().chain(&txn.otherwise).any(rewrites);
 
     match &command.change {
+        // The change log of etcd mode also stores previous values.
+        Change::Put { .. } | Change::PutMany { .. } | Change::Txn(_)
+            if rules == EntryRules::Etcd =>
+        {
+            !command.is_delete()
+        }
+        Change::Lease(LeaseCommand::Etcd(etcd)) => {
+            matches!(**etcd, EtcdCommand::Txn { .. }) && !command.is_delete()
+        }
         Change::Txn(txn) => has_rewrite(txn),
         Change::TxnStep(step) => match &**step {
             // Locking a key that has a TTL rewrites its value.
@@ -105,10 +119,11 @@ pub(crate) fn may_rewrite(command: &Command) -> bool {
 /// Returns the additional cost, if any, of a command that has added `written` bytes to its batch.
 pub(super) fn rewrite_cost(
     command: &Command,
+    rules: EntryRules,
     position: usize,
     written: usize,
 ) -> Option<RewriteCost> {
-    if !may_rewrite(command) {
+    if !may_rewrite(command, rules) {
         return None;
     }
 

@@ -7,6 +7,7 @@
 
 use super::record::{self, StoredDocument};
 use super::{CommandBatch, Lifetime, PendingRow, RowOverlay};
+use crate::command::etcd::Record;
 use crate::types::{Value, Version};
 use crate::util::time::Timestamp;
 
@@ -17,6 +18,8 @@ pub(super) enum DocumentWrite<'a> {
         version: Version,
         lifetime: Lifetime,
     },
+    /// Stores a record of etcd mode.
+    Revised(&'a Record),
     /// Stores an encoded row from a split or a restore, byte for byte.
     Copy {
         row: &'a [u8],
@@ -41,6 +44,23 @@ impl CommandBatch<'_> {
 
                 let value = Some(value.clone());
                 Some(PendingRow { version, value, answered: None, expires_at, lease })
+            }
+            DocumentWrite::Revised(Record { value, meta, .. }) => {
+                self.batch.put(
+                    &[&row_key],
+                    &[&record::revised_header(value, meta), value.bytes()],
+                    None,
+                );
+
+                let version = Version(meta.mod_revision);
+                let value = Some(value.clone());
+                Some(PendingRow {
+                    version,
+                    value,
+                    answered: None,
+                    expires_at: None,
+                    lease: meta.lease,
+                })
             }
             DocumentWrite::Copy { row, expires_at } => {
                 self.batch.put(&[&row_key], &[row], expires_at);

@@ -13,6 +13,8 @@
 //! | is the first | [`Outcome::TooLarge`] |
 //! | is the first, and ends a prepared transaction | it is applied, because a decided transaction must not fail; the limit on its prepare step bounds its size |
 //!
+//! In etcd mode, a command whose events do not fit into one change row is treated in the same way.
+//!
 //! All later commands of the entry are deferred too. The limit is compatible with replicas of
 //! cluster version 2, which stop with an error on a batch above the same size: every entry that
 //! those replicas can apply has the same result in this release.
@@ -21,9 +23,11 @@
 //! specify. That budget defers only metered commands. Plain puts and deletes are still applied,
 //! because a session pipelines them and a later entry could overtake a deferred one.
 
+use super::change_log::ROW_BYTES_MAX;
 use super::disk_cost::{RewriteCost, rewrite_cost};
 use super::work::{ENTRY_READ_BYTES_MAX, ENTRY_WORK_BYTES_MAX};
 use super::{CommandBatch, ShardHeader};
+use crate::command::etcd::EtcdCommand;
 use crate::command::{Change, Command, EntryRules, Outcome, TxnStep};
 use crate::error::{Error, Reason};
 use crate::injected_bugs::{self, Bug};
@@ -102,7 +106,8 @@ pub(crate) fn apply_entry<'c>(
                 continue;
             }
 
-            applying.work.meters_reads = rules == EntryRules::Version4 && command.txn().is_some();
+            applying.work.meters_reads =
+                (rules >= EntryRules::Version4 && command.txn().is_some()) || is_etcd_txn(command);
             let had_full_budget = applying.work.is_unused();
             let bytes_before = applying.batch.size_bytes();
             let failed = |error| ReadFailure { command: Some(position), error };
@@ -124,7 +129,7 @@ pub(crate) fn apply_entry<'c>(
             }
 
             let written = applying.batch.size_bytes() - bytes_before;
-            rewrites.extend(rewrite_cost(command, position, written));
+            rewrites.extend(rewrite_cost(command, rules, position, written));
         }
         debug_assert_eq!(outcomes.len(), commands.count(), "each command has one outcome");
 
@@ -139,7 +144,7 @@ pub(crate) fn apply_entry<'c>(
 /// The error for [`Outcome::TooLarge`].
 pub(crate) fn write_too_large() -> Error {
     let message = format!(
-        "the request would write more than {ENTRY_WRITE_BYTES_MAX} bytes to one shard, or more than {VALUE_BYTES_MAX} bytes to one record, or would update or test more than {ENTRY_WORK_BYTES_MAX} bytes of stored documents in one shard, or read more than {ENTRY_READ_BYTES_MAX} bytes there; a cross-shard transaction also rewrites the values of its keys that have a ttl; nothing was changed; use fewer keys or smaller values"
+        "the request would write more than {ENTRY_WRITE_BYTES_MAX} bytes to one shard, or more than {VALUE_BYTES_MAX} bytes to one record, or would update or test more than {ENTRY_WORK_BYTES_MAX} bytes of stored documents in one shard, or read more than {ENTRY_READ_BYTES_MAX} bytes there; a cross-shard transaction also rewrites the values of its keys that have a ttl, and in etcd mode the new and previous values may total {ROW_BYTES_MAX} bytes; nothing was changed; use fewer keys or smaller values"
     );
     Error::new(Reason::LimitExceeded, message)
         .with("limit", "bytes written to one shard")
@@ -148,7 +153,12 @@ pub(crate) fn write_too_large() -> Error {
 }
 
 fn is_metered(command: &Command, rules: EntryRules) -> bool {
-    command.txn().is_some_and(|txn| rules == EntryRules::Version4 || txn.needs_version_3())
+    is_etcd_txn(command)
+        || command.txn().is_some_and(|txn| rules >= EntryRules::Version4 || txn.needs_version_3())
+}
+
+fn is_etcd_txn(command: &Command) -> bool {
+    matches!(command.change.etcd(), Some(EtcdCommand::Txn { .. }))
 }
 
 fn is_finish(command: &Command) -> bool {
@@ -160,6 +170,7 @@ impl CommandBatch<'_> {
     /// stop early, because [`apply_entry`] discards its writes.
     pub(super) fn is_full(&self) -> bool {
         self.work.is_exceeded()
+            || self.etcd.is_oversized
             || (self.batch.size_bytes() > ENTRY_WRITE_BYTES_MAX
                 && !injected_bugs::is(Bug::UnboundedEntry))
     }

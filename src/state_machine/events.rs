@@ -13,12 +13,15 @@
 //! | `3` deleted, `4` expired | key (slice), version (varint) |
 //! | `5` leased put of JSON text, `6` of raw bytes | key (slice), version, lease (varints), value (slice) |
 //! | `7` touched, which only continuous backup reads | key (slice), version (varint) |
+//! | `8` written, `9` expired, both in etcd mode | key (slice), revision (varint), the new and the previous document row (slices, empty if there is none) |
 //!
 //! A row without events makes watchers reread the shard's state, for example because the change was
 //! too large to record. Fixed-width numbers are little-endian. Tags are never renumbered.
 
 use bytes::Bytes;
 
+use super::record::{StoredDocument, revised_header};
+use crate::command::etcd::{Record, Revision};
 use crate::types::{Key, LeaseId, Value, Version};
 use crate::util::coding::{Cursor, put_slice, put_varint};
 use crate::util::time::Timestamp;
@@ -30,6 +33,8 @@ const EXPIRED: u8 = 4;
 const LEASED_JSON: u8 = 5;
 const LEASED_RAW: u8 = 6;
 const TOUCHED: u8 = 7;
+const REVISED: u8 = 8;
+const REVISED_BY_EXPIRY: u8 = 9;
 
 /// Size in bytes of the header that precedes the events in a change log row.
 pub(super) const HEADER_BYTES: usize = 16;
@@ -68,6 +73,16 @@ pub enum EventKind {
         /// The lease.
         lease: LeaseId,
     },
+}
+
+/// A change to one key in etcd mode.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct EtcdEvent {
+    pub(crate) key: Key,
+    /// The new record, or `None` if the key was removed.
+    pub(crate) current: Option<Record>,
+    /// The replaced record, or `None` if the key was created.
+    pub(crate) previous: Option<Record>,
 }
 
 /// The fixed-size header of a change log row.
@@ -142,6 +157,29 @@ pub(super) fn put_touched(events: &mut Vec<u8>, key: &Key, version: Version) {
     put_varint(events, version.0);
 }
 
+/// Appends an event of etcd mode.
+pub(super) fn put_revised(
+    events: &mut Vec<u8>,
+    key: &Key,
+    revision: Revision,
+    current: Option<&Record>,
+    previous: Option<&Record>,
+    has_expired: bool,
+) {
+    events.push(if has_expired { REVISED_BY_EXPIRY } else { REVISED });
+    put_slice(events, key.as_bytes());
+    put_varint(events, revision);
+
+    for record in [current, previous] {
+        let header =
+            record.map(|record| revised_header(&record.value, &record.meta)).unwrap_or_default();
+        let content = record.map_or(&[][..], |record| record.value.bytes());
+        put_varint(events, (header.len() + content.len()) as u64);
+        events.extend_from_slice(&header);
+        events.extend_from_slice(content);
+    }
+}
+
 /// An event that borrows from its row.
 struct EncodedEvent<'a> {
     tag: u8,
@@ -150,6 +188,8 @@ struct EncodedEvent<'a> {
     /// The TTL or the lease of a put, and otherwise 0.
     lifetime: u64,
     value: &'a [u8],
+    /// The new and the previous document of an event in etcd mode.
+    documents: [Option<StoredDocument<'a>>; 2],
 }
 
 impl<'a> EncodedEvent<'a> {
@@ -158,13 +198,20 @@ impl<'a> EncodedEvent<'a> {
         let key = std::str::from_utf8(cursor.slice()?).ok()?;
         let version = Version(cursor.varint()?);
 
-        let mut event = Self { tag, key, version, lifetime: 0, value: &[] };
+        let mut event = Self { tag, key, version, lifetime: 0, value: &[], documents: [None; 2] };
         match tag {
             PUT_JSON | PUT_RAW | LEASED_JSON | LEASED_RAW => {
                 event.lifetime = cursor.varint()?;
                 event.value = cursor.slice()?;
             }
             DELETED | EXPIRED | TOUCHED => {}
+            REVISED | REVISED_BY_EXPIRY => {
+                for document in &mut event.documents {
+                    let row = cursor.slice()?;
+                    *document =
+                        if row.is_empty() { None } else { Some(StoredDocument::decode(row)?) };
+                }
+            }
             _ => return None,
         }
         Some(event)
@@ -194,7 +241,8 @@ pub fn decode_events(row: &Bytes) -> Option<Vec<Event>> {
     let mut events = Vec::new();
 
     while !cursor.is_empty() {
-        let EncodedEvent { tag, key, version, lifetime, value } = EncodedEvent::read(&mut cursor)?;
+        let EncodedEvent { tag, key, mut version, lifetime, value, documents } =
+            EncodedEvent::read(&mut cursor)?;
         let value = || match tag {
             PUT_JSON | LEASED_JSON => Value::Json(row.slice_ref(value)),
             _ => Value::Raw(row.slice_ref(value)),
@@ -209,9 +257,43 @@ pub fn decode_events(row: &Bytes) -> Option<Vec<Event>> {
             }
             DELETED => EventKind::Deleted,
             EXPIRED => EventKind::Expired,
+            REVISED => documents[0].map_or(EventKind::Deleted, |current| {
+                let value = current.shared_value(row);
+                match current.lease {
+                    Some(lease) => EventKind::PutLeased { value, lease },
+                    None => EventKind::Put { value, lives_ms: None },
+                }
+            }),
+            REVISED_BY_EXPIRY => {
+                version = documents[1]?.version;
+                EventKind::Expired
+            }
             _ => continue,
         };
         events.push(Event { key: Key::new(key.to_owned()).ok()?, version, kind });
+    }
+
+    Some(events)
+}
+
+/// Decodes the events of a change row of etcd mode, in order, without copying the values. Returns
+/// `None` if the row is malformed.
+pub(crate) fn decode_revision(row: &Bytes) -> Option<Vec<EtcdEvent>> {
+    let mut cursor = Cursor::new(row.get(HEADER_BYTES..)?);
+    let mut events = Vec::new();
+
+    while !cursor.is_empty() {
+        let event = EncodedEvent::read(&mut cursor)
+            .filter(|event| matches!(event.tag, REVISED | REVISED_BY_EXPIRY))?;
+        let key = Key::new(event.key.to_owned()).ok()?;
+        let [current, previous] = event.documents.map(|stored| {
+            stored.map(|stored| Record {
+                key: key.clone(),
+                value: stored.shared_value(row),
+                meta: stored.meta(),
+            })
+        });
+        events.push(EtcdEvent { key, current, previous });
     }
 
     Some(events)

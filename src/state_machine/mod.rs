@@ -13,6 +13,7 @@ mod delete_many;
 pub(crate) mod disk_cost;
 mod documents;
 mod entry;
+pub(crate) mod etcd;
 mod events;
 mod fingerprint;
 pub(crate) mod leases;
@@ -42,6 +43,7 @@ use bytes::Bytes;
 
 use self::change_log::ChangeLogWriter;
 use self::documents::DocumentWrite;
+use self::etcd::RevisionWriter;
 use self::locks::UnresolvedCounts;
 use self::record::{RecordedOutcome, RowKey, StoredDocument};
 use self::split::SplitState;
@@ -142,6 +144,7 @@ struct CommandBatch<'a> {
     now: Timestamp,
     head: ShardHeader,
     writing: ChangeLogWriter,
+    etcd: RevisionWriter,
     work: WorkBudget,
     rules: EntryRules,
     /// The large documents that were read from `engine`, which returns even a version only by
@@ -165,6 +168,7 @@ impl<'a> CommandBatch<'a> {
             now: engine.clock(),
             head,
             writing: ChangeLogWriter::new(head.history),
+            etcd: RevisionWriter::default(),
             work: WorkBudget::default(),
             rules: EntryRules::Version3,
             large_documents: RefCell::default(),
@@ -186,6 +190,10 @@ impl<'a> CommandBatch<'a> {
 
         self.clock = reached;
         self.batch.advance_clock(self.clock);
+
+        if self.rules == EntryRules::Etcd {
+            self.enter_etcd_mode();
+        }
         Ok(())
     }
 
@@ -200,7 +208,11 @@ impl<'a> CommandBatch<'a> {
             Change::Tick | Change::Check { .. } => return Ok(Outcome::Tick),
             Change::History(step) => return self.update_change_log(step).map(|()| Outcome::Tick),
             _ if !self.head.is_open() => return Ok(Outcome::Closed),
+            _ if self.etcd.has_copied => return Ok(Outcome::Deferred),
             _ => {}
+        }
+        if let Some(rejection) = self.reject_native(&command.change) {
+            return Ok(rejection);
         }
 
         let outcome = match &command.change {
@@ -286,6 +298,9 @@ impl<'a> CommandBatch<'a> {
             return Ok(true);
         }
 
+        let is_etcd = self.is_etcd();
+        self.etcd.has_copied |=
+            is_etcd && matches!(step, Split::Receive { .. } | Split::Rows { .. });
         match step {
             Split::Receive { .. } => {
                 self.forget_documents();
@@ -298,7 +313,11 @@ impl<'a> CommandBatch<'a> {
                 self.forgets = true;
                 self.forget_expiries();
                 self.forget_leases();
-                self.write_resync_marker();
+                if is_etcd {
+                    self.forget_history();
+                } else {
+                    self.write_resync_marker();
+                }
             }
             Split::Rows { rows, .. } => {
                 let origin = mark.origin.unwrap_or(self.clock);
@@ -306,6 +325,7 @@ impl<'a> CommandBatch<'a> {
                     self.copy(row, origin)?;
                 }
             }
+            Split::Serve { last_version, .. } if is_etcd => self.skip_to_revision(last_version.0),
             Split::Serve { last_version, .. } => {
                 self.head.last_version = self.head.last_version.max(*last_version);
                 self.write_resync_marker();
@@ -345,6 +365,11 @@ impl<'a> CommandBatch<'a> {
         row: Option<&[u8]>,
         expires_at: Option<Timestamp>,
     ) -> Result<()> {
+        if self.is_etcd() {
+            debug_assert!(expires_at.is_none(), "a restore in etcd mode rejects keys with a ttl");
+            self.index_copied(key, row)?;
+        }
+
         let Some(row) = row else {
             self.write_document(key, DocumentWrite::Delete);
             return Ok(());
@@ -368,7 +393,7 @@ impl<'a> CommandBatch<'a> {
                 if let Some(mismatch) = self.mismatch(key, *if_version)? {
                     return Ok(mismatch);
                 }
-                Ok(Outcome::Put { version: self.put(key, value, *ttl) })
+                Ok(Outcome::Put { version: self.put(key, value, *ttl)? })
             }
             Change::Delete { key, if_version } => {
                 if let Some(mismatch) = self.mismatch(key, *if_version)? {
@@ -378,7 +403,7 @@ impl<'a> CommandBatch<'a> {
             }
             Change::PutMany { entries, ttl } => {
                 for (key, value) in entries {
-                    self.put(key, value, *ttl);
+                    self.put(key, value, *ttl)?;
                 }
                 Ok(Outcome::put_many(entries.len()))
             }
@@ -393,7 +418,7 @@ impl<'a> CommandBatch<'a> {
         }
     }
 
-    fn put(&mut self, key: &Key, value: &Value, ttl: Option<TtlSeconds>) -> Version {
+    fn put(&mut self, key: &Key, value: &Value, ttl: Option<TtlSeconds>) -> Result<Version> {
         self.store(key, value, Lifetime::until(self.end_of(ttl)))
     }
 
@@ -402,10 +427,16 @@ impl<'a> CommandBatch<'a> {
         ttl.map(|seconds| self.now.saturating_add(Duration::from_secs(u64::from(seconds.get()))))
     }
 
-    fn store(&mut self, key: &Key, value: &Value, lifetime: Lifetime) -> Version {
+    fn store(&mut self, key: &Key, value: &Value, lifetime: Lifetime) -> Result<Version> {
+        if self.is_etcd() {
+            debug_assert!(lifetime.expires_at.is_none(), "keys have no ttl in etcd mode");
+            self.put_revision(key, value, lifetime.lease)?;
+            return Ok(self.head.last_version);
+        }
+
         let version = self.next_version();
         self.store_as(key, value, lifetime, version);
-        version
+        Ok(version)
     }
 
     /// Stores a value with an already assigned `version`.
@@ -418,6 +449,7 @@ impl<'a> CommandBatch<'a> {
 
     fn next_version(&mut self) -> Version {
         debug_assert!(self.head.is_open(), "only an open shard assigns versions");
+        debug_assert!(!self.is_etcd(), "in etcd mode, versions are revisions");
         self.head.last_version = self.head.last_version.next();
         self.head.last_version
     }
@@ -426,15 +458,20 @@ impl<'a> CommandBatch<'a> {
     fn delete_if_there(&mut self, key: &Key) -> Result<bool> {
         let deleted = self.version_of(key)? != Version::ABSENT;
         if deleted {
-            self.delete(key);
+            self.delete(key)?;
         }
         Ok(deleted)
     }
 
-    fn delete(&mut self, key: &Key) {
+    fn delete(&mut self, key: &Key) -> Result<()> {
+        if self.is_etcd() {
+            return self.remove_revision(key, Removal::Deleted);
+        }
+
         // A delete consumes a version too, so a key's versions keep increasing across deletes.
         let version = self.next_version();
         self.remove(key, version, Removal::Deleted);
+        Ok(())
     }
 
     /// Removes a key. `version` is that of the delete, or of the value that has expired.

@@ -2,7 +2,7 @@
 //!
 //! | Row | Key | Value |
 //! |---|---|---|
-//! | document | `01`, document key | kind (1), version (8), lease (8) if the kind has the flag `80`, content |
+//! | document | `01`, document key | kind (1), version (8), lease (8) if the kind has the flag `80`, create revision and number of writes (8 each) if it has the flag `40`, content |
 //! | last version | `00 76` | version (8) |
 //! | request | `00 72`, request id | outcome tag (1), outcome fields, fingerprint of the change (16), key hash (8) |
 //! | split state | `00 73` | see `split.rs` |
@@ -11,6 +11,7 @@
 //! | expiry index | `00 65`, time (8, big-endian milliseconds), document key | version (8) |
 //! | cross-shard transactions | `00 64`, `00 6b`, `00 6c` | see `locks.rs` |
 //! | leases | `00 4c` to `00 50` | see `leases/rows.rs` |
+//! | revision index | `00 70` | see `etcd/index.rs` |
 //! | applied log id, membership | `00 61`, `00 6d` | Raft state, see `raft/state/rows.rs` |
 //!
 //! Kinds: `1` JSON text, `2` raw bytes. Outcome tags: `1` put, version (8); `2` delete, deleted
@@ -27,6 +28,7 @@ use smallvec::SmallVec;
 
 use super::fingerprint::{FINGERPRINT_BYTES, Fingerprint};
 use crate::cluster::key_hash;
+use crate::command::etcd::RecordMeta;
 use crate::command::{Change, LeaseOutcome, Outcome, Txn, TxnOutcome};
 use crate::storage::RESERVED_PREFIX;
 use crate::types::{LeaseId, RequestId, Value, Version};
@@ -49,7 +51,7 @@ pub(crate) const REQUEST: [u8; 2] = [RESERVED_PREFIX, b'r'];
 pub(super) const REQUESTS_END: [u8; 2] = [RESERVED_PREFIX, b'r' + 1];
 
 /// The key of the change log's bounds, which is also the key prefix of the change rows.
-pub(super) const HISTORY: [u8; 2] = [RESERVED_PREFIX, b'h'];
+pub(crate) const HISTORY: [u8; 2] = [RESERVED_PREFIX, b'h'];
 pub(super) const CHANGES_END: [u8; 2] = [RESERVED_PREFIX, b'h' + 1];
 
 /// The key prefix of the expiry index, and the exclusive end of its range.
@@ -60,6 +62,8 @@ const KIND_JSON: u8 = 1;
 const KIND_RAW: u8 = 2;
 /// A flag in the kind byte: a lease id follows the version.
 const LEASED: u8 = 0x80;
+/// A flag in the kind byte: the header ends with the metadata of etcd mode.
+const REVISED: u8 = 0x40;
 const OUTCOME_PUT: u8 = 1;
 const OUTCOME_DELETE: u8 = 2;
 const OUTCOME_PUT_MANY: u8 = 3;
@@ -130,11 +134,35 @@ pub(crate) fn document_row(value: &Value, version: Version, lease: Option<LeaseI
     }
 }
 
+/// Encodes the header of a document in etcd mode.
+pub(super) fn revised_header(
+    value: &Value,
+    meta: &RecordMeta,
+) -> SmallVec<[u8; HEADER_BYTES + 24]> {
+    let version = Version(meta.mod_revision);
+    let mut header = match meta.lease {
+        Some(lease) => SmallVec::from_slice(&leased_header(value, version, lease)),
+        None => SmallVec::<[u8; HEADER_BYTES + 24]>::from_slice(&document_header(value, version)),
+    };
+
+    header[0] |= REVISED;
+    header.extend_from_slice(&meta.create_revision.to_le_bytes());
+    header.extend_from_slice(&meta.writes.to_le_bytes());
+    header
+}
+
+/// Encodes the value of a document's row in etcd mode.
+pub(crate) fn revised_row(value: &Value, meta: &RecordMeta) -> Vec<u8> {
+    [&revised_header(value, meta)[..], value.bytes()].concat()
+}
+
 /// A document in its stored encoding, borrowed from the engine.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StoredDocument<'a> {
     pub(crate) version: Version,
     pub(crate) lease: Option<LeaseId>,
+    /// The create revision and the number of writes, in etcd mode.
+    revised: Option<(u64, u64)>,
     json: bool,
     content: &'a [u8],
 }
@@ -144,7 +172,7 @@ impl<'a> StoredDocument<'a> {
     pub(crate) fn decode(value: &'a [u8]) -> Option<Self> {
         let mut cursor = Cursor::new(value);
         let kind = cursor.u8()?;
-        let json = match kind & !LEASED {
+        let json = match kind & !(LEASED | REVISED) {
             KIND_JSON => true,
             KIND_RAW => false,
             _ => return None,
@@ -152,7 +180,20 @@ impl<'a> StoredDocument<'a> {
 
         let version = Version(cursor.u64()?);
         let lease = if kind & LEASED == 0 { None } else { Some(LeaseId::new(cursor.u64()?)?) };
-        Some(Self { version, lease, json, content: cursor.rest() })
+        let revised = if kind & REVISED == 0 { None } else { Some((cursor.u64()?, cursor.u64()?)) };
+        Some(Self { version, lease, revised, json, content: cursor.rest() })
+    }
+
+    /// Returns the metadata of etcd mode. An ordinary row counts as created by its last write.
+    pub(crate) fn meta(&self) -> RecordMeta {
+        let (create_revision, writes) = self.revised.unwrap_or((self.version.0, 1));
+        RecordMeta { create_revision, mod_revision: self.version.0, writes, lease: self.lease }
+    }
+
+    /// Returns the document's value without a copy. The row must be a part of `buffer`.
+    pub(super) fn shared_value(&self, buffer: &Bytes) -> Value {
+        let content = buffer.slice_ref(self.content);
+        if self.json { Value::Json(content) } else { Value::Raw(content) }
     }
 
     /// Returns the size of the document's content in bytes.

@@ -218,7 +218,7 @@ impl CommandBatch<'_> {
                 if let StoreKind::PutLeased(lease) = kind {
                     self.attach(key, lease)?;
                 }
-                kind.result(self.store(key, &value, lifetime))
+                kind.result(self.store(key, &value, lifetime)?)
             }
             ValidatedOperation::Touch { key, value, version, expires_at } => {
                 self.set_expiry(key, &value, version, expires_at);

@@ -71,7 +71,7 @@ impl CommandBatch<'_> {
         let Outcome::Txn(outcome) = recorded else { return Ok(false) };
         let TxnOutcome::Done { results, .. } = &**outcome else { return Ok(false) };
         let has_gets = results.iter().any(OperationResult::is_get);
-        Ok(self.rules == EntryRules::Version4 && has_gets && self.is_locked(change)?)
+        Ok(self.rules >= EntryRules::Version4 && has_gets && self.is_locked(change)?)
     }
 
     /// Returns true if a cross-shard transaction has locked `key`.
@@ -205,7 +205,7 @@ impl CommandBatch<'_> {
         let is_touch = version.0 < vote;
 
         // The TTL may already have elapsed, for example during downtime. Watchers still see the put.
-        if self.rules == EntryRules::Version4 && !self.is_live(expires_at) {
+        if self.rules >= EntryRules::Version4 && !self.is_live(expires_at) {
             if let Some(value) = value.as_ref().filter(|_| !is_touch) {
                 self.note_stored(key, value, version, Lifetime::until(expires_at));
             }

@@ -8,12 +8,16 @@
 use std::cell::Cell;
 
 /// The bytes of documents that one log entry may process for updates, field conditions and lease
-/// conditions.
+/// conditions, or examine in the ranges of etcd mode.
 pub(super) const ENTRY_WORK_BYTES_MAX: usize = 32 << 20;
 
 /// The bytes of documents that the transactions of one log entry may read for any purpose. This is
 /// enough for a Prepare step that rewrites as many values as an entry may write.
 pub(super) const ENTRY_READ_BYTES_MAX: usize = 512 << 20;
+
+/// The bytes of records that the transactions of etcd mode may return from one log entry, whose
+/// outcomes must fit into a message between nodes.
+const ENTRY_RETURNED_BYTES_MAX: usize = 24 << 20;
 
 #[cfg(test)]
 thread_local! {
@@ -25,6 +29,7 @@ thread_local! {
 pub(super) struct WorkBudget {
     processed: Cell<usize>,
     read: Cell<usize>,
+    returned: Cell<usize>,
     /// True if the reads of the current command are charged.
     pub(super) meters_reads: bool,
     is_exceeded: Cell<bool>,
@@ -47,9 +52,14 @@ impl WorkBudget {
         !self.is_exceeded()
     }
 
+    /// Records that the current command has stopped for lack of budget.
+    pub(super) fn exceed(&self) {
+        self.is_exceeded.set(true);
+    }
+
     /// True if nothing has been charged.
     pub(super) fn is_unused(&self) -> bool {
-        self.processed.get() == 0 && self.read.get() == 0
+        self.processed.get() == 0 && self.read.get() == 0 && self.returned.get() == 0
     }
 
     /// True if no further metered command may start.
@@ -65,6 +75,12 @@ impl WorkBudget {
     /// Charges for processing `bytes` of a document.
     pub(super) fn charge(&self, bytes: usize) {
         add(&self.processed, bytes);
+    }
+
+    /// Charges for returning `bytes` of records. Returns false if the budget is exceeded.
+    pub(super) fn admit_returned(&self, bytes: usize) -> bool {
+        add(&self.returned, bytes);
+        self.admit_if(self.returned.get() <= ENTRY_RETURNED_BYTES_MAX)
     }
 
     /// Charges for reading a document of `bytes` bytes.

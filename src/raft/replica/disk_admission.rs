@@ -32,7 +32,8 @@ impl Replica {
         commands: &mut Vec<QueuedCommands>,
     ) -> Option<(Timestamp, Reservation)> {
         let disk = &self.settings.room;
-        let unmeasured = if flatten(commands).any(may_rewrite) {
+        let rules = self.state.rules();
+        let unmeasured = if flatten(commands).any(|command| may_rewrite(command, rules)) {
             Reservation::worst_case(disk, self.free_after_flush())
         } else {
             Some(Reservation::new(disk))
@@ -75,7 +76,9 @@ impl Replica {
 
         let message =
             "the shard is busy with writes that do not fit on its disk; the write was not applied";
-        let rewrites = flatten(commands).enumerate().filter(|(_, command)| may_rewrite(command));
+        let rules = self.state.rules();
+        let rewrites =
+            flatten(commands).enumerate().filter(|(_, command)| may_rewrite(command, rules));
         let rejections = rewrites
             .map(|(position, _)| (position, Error::overloaded(message, RETRY_AFTER)))
             .collect();

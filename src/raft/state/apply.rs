@@ -114,7 +114,9 @@ impl StagedBatch {
 impl ReplicaState {
     /// Returns the rules for the entries that this replica proposes.
     pub(crate) fn rules(&self) -> EntryRules {
-        if self.has_version_4_rules.load(Ordering::Relaxed) {
+        if self.requires_etcd_mode.load(Ordering::Relaxed) {
+            EntryRules::Etcd
+        } else if self.has_version_4_rules.load(Ordering::Relaxed) {
             EntryRules::Version4
         } else {
             EntryRules::Version3
@@ -124,6 +126,11 @@ impl ReplicaState {
     /// Sets whether every node can apply entries with [`EntryRules::Version4`].
     pub(crate) fn set_version_4_rules(&self, is_supported: bool) {
         self.has_version_4_rules.store(is_supported, Ordering::Relaxed);
+    }
+
+    /// Makes this replica propose entries with [`EntryRules::Etcd`]. Call this before it proposes any.
+    pub(crate) fn require_etcd_mode(&self) {
+        self.requires_etcd_mode.store(true, Ordering::Relaxed);
     }
 
     /// Applies all `entries`, passing each entry's outcomes to `answer`.

@@ -8,7 +8,8 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::command::{Command, DecodeError, EntryRules, Proposal, Txn};
+use crate::command::etcd::EtcdCommand;
+use crate::command::{Change, Command, DecodeError, EntryRules, Proposal, Txn};
 use crate::raft::blocking::{blocking, has_threads};
 use crate::state_machine::{EntryEffect, ReadFailure, ShardHeader, apply_entry};
 use crate::storage::{self, Direction, EntryRef, KeyRange, Reader, Scan};
@@ -35,7 +36,7 @@ pub(crate) fn apply<'c>(
     rules: EntryRules,
     commands: impl Iterator<Item = &'c Command> + Clone,
 ) -> Result<EntryEffect, ReadFailure> {
-    if has_threads() && looks_short(commands.clone()) {
+    if has_threads() && looks_short(commands.clone(), rules) {
         let reader = LimitedReader::new(engine, INLINE_BYTES_MAX);
         let effect = apply_entry(&reader, head, stamp, rules, commands.clone());
         if !reader.is_exhausted() {
@@ -46,13 +47,15 @@ pub(crate) fn apply<'c>(
     blocking(|| apply_entry(engine, head, stamp, rules, commands))
 }
 
-/// True if the commands are small and parse no documents. A patch can do much work without reading
-/// anything, for example by copying a value repeatedly.
-fn looks_short<'c>(mut commands: impl Iterator<Item = &'c Command>) -> bool {
+/// True if the commands are small, scan no range and parse no documents. A patch can do much work
+/// without reading anything, for example by copying a value repeatedly.
+fn looks_short<'c>(mut commands: impl Iterator<Item = &'c Command>, rules: EntryRules) -> bool {
     let mut bytes = 0;
     commands.all(|command| {
         bytes += command.change.size_bytes();
-        bytes <= INLINE_BYTES_MAX && !command.txn().is_some_and(Txn::needs_version_3)
+        let may_scan = matches!(command.change.etcd(), Some(EtcdCommand::Txn { txn, .. }) if txn.may_scan())
+            || (rules == EntryRules::Etcd && matches!(command.change, Change::History(_)));
+        bytes <= INLINE_BYTES_MAX && !may_scan && !command.txn().is_some_and(Txn::needs_version_3)
     })
 }
 

@@ -126,6 +126,8 @@ pub struct ReplicaState {
     locked: LockFlag,
     /// True if new entries may use the rules of cluster version 4.
     has_version_4_rules: AtomicBool,
+    /// True if the shard belongs to a cluster in etcd mode.
+    requires_etcd_mode: AtomicBool,
     /// True if the last snapshot failed for lack of disk space.
     snapshot_lacks_space: AtomicBool,
     changes: ChangeTracker,
@@ -180,6 +182,7 @@ impl ReplicaState {
             closed: AtomicBool::new(!head.is_open()),
             locked: LockFlag::new(head.unfinished.held > 0),
             has_version_4_rules: AtomicBool::new(false),
+            requires_etcd_mode: AtomicBool::new(false),
             snapshot_lacks_space: AtomicBool::new(false),
             changes: ChangeTracker::default(),
             views: Views::default(),

@@ -22,7 +22,8 @@ use super::{ReplicaState, engine_name};
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::raft::types::{GroupId, random_id};
-use crate::state_machine::{last_version, record};
+use crate::state_machine::etcd::raise_revision;
+use crate::state_machine::{ChangeLogBounds, last_version, record};
 use crate::storage::{Durability, Environment, StorageEngine, WriteBatch};
 use crate::types::Version;
 use crate::util::time::Timestamp;
@@ -65,6 +66,10 @@ pub(crate) fn version_floor(last: Version, now: Timestamp) -> Version {
 
 /// Raises the key version counter of `engine` to `floor`. The caller must flush the engine.
 pub(super) fn raise(engine: &dyn StorageEngine, floor: Version) -> Result<()> {
+    if ChangeLogBounds::read(engine)?.is_some_and(|bounds| bounds.is_etcd()) {
+        return raise_revision(engine, floor.0);
+    }
+
     let floor = floor.max(last_version(engine)?);
     let mut batch = WriteBatch::new();
     batch.put(&[&record::LAST_VERSION], &[&floor.0.to_le_bytes()], None);

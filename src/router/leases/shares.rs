@@ -39,7 +39,7 @@ impl LeaseLimit {
         Self { leases: Self::LEASES, has_shares }
     }
 
-    pub(super) fn exceeded(self) -> Error {
+    pub(in crate::router) fn exceeded(self) -> Error {
         let Self { leases, has_shares } = self;
         let cause = if has_shares {
             format!(
@@ -63,7 +63,7 @@ pub(in crate::router) struct CensusCache(Mutex<Option<(Instant, LeaseCensus)>>);
 
 impl Router {
     /// Returns the recent number of leases in `home` that do not belong to `owner`.
-    pub(super) async fn leases_of_others(
+    pub(in crate::router) async fn leases_of_others(
         &self,
         slices: ShardMap,
         home: ShardId,

@@ -7,6 +7,7 @@ use uuid::Uuid;
 use super::{Decisions, EncounteredLock, Step};
 use crate::cluster::NodeName;
 use crate::command::TxnId;
+use crate::command::etcd::{EtcdOutcome, EtcdRead};
 use crate::router::merge::ReadPage;
 use crate::router::query::{PageLimits, Query};
 use crate::shard::export::ExportPage;
@@ -43,6 +44,8 @@ pub(in crate::router) enum ReadRequest {
     Decisions(Vec<TxnId>),
     /// Lease state. Needs `Feature::Leases`.
     Leases(LeaseQuery),
+    /// A read of a shard in etcd mode.
+    Etcd(EtcdRead),
     /// One step of the protocol that takes, reads and releases a snapshot.
     Snapshot {
         /// The snapshot id.
@@ -116,6 +119,8 @@ pub(in crate::router) enum ReadResult {
     Decisions(Vec<Decisions>),
     /// Lease state, merged from the shards that the node serves.
     Leases(LeaseReport),
+    /// One outcome per shard.
+    Etcd(Vec<EtcdOutcome>),
     /// Metadata of each shard's new point-in-time view. Empty if the snapshot step creates no
     /// views.
     Taken(Vec<(ShardId, ViewInfo)>),

@@ -58,6 +58,9 @@ impl CommandBatch<'_> {
             return Ok(());
         }
         self.put_row(member, Vec::new(), None);
+        if self.is_etcd() {
+            self.etcd.attached.insert((id, key.clone()));
+        }
 
         let mut reference = self.reference(id)?.unwrap_or_else(new_reference);
         reference.members += 1;
@@ -83,7 +86,10 @@ impl CommandBatch<'_> {
         let Some(mut reference) = self.reference(id)? else { return Ok(LeaseBacklog::Empty) };
 
         let before = reference.members;
+        self.etcd.is_releasing = true;
         self.visit_members(id, &mut reference, Some(removal), work)?;
+        self.etcd.is_releasing = false;
+
         let backlog = if reference.members == 0 {
             LeaseBacklog::Empty
         } else if reference.members < before || !reference.cursor.is_empty() {
@@ -93,8 +99,7 @@ impl CommandBatch<'_> {
         };
 
         if reference.members == 0 && !reference.is_revoked {
-            self.delete_row(timer_key(reference.due, id));
-            self.delete_row(reference_key(id));
+            self.delete_reference(id, &reference);
         } else {
             // The node that revokes a lease sends the next step itself.
             let wait = if removal == Removal::Deleted { FIRST_CHECK } else { Duration::ZERO };
@@ -125,7 +130,7 @@ impl CommandBatch<'_> {
     }
 
     /// Drops the stale member rows after the cursor, and with a `removal` also the attached keys.
-    /// Locked keys, and members that the current entry has added, are left for a later pass.
+    /// Locked keys are left for a later pass.
     fn visit_members(
         &mut self,
         id: LeaseId,
@@ -140,7 +145,7 @@ impl CommandBatch<'_> {
 
         // Each lease gets a full step, so that the keys of a small lease are removed atomically.
         let mut step = Work::default();
-        for key in members(self.engine, id, &from, STEP_KEYS_MAX + 1)? {
+        for key in self.next_members(id, &from)? {
             if step.is_exhausted() {
                 reference.cursor = key.as_bytes().to_vec();
                 break;
@@ -157,7 +162,10 @@ impl CommandBatch<'_> {
             match (document.filter(|document| document.lease == Some(id)), removal) {
                 (None, _) => {}
                 (Some(_), None) => continue,
-                (Some(_), Some(Removal::Deleted)) => self.delete(&key),
+                (Some(_), Some(Removal::Deleted)) => self.delete(&key)?,
+                (Some(_), Some(Removal::Expired)) if self.is_etcd() => {
+                    self.remove_revision(&key, Removal::Expired)?;
+                }
                 (Some(document), Some(Removal::Expired)) => {
                     self.remove(&key, document.version, Removal::Expired);
                 }
@@ -171,6 +179,28 @@ impl CommandBatch<'_> {
         work.keys += step.keys;
         work.bytes += step.bytes;
         Ok(())
+    }
+
+    /// Returns the members from the key `from` on, at least one more than a step examines if there
+    /// are that many. Members that the current entry has added are included only in etcd mode, where
+    /// a revocation must remove all keys in one revision.
+    fn next_members(&self, id: LeaseId, from: &[u8]) -> Result<Vec<Key>> {
+        let mut keys = members(self.engine, id, from, STEP_KEYS_MAX + 1)?;
+
+        let added =
+            self.etcd.attached.iter().filter(|(lease, key)| *lease == id && key.as_bytes() >= from);
+        let stored = keys.len();
+        keys.extend(added.map(|(_, key)| key.clone()));
+        if keys.len() > stored {
+            keys.sort();
+            keys.dedup();
+        }
+        Ok(keys)
+    }
+
+    pub(super) fn delete_reference(&mut self, id: LeaseId, reference: &Reference) {
+        self.delete_row(timer_key(reference.due, id));
+        self.delete_row(reference_key(id));
     }
 
     /// Ensures that the lease has a timer that fires by `latest`.

@@ -1,6 +1,7 @@
 //! Applies lease commands. `docs/internals/leases.md` describes the protocol.
 //!
 //! * A lease is live exactly as long as its home has the lease row, and never becomes live again.
+//!   In etcd mode, a new lease may reuse the id once the keys of the ended lease are gone.
 //! * Every leased document has a member row. So does every leased write intent.
 //! * A shard with a lease row or member rows has one reference and one timer for that lease.
 //! * No timer is created for a time before the shard's clock.
@@ -47,9 +48,16 @@ impl CommandBatch<'_> {
             }),
             LeaseCommand::Release { ids, is_revoked } => {
                 let removal = if *is_revoked { Removal::Deleted } else { Removal::Expired };
-                self.bounded(ids, |batch, id, work| batch.release(*id, removal, work))
+                self.bounded(ids, |batch, id, work| {
+                    // In etcd mode, the id may have been granted again since the command was sent.
+                    if batch.is_etcd() && batch.lease_row(*id)?.is_some() {
+                        return Ok(LeaseBacklog::Empty);
+                    }
+                    batch.release(*id, removal, work)
+                })
             }
             LeaseCommand::Postpone(timers) => self.bounded(timers, Self::postpone),
+            LeaseCommand::Etcd(command) => self.etcd_command(command).map(LeaseOutcome::Etcd),
         }
     }
 
@@ -92,18 +100,26 @@ impl CommandBatch<'_> {
         self.batch.delete_range(&LEASE, &END);
     }
 
-    fn grant(
+    pub(super) fn grant(
         &mut self,
         id: LeaseId,
         ttl: TtlSeconds,
         owner: &str,
         leases_max: u64,
     ) -> Result<LeaseOutcome> {
-        if self.reference(id)?.is_some() {
+        // In etcd mode, clients choose ids, and may reuse one as soon as its keys are gone.
+        let reference = self.reference(id)?;
+        if let Some(reference) = &reference
+            && (!self.is_etcd() || reference.members > 0 || self.lease_row(id)?.is_some())
+        {
             return Ok(LeaseOutcome::IdTaken);
         }
         if self.lease_count()? >= leases_max {
             return Ok(LeaseOutcome::TooMany);
+        }
+
+        if let Some(reference) = reference {
+            self.delete_reference(id, &reference);
         }
 
         let deadline = self.lease_deadline(ttl);
@@ -132,7 +148,7 @@ impl CommandBatch<'_> {
         Ok(denied.map_or(LeaseOutcome::Renewed { ended }, LeaseOutcome::NotOwner))
     }
 
-    fn revoke(&mut self, id: LeaseId, user: &LeaseUser) -> Result<LeaseOutcome> {
+    pub(super) fn revoke(&mut self, id: LeaseId, user: &LeaseUser) -> Result<LeaseOutcome> {
         let mut work = Work::default();
         if let Some(lease) = self.lease_row(id)? {
             if !user.may_use(&lease.owner) {
@@ -203,6 +219,11 @@ impl CommandBatch<'_> {
                 break;
             }
             backlog = backlog.max(step(self, item, &mut work)?);
+
+            // As in etcd, the keys of each lease are removed in their own revision.
+            if self.is_etcd() {
+                self.end_change();
+            }
         }
 
         Ok(LeaseOutcome::Progress { ended: work.ended, backlog })

@@ -4,7 +4,7 @@
 //!
 //! | bytes | what |
 //! |---|---|
-//! | 0 | version: `1`, or `2` if its transactions follow the rules of cluster version 4 |
+//! | 0 | version: `1`; `2` if its transactions follow the rules of cluster version 4; `3` in etcd mode |
 //! | 1..9 | stamp: the leader's time when it proposed, in milliseconds since 1970 |
 //! | varint | number of commands, at least 1 |
 //! | rest | the commands, one after the other |
@@ -61,6 +61,7 @@ use crate::util::time::Timestamp;
 
 const VERSION: u8 = 1;
 const VERSION_WITH_RULES_4: u8 = 2;
+const VERSION_IN_ETCD_MODE: u8 = 3;
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
@@ -113,13 +114,16 @@ pub struct DecodeError(usize);
 /// The cluster version whose rules apply to the transactions and two-phase commit steps of a log
 /// entry. The entry records this, because replicas learn the cluster version at different times.
 /// The results of other commands must not depend on it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EntryRules {
     /// Only updates, field conditions and lease conditions count against the work budget.
     Version3,
     /// Every document that a transaction reads counts against the work budget, and an update of the
     /// change log makes it record touches.
     Version4,
+    /// As `Version4`, and the entry puts a shard that has never been written into etcd mode. No
+    /// write can therefore precede the mode.
+    Etcd,
 }
 
 /// The encoded commands of one log entry. Cheap to clone. Not validated until [`Self::decode`].
@@ -150,7 +154,11 @@ impl Proposal {
         let size: usize = commands.clone().map(|command| command.change.size_bytes() + 32).sum();
         let count = commands.clone().count();
         let mut buffer = Vec::with_capacity(16 + size);
-        buffer.push(if is_marked { VERSION_WITH_RULES_4 } else { VERSION });
+        buffer.push(match rules {
+            EntryRules::Etcd => VERSION_IN_ETCD_MODE,
+            _ if is_marked => VERSION_WITH_RULES_4,
+            _ => VERSION,
+        });
         buffer.extend_from_slice(&stamp.as_millis().to_le_bytes());
         put_varint(&mut buffer, count as u64);
         for command in commands {
@@ -162,10 +170,10 @@ impl Proposal {
     /// Returns the rules with which the commands must be applied.
     #[doc(hidden)]
     pub fn rules(&self) -> EntryRules {
-        if self.0.first() == Some(&VERSION_WITH_RULES_4) {
-            EntryRules::Version4
-        } else {
-            EntryRules::Version3
+        match self.0.first() {
+            Some(&VERSION_IN_ETCD_MODE) => EntryRules::Etcd,
+            Some(&VERSION_WITH_RULES_4) => EntryRules::Version4,
+            _ => EntryRules::Version3,
         }
     }
 
@@ -191,7 +199,7 @@ impl Proposal {
 
     fn read(&self) -> Option<(Timestamp, Vec<Command>)> {
         let mut cursor = Cursor::new(&self.0);
-        if !matches!(cursor.u8()?, VERSION | VERSION_WITH_RULES_4) {
+        if !matches!(cursor.u8()?, VERSION | VERSION_WITH_RULES_4 | VERSION_IN_ETCD_MODE) {
             return None;
         }
         let stamp = Timestamp::from_millis(cursor.u64()?);
@@ -225,7 +233,9 @@ impl Proposal {
             TXN if ttl.is_none() && if_version.is_none() => {
                 Change::Txn(Box::new(Txn::read(&self.0, cursor)?))
             }
-            LEASE if flags <= WITH_REQUEST_ID => Change::Lease(LeaseCommand::read(cursor)?),
+            LEASE if flags <= WITH_REQUEST_ID => {
+                Change::Lease(LeaseCommand::read(&self.0, cursor)?)
+            }
             HISTORY if flags == 0 => Change::History(history(cursor)?),
             DELETE_MANY if ttl.is_none() => {
                 Change::DeleteMany { keys: read_many(cursor, read_key)?, upto: if_version }

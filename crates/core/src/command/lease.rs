@@ -10,6 +10,7 @@
 //! | expire | `4`, ids, time, milliseconds of service |
 //! | release | `5`, ids, revoked (1) |
 //! | postpone | `6`, count, each: id, time, milliseconds to wait |
+//! | command of etcd mode | `7`, see `etcd/encoding.rs` |
 //!
 //! | outcome | tag (1), then |
 //! |---|---|
@@ -18,11 +19,15 @@
 //! | not the owner | `4`, id |
 //! | renewed | `5`, ended ids |
 //! | progress | `6`, ended leases, remaining work (1): `0` none, `1` blocked, `2` more |
+//! | outcome of etcd mode | `7`, see `etcd/encoding.rs` |
 //!
 //! Numbers are varints, and a list starts with its length. A user is `0` for any, or `1` and a name
 //! (slice).
 
+use bytes::Bytes;
+
 use super::TtlSeconds;
+use super::etcd::{EtcdCommand, EtcdOutcome};
 use super::fields::read_bool;
 use crate::types::LeaseId;
 use crate::util::coding::{Cursor, put_slice, put_varint};
@@ -74,7 +79,7 @@ pub enum LeaseError {
     NotOwner,
 }
 
-/// A change to the leases of one shard. All except `Grant` are idempotent.
+/// A change to the leases of one shard. All except `Grant` and `Etcd` are idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LeaseCommand {
     /// Creates a lease in its home.
@@ -120,6 +125,9 @@ pub enum LeaseCommand {
     },
     /// Reschedules due timers.
     Postpone(Vec<Postponement>),
+    /// Runs a command of etcd mode. It is nested in this hidden enum because `Change` was released
+    /// as exhaustive and cannot gain a variant.
+    Etcd(Box<EtcdCommand>),
 }
 
 /// A new time for the timer of a lease.
@@ -156,6 +164,8 @@ pub enum LeaseOutcome {
         /// The work that is left.
         backlog: LeaseBacklog,
     },
+    /// The outcome of a command of etcd mode, or of a native write that the mode does not allow.
+    Etcd(EtcdOutcome),
 }
 
 /// The work that a lease command has left for a later command.
@@ -169,12 +179,17 @@ pub enum LeaseBacklog {
     Ready = 2,
 }
 
+/// The owner of the leases that were migrated from etcd, which has no owners. Every user may use such
+/// a lease. No principal ends with a line feed, and the text before it is shown as the owner's name.
+#[doc(hidden)]
+pub const MIGRATED_OWNER: &str = "(migrated)\n";
+
 impl LeaseUser {
     /// True if the user may use a lease of `owner`.
     pub fn may_use(&self, owner: &str) -> bool {
         match self {
             Self::Any => true,
-            Self::Named(name) => name == owner,
+            Self::Named(name) => name == owner || owner == MIGRATED_OWNER,
         }
     }
 
@@ -232,6 +247,7 @@ impl LeaseCommand {
             Self::Revoke { user, .. } => user.size_bytes(),
             Self::Expire { ids, .. } | Self::Release { ids, .. } => size_of_val(&ids[..]),
             Self::Postpone(timers) => size_of_val(&timers[..]),
+            Self::Etcd(command) => command.size_bytes(),
         }
     }
 
@@ -274,10 +290,14 @@ impl LeaseCommand {
                     }
                 }
             }
+            Self::Etcd(command) => {
+                buffer.push(7);
+                command.put(buffer);
+            }
         }
     }
 
-    pub(super) fn read(cursor: &mut Cursor<'_>) -> Option<Self> {
+    pub(super) fn read(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<Self> {
         Some(match cursor.u8()? {
             1 => Self::Grant {
                 id: read_id(cursor)?,
@@ -301,6 +321,7 @@ impl LeaseCommand {
                 }
                 Self::Postpone(timers)
             }
+            7 => Self::Etcd(Box::new(EtcdCommand::read(bytes, cursor)?)),
             _ => return None,
         })
     }
@@ -328,6 +349,10 @@ impl LeaseOutcome {
                 put_varint(buffer, *ended);
                 buffer.push(*backlog as u8);
             }
+            Self::Etcd(outcome) => {
+                buffer.push(7);
+                outcome.put(buffer);
+            }
         }
     }
 
@@ -347,6 +372,7 @@ impl LeaseOutcome {
                     _ => return None,
                 },
             },
+            7 => Self::Etcd(EtcdOutcome::read(None, cursor)?),
             _ => return None,
         })
     }

@@ -6,6 +6,8 @@
 mod change_log;
 mod encoding;
 #[doc(hidden)]
+pub mod etcd;
+#[doc(hidden)]
 pub mod fields;
 mod lease;
 mod split;
@@ -19,6 +21,8 @@ pub use self::change_log::ChangeLogUpdate;
 pub use self::encoding::EntryRules;
 pub use self::encoding::{DecodeError, Proposal, decode_outcomes, encode_outcomes};
 #[doc(hidden)]
+#[doc(hidden)]
+pub use self::lease::MIGRATED_OWNER;
 pub use self::lease::{
     LeaseBacklog, LeaseCommand, LeaseError, LeaseOutcome, LeaseRef, LeaseUser, Postponement,
     lease_hash, new_lease_id, put_lease_ids, read_lease_ids,
@@ -66,6 +70,7 @@ impl Command {
             // its copies.
             Change::Split(step) => matches!(step, Split::Begin { .. } | Split::Receive { .. }),
             Change::Txn(txn) => txn.is_delete(),
+            Change::Lease(LeaseCommand::Etcd(command)) => command.is_delete(),
             // A renewal only replaces a row, and rejecting it would expire the lease.
             Change::Lease(command) => !command.is_grant(),
             Change::TxnStep(step) => match &**step {
@@ -98,6 +103,7 @@ impl Command {
             // Prepare and Commit are not resent automatically, because that would hide from the
             // transaction coordinator that an earlier attempt may still be in flight.
             Change::TxnStep(step) => !matches!(**step, TxnStep::Prepare(_) | TxnStep::Commit(_)),
+            Change::Lease(LeaseCommand::Etcd(_)) => false,
             Change::Lease(command) if !command.is_grant() => true,
             _ => self.request_id.is_some(),
         }
@@ -165,7 +171,7 @@ pub enum Change {
         /// Identifies the check.
         id: u64,
     },
-    /// Changes leases. Needs cluster version 3.
+    /// Changes leases, which needs cluster version 3, or runs a command of etcd mode.
     #[doc(hidden)]
     Lease(LeaseCommand),
 }

@@ -15,6 +15,7 @@ use crate::command::{
     Operation, ParticipantResults, Postponement, Predicate, Prepare, PrepareNumber, Split, Txn,
     TxnId, TxnStep, TxnStepResult, Update,
 };
+use crate::state_machine::etcd::tests::EtcdGenerator;
 use crate::state_machine::leases::rows::scan_timers;
 use crate::state_machine::record::{document_key, document_row};
 use crate::types::{LeaseId, RequestLimits, ShardId};
@@ -34,6 +35,8 @@ command_kinds! {
     Prepare: 6, Commit: 6, Finish: 12, Settle: 2, Forget: 2,
     Begin: 1, Close: 1, Receive: 1, AlignClock: 1, Rows: 1, Serve: 1,
     Update: 20, Grant: 5, Renew: 2, Revoke: 2, Expire: 3, Release: 2, Postpone: 2,
+    // Only a workload in etcd mode has these.
+    Etcd: 0,
 }
 
 impl CommandKind {
@@ -52,6 +55,7 @@ impl CommandKind {
                 LeaseCommand::Expire { .. } => Self::Expire,
                 LeaseCommand::Release { .. } => Self::Release,
                 LeaseCommand::Postpone(_) => Self::Postpone,
+                LeaseCommand::Etcd(_) => Self::Etcd,
             },
             Change::Tick => Self::Tick,
             Change::Check { .. } => Self::Check,
@@ -82,6 +86,8 @@ pub(super) struct Workload {
     pub(super) large_values: f64,
     /// The longest ttl in seconds.
     pub(super) ttl_max: u32,
+    /// True if the shard is in etcd mode, and half of the commands are those of that mode.
+    pub(super) is_etcd: bool,
 }
 
 /// A seeded command generator. It observes the outcomes of its commands, so that later commands can
@@ -126,7 +132,8 @@ impl Generator {
 
     /// A put for each key, with a large value and a ttl that outlasts the run.
     pub(super) fn fill(&mut self) -> Vec<Command> {
-        let (value, ttl) = (Value::Raw(self.noise.clone()), TtlSeconds::new(u32::MAX));
+        let value = Value::Raw(self.noise.clone());
+        let ttl = (!self.workload.is_etcd).then_some(TtlSeconds::MAX);
         let put = |key| Change::Put { key, value: value.clone(), ttl, if_version: None };
         let puts = (0..self.workload.keys).map(key).map(put);
         puts.map(|change| Command { change, request_id: None }).collect()
@@ -186,6 +193,9 @@ impl Generator {
             let kinds = if is_receiving { &[AlignClock, Rows, Rows, Serve][..] } else { &[Begin] };
             return *kinds.choose(&mut self.random).expect("some");
         }
+        if self.workload.is_etcd && self.random.random() {
+            return CommandKind::Etcd;
+        }
         COMMAND_KINDS.choose_weighted(&mut self.random, |(_, weight)| *weight).expect("some").0
     }
 
@@ -217,6 +227,10 @@ impl Generator {
             | CommandKind::Expire
             | CommandKind::Release
             | CommandKind::Postpone => Change::Lease(self.lease_command(kind)),
+            CommandKind::Etcd => {
+                let revision = self.last_version.0;
+                Command::from(EtcdGenerator { random: &mut self.random, revision }.command()).change
+            }
             CommandKind::Tick => Change::Tick,
             CommandKind::Check => Change::Check { id: self.random.random() },
             CommandKind::History => Change::History(command::ChangeLogUpdate {
@@ -351,7 +365,7 @@ impl Generator {
         let value = self.value();
         let lease = self.random.random_ratio(1, 4).then(|| self.lease().id);
         let row = document_row(&value, self.last_version.next(), lease);
-        let expires = lease.is_none() && self.random.random();
+        let expires = lease.is_none() && !self.workload.is_etcd && self.random.random();
         CopiedRow {
             key: Bytes::copy_from_slice(&document_key(key.as_bytes())),
             value: self.random.random_ratio(4, 5).then(|| row.into()),

@@ -20,15 +20,18 @@ use crate::injected_bugs::{self, Bug};
 use crate::raft::encoding::entry_bytes;
 
 /// A workload with few keys and short TTLs, so that commands often affect each other.
-const SMALL: Workload = Workload { keys: 8, large_values: 0.0, ttl_max: 4 };
+const SMALL: Workload = Workload { keys: 8, large_values: 0.0, ttl_max: 4, is_etcd: false };
 
 /// A workload with values up to the maximum size, so that range deletes reach their limit on bytes
 /// read and stop early.
-const LARGE: Workload = Workload { keys: 16, large_values: 0.5, ttl_max: 600 };
+const LARGE: Workload = Workload { keys: 16, large_values: 0.5, ttl_max: 600, is_etcd: false };
 
 /// A workload in which the total size of the values with a TTL exceeds the number of bytes that one
 /// log entry may write.
-const HUGE: Workload = Workload { keys: 160, large_values: 0.5, ttl_max: 600 };
+const HUGE: Workload = Workload { keys: 160, large_values: 0.5, ttl_max: 600, is_etcd: false };
+
+/// The small workload on a shard in etcd mode.
+const ETCD: Workload = Workload { is_etcd: true, ..SMALL };
 
 type Verdict = std::result::Result<(), String>;
 
@@ -70,6 +73,7 @@ impl Log {
             let stamp =
                 if generator.random.random_ratio(1, 20) { NOON } else { generator.now.as_millis() };
             let rules = [EntryRules::Version3, EntryRules::Version4][index % 2];
+            let rules = if workload.is_etcd { EntryRules::Etcd } else { rules };
             let proposal =
                 Proposal::encode_with(Timestamp::from_millis(stamp), rules, commands.iter());
             let entry = entry(index, EntryPayload::Normal(proposal));
@@ -154,7 +158,7 @@ impl Log {
         let state = open(&environment, &LogStub::new());
         let decode = |entry: &Entry| {
             let EntryPayload::Normal(proposal) = &entry.payload else { panic!("no commands") };
-            state.set_version_4_rules(proposal.rules() == EntryRules::Version4);
+            set_rules(&state, proposal.rules());
             proposal.decode().expect("a valid proposal")
         };
         let (mut ahead, mut count) = (None, 0);
@@ -187,7 +191,7 @@ impl Log {
         for (index, entry) in self.entries.iter().enumerate() {
             let EntryPayload::Normal(proposal) = &entry.payload else { unreachable!() };
             let (stamp, mut commands) = proposal.decode().expect("decodes");
-            standalone.set_version_4_rules(proposal.rules() == EntryRules::Version4);
+            set_rules(&standalone, proposal.rules());
             let refuse = |_, error| panic!("entry {index}: {error}");
             let (mut trial, outcomes) =
                 standalone.stage_commands(stamp, &mut commands, std::slice::from_ref, refuse);
@@ -203,6 +207,13 @@ impl Log {
             self.check_hash(hash, index).map_err(|why| format!("offline: {why}"))?;
         }
         Ok(())
+    }
+}
+
+fn set_rules(state: &ReplicaState, rules: EntryRules) {
+    state.set_version_4_rules(rules >= EntryRules::Version4);
+    if rules == EntryRules::Etcd {
+        state.require_etcd_mode();
     }
 }
 
@@ -236,7 +247,8 @@ fn check_huge(seed: u64) -> Verdict {
 #[test]
 fn generator_produces_every_command() {
     let log = Log::generate(0, SMALL, 1_000).expect("applies");
-    assert_eq!(log.kinds, COMMAND_KINDS.iter().map(|(kind, _)| *kind).collect());
+    let kinds = &log.kinds | &Log::generate(0, ETCD, 10).expect("applies").kinds;
+    assert_eq!(kinds, COMMAND_KINDS.iter().map(|(kind, _)| *kind).collect());
     let outcomes = log.outcomes.iter().flat_map(|outcomes| &outcomes.0);
     let blocked = outcomes.clone().filter(|it| matches!(it, Outcome::Closed | Outcome::Locked));
     assert!(2 * blocked.count() < outcomes.count(), "most commands have no effect");
@@ -247,6 +259,16 @@ fn every_engine_and_apply_path_gives_the_same_results() {
     for_seeds(4, |seed| {
         let log = Log::generate(seed, SMALL, 300)?;
         KINDS.into_iter().try_for_each(|kind| log.check_with_restarts(kind, seed))?;
+        log.check_other_paths()
+    });
+}
+
+#[test]
+fn etcd_mode_gives_the_same_results_everywhere() {
+    for_seeds(3, |seed| {
+        let log = Log::generate(seed, ETCD, 300)?;
+        KINDS.into_iter().try_for_each(|kind| log.check_with_restarts(kind, seed))?;
+        log.check_pipelined()?;
         log.check_other_paths()
     });
 }

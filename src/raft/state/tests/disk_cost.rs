@@ -79,7 +79,8 @@ fn charged_cost_covers_the_written_bytes() {
     let kinds = RefCell::new(BTreeSet::new());
     for_seeds(8, |seed| {
         let large_values = if seed % 2 == 0 { 0.0 } else { 0.3 };
-        let mut generator = Generator::new(seed, Workload { keys: 8, large_values, ttl_max: 5 });
+        let mut generator =
+            Generator::new(seed, Workload { keys: 8, large_values, ttl_max: 5, is_etcd: false });
         let mut ledger = Ledger::new();
 
         for _ in 0..1_000 {
@@ -94,7 +95,8 @@ fn charged_cost_covers_the_written_bytes() {
         }
         Ok(())
     });
-    assert_eq!(kinds.borrow().len(), COMMAND_KINDS.len(), "every kind of command was checked");
+    let generated = COMMAND_KINDS.iter().filter(|(_, weight)| *weight > 0);
+    assert_eq!(kinds.borrow().len(), generated.count(), "every kind of command was checked");
 }
 
 /// Row headers and the expiry index dominate the cost of tiny values.

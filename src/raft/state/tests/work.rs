@@ -77,7 +77,7 @@ fn shard_with(document: &str) -> Shard {
 
 #[test]
 fn every_kind_of_command_is_charged_for_its_work() {
-    let workload = Workload { keys: 6, large_values: 0.2, ttl_max: 600 };
+    let workload = Workload { keys: 6, large_values: 0.2, ttl_max: 600, is_etcd: false };
     let mut kinds = BTreeSet::new();
     for seed in seeds(4) {
         println!("KVSTORE_SIM_SEED={seed}");
