@@ -21,7 +21,7 @@ const VALUES_PER_ENTRY: usize = 4;
 const SESSION_RENEWAL: u32 = 13;
 
 /// Counts the fields of a protobuf message, and the fields of its direct submessages if
-/// `is_envelope`. No request has lists at a deeper level. Counting stops at malformed data, where
+/// `is_envelope`. No native request has lists at a deeper level. Counting stops at malformed data, where
 /// decoding stops too.
 pub(super) fn in_protobuf(mut message: &[u8], is_envelope: bool) -> usize {
     let mut fields = 0;

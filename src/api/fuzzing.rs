@@ -12,6 +12,8 @@ use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderValue, header};
 use rustls::pki_types::CertificateDer;
 
+pub use super::etcd::gateway::fuzzing::etcd_gateway;
+pub use super::etcd::txn_limits::etcd_txn;
 use super::middleware::auth::secret;
 pub use super::rest::fuzzing::rest_diagnosis;
 use crate::access::{

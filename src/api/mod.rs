@@ -6,6 +6,7 @@
 //!   differ in what they allow or return. Most REST routes are generated from the proto
 //!   annotations.
 //! * `operations`: connects the operation table to those methods.
+//! * `etcd`: the etcd v3 API of a cluster in etcd mode.
 //! * `admin`: the admin service.
 //! * `actuator`: health, build information and metrics.
 //! * `memory`, `elements` and `decompress`: the memory that a call may use.
@@ -24,6 +25,8 @@ mod admin;
 mod call;
 mod decompress;
 mod elements;
+mod etcd;
+mod etcd_mode;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -40,8 +43,8 @@ mod status;
 mod tests;
 mod traffic_gate;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
@@ -54,6 +57,8 @@ pub use self::admin::member::Member;
 pub(crate) use self::admin::member::SPLITTING;
 pub use self::admin::observe::{ObserveHandler, Observer, PeerNodes};
 pub use self::admin::{AdminApi, Operations};
+pub(crate) use self::etcd::{EtcdPort, etcd_value};
+pub(crate) use self::etcd::paths::{ETCD_STREAM_WINDOW, is_etcd_path};
 pub use self::grpc::routes::grpc_routes;
 pub use self::http::{Web, http_router};
 use self::kv::snapshots::OpenSnapshots;
@@ -107,7 +112,9 @@ pub struct Api(Arc<Inner>);
 
 struct Inner {
     router: Protected<Router>,
+    /// The limits outside etcd mode. Read them through [`Api::limits`].
     limits: RequestLimits,
+    etcd_mode: OnceLock<etcd_mode::EtcdMode>,
     metrics: Arc<Metrics>,
     slow: SlowList<Rpc>,
     node: NodeContext,
@@ -139,6 +146,7 @@ impl Api {
         Self(Arc::new(Inner {
             router,
             limits,
+            etcd_mode: OnceLock::new(),
             metrics,
             slow: SlowList::with_threshold(node.slow),
             node,
@@ -188,7 +196,7 @@ impl Api {
 
     /// Returns the limits of one request.
     pub fn limits(&self) -> &RequestLimits {
-        &self.0.limits
+        self.0.etcd_mode.get().map_or(&self.0.limits, |mode| &mode.limits)
     }
 
     /// Returns the time since the start of the node.

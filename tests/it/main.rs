@@ -7,6 +7,7 @@ mod api;
 mod backup;
 mod cli;
 mod compatibility;
+mod etcd;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod limits;

@@ -45,7 +45,7 @@ pub(in crate::api) fn append_message(buffer: &mut Vec<u8>, message: &impl Messag
 }
 
 /// Returns a response that streams `messages`, which [`append_message`] has encoded.
-pub(super) fn streaming_encoded<T: Message + Default + 'static>(
+pub(in crate::api) fn streaming_encoded<T: Message + Default + 'static>(
     messages: impl Stream<Item = Result<Bytes, Status>> + Send + 'static,
 ) -> Response<ResponseStream<T>> {
     let body = Body::new(EncodedBody { messages, has_ended: false });

@@ -15,6 +15,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::api::decompress::Compression;
+use crate::api::etcd::{paths, txn_limits};
 use crate::api::memory::{CallMemory, ELEMENT_BYTES};
 use crate::api::middleware::admission::{SESSION, streams_requests};
 use crate::api::middleware::slow_body::ReceiveDeadline;
@@ -41,8 +42,7 @@ pub(super) struct RequestMessages {
     max: usize,
     compression: Option<Compression>,
     kind: Kind,
-    /// True if the request message has a packed list.
-    is_packed: bool,
+    lists: Lists,
     /// Received data that has not been parsed yet.
     received: Bytes,
     /// The beginning of a message that spans several frames, with its prefix.
@@ -61,6 +61,15 @@ enum Kind {
     Session,
 }
 
+/// The form of the lists in a request message, which determines how their elements are counted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Lists {
+    Plain,
+    Packed,
+    /// The nested lists of etcd's `Txn`.
+    Nested,
+}
+
 impl RequestMessages {
     pub(super) fn wrap(request: Request<Body>, api: &Api, max: usize) -> Request<Self> {
         let compression = match request.headers().get("grpc-encoding").map(HeaderValue::as_bytes) {
@@ -73,7 +82,11 @@ impl RequestMessages {
             path if streams_requests(path) => Kind::Stream,
             _ => Kind::Single,
         };
-        let is_packed = request.uri().path() == "/kvstore.v1.KvService/RenewLeases";
+        let lists = match request.uri().path() {
+            "/kvstore.v1.KvService/RenewLeases" => Lists::Packed,
+            paths::TXN => Lists::Nested,
+            _ => Lists::Plain,
+        };
         let memory = CallMemory::of(request.extensions());
         request.map(|inner| Self {
             inner,
@@ -82,7 +95,7 @@ impl RequestMessages {
             max,
             compression,
             kind,
-            is_packed,
+            lists,
             received: Bytes::new(),
             partial: Vec::new(),
             deadline: ReceiveDeadline::default(),
@@ -164,16 +177,23 @@ impl RequestMessages {
             message = plain.into();
         }
         if message.len() > self.unchecked_bytes() {
-            let content = &message[PREFIX_BYTES..];
-            let count = if self.is_packed {
-                elements::in_packed(content)
-            } else {
-                elements::in_protobuf(content, self.kind == Kind::Session)
-            };
-            elements::check(count, self.api.limits())?;
-            self.charge(message.len() + count * ELEMENT_BYTES)?;
+            let element_bytes = self.element_bytes(&message[PREFIX_BYTES..])?;
+            self.charge(message.len() + element_bytes)?;
         }
         Ok(message)
+    }
+
+    /// Limits the list elements of a message, and returns the memory that they need when decoded.
+    fn element_bytes(&self, content: &[u8]) -> Result<usize> {
+        let count = match self.lists {
+            Lists::Plain => elements::in_protobuf(content, self.kind == Kind::Session),
+            Lists::Packed => elements::in_packed(content),
+            Lists::Nested => {
+                return Ok(txn_limits::count_elements(content)? * txn_limits::TXN_ELEMENT_BYTES);
+            }
+        };
+        elements::check(count, self.api.limits())?;
+        Ok(count * ELEMENT_BYTES)
     }
 
     fn charge(&mut self, bytes: usize) -> Result<()> {

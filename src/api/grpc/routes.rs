@@ -4,6 +4,7 @@
 use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use http::{Request, Response};
@@ -11,7 +12,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
 use tonic::server::NamedService;
-use tonic::service::Routes;
+use tonic::service::{Routes, RoutesBuilder};
 use tower::Service;
 
 use super::buffers::{RenewedEncoder, SharedRequests};
@@ -25,6 +26,7 @@ use crate::proto::DESCRIPTORS;
 use crate::proto::admin::admin_service_server::AdminServiceServer;
 use crate::proto::admin::maintenance_service_server::MaintenanceServiceServer;
 use crate::proto::v1::kv_service_server::KvServiceServer;
+use crate::telemetry::Health;
 
 /// Allowance for a page's encoding overhead beyond its keys and values: tags, lengths and item
 /// versions.
@@ -45,7 +47,7 @@ pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
         .max_encoding_message_size(response_bytes)
         .accept_compressed(CompressionEncoding::Gzip)
         .accept_compressed(CompressionEncoding::Zstd);
-    let health = HealthService::server(admin.health(), api.0.stopping.clone());
+    let health = admin.health();
     let maintenance = MaintenanceServiceServer::new(admin.clone())
         .max_decoding_message_size(max)
         .accept_compressed(CompressionEncoding::Gzip)
@@ -54,36 +56,52 @@ pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
         .max_decoding_message_size(max)
         .accept_compressed(CompressionEncoding::Gzip)
         .accept_compressed(CompressionEncoding::Zstd);
-    let reflection = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(DESCRIPTORS)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-    };
-    let bounds = |request_bytes| Bounds { api: api.clone(), request_bytes, response_bytes };
-    let small = bounds(SMALL_REQUEST_BYTES);
-    let v1 = reflection().build_v1().expect("the embedded descriptors are valid");
-    let v1alpha = reflection().build_v1alpha().expect("the embedded descriptors are valid");
+    let bounds = Bounds::new(api, max, response_bytes);
     let mut routes = Routes::builder();
     routes
-        .add_service(EpochService { inner: bounds(max).around(kv), api: api.clone() })
-        .add_service(bounds(max).around(admin))
-        .add_service(bounds(max).around(maintenance))
-        .add_service(small.around(health))
+        .add_service(EpochService { inner: bounds.around(kv), api: api.clone() })
+        .add_service(bounds.around(admin))
+        .add_service(bounds.around(maintenance));
+    add_standard_services(&mut routes, api, health, DESCRIPTORS);
+    routes.routes()
+}
+
+/// Adds the health service, and reflection for the services in `descriptors`.
+pub(in crate::api) fn add_standard_services(
+    routes: &mut RoutesBuilder,
+    api: &Api,
+    health: Arc<Health>,
+    descriptors: &'static [u8],
+) {
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(descriptors)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    let v1 = reflection().build_v1().expect("the embedded descriptors are valid");
+    let v1alpha = reflection().build_v1alpha().expect("the embedded descriptors are valid");
+
+    let small = Bounds::new(api, SMALL_REQUEST_BYTES, RESPONSE_MARGIN_BYTES);
+    routes
+        .add_service(small.around(HealthService::server(health, api.0.stopping.clone())))
         .add_service(small.around(v1.max_decoding_message_size(SMALL_REQUEST_BYTES)))
         .add_service(small.around(v1alpha.max_decoding_message_size(SMALL_REQUEST_BYTES)));
-    routes.routes()
 }
 
 /// The message size limits of a service.
 #[derive(Clone)]
-struct Bounds {
+pub(in crate::api) struct Bounds {
     api: Api,
     request_bytes: usize,
     response_bytes: usize,
 }
 
 impl Bounds {
-    fn around<S>(&self, inner: S) -> BoundedService<S> {
+    pub(in crate::api) fn new(api: &Api, request_bytes: usize, response_bytes: usize) -> Self {
+        Self { api: api.clone(), request_bytes, response_bytes }
+    }
+
+    pub(in crate::api) fn around<S>(&self, inner: S) -> BoundedService<S> {
         BoundedService { inner, bounds: self.clone() }
     }
 }
@@ -91,7 +109,7 @@ impl Bounds {
 /// Wraps a gRPC service. Bounds the memory of its messages (`messages`, `buffers`), and adds an
 /// error reason to the errors that tonic returns before a handler runs.
 #[derive(Clone)]
-struct BoundedService<S> {
+pub(in crate::api) struct BoundedService<S> {
     inner: S,
     bounds: Bounds,
 }
@@ -129,7 +147,7 @@ where
 }
 
 /// The response future of [`BoundedService`].
-struct BoundedFuture<F> {
+pub(in crate::api) struct BoundedFuture<F> {
     inner: F,
     request_bytes: usize,
     response_bytes: usize,

@@ -11,6 +11,8 @@
 //!   control applies backpressure to the client.
 //! * Operations on the same key keep their order (`ordering`). An operation that must wait blocks
 //!   all later operations.
+//! * In etcd mode a session only reads. Each write also logs the previous value, so pipelined writes
+//!   could overfill a log entry, and deferring some of them would change their order.
 //! * When the client half-closes the stream, the session completes the operations in flight and
 //!   ends. When the node stops or becomes degraded, the session stops reading, completes the
 //!   operations in flight, and ends with UNAVAILABLE.
@@ -28,7 +30,7 @@ use super::buffers::RequestStream;
 use super::ordering::{Keys, KeysInFlight};
 use crate::access::{CallPermit, Caller};
 use crate::api::call::Call;
-use crate::api::kv::GetAttempt;
+use crate::api::kv::{GetAttempt, txn};
 use crate::api::memory::{CallMemory, ELEMENT_BYTES};
 use crate::api::middleware::audit::AuditedCall;
 use crate::api::{Api, status};
@@ -188,6 +190,10 @@ impl Session {
             // Fast path: an immediate response needs no size computation, in-flight accounting or
             // copy.
             Some(Operation::Get(get)) => return self.start_get(id, get),
+            Some(operation) if self.api.is_etcd_mode() && is_write(&operation) => {
+                let message = "a session cannot write in etcd mode; nothing was changed; send the write as a call of its own, or in a batch";
+                return Some(self.reject(id, Error::new(Reason::FailedPrecondition, message)));
+            }
             Some(operation) => operation,
             None => {
                 self.running = None;
@@ -358,6 +364,27 @@ fn respond(id: u64, answer: OperationResult) -> SessionResponse {
     let result =
         answer.unwrap_or_else(|error| session_response::Result::Status(status::to_rpc(&error)));
     SessionResponse { id, result: Some(result) }
+}
+
+/// True if `operation` may change keys or leases.
+fn is_write(operation: &Operation) -> bool {
+    match operation {
+        Operation::Txn(request) => txn::written(request).next().is_some(),
+        Operation::Put(_)
+        | Operation::Delete(_)
+        | Operation::Patch(_)
+        | Operation::Touch(_)
+        | Operation::BatchPut(_)
+        | Operation::GrantLease(_)
+        | Operation::RenewLeases(_)
+        | Operation::RevokeLease(_) => true,
+        Operation::Get(_)
+        | Operation::BatchGet(_)
+        | Operation::Range(_)
+        | Operation::Count(_)
+        | Operation::GetLease(_)
+        | Operation::ListLeases(_) => false,
+    }
 }
 
 /// Estimates the memory that an operation uses while it is in flight.

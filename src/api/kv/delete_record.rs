@@ -15,15 +15,15 @@ use crate::node::events::{DeleteOutcome, Event, EventKind, EventQueue};
 
 /// The bounds of a range delete, as the client sent them. An empty bound is not set.
 #[derive(Clone, Copy)]
-pub(super) struct Bounds<'a> {
-    pub(super) prefix: &'a str,
-    pub(super) start: &'a str,
-    pub(super) end: &'a str,
+pub(in crate::api) struct Bounds<'a> {
+    pub(in crate::api) prefix: &'a str,
+    pub(in crate::api) start: &'a str,
+    pub(in crate::api) end: &'a str,
 }
 
 /// A running range delete. It is recorded when this value is dropped, because hyper drops the
 /// handler of a client that disconnects.
-pub(super) struct DeleteRecord {
+pub(in crate::api) struct DeleteRecord {
     audit: Arc<Audit>,
     caller: Caller,
     origin: Option<Arc<AuditedCall>>,
@@ -38,7 +38,7 @@ pub(super) struct DeleteRecord {
 impl DeleteRecord {
     /// Records the start of a range delete. Call this before the first key is deleted, because users
     /// restore to the event's time.
-    pub(super) fn begin(api: &Api, call: &Call, bounds: Bounds<'_>) -> Self {
+    pub(in crate::api) fn begin(api: &Api, call: &Call, bounds: Bounds<'_>) -> Self {
         let Bounds { prefix, start, end } = bounds;
         let user = call.caller.name().unwrap_or_default();
         let mut event = Event::new(EventKind::RangeDelete, "")
@@ -70,12 +70,12 @@ impl DeleteRecord {
     }
 
     /// Returns the counter to which the router adds each deleted key.
-    pub(super) const fn deleted(&self) -> &Arc<AtomicU64> {
+    pub(in crate::api) const fn deleted(&self) -> &Arc<AtomicU64> {
         &self.deleted
     }
 
     /// Records the router's result.
-    pub(super) fn end(mut self, result: &Result<u64>) {
+    pub(in crate::api) fn end(mut self, result: &Result<u64>) {
         self.result = result.as_ref().map_or_else(|error| error.reason().as_str(), |_| "Ok");
         self.outcome = match result {
             Ok(_) => DeleteOutcome::Complete,

@@ -20,7 +20,7 @@ use crate::telemetry::Subject;
 use crate::types::{Key, LeaseId};
 
 /// Requires write permission for any key.
-const WRITER: Permission<'static> = Permission::WriteAll(&[]);
+pub(in crate::api) const WRITER: Permission<'static> = Permission::WriteAll(&[]);
 
 impl Api {
     /// Creates a lease that belongs to the caller.
@@ -137,7 +137,7 @@ pub(super) fn lease_ref(id: LeaseId, caller: &Caller) -> LeaseRef {
 }
 
 /// Returns the user whose leases `caller` may use.
-fn lease_user(caller: &Caller) -> LeaseUser {
+pub(in crate::api) fn lease_user(caller: &Caller) -> LeaseUser {
     match caller.principal().zip(caller.rights()) {
         Some((name, rights)) if !rights.admin => LeaseUser::Named(name.to_owned()),
         _ => LeaseUser::Any,

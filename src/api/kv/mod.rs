@@ -10,8 +10,8 @@
 
 mod count;
 pub(super) mod delete_range;
-mod delete_record;
-mod leases;
+pub(super) mod delete_record;
+pub(super) mod leases;
 mod operation_errors;
 mod range;
 pub(super) mod scan;
@@ -162,7 +162,7 @@ impl Api {
 
     fn checked_put(&self, request: PutRequest, call: &Call) -> Result<Put> {
         self.check_serving()?;
-        let limits = &self.0.limits;
+        let limits = self.limits();
         let PutRequest { key, ttl, if_version, request_id, content, keep_ttl: _, lease: _ } =
             request;
         let key = validate::key(key, limits)?;
@@ -192,7 +192,7 @@ impl Api {
         let started = RunningCall::now(Rpc::Delete, Subject::of(&request.key));
         let proposed = self.check_serving().and_then(|()| {
             let DeleteRequest { key, if_version, request_id } = request;
-            let key = validate::key(key, &self.0.limits)?;
+            let key = validate::key(key, self.limits())?;
             let request_id = call.request_id(request_id.as_deref())?;
             let router = self.router(allow(&call.caller, Permission::Write(&key))?);
             router.delete(key, if_version.map(Version), request_id, call.deadline)
@@ -257,7 +257,7 @@ impl Api {
     }
 
     fn checked_entries(&self, entries: HashMap<String, String>) -> Result<Vec<(Key, Value)>> {
-        let limits = &self.0.limits;
+        let limits = self.limits();
         let bytes = entries.iter().map(|(key, value)| key.len() + value.len()).sum();
         validate::batch_size(entries.len(), bytes, limits)?;
         // Sort the entries, because hash map order is random and a simulation must replay
@@ -298,12 +298,12 @@ impl Api {
     ) -> Result<GetAttempt> {
         let started = std::time::Instant::now();
         let GetRequest { key, consistency, pointer } = request;
-        let key = self.check_serving().and_then(|()| validate::key(key, &self.0.limits));
+        let key = self.check_serving().and_then(|()| validate::key(key, self.limits()));
         let key = key.inspect_err(|error| {
             self.record_of(Rpc::Get, started, None, Some(error), || Subject::of(""));
         })?;
         let read = || {
-            let freshness = validate::freshness(consistency, &self.0.limits)?;
+            let freshness = validate::freshness(consistency, self.limits())?;
             let pointer = pointer.as_deref().map(|text| self.get_pointer(text)).transpose()?;
             let router = self.router(allow(caller, Permission::Read(&key))?);
             Ok(match router.read_key_now(key.as_bytes(), freshness)? {
@@ -363,7 +363,7 @@ impl Api {
     /// does not exist. Requires write permission, not read permission.
     pub(super) async fn version(&self, key: String, call: Call) -> Result<Version> {
         self.observed(Rpc::Get, Subject::of(&key), async {
-            let key = validate::key(key, &self.0.limits)?;
+            let key = validate::key(key, self.limits())?;
             let router = || allow(&call.caller, Permission::Write(&key)).map(|it| self.router(it));
             let fresh = Freshness::Linearizable;
             let now = router()?.read_key_now(key.as_bytes(), fresh)?;
@@ -386,10 +386,10 @@ impl Api {
         let first = request.keys.first().map(String::as_str);
         let subject = Subject::first_of(first, request.keys.len());
         self.observed(Rpc::BatchGet, subject, async {
-            let limits = &self.0.limits;
+            let limits = self.limits();
             let bytes = request.keys.iter().map(String::len).sum();
             validate::batch_size(request.keys.len(), bytes, limits)?;
-            let freshness = validate::freshness(request.consistency, &self.0.limits)?;
+            let freshness = validate::freshness(request.consistency, self.limits())?;
             let keys = request.keys.into_iter().map(|key| validate::key(key, limits));
             let keys = keys.collect::<Result<Vec<_>>>()?;
             let router = self.router(allow(&call.caller, Permission::ReadAll(&keys))?);
@@ -411,7 +411,7 @@ impl Api {
 
     /// Returns the largest number of bytes that a read of `items` keys can return.
     fn read_bytes(&self, items: usize, keys_only: bool) -> usize {
-        let limits = &self.0.limits;
+        let limits = self.limits();
         let item = limits.key_bytes + if keys_only { 0 } else { limits.value_bytes };
         items.saturating_mul(item).min(limits.page_bytes)
     }
@@ -427,7 +427,7 @@ impl Api {
     ) -> Result<Query> {
         let prefix = prefix.unwrap_or_default();
         for (text, name) in [(start, "start_key"), (end, "end_key"), (prefix, "prefix")] {
-            validate::bound(text, name, &self.0.limits)?;
+            validate::bound(text, name, self.limits())?;
         }
         let direction = if reverse { Direction::Reverse } else { Direction::Forward };
         Query::new(start, end, prefix, direction, keys_only)

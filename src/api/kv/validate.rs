@@ -74,7 +74,7 @@ pub(in crate::api) fn raw(bytes: Bytes, limits: &RequestLimits) -> Result<Value>
     Ok(Value::Raw(bytes))
 }
 
-fn value_size(bytes: usize, limits: &RequestLimits) -> Result<()> {
+pub(in crate::api) fn value_size(bytes: usize, limits: &RequestLimits) -> Result<()> {
     if bytes > limits.value_bytes {
         return Err(Error::limit(
             "kvstore.limits.value-size",
@@ -124,12 +124,26 @@ pub(in crate::api) fn json_text(text: &str) -> Result<()> {
         let message = format!("{NOT_JSON}: {}", json_syntax::explain(&error, text.as_bytes()));
         Error::new(Reason::InvalidJson, message).with("line", line).with("column", column)
     })?;
-    let brackets = text.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count();
-    if brackets > JSON_DEPTH_MAX && depth(text) > JSON_DEPTH_MAX {
+    if is_too_deep(text) {
         let message = format!("the value nests deeper than {JSON_DEPTH_MAX} arrays and objects");
         return Err(Error::new(Reason::InvalidJson, message).with("max", JSON_DEPTH_MAX));
     }
     Ok(())
+}
+
+/// True if [`json_text`] accepts `bytes`. This is cheaper for other data, because it explains no
+/// error.
+pub(in crate::api) fn is_json(bytes: &[u8]) -> bool {
+    let first = bytes.trim_ascii_start().first();
+    let may_be_json =
+        matches!(first, Some(b'{' | b'[' | b'"' | b'-' | b'0'..=b'9' | b't' | b'f' | b'n'));
+    let is_valid = |text| serde_json::from_str::<IgnoredAny>(text).is_ok() && !is_too_deep(text);
+    may_be_json && str::from_utf8(bytes).is_ok_and(is_valid)
+}
+
+fn is_too_deep(text: &str) -> bool {
+    let brackets = text.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count();
+    brackets > JSON_DEPTH_MAX && depth(text) > JSON_DEPTH_MAX
 }
 
 /// Returns the maximum nesting depth of valid JSON text.

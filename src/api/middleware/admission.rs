@@ -29,6 +29,7 @@ use super::response::ChargedBody;
 use super::slow_body::DeadlineBody;
 use crate::access::Caller;
 use crate::api::call::ClientDeadline;
+use crate::api::etcd::paths as etcd;
 use crate::api::memory::{CALL_BYTES, COVERED_BYTES, CallMemory};
 use crate::api::middleware::audit::admin_method;
 use crate::api::rest::paths;
@@ -42,6 +43,9 @@ pub const SESSION: &str = "/kvstore.v1.KvService/Session";
 /// Memory that a stream of requests, such as a session, may use for buffers: its HTTP/2 receive
 /// window, which fills up when the node stops reading, and the buffers of its encoder and decoder.
 const STREAM_BYTES: usize = 384 << 10;
+
+/// Like [`STREAM_BYTES`], for the etcd port, which has smaller windows and small requests.
+const ETCD_STREAM_BYTES: usize = etcd::ETCD_STREAM_WINDOW as usize + (32 << 10);
 
 /// Monitoring and administration each get a separate memory budget. Its size is the clients' memory
 /// budget divided by this value, and at least [`RESERVE_BYTES_MIN`].
@@ -128,10 +132,10 @@ impl InFlight {
         let caller = request.extensions().get::<Caller>();
         let user = caller.filter(|caller| caller.is_user()).and_then(Caller::name);
         let fixed = CALL_BYTES + head_bytes(request).saturating_sub(COVERED_BYTES);
-        let (fixed, share) = if streams_requests(request.uri().path()) {
-            (fixed + STREAM_BYTES, Share::Half)
-        } else {
-            (fixed, Share::ThreeQuarters)
+        let (fixed, share) = match request.uri().path() {
+            path if etcd::streams_requests(path) => (fixed + ETCD_STREAM_BYTES, Share::Half),
+            path if streams_requests(path) => (fixed + STREAM_BYTES, Share::Half),
+            _ => (fixed, Share::ThreeQuarters),
         };
         let from_reserve =
             |reserve| CallMemory::new(&connection.account_in(reserve, user), fixed, share);
@@ -183,11 +187,19 @@ impl BudgetClass {
                 _ => Self::Counted,
             });
         }
+        if etcd::is_etcd_path(path) {
+            return Some(match path {
+                _ if etcd::is_waiting(path) => Self::Uncounted,
+                _ if etcd::is_monitoring(path) => Self::Monitoring,
+                _ => Self::Counted,
+            });
+        }
         Some(match admin_method(path) {
             // These methods use the clients' memory budget instead of the admin budget, because
             // they are open to every user or transfer too much data.
             Some(
-                "Echo" | "EchoStream" | "WhoAmI" | "ReadBackup" | "LoadRows" | "LoadRequestIds",
+                "Echo" | "EchoStream" | "WhoAmI" | "ReadBackup" | "LoadRows" | "LoadRequestIds"
+                | "LoadEtcdRows",
             ) => Self::Uncounted,
             Some(_) => Self::Administration,
             None if path.starts_with("/kvstore.raft.") => return None,
@@ -204,6 +216,7 @@ pub(in crate::api) fn streams_requests(path: &str) -> bool {
     path == SESSION
         || path == "/kvstore.admin.v1.AdminService/EchoStream"
         || path.starts_with("/grpc.reflection.")
+        || etcd::streams_requests(path)
 }
 
 /// The budgeted resources that a call holds until its response starts.

@@ -1,4 +1,4 @@
-//! Authentication and per-path authorization for both ports.
+//! Authentication and per-path authorization for all ports.
 //!
 //! | path | requires |
 //! |---|---|
@@ -6,6 +6,8 @@
 //! | GET and HEAD of the console's static files | nothing; a credential is ignored |
 //! | reflection, `/openapi.json`, GetRing, Echo, WhoAmI | a known caller |
 //! | key operations, over gRPC and REST | a known caller; each operation authorizes its keys |
+//! | etcd's Authenticate and AuthStatus | nothing; a token is ignored |
+//! | the rest of the etcd API | a known caller; each operation authorizes its keys |
 //! | Stats, Status and cluster listings; the rest of `/actuator` | `observe` |
 //! | everything else, including paths added later | `admin` |
 //!
@@ -38,6 +40,7 @@ use tower::{Layer, Service};
 
 use crate::access::{Access, CallPermit, Caller, Connection, Permission, allow};
 use crate::api::admin::service::permission_of;
+use crate::api::etcd::{self, paths::is_etcd_path};
 use crate::api::middleware::admin_call::{AdminCall, AdminFuture};
 use crate::api::middleware::admission::{SESSION, refused};
 use crate::api::middleware::audit::{Audit, AuditedCall, admin_method, denial_of, refused_key};
@@ -91,7 +94,8 @@ impl RequiredRole {
             | "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"
             | "/openapi.json" => Self::Known,
             "/actuator" => Self::Observe,
-            _ if console::has(path) => Self::Known,
+            _ if etcd::paths::is_open(path) => Self::Open,
+            _ if is_etcd_path(path) || console::has(path) => Self::Known,
             _ if paths::is_for_admins(path) => Self::Admin,
             _ if path.starts_with("/api/v1/") => Self::Known,
             _ if path.starts_with("/actuator/") => Self::Observe,
@@ -116,13 +120,16 @@ impl AuthLayer {
     }
 
     /// Authenticates the caller of a request.
-    fn identify(
+    fn identify<B>(
         &self,
         connection: &Connection,
         required: RequiredRole,
-        headers: &HeaderMap,
+        request: &Request<B>,
     ) -> Result<Caller> {
-        let secret = secret(headers);
+        let secret = match request.uri().path() {
+            path if is_etcd_path(path) => etcd::token(path, request.headers()),
+            _ => secret(request.headers()),
+        };
         let found = self.access.identify(connection, secret.as_deref(), SystemClock.now());
         match found {
             // Health probes must work even before the node has loaded its users.
@@ -246,7 +253,7 @@ where
             let refused = Some(refuse(error, request.headers()));
             Either::Left(AuthFuture { inner: None, refused, watched: None })
         };
-        let caller = match self.layer.identify(connection, required, request.headers()) {
+        let caller = match self.layer.identify(connection, required, &request) {
             Ok(caller) => caller,
             Err(error) => return refuse(None, &error),
         };
@@ -257,6 +264,9 @@ where
         let is_guarded = connection.is_guarded;
         if request.uri().path() == SESSION {
             request.extensions_mut().insert(asked.clone());
+        }
+        if is_etcd_path(request.uri().path()) {
+            request.headers_mut().remove("token");
         }
         request.headers_mut().remove(header::AUTHORIZATION);
         request.extensions_mut().insert(caller.clone());

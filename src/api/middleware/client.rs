@@ -47,7 +47,7 @@ impl ClientConnection {
     }
 
     /// Returns the client's IPv4 address or IPv6 network.
-    pub(super) const fn address(&self) -> Option<std::net::IpAddr> {
+    pub(in crate::api) const fn address(&self) -> Option<std::net::IpAddr> {
         match self.address {
             ClientId::Address(address) => Some(address),
             ClientId::User(_) => None,

@@ -20,6 +20,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
+use crate::api::is_etcd_path;
 use crate::api::middleware::audit;
 use crate::telemetry::Tracer;
 use crate::telemetry::traces::current::{Call, InCall};
@@ -37,7 +38,8 @@ pub(in crate::api) const TRACE_STATE: HeaderName = HeaderName::from_static("trac
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
 /// The last path segments of streaming calls, in gRPC and REST.
-const STREAMS: [&str; 5] = ["Session", "Scan", "Watch", "scan", "watch"];
+const STREAMS: [&str; 8] =
+    ["Session", "Scan", "Watch", "scan", "watch", "RangeStream", "LeaseKeepAlive", "Observe"];
 
 /// A tower layer that wraps a service in [`TraceService`].
 #[derive(Clone)]
@@ -106,6 +108,7 @@ fn begin<B>(
     let path = audit::method(request.uri());
     let name = match path.strip_prefix("/kvstore.") {
         Some(method) => format!("kvstore.{method}"),
+        None if is_etcd_path(&path) => path[1..].to_owned(),
         None => format!("{} {path}", request.method()),
     };
     let running = tracer.begin(place.clone(), parent.map(|parent| parent.span), name);
@@ -122,6 +125,8 @@ fn only(headers: &HeaderMap, name: HeaderName) -> Option<&HeaderValue> {
 /// True for API calls. Probes, console files and peer traffic are not traced.
 fn is_of_api(path: &str) -> bool {
     ["/kvstore.v1.", "/kvstore.admin.", "/api/"].iter().any(|prefix| path.starts_with(prefix))
+        || path.starts_with("/v3/")
+        || is_etcd_path(path)
 }
 
 fn is_stream(path: &str) -> bool {

@@ -376,6 +376,18 @@ impl ShardRoute {
         }
     }
 
+    /// Fails if the local replica knows no leader. A node without a replica assumes that there is
+    /// one.
+    pub(crate) fn check_leader(&self) -> Result<()> {
+        self.check_majority()?;
+        self.target(self.active()?).map(drop)
+    }
+
+    /// Returns the latest term that the local replica knows, or 0 without a local replica.
+    pub(crate) fn term(&self) -> u64 {
+        self.local_replica.load().as_ref().map_or(0, |replica| replica.vote_term())
+    }
+
     /// Fails fast if the local replica has detected that there is no quorum.
     fn check_majority(&self) -> Result<()> {
         match &*self.local_replica.load() {

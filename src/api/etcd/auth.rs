@@ -1,0 +1,126 @@
+//! The Auth service, and the metadata in which etcd's clients send their token.
+//!
+//! A user's password is one of its kvstore tokens. `Authenticate` checks it and returns it
+//! unchanged, so tokens work on every node and survive restarts.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use http::{HeaderMap, header};
+use tonic::{Code, Request, Response, Status};
+
+use super::errors::{etcd_status, to_status};
+use super::{EtcdService, Reply, paths};
+use crate::access::{Caller, Connection, TOKEN};
+use crate::api::middleware::auth::secret;
+use crate::command::etcd::Revision;
+use crate::error::{Error, Kind, Reason, Result};
+use crate::proto::etcd::etcdserverpb::auth_server::Auth;
+use crate::proto::etcd::etcdserverpb::{
+    AuthStatusRequest, AuthStatusResponse, AuthenticateRequest, AuthenticateResponse,
+};
+use crate::router::Freshness;
+use crate::util::time::{Clock as _, SystemClock};
+
+/// Returns the credential in the headers of a request to `path`. etcd's clients
+/// send it as `token` or `authorization` without a scheme, and the native forms work too.
+pub(in crate::api) fn token<'a>(path: &str, headers: &'a HeaderMap) -> Option<Cow<'a, str>> {
+    // A client whose token was rejected may still send it while it asks for a new one.
+    if paths::is_open(path) {
+        return None;
+    }
+
+    let value = headers.get("token").or_else(|| headers.get(header::AUTHORIZATION))?;
+    match value.to_str().unwrap_or("?") {
+        "" => None,
+        text if text.contains(' ') && !headers.contains_key("token") => secret(headers),
+        text => Some(text.strip_prefix("Bearer ").unwrap_or(text).into()),
+    }
+}
+
+#[tonic::async_trait]
+impl Auth for EtcdService {
+    async fn auth_status(&self, request: Request<AuthStatusRequest>) -> Reply<AuthStatusResponse> {
+        self.api.check_running().map_err(to_status)?;
+
+        Ok(Response::new(AuthStatusResponse {
+            header: self.header(self.local_revision().await),
+            enabled: connection(&request).is_some_and(|connection| connection.is_guarded),
+            auth_revision: self.api.0.cluster.epoch(),
+        }))
+    }
+
+    async fn authenticate(
+        &self,
+        request: Request<AuthenticateRequest>,
+    ) -> Reply<AuthenticateResponse> {
+        self.api.check_serving().map_err(to_status)?;
+        let is_token = request.get_ref().password.starts_with(TOKEN);
+        let Some(connection) = connection(&request).filter(|it| it.is_guarded || is_token) else {
+            return Err(etcd_status(Code::FailedPrecondition, "authentication is not enabled"));
+        };
+
+        if let Err(error) = self.check_password(connection, request.get_ref()) {
+            let origin = self.origin(&request, paths::AUTHENTICATE);
+            self.audit_denial(&Caller::nobody(), &origin, &error);
+            return Err(rejection(error));
+        }
+
+        let header = self.header(self.local_revision().await);
+        Ok(Response::new(AuthenticateResponse { header, token: request.into_inner().password }))
+    }
+}
+
+impl EtcdService {
+    fn check_password(&self, connection: &Connection, request: &AuthenticateRequest) -> Result<()> {
+        let access = &self.api.0.node.access;
+        let caller = access.identify(connection, Some(&request.password), SystemClock.now())?;
+        access.freshness.check(&caller, || SystemClock.steady())?;
+
+        if caller.name() == Some(&request.name) {
+            return Ok(());
+        }
+        let error = Error::new(Reason::BadCredential, "the password is not a token of this user");
+        Err(error.because("the token belongs to another user"))
+    }
+
+    /// Returns the revision that this node knows without a quorum, or 0 if it knows none, because
+    /// authentication must not depend on the data shard.
+    async fn local_revision(&self) -> Revision {
+        let bounds =
+            self.unchecked_router().etcd_revisions(Freshness::Stale, self.deadline()).await;
+        bounds.map_or(0, |bounds| bounds.current)
+    }
+}
+
+fn connection<T>(request: &Request<T>) -> Option<&Connection> {
+    request.extensions().get::<Arc<Connection>>().map(Arc::as_ref)
+}
+
+fn rejection(error: Error) -> Status {
+    if error.kind() != Kind::Unauthenticated {
+        return to_status(error);
+    }
+    etcd_status(Code::InvalidArgument, "authentication failed, invalid user ID or password")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(path: &str, name: &'static str, value: &str) -> Option<String> {
+        let mut headers = HeaderMap::new();
+        headers.insert(name, value.parse().expect("a valid header"));
+        token(path, &headers).map(Cow::into_owned)
+    }
+
+    #[test]
+    fn token_is_read_with_and_without_a_scheme() {
+        for name in ["token", "authorization"] {
+            assert_eq!(read(paths::TXN, name, "kvt_x").as_deref(), Some("kvt_x"));
+            assert_eq!(read(paths::TXN, name, "Bearer kvt_x").as_deref(), Some("kvt_x"));
+            assert_eq!(read(paths::TXN, name, ""), None);
+            assert_eq!(read(paths::AUTHENTICATE, name, "kvt_x"), None);
+        }
+    }
+}

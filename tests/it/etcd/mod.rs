@@ -1,0 +1,14 @@
+//! The etcd API of a node in etcd mode.
+
+mod backup;
+mod bad_input;
+mod gateway;
+mod kv;
+mod lease;
+mod lock;
+mod maintenance;
+mod migrate;
+mod roles;
+mod support;
+mod watch;
+mod watch_roles;
