@@ -41,6 +41,8 @@ func Subject() System {
 type Options struct {
 	Size             int
 	ProgressInterval time.Duration
+	// Settings are KEY=VALUE pairs that apply only to kvstore.
+	Settings []string
 }
 
 // A Node is a server process whose ports, data and log outlast a restart.
@@ -95,6 +97,9 @@ func (n *Node) kvstoreArguments(members []*Node, options Options) []string {
 		fmt.Sprint("--port=", freePort(n.t)),
 		fmt.Sprint("--grpc-port=", n.peerPort),
 		fmt.Sprint("--set=kvstore.etcd.port=", n.port),
+	}
+	for _, setting := range options.Settings {
+		arguments = append(arguments, "--set="+setting)
 	}
 	if len(members) > 1 {
 		arguments = append(arguments, "--members="+peerList(members, ""))

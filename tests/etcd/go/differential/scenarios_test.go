@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"math"
 	"slices"
 	"testing"
 	"time"
@@ -44,7 +45,9 @@ func puts(prefix string, count int, value []byte) (operations []*pb.RequestOp) {
 }
 
 func TestLimits(t *testing.T) {
-	overBothTransports(t, cluster.Options{}, func(s *session) {
+	// By default, kvstore accepts larger transactions than etcd.
+	options := cluster.Options{Settings: []string{"kvstore.limits.batch-size=1536KiB"}}
+	overBothTransports(t, options, func(s *session) {
 		for _, count := range []int{128, 129} {
 			s.txn(&pb.TxnRequest{Success: puts("a", count, nil)})
 			s.txn(&pb.TxnRequest{Failure: puts("a", count, nil)})
@@ -139,7 +142,8 @@ func TestProgressNotifications(t *testing.T) {
 
 func TestLeaseLifetimes(t *testing.T) {
 	overBothTransports(t, cluster.Options{}, func(s *session) {
-		for _, ttl := range []int64{9_000_000_000, 9_000_000_001} {
+		// The first is kvstore's maximum, and the second exceeds etcd's. Only etcd grants the TTLs between them.
+		for _, ttl := range []int64{math.MaxUint32, 9_000_000_001} {
 			s.grant(ttl, ttl)
 			s.timeToLive(ttl, false)
 		}
