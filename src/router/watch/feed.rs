@@ -13,12 +13,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -32,6 +33,7 @@ use crate::router::remote::ShardChanges;
 use crate::router::shard_map::ShardMap;
 use crate::router::typed_read::Read;
 use crate::router::{Freshness, Router};
+use crate::state_machine::etcd::{EtcdEvent, decode_revision};
 use crate::state_machine::{Changes, Event, decode_events, is_resync_marker};
 use crate::types::ShardId;
 
@@ -71,6 +73,8 @@ pub(super) struct Feed {
     recent: RwLock<RecentChanges>,
     /// Watchers have been notified of all matching changes before this sequence number.
     told: AtomicU64,
+    /// Signaled whenever `told` changes.
+    advanced: Notify,
     /// The error that currently keeps the feed from receiving changes, if any.
     failure: Mutex<Option<Error>>,
 }
@@ -95,10 +99,26 @@ pub(super) struct Change {
     pub(super) is_reset: bool,
     pub(super) bytes: usize,
     pub(super) checksum: NonZeroU32,
+    pub(super) etcd: EtcdEvents,
+}
+
+/// The events of a change in etcd mode, which include previous values. The first etcd watch that
+/// needs them decodes them.
+#[derive(Default)]
+pub(super) struct EtcdEvents {
+    row: Bytes,
+    decoded: OnceLock<Option<Vec<EtcdEvent>>>,
 }
 
 /// A list of changes. A watcher that keeps up usually reads a single change, without allocating.
 pub(super) type ChangeList = SmallVec<[Arc<Change>; 2]>;
+
+impl EtcdEvents {
+    /// Returns the events, or `None` if the row is not a valid change of etcd mode.
+    pub(super) fn get(&self) -> Option<&[EtcdEvent]> {
+        self.decoded.get_or_init(|| decode_revision(&self.row)).as_deref()
+    }
+}
 
 impl Default for Hub {
     fn default() -> Self {
@@ -165,9 +185,11 @@ async fn follow(router: Router, slices: ShardMap, shard: ShardId, feed: Weak<Fee
             // The long poll timed out. In contrast, a replica that is still backfilling its expiry
             // index reports 0 without waiting, so that case needs the pause below.
             Ok(ShardChanges { changes: Some(_), next: 1.., .. }) => continue,
-            Ok(ShardChanges { next, .. }) if next > 0 => {
-                feed.restart(next);
-                index.read().notify_all(shard, 0);
+            // Idle watchers have seen every matching change before `next`, even if those changes
+            // are no longer retained.
+            Ok(ShardChanges { next: end, .. }) if end > 0 => {
+                feed.restart(end);
+                index.read().notify_all(shard, next);
             }
             // The shard was split. Wake the watchers, so that they restart with a scan of the child
             // shards.
@@ -185,6 +207,7 @@ async fn follow(router: Router, slices: ShardMap, shard: ShardId, feed: Weak<Fee
         }
 
         feed.told.store(feed.next(), Ordering::Release);
+        feed.advanced.notify_waiters();
     }
 }
 
@@ -193,12 +216,30 @@ impl Feed {
         let Position { next, checksum: preceding } = end;
         let recent =
             RecentChanges { first: next, preceding, changes: VecDeque::new(), bytes: 0, bytes_max };
-        Self { recent: RwLock::new(recent), told: AtomicU64::new(next), failure: Mutex::default() }
+        Self {
+            recent: RwLock::new(recent),
+            told: AtomicU64::new(next),
+            advanced: Notify::new(),
+            failure: Mutex::default(),
+        }
     }
 
     /// The sequence number before which watchers have been notified of all matching changes.
     pub(super) fn notified_up_to(&self) -> u64 {
         self.told.load(Ordering::Acquire)
+    }
+
+    /// Waits until [`Self::notified_up_to`] differs from `seen`.
+    pub(super) async fn advanced_from(self: Arc<Self>, seen: u64) {
+        let advanced = self.advanced.notified();
+        if self.notified_up_to() == seen {
+            advanced.await;
+        }
+    }
+
+    /// The sequence number of the oldest buffered change.
+    pub(super) fn first(&self) -> u64 {
+        self.recent.read().first
     }
 
     /// Fails while the feed cannot reach a replica that is in contact with a quorum.
@@ -273,7 +314,7 @@ impl RecentChanges {
 /// Decodes change log rows. A corrupt row makes watchers reset and rescan the state.
 pub(super) fn decode(changes: &Changes) -> Vec<Change> {
     static NEXT_ID: AtomicU64 = AtomicU64::new(0);
-    let decode = |row: &bytes::Bytes| {
+    let decode = |row: &Bytes| {
         let events = decode_events(row);
         if events.is_none() {
             tracing::error!("corrupt change log record; watchers must read their keys again");
@@ -282,7 +323,8 @@ pub(super) fn decode(changes: &Changes) -> Vec<Change> {
         let is_reset = events.is_none() || is_resync_marker(row);
         let events = events.unwrap_or_default();
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
-        Change { id, events, is_reset, bytes: row.len(), checksum: checksum(row) }
+        let etcd = EtcdEvents { row: row.clone(), decoded: OnceLock::new() };
+        Change { id, events, is_reset, bytes: row.len(), checksum: checksum(row), etcd }
     };
     changes.rows.iter().map(decode).collect()
 }
@@ -363,7 +405,7 @@ mod tests {
     use super::*;
 
     fn changes(from: u64, count: usize) -> Changes {
-        Changes { from, rows: vec![bytes::Bytes::from_static(&[0; 100]); count] }
+        Changes { from, rows: vec![Bytes::from_static(&[0; 100]); count] }
     }
 
     #[test]

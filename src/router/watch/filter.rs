@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use xxhash_rust::xxh64::Xxh64;
 
+use crate::command::etcd::KeySpan;
 use crate::error::{Error, Reason, Result};
 use crate::router::shard_map::ShardMap;
 use crate::storage::KeyRange;
@@ -50,6 +51,24 @@ impl Filter {
             (start, Some(end))
         }));
         Ok(Self { ranges: joined(ranges), keys: only_keys })
+    }
+
+    /// Creates a filter that matches the keys of `span`, which may be none.
+    pub(super) fn of_span(span: KeySpan) -> Self {
+        let range = match span {
+            KeySpan::One(key) => (key.as_bytes().to_vec(), Some([key.as_bytes(), &[0]].concat())),
+            KeySpan::Range { start, end } => (start, end),
+        };
+        Self { ranges: vec![range], keys: Vec::new() }
+    }
+
+    /// Returns a prefix that all matching keys have.
+    pub(super) fn common_prefix(&self) -> &[u8] {
+        let (Some((start, _)), Some((_, Some(end)))) = (self.ranges.first(), self.ranges.last())
+        else {
+            return &[];
+        };
+        &start[..start.iter().zip(end).take_while(|(a, b)| a == b).count()]
     }
 
     /// The ranges in order.

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | a key | by the key's hash |
 //! | a prefix | by the prefix's hash, with one lookup per prefix length in use |
-//! | any other range | linear scan of a list, once per batch of changes |
+//! | any other range | like the common prefix of its bounds, followed by a comparison with the bounds |
 //!
 //! No events are queued per watcher. For each watcher and shard, the index only records the
 //! position from which the watcher must read, until the watcher collects it. A hash collision
@@ -38,8 +38,8 @@ pub(super) struct Index {
     places: BTreeMap<(u64, u64), Arc<PendingShards>>,
     /// The prefix lengths in use, with their reference counts.
     lengths: BTreeMap<usize, usize>,
-    /// Watchers of arbitrary ranges, by watcher id.
-    others: BTreeMap<u64, (Arc<Filter>, Arc<PendingShards>)>,
+    /// Watchers of arbitrary ranges, by the hash of their keys' common prefix and watcher id.
+    others: BTreeMap<(u64, u64), (Arc<Filter>, Arc<PendingShards>)>,
 }
 
 /// The shards in which a watcher has something to read.
@@ -108,7 +108,10 @@ impl Index {
         let number = self.next;
         self.next += 1;
         let Some(places) = index_keys(filter) else {
-            self.others.insert(number, (Arc::clone(filter), Arc::clone(news)));
+            let prefix = filter.common_prefix();
+            let watcher = (Arc::clone(filter), Arc::clone(news));
+            self.others.insert((xxh64(prefix, PREFIXES), number), watcher);
+            *self.lengths.entry(prefix.len()).or_default() += 1;
             return number;
         };
         for IndexKey { hash, length } in places {
@@ -121,8 +124,13 @@ impl Index {
     }
 
     fn remove(&mut self, number: u64, filter: &Filter) {
-        self.others.remove(&number);
-        for IndexKey { hash, length } in index_keys(filter).unwrap_or_default() {
+        let keys = index_keys(filter).unwrap_or_else(|| {
+            let prefix = filter.common_prefix();
+            vec![IndexKey { hash: xxh64(prefix, PREFIXES), length: Some(prefix.len()) }]
+        });
+
+        for IndexKey { hash, length } in keys {
+            self.others.remove(&(hash, number));
             self.places.remove(&(hash, number));
             if let Some(length) = length
                 && let Entry::Occupied(mut count) = self.lengths.entry(length)
@@ -144,18 +152,19 @@ impl Index {
 
         let events = changes.iter().flat_map(|change| &change.events);
         let keys: BTreeSet<&[u8]> = events.map(|event| event.key.as_bytes()).collect();
+        let has_key = |range: KeyRange<'_>| {
+            keys.range::<&[u8], _>(range.start..).next().is_some_and(|key| range.contains(key))
+        };
+
         for hash in self.hashes(&keys) {
-            for news in self.places.range((hash, 0)..=(hash, u64::MAX)).map(|(_, news)| news) {
+            let watchers = (hash, 0)..=(hash, u64::MAX);
+            for (_, news) in self.places.range(watchers.clone()) {
                 news.notify(shard, from);
             }
-        }
-
-        for (filter, news) in self.others.values() {
-            let has_key = |range: KeyRange<'_>| {
-                keys.range::<&[u8], _>(range.start..).next().is_some_and(|key| range.contains(key))
-            };
-            if filter.ranges().any(has_key) {
-                news.notify(shard, from);
+            for (_, (filter, news)) in self.others.range(watchers) {
+                if filter.ranges().any(has_key) {
+                    news.notify(shard, from);
+                }
             }
         }
     }
@@ -170,7 +179,7 @@ impl Index {
     /// Returns the hashes under which watchers of any of `keys` would be indexed.
     fn hashes(&self, keys: &BTreeSet<&[u8]>) -> BTreeSet<u64> {
         let mut hashes = BTreeSet::new();
-        if self.places.is_empty() {
+        if self.places.is_empty() && self.others.is_empty() {
             return hashes;
         }
 
@@ -204,6 +213,7 @@ fn index_keys(filter: &Filter) -> Option<Vec<IndexKey>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::router::watch::feed::EtcdEvents;
     use crate::state_machine::{Event, EventKind};
     use crate::types::{Key, Version};
 
@@ -229,6 +239,7 @@ mod tests {
             is_reset: keys.is_empty(),
             bytes: 1,
             checksum: std::num::NonZeroU32::MIN,
+            etcd: EtcdEvents::default(),
         })
     }
 
@@ -264,6 +275,25 @@ mod tests {
             [Some(6); 5],
             "a reset wakes all watchers"
         );
+    }
+
+    #[test]
+    fn ranges_are_found_by_the_common_prefix_of_their_bounds() {
+        let hub = Arc::<Hub>::default();
+        let watchers = [("a/1", "a/5"), ("a/", "a/3"), ("a/4", "b")].map(|(start, end)| {
+            let filter = Filter::new(Vec::new(), &[], start, end).expect("the range is valid");
+            Registration::new(&hub, &Arc::new(filter))
+        });
+        let notified = |key| {
+            hub.index.read().notify(SHARD, 1, &[change(&[key])]);
+            told(&watchers).iter().map(Option::is_some).collect::<Vec<_>>()
+        };
+
+        assert_eq!(notified("a/"), [false, true, false]);
+        assert_eq!(notified("a/2"), [true, true, false]);
+        assert_eq!(notified("a/4"), [true, false, true]);
+        assert_eq!(notified("ab"), [false, false, true]);
+        assert_eq!(notified("b"), [false; 3]);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! | topic | module |
 //! |---|---|
 //! | a watcher: its filter, and its cursor in each shard | this file |
+//! | the watches of an etcd stream, which use revisions instead of tokens | `etcd` |
 //! | recent changes, fetched once for all watchers on a node | `feed` |
 //! | the watched keys | `filter` |
 //! | which watchers a change wakes | `index` |
@@ -24,6 +25,7 @@
 //!   client discard its state, and then rescans. This also happens after a split, a restore or a
 //!   rollback of the data.
 
+mod etcd;
 mod feed;
 mod filter;
 #[cfg(any(test, feature = "testing"))]
@@ -43,6 +45,9 @@ use futures::future::{select, try_join_all};
 use smallvec::SmallVec;
 use tokio::time::{Instant, Sleep, sleep};
 
+pub(crate) use self::etcd::{
+    EventBatch, WatchId, WatchOptions, WatchSet, WatchSetUpdate, is_transient,
+};
 pub(super) use self::feed::Hub;
 use self::feed::{ChangeList, Feed, decode};
 pub use self::filter::Filter;

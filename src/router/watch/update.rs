@@ -110,6 +110,7 @@ mod tests {
     use super::*;
     use crate::router::shard_map::ShardMap;
     use crate::router::watch::Position;
+    use crate::router::watch::feed::EtcdEvents;
     use crate::router::watch::token::Format;
     use crate::state_machine::{Event, EventKind};
     use crate::types::{Key, Version};
@@ -131,6 +132,7 @@ mod tests {
                 is_reset: false,
                 bytes: 1,
                 checksum,
+                etcd: EtcdEvents::default(),
             }));
         }
         batch.token = next.map(|next| Token {
