@@ -10,6 +10,7 @@ use crate::state_machine::leases::rows::{
     LeaseRow, lease_count, lease_of, members, needs_release, scan_leases,
 };
 use crate::state_machine::record::document_key;
+use crate::storage::Reader;
 use crate::types::{Key, LeaseId};
 
 /// Maximum number of keys that are listed for a lease.
@@ -31,6 +32,8 @@ pub(crate) enum LeaseQuery {
     List { from: LeaseId, user: LeaseUser, limit: usize },
     /// The keys that are attached to a lease.
     Keys(LeaseId),
+    /// The next keys of a lease in a single shard, starting at the key `from`. Needs etcd mode.
+    KeyPage { id: LeaseId, from: Option<Key> },
     /// The leases among these that may still have keys in the shard.
     Unreleased(Vec<LeaseId>),
     /// The lease counts of a single shard. Needs `Capability::LeaseShares`.
@@ -45,6 +48,8 @@ pub(crate) struct LeaseReport {
     pub(crate) keys: Vec<Key>,
     /// True if `keys` may be incomplete.
     pub(crate) more_keys: bool,
+    /// The key at which the next [`LeaseQuery::KeyPage`] starts, or `None` after the last page.
+    pub(crate) next_key: Option<Key>,
     pub(crate) census: Option<LeaseCensus>,
 }
 
@@ -64,6 +69,7 @@ impl LeaseReport {
         self.leases.extend(other.leases);
         self.unreleased.extend(other.unreleased);
         self.census = self.census.or(other.census);
+        self.next_key = self.next_key.or(other.next_key);
         self.keys.extend(other.keys);
         self.keys.sort();
         self.more_keys |= other.more_keys || self.keys.len() > KEYS_MAX;
@@ -119,12 +125,22 @@ impl ReadHandle {
                         report.more_keys = true;
                         break;
                     }
-                    let mut lease = Ok(None);
-                    engine.get_with(&document_key(key.as_bytes()), &mut |entry| {
-                        bytes += entry.value.len();
-                        lease = decode(entry).map(|stored| stored.lease);
-                    })?;
-                    if lease? == Some(*id) {
+                    if is_attached(&*engine, &key, *id, &mut bytes)? {
+                        report.keys.push(key);
+                    }
+                }
+            }
+            LeaseQuery::KeyPage { id, from } => {
+                let from = from.as_ref().map_or(&[][..], Key::as_bytes);
+                let mut bytes = 0;
+                for (examined, key) in
+                    members(&*engine, *id, from, KEYS_MAX + 1)?.into_iter().enumerate()
+                {
+                    if examined == KEYS_MAX || bytes >= EXAMINED_BYTES_MAX {
+                        report.next_key = Some(key);
+                        break;
+                    }
+                    if is_attached(&*engine, &key, *id, &mut bytes)? {
                         report.keys.push(key);
                     }
                 }
@@ -140,4 +156,14 @@ impl ReadHandle {
         }
         Ok(report)
     }
+}
+
+/// True if the document of a member row still has the lease `id`. Adds its size to `bytes`.
+fn is_attached(engine: &dyn Reader, key: &Key, id: LeaseId, bytes: &mut usize) -> Result<bool> {
+    let mut lease = Ok(None);
+    engine.get_with(&document_key(key.as_bytes()), &mut |entry| {
+        *bytes += entry.value.len();
+        lease = decode(entry).map(|stored| stored.lease);
+    })?;
+    Ok(lease? == Some(id))
 }

@@ -6,6 +6,7 @@
 
 mod attach;
 mod bulk;
+mod etcd;
 pub(super) mod shares;
 pub(super) mod timers;
 
@@ -200,7 +201,7 @@ impl Router {
 
     /// Deletes the keys of revoked leases in every shard. Each shard is read first, because a read
     /// does not wake a quiesced group.
-    async fn release_all(
+    pub(super) async fn release_all(
         &self,
         slices: ShardMap,
         ids: &[LeaseId],
