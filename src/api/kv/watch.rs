@@ -53,7 +53,7 @@ const POLL_WAIT: Duration = Duration::from_secs(30);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Interval between permission checks of an idle watcher.
-const PERMISSION_RECHECK_INTERVAL: Duration = Duration::from_millis(500);
+pub(in crate::api) const PERMISSION_RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Memory that a watcher uses for each key or prefix, in addition to three copies of its text.
 const RANGE_BYTES: usize = 3 * ELEMENT_BYTES;
@@ -126,7 +126,7 @@ struct State {
 
 /// Counts one Watch or Poll call against the limit on concurrent watchers, and its key filter
 /// against the memory budget.
-struct WatchPermit {
+pub(in crate::api) struct WatchPermit {
     _slot: Charge,
     _filter: Option<Charge>,
     _counted: OpenResourceGuard,
@@ -257,6 +257,20 @@ impl Api {
         Ok(self.0.watch_cache.intern(Filter::new(keys, &prefixes, &start_key, &end_key)?))
     }
 
+    /// Admits one more watcher, which uses `bytes` of memory.
+    pub(in crate::api) fn watch_permit(
+        &self,
+        memory: &CallMemory,
+        bytes: usize,
+    ) -> Result<WatchPermit> {
+        let client = memory.account().map_or(&ClientId::IN_PROCESS, |account| account.client());
+        Ok(WatchPermit {
+            _slot: self.0.watchers.account(client).charge(1, Share::SevenEighths)?,
+            _filter: memory.charge_stream(bytes)?,
+            _counted: self.0.metrics.held.watcher(),
+        })
+    }
+
     /// Acquires a permit and creates a watcher at its start position.
     async fn subscribe(
         &self,
@@ -272,17 +286,12 @@ impl Api {
             return Err(ended(self));
         }
         self.0.cluster.check_feature(Feature::Watch)?;
-        let client = memory.account().map_or(&ClientId::IN_PROCESS, |account| account.client());
         let ranges = filter.ranges().map(|range| 3 * range.start.len() + RANGE_BYTES);
         let terms = format.selection.as_deref().map(selection::memory_bytes);
         let bytes = ranges.chain(terms).sum();
         // The request has been consumed, so release its memory before accounting for the filter.
         memory.release_request();
-        let permit = WatchPermit {
-            _slot: self.0.watchers.account(client).charge(1, Share::SevenEighths)?,
-            _filter: memory.charge_stream(bytes)?,
-            _counted: self.0.metrics.held.watcher(),
-        };
+        let permit = self.watch_permit(memory, bytes)?;
         let (router, deadline) = (router.charging(memory.account()), Instant::now() + BEGIN_WITHIN);
         let watcher = router.watch(Arc::clone(&filter), format.keys_only, start, deadline).await?;
         Ok(Subscription {
