@@ -265,6 +265,8 @@ fn show_status(
             "writable": status.writable,
             "cordoned": own.cordoned,
             "degradation": own.degradation,
+            "etcdMode": health.etcd_mode,
+            "etcdUrl": own.etcd_url,
             "splitCancellation": health.split_cancellation,
             "pendingSplit": pending_split::to_json(health.pending_split.as_ref()),
             "shards": status.shards,
@@ -293,6 +295,10 @@ fn show_status(
         pair("on disk", size(to_count(status.disk_bytes))),
         pair("in memory", size(to_count(status.memory_bytes))),
     ];
+    if health.etcd_mode {
+        let url = if own.etcd_url.is_empty() { "an unpublished URL" } else { &own.etcd_url };
+        rows.push(pair("etcd mode", format!("yes, at {url}")));
+    }
     if own.cordoned {
         rows.push(pair("cordoned", "yes"));
     }

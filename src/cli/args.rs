@@ -32,7 +32,13 @@ pub(super) struct ConfigArgs {
     /// gRPC port [default: 9090]
     #[arg(long, value_name = "PORT")]
     grpc_port: Option<String>,
-    /// Listen address for both ports; 0.0.0.0 for all interfaces [default: 127.0.0.1]
+    /// Create the cluster in etcd mode, which also serves the etcd v3 API
+    #[arg(long)]
+    etcd: bool,
+    /// Port of the etcd v3 API in etcd mode [default: 2379]
+    #[arg(long, value_name = "PORT")]
+    etcd_port: Option<String>,
+    /// Listen address for all ports; 0.0.0.0 for all interfaces [default: 127.0.0.1]
     #[arg(long, value_name = "IP")]
     address: Option<String>,
     /// Data directory [default: ./data]
@@ -55,6 +61,8 @@ impl ConfigArgs {
         let options = [
             ("--port", "server.port", self.port),
             ("--grpc-port", "kvstore.grpc.port", self.grpc_port),
+            ("--etcd", "kvstore.etcd.enabled", self.etcd.then(|| "true".to_owned())),
+            ("--etcd-port", "kvstore.etcd.port", self.etcd_port),
             ("--address", "server.address", self.address),
             ("--data-dir", "kvstore.storage.data-dir", self.data_dir),
             ("--node-id", "kvstore.node.id", self.node_id),

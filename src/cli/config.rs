@@ -56,7 +56,7 @@ impl Args {
             })?;
             found.values.into_iter().map(ConfigRow::from).collect()
         } else {
-            let loaded = self.config.load()?;
+            let loaded = crate::server::effective_config(&self.config.load()?)?;
             for warning in loaded.warnings {
                 // Ignore a closed pipe.
                 let _ = writeln!(std::io::stderr(), "kvstore: {warning}");

@@ -32,9 +32,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const LOG_LINES_SHOWN: usize = 5;
 
 /// Settings that this command chooses for each node.
-const OWN_SETTINGS: [&str; 6] = [
+const OWN_SETTINGS: [&str; 9] = [
     "server.port",
     "kvstore.grpc.port",
+    "kvstore.etcd.enabled",
+    "kvstore.etcd.port",
+    "kvstore.etcd.advertise-url",
     "kvstore.node.id",
     "kvstore.cluster.members",
     "kvstore.cluster.join",
@@ -60,6 +63,13 @@ pub(super) struct DevArgs {
     #[arg(long, value_name = "PORT", default_value_t = 9091)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=65_526))]
     grpc_port: u16,
+    /// Create the cluster in etcd mode, which also serves the etcd v3 API
+    #[arg(long)]
+    etcd: bool,
+    /// etcd port of the first node; the other nodes use the following ports
+    #[arg(long, value_name = "PORT", default_value_t = 2379, requires = "etcd")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=65_526))]
+    etcd_port: u16,
     /// Keep data and logs in this directory [default: a temporary directory, deleted on exit]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -73,6 +83,8 @@ struct DevNode {
     name: String,
     grpc: Endpoint,
     http_port: u16,
+    /// The URL of the etcd port, in etcd mode.
+    etcd_url: Option<String>,
     log: PathBuf,
     process: Child,
 }
@@ -106,8 +118,19 @@ impl DevArgs {
             let message = format!("--port and --grpc-port must be at least {} apart", self.nodes);
             return Err(Error::Usage(message));
         }
+        let overlaps = |port: u16| port.abs_diff(self.etcd_port) < self.nodes;
+        if self.etcd && (overlaps(self.port) || overlaps(self.grpc_port)) {
+            return Err(Error::Usage(format!(
+                "--etcd-port must be at least {} apart from --port and --grpc-port",
+                self.nodes
+            )));
+        }
+
         let mut keys = self.set.iter().filter_map(|setting| Some(setting.split_once('=')?.0));
         match keys.find(|key| OWN_SETTINGS.contains(key)) {
+            Some("kvstore.etcd.enabled") => {
+                Err(Error::Usage("use --etcd instead of --set kvstore.etcd.enabled".to_owned()))
+            }
             Some(key) => Err(Error::Usage(format!(
                 "--set {key} is not allowed, because it differs between the nodes; use `kvstore serve` to configure each node"
             ))),
@@ -125,10 +148,13 @@ impl DevArgs {
         fs::create_dir_all(&own)?;
         let log_file = File::options().create(true).append(true).open(&log)?;
         let http_port = self.port + index;
+        let etcd_port = self.etcd.then_some(self.etcd_port + index);
+        let etcd_options = |port: u16| ["--etcd".to_owned(), format!("--etcd-port={port}")];
         let process = Command::new(env::current_exe()?)
             .args(["serve", "--node-id", &name(index), "--members", &members])
             .args(["--port", &http_port.to_string()])
             .args(["--grpc-port", &(self.grpc_port + index).to_string()])
+            .args(etcd_port.into_iter().flat_map(etcd_options))
             .args(self.set.iter().flat_map(|setting| ["--set", setting]))
             .current_dir(own)
             .env_clear()
@@ -138,22 +164,32 @@ impl DevArgs {
             .stderr(log_file)
             .spawn()?;
         let grpc = address(index).parse().expect("a host and a port are a valid endpoint");
-        Ok(DevNode { name: name(index), grpc, http_port, log, process })
+        let etcd_url = etcd_port.map(|port| format!("http://{HOST}:{port}"));
+        Ok(DevNode { name: name(index), grpc, http_port, etcd_url, log, process })
     }
 
     /// Waits for the nodes to be ready, prints their addresses, and then reports nodes that exit.
     async fn serve(&self, nodes: &mut Vec<DevNode>, output: &mut Output) -> Result<()> {
         wait_until_ready(nodes).await?;
         let mut rows = vec![row(["NODE", "GRPC", "HTTP", "PID", "LOG"])];
-        for DevNode { name, grpc, http_port, log, process } in &*nodes {
+        for DevNode { name, grpc, http_port, log, process, .. } in &*nodes {
             let (http, pid) = (format!("http://{HOST}:{http_port}"), process.id().to_string());
             rows.push(row([name, &grpc.url(), &http, &pid, &log.display().to_string()]));
         }
+        let etcd_urls: Vec<_> = nodes.iter().filter_map(|node| node.etcd_url.as_deref()).collect();
+        let mut etcd = String::new();
+        if self.etcd {
+            for (row, cell) in rows.iter_mut().zip(std::iter::once(&"ETCD").chain(&etcd_urls)) {
+                row.insert(3, (*cell).to_owned());
+            }
+            etcd = format!("\n  export ETCDCTL_ENDPOINTS={}", etcd_urls.join(","));
+        }
         output.table(&rows)?;
+
         let endpoints = nodes.iter().map(|node| node.grpc.url()).collect::<Vec<_>>().join(",");
         let data = if self.data_dir.is_some() { "" } else { " and delete its data" };
         output.line(&format!(
-            "\nThe cluster is ready. To use it from another terminal:\n  export KVSTORE_ENDPOINTS={endpoints}\nPress Ctrl-C to stop it{data}."
+            "\nThe cluster is ready. To use it from another terminal:\n  export KVSTORE_ENDPOINTS={endpoints}{etcd}\nPress Ctrl-C to stop it{data}."
         ))?;
         output.finish()?;
         while !nodes.is_empty() {

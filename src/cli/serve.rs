@@ -17,8 +17,11 @@ pub(super) fn serve(args: ConfigArgs) -> Result<()> {
 pub(super) fn serve_by_default(args: ConfigArgs) -> Result<()> {
     let loaded = args.load().map_err(Error::of_settings)?;
     if std::io::stdout().is_terminal() {
+        // An invalid configuration is reported when the node starts.
+        let etcd = server::effective_config(&loaded).ok().map(|loaded| loaded.etcd());
+        let etcd_port = etcd.filter(|etcd| etcd.enabled).map(|etcd| etcd.port);
         // Ignore a closed terminal.
-        let _ = writeln!(std::io::stderr(), "{}", greeting(&loaded.config));
+        let _ = writeln!(std::io::stderr(), "{}", greeting(&loaded.config, etcd_port));
     }
     run(&loaded)
 }
@@ -27,7 +30,7 @@ fn run(loaded: &LoadedConfig) -> Result<()> {
     server::run(loaded).map_err(Error::of_node)
 }
 
-fn greeting(config: &Config) -> String {
+fn greeting(config: &Config, etcd_port: Option<u16>) -> String {
     let data = &config.storage.data_dir;
     let data = match config.storage.engine {
         Engine::Memory => "memory only".to_owned(),
@@ -37,8 +40,10 @@ fn greeting(config: &Config) -> String {
     let http = std::net::SocketAddr::new(address, config.server.port);
     let grpc = std::net::SocketAddr::new(address, config.grpc.port);
     let grpc = if config.grpc.enabled { format!(", gRPC on {grpc}") } else { String::new() };
+    let etcd = etcd_port.map(|port| std::net::SocketAddr::new(address, port));
+    let etcd = etcd.map(|etcd| format!(", the etcd API on {etcd}")).unwrap_or_default();
     format!(
-        "kvstore is running a node until Ctrl-C: HTTP on {http}{grpc}.\n\
+        "kvstore is running a node until Ctrl-C: HTTP on {http}{grpc}{etcd}.\n\
          Its data is in {data}.\n\
          Try in another terminal: kvstore put greeting '\"hello\"'. All commands: kvstore --help\n"
     )
@@ -52,11 +57,12 @@ mod tests {
     fn the_greeting_says_what_runs_where() {
         let mut config = Config::default();
         config.storage.data_dir = "/srv/kv".into();
-        let text = greeting(&config);
+        let text = greeting(&config, None);
         for part in ["HTTP on 127.0.0.1:8080, gRPC on 127.0.0.1:9090", "in /srv/kv.", "--help"] {
             assert!(text.contains(part), "{text}");
         }
         config.storage.engine = Engine::Memory;
-        assert!(greeting(&config).contains("in memory only"));
+        assert!(greeting(&config, None).contains("in memory only"));
+        assert!(greeting(&config, Some(2379)).contains(", the etcd API on 127.0.0.1:2379."));
     }
 }

@@ -72,7 +72,7 @@ mod write_barrier;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
@@ -212,6 +212,9 @@ pub struct Node {
     directory: PathBuf,
     /// True if the node was standalone in the last reconciliation round.
     is_standalone: AtomicBool,
+    /// True once the data directory records etcd mode, so that the next start also knows the mode
+    /// before it opens a replica.
+    has_entered_etcd_mode: AtomicBool,
     bootstrap: Option<Bootstrap>,
 }
 
@@ -222,11 +225,16 @@ impl Node {
     ///
     /// Engine and log errors; CORRUPTION if an engine and the log are inconsistent.
     pub async fn start(options: NodeOptions) -> Result<Arc<Self>> {
-        Self::start_with(Downtime::Counted, options).await
+        Self::start_with(Downtime::Counted, false, options).await
     }
 
     /// As [`Self::start`], with a choice of whether downtime counts toward TTLs.
-    pub(crate) async fn start_with(downtime: Downtime, options: NodeOptions) -> Result<Arc<Self>> {
+    /// `is_etcd_mode` is true if the data directory records etcd mode.
+    pub(crate) async fn start_with(
+        downtime: Downtime,
+        is_etcd_mode: bool,
+        options: NodeOptions,
+    ) -> Result<Arc<Self>> {
         let NodeOptions { routes, origin, log, environment, settings, limits, .. } = options;
         let fs: Arc<dyn FileSystem> = Arc::clone(&settings.fs);
         let directory = options.directory;
@@ -271,6 +279,7 @@ impl Node {
             split_predictions: Arc::new(Semaphore::new(1)),
             directory,
             is_standalone: AtomicBool::new(options.is_alone),
+            has_entered_etcd_mode: AtomicBool::new(is_etcd_mode),
             bootstrap: founding,
         });
 
@@ -367,6 +376,21 @@ impl Node {
     #[doc(hidden)]
     pub fn supports(&self, capability: Capability) -> bool {
         self.meta.state().is_some_and(|state| state.supports(capability))
+    }
+
+    /// True if this node knows that its cluster is in etcd mode.
+    pub(crate) fn is_etcd_mode(&self) -> bool {
+        self.has_entered_etcd_mode() || self.meta.state().is_some_and(|state| state.is_etcd_mode())
+    }
+
+    /// Lets a node that has inherited etcd mode create its replica. The data directory must already
+    /// record the mode.
+    pub(crate) fn enter_etcd_mode(&self) {
+        self.has_entered_etcd_mode.store(true, Ordering::Release);
+    }
+
+    fn has_entered_etcd_mode(&self) -> bool {
+        self.has_entered_etcd_mode.load(Ordering::Acquire)
     }
 
     /// The cluster's key group rule, once this node knows that the cluster is split.

@@ -116,6 +116,11 @@ impl Recovery {
         self.state.custom_layout()
     }
 
+    /// True if the recovered cluster is in etcd mode.
+    pub(crate) const fn is_etcd_mode(&self) -> bool {
+        self.state.is_etcd_mode()
+    }
+
     /// The number of shards that serve clients.
     pub fn count(&self) -> usize {
         self.shards.len()

@@ -135,6 +135,9 @@ impl Node {
             let log_term = log.last_log_id().map_or(0, |last| last.leader_id.term);
             blocking(|| self.restore_clock(&state, log_term));
             state.set_version_4_rules(self.has_version_4_rules());
+            if self.has_entered_etcd_mode() {
+                state.require_etcd_mode();
+            }
         }
 
         let mode = self.start_mode(id, replica_id);
@@ -179,6 +182,12 @@ impl Node {
         self.remove_leftovers(work);
         let Some(state) = self.meta.state() else { return Ok(()) };
         self.reconcile_mode(&state).await?;
+
+        // A restarted replica may become leader before the node knows the cluster state, so the data
+        // directory must record etcd mode before the replica exists.
+        if state.is_etcd_mode() && !self.has_entered_etcd_mode() {
+            return Ok(());
+        }
 
         let own = &self.settings.node;
         let mut unwanted = Vec::new();

@@ -81,8 +81,12 @@ impl Server {
     pub(super) fn broken(&self) -> impl Future<Output = Error> + use<> {
         let broken = self.health.broken();
         let cluster = Arc::downgrade(&self.storage.cluster);
+        let etcd_failed = self.etcd.clone().failed();
         async move {
-            let why = broken.await;
+            let why = tokio::select! {
+                why = broken => why,
+                error = etcd_failed => return error,
+            };
             let is_removed = cluster.upgrade().is_some_and(|cluster| cluster.is_removed());
             if is_removed { Error::Foreign(why) } else { Error::Broken(why) }
         }

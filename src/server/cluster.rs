@@ -142,6 +142,9 @@ impl Cluster {
 
         let directory = convert_to_cluster(config, &fs, directory, &*environment)?;
         let local = bootstrap::local(&directory.identity, config)?;
+        if let Some(is_etcd_mode) = directory.known_etcd_mode() {
+            local.set_etcd_mode(is_etcd_mode);
+        }
         if let (Some(why), cluster::MembershipState::Formed(formed)) =
             (local.closed(), local.standing())
             && formed.members.len() > 1
@@ -213,6 +216,12 @@ impl Cluster {
     /// Returns the node, or `None` until it has joined its cluster.
     pub(super) fn node(&self) -> Option<&Arc<Node>> {
         self.node.get()
+    }
+
+    /// Returns once the node is known to be in etcd mode, which never happens in an ordinary
+    /// cluster.
+    pub(super) async fn entered_etcd_mode(&self) {
+        self.local.entered_etcd_mode().await;
     }
 
     /// True if the member `name` can be reached, and has not lost its data directory.
@@ -309,6 +318,7 @@ impl Cluster {
 
         let node = Node::start_with(
             downtime,
+            directory.identity.is_etcd_mode,
             NodeOptions {
                 routes: self.routes.clone(),
                 origin,
@@ -607,7 +617,7 @@ fn convert_to_cluster(
     let formed = directory.identity.single_node_cluster();
     let address = config.node.address(config.grpc.port);
     let layout = initial_layout(config, &directory.identity, environment)?;
-    let state = first_state(config, &formed, &address, layout);
+    let state = first_state(config, &formed, &address, layout, directory.identity.is_etcd_mode);
     directory.set_layout(&**fs, state.custom_layout())?;
 
     let node = NodeName(config.node.id.clone());

@@ -78,7 +78,7 @@ const HEADERS_BYTES_MAX: u32 = 16 << 10;
 const HTTP1_BUFFER_BYTES: usize = 96 << 10;
 
 /// HTTP/2 flow-control window of each stream.
-const STREAM_WINDOW: u32 = 256 << 10;
+pub(super) const STREAM_WINDOW: u32 = 256 << 10;
 
 /// HTTP/2 flow-control window of the connection. It is much larger than a stream's window, so that
 /// a stalled session does not block other calls. The h2 crate also limits the overhead of buffered
@@ -106,6 +106,8 @@ pub(super) struct Protocol {
     pub(super) http1: bool,
     pub(super) idle_timeout: Duration,
     pub(super) http2: Http2,
+    /// The HTTP/2 flow-control window of each stream.
+    pub(super) stream_window: u32,
     pub(super) traffic: Arc<TrafficGate>,
 }
 
@@ -115,8 +117,19 @@ impl Protocol {
             http1,
             idle_timeout: config.http1.idle_timeout,
             http2: config.http2.clone(),
+            stream_window: STREAM_WINDOW,
             traffic,
         }
+    }
+
+    /// Returns the protocol of the etcd port. Its connections have no maximum age, because an idle
+    /// watch would reconnect with a revision that may have been compacted. Its stream window is
+    /// smaller, because clients keep many streams open and each is charged for its window.
+    pub(super) fn etcd(config: &Config, traffic: Arc<TrafficGate>) -> Self {
+        let mut protocol = Self::new(true, config, traffic);
+        protocol.http2.connection_age = None;
+        protocol.stream_window = api::ETCD_STREAM_WINDOW;
+        protocol
     }
 
     /// Returns the number of stream resets allowed per second on one connection.
@@ -142,7 +155,7 @@ impl Protocol {
         builder
             .http2()
             .timer(TokioTimer::new())
-            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_stream_window_size(self.stream_window)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_concurrent_streams(http2.max_concurrent_streams)
             .max_pending_accept_reset_streams(self.resets())
@@ -463,7 +476,7 @@ where
         if request.uri().path() == api::SESSION {
             request.extensions_mut().insert(ConnectionDraining(self.state.old.clone()));
         }
-        if request.version() == Version::HTTP_2 && is_service_path(request.uri().path()) {
+        if request.version() == Version::HTTP_2 && is_kv_call(request.uri().path()) {
             self.state.has_kv_calls.store(true, Ordering::Relaxed);
         }
         let failover =
@@ -536,6 +549,11 @@ where
         }
         Poll::Ready(Ok(answer))
     }
+}
+
+/// True if `path` is a key/value call over gRPC, in the native API or the etcd API.
+fn is_kv_call(path: &str) -> bool {
+    is_service_path(path) || api::is_etcd_path(path)
 }
 
 /// True for the errors that authentication and admission control return without reading the body.

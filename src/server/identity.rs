@@ -6,6 +6,7 @@
 //! * the storage engine;
 //! * the number of shards that the keys were hashed to;
 //! * the owner: a standalone node, or a member of one specific cluster;
+//! * whether the cluster is in etcd mode;
 //! * that authentication is required. Starting with `kvstore.security.required: false` clears this.
 //!
 //! A start with a conflicting configuration is rejected and changes nothing. Addresses are not part
@@ -42,7 +43,10 @@
 //! | `secured` | `true`; only if authentication is required |
 //! | `cluster-version` | the last known cluster version (`cluster/state`); absent for 1 |
 //! | `layout` | the shard count and key group rule of the data; only with key groups or fewer shards than `shards`, and with `cluster-version` 3 or newer |
+//! | `etcd` | `true`; only in etcd mode, with `cluster-version` 4 or newer, and not while forming or joining |
 //! | `revision` | the revision of the member list; absent for the initial list |
+
+mod etcd_mode;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -52,6 +56,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+pub(super) use self::etcd_mode::records_etcd_mode;
 use super::{Error, unused};
 use crate::cluster::{
     ClusterIdentity, Feature, Incarnation, MembershipState, NodeName, Release, ShardLayout, list,
@@ -86,6 +91,8 @@ pub(super) struct Identity {
     pub(super) cluster_version: u32,
     /// The layout of the data, if it has key groups or fewer shards than `shards`.
     pub(super) layout: Option<ShardLayout>,
+    /// True if the data belongs to a cluster in etcd mode.
+    pub(super) is_etcd_mode: bool,
 }
 
 /// The relation of the node to a cluster.
@@ -124,6 +131,8 @@ struct Record {
     cluster_version: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     layout: Option<ShardLayout>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    etcd: bool,
 }
 
 impl Record {
@@ -157,6 +166,7 @@ impl Record {
             is_secured,
             cluster_version,
             layout,
+            is_etcd_mode: self.etcd,
         })
     }
 
@@ -170,6 +180,7 @@ impl Record {
             is_secured,
             cluster_version,
             layout,
+            is_etcd_mode,
         } = identity.clone();
 
         let mut record = Self {
@@ -191,6 +202,7 @@ impl Record {
             secured: is_secured,
             cluster_version: Some(cluster_version).filter(|version| *version > 1),
             layout,
+            etcd: is_etcd_mode,
         };
 
         match place {
@@ -214,18 +226,30 @@ impl Record {
 /// A data directory that this process has locked.
 pub(super) struct DataDirectory {
     pub(super) identity: Identity,
+    /// True if the cluster that the node forms or joins must be in etcd mode.
+    requires_etcd_mode: bool,
     path: PathBuf,
     _lock: DirLock,
 }
 
 impl DataDirectory {
+    /// Opens or creates the data directory of `config`, without requiring etcd mode.
+    #[cfg(test)]
+    pub(super) fn open(fs: &dyn FileSystem, config: &Config) -> Result<Self, Error> {
+        Self::open_in_mode(fs, config, false)
+    }
+
     /// Opens or creates the data directory of `config`.
     ///
     /// # Errors
     ///
     /// [`Error::Foreign`], with advice, when it does not belong to the node and cluster of
     /// `config`. [`Error::InUse`] when another process has locked it.
-    pub(super) fn open(fs: &dyn FileSystem, config: &Config) -> Result<Self, Error> {
+    pub(super) fn open_in_mode(
+        fs: &dyn FileSystem,
+        config: &Config,
+        requires_etcd_mode: bool,
+    ) -> Result<Self, Error> {
         let path = &config.storage.data_dir;
         fs.create_dir_all(path).map_err(|source| Error::file("create", path, source))?;
 
@@ -250,14 +274,15 @@ impl DataDirectory {
                         return Err(found.standalone_data_error(path, config));
                     }
                     unused::clear(path)?;
-                    Identity::create(fs, path, config)?
+                    Identity::create(fs, config, requires_etcd_mode)?
                 } else {
+                    found.check_etcd_mode(path, requires_etcd_mode)?;
                     found.secured_by(fs, config)?
                 }
             }
-            None => Identity::create(fs, path, config)?,
+            None => Identity::create(fs, config, requires_etcd_mode)?,
         };
-        Ok(Self { identity, path: path.clone(), _lock: lock })
+        Ok(Self { identity, requires_etcd_mode, path: path.clone(), _lock: lock })
     }
 
     /// Persists the directory's cluster and its members. The cluster is fixed once set, but the
@@ -268,7 +293,8 @@ impl DataDirectory {
         formed: ClusterIdentity,
     ) -> Result<(), Error> {
         let place = ClusterRole::Member(MembershipState::Formed(formed));
-        self.change(fs, Identity { place, ..self.identity.clone() })
+        let identity = Identity { place, ..self.identity.clone() };
+        self.change(fs, identity.with_etcd_mode(self.requires_etcd_mode))
     }
 
     /// Persists the cluster version, so that older releases refuse to open the directory.
@@ -309,9 +335,11 @@ impl Identity {
         directory: &Path,
         config: &Config,
         layout: Option<ShardLayout>,
+        is_etcd_mode: bool,
     ) -> Result<(), Error> {
         let place = ClusterRole::Standalone(Uuid::new_v4());
-        Self { place, ..Self::fresh(config) }.with_layout(layout).write(fs, directory)
+        let identity = Self { place, ..Self::fresh(config) };
+        identity.with_layout(layout).with_etcd_mode(is_etcd_mode).write(fs, directory)
     }
 
     /// Writes a new identity to `directory`, which holds data recovered from the directory of
@@ -327,10 +355,10 @@ impl Identity {
         Self { incarnation, place, ..self.clone() }.with_layout(layout).write(fs, directory)
     }
 
-    /// Gives `directory` a fresh identity.
-    fn create(fs: &dyn FileSystem, directory: &Path, config: &Config) -> Result<Self, Error> {
-        let identity = Self::fresh(config);
-        identity.write(fs, directory)?;
+    /// Gives the data directory of `config` a fresh identity.
+    fn create(fs: &dyn FileSystem, config: &Config, is_etcd_mode: bool) -> Result<Self, Error> {
+        let identity = Self::fresh(config).with_etcd_mode(is_etcd_mode);
+        identity.write(fs, &config.storage.data_dir)?;
         Ok(identity)
     }
 
@@ -355,6 +383,7 @@ impl Identity {
             is_secured: config.security.keeps_out(),
             cluster_version: 1,
             layout: None,
+            is_etcd_mode: false,
         }
     }
 

@@ -1,4 +1,4 @@
-//! Accepts connections, up to a limit shared by both ports, and distributes them to the worker
+//! Accepts connections, up to a limit shared by all ports, and distributes them to the worker
 //! threads until shutdown. Until a user authenticates on a connection, the connection counts
 //! against the limit for its remote address.
 
@@ -43,7 +43,7 @@ const ACCEPTED_MAX: usize = 64;
 /// time has passed without another failure or rejection.
 const RECOVERY_LOG_DELAY: Duration = Duration::from_secs(10);
 
-/// The state that the HTTP and gRPC listeners share.
+/// The state that all listeners share.
 #[derive(Clone)]
 pub(super) struct Shared {
     pub(super) connections: Arc<Budget>,
@@ -58,7 +58,7 @@ pub(super) struct Shared {
     pub(super) lanes: PeerStreamAcceptor,
 }
 
-/// Returns the limiter for the total number of connections on the HTTP and gRPC ports.
+/// Returns the limiter for the total number of connections on all ports.
 pub(super) fn connection_budget(max: usize) -> Arc<Budget> {
     Budget::new("kvstore.http2.connections-max", "connections", max)
 }

@@ -110,7 +110,8 @@ impl Membership {
             (directory, formed) = form(directory, &self.fs, &self.local, rejoins).await?;
         }
         if let Some(formed) = formed {
-            if let Some(origin) = self.founder(&formed)?.filter(|_| lost_meta.is_none()) {
+            let origin = self.founder(&formed, directory.identity.is_etcd_mode)?;
+            if let Some(origin) = origin.filter(|_| lost_meta.is_none()) {
                 return Ok((directory, formed, origin));
             }
             let holds = Node::holds_meta(&self.fs, &self.config.storage.data_dir);
@@ -128,7 +129,11 @@ impl Membership {
 
     /// Returns this node's role in bootstrapping the cluster, or `None` if the bootstrap is known
     /// to be complete.
-    fn founder(&self, formed: &ClusterIdentity) -> Result<Option<Origin>, Error> {
+    fn founder(
+        &self,
+        formed: &ClusterIdentity,
+        is_etcd_mode: bool,
+    ) -> Result<Option<Origin>, Error> {
         let own = NodeName(self.config.node.id.clone());
         let founders = formed.members.keys();
         let Some(meta) = ClusterState::first_meta_replica(founders.clone(), &own) else {
@@ -148,6 +153,7 @@ impl Membership {
                 formed,
                 &self.about.address,
                 self.initial_layout,
+                is_etcd_mode,
             )),
             users,
         }))
@@ -189,6 +195,10 @@ impl Membership {
             let version = meta.version();
             if let Some(state) = meta.state() {
                 directory = self.take(cluster, &state, directory).await;
+                if directory.identity.is_etcd_mode {
+                    node.enter_etcd_mode();
+                }
+                self.local.set_etcd_mode(state.is_etcd_mode());
             }
             if stopping.run_until_cancelled(meta.changed(version)).await.is_none() {
                 return;
@@ -218,12 +228,15 @@ impl Membership {
         };
         let layout = state.custom_layout();
         let is_new_layout = layout.is_some() && layout != directory.identity.layout;
-        if is_newer || is_new_layout || state.version > directory.identity.cluster_version {
+        let is_new_version = state.version > directory.identity.cluster_version;
+        let is_new_mode = state.is_etcd_mode() && !directory.identity.is_etcd_mode;
+        if is_newer || is_new_layout || is_new_version || is_new_mode {
             let durable = is_newer.then(|| formed.clone());
             let fs = Arc::clone(&self.fs);
             let version = state.version;
             let stored = tokio::task::spawn_blocking(move || {
-                let stored = directory.set_version(&*fs, version);
+                let stored = if is_new_mode { directory.set_etcd_mode(&*fs) } else { Ok(()) };
+                let stored = stored.and_then(|()| directory.set_version(&*fs, version));
                 let stored = stored.and_then(|()| directory.set_layout(&*fs, layout));
                 let members = || durable.map_or(Ok(()), |it| directory.set_formed(&*fs, it));
                 let stored = stored.and_then(|()| members());
@@ -349,6 +362,7 @@ pub(super) fn first_state(
     formed: &ClusterIdentity,
     address: &str,
     layout: Option<ShardLayout>,
+    is_etcd_mode: bool,
 ) -> ClusterState {
     let address_of = |name: &NodeName| {
         let member = config.cluster.members.iter().find(|member| member.node == name.0);
@@ -376,6 +390,7 @@ pub(super) fn first_state(
 
     let founders = formed.members.iter().map(founder).collect();
     match layout {
+        _ if is_etcd_mode => ClusterState::found_etcd(founders, ring.shards, settings),
         Some(layout) => ClusterState::found_split(founders, ring.shards, layout, settings),
         None => ClusterState::found_whole(founders, ring.shards, settings),
     }

@@ -10,6 +10,7 @@ mod bootstrap;
 mod checks;
 mod cluster;
 mod connection;
+mod etcd;
 mod identity;
 mod listen;
 mod log;
@@ -48,14 +49,18 @@ use tower::layer::util::Stack;
 use tower::util::Either;
 
 use self::connection::Protocol;
+pub(crate) use self::etcd::effective_config;
+use self::etcd::{EtcdHandle, EtcdServer};
 pub(crate) use self::identity::FILE as IDENTITY;
 use self::listen::{Listener, Shared};
 use self::monitor::Monitor;
 use self::peer_streams::PeerStreamAcceptor;
 pub(crate) use self::process::{FILES_BESIDE_TABLES, raise_open_files};
 pub use self::process::{NO_RESTART_HELPS, run};
+pub(crate) use self::recover::recover_in_mode;
 pub use self::recover::{SurvivingCluster, recover};
 pub use self::restore::restore;
+pub(crate) use self::restore::restore_in_mode;
 use self::storage::Storage;
 use self::tls::{AcceptedStream, Kind, Tls};
 use self::traces::Exporter;
@@ -132,6 +137,7 @@ pub struct Server {
     pub http_address: SocketAddr,
     /// The address that serves gRPC, or `None` if gRPC is disabled.
     pub grpc_address: Option<SocketAddr>,
+    etcd: EtcdHandle,
     config: Config,
     health: Arc<Health>,
     api: Api,
@@ -154,14 +160,15 @@ impl Server {
     ///
     /// See [`enum@Error`]. Nothing is left running.
     pub async fn start(loaded: &LoadedConfig, metrics: Arc<Metrics>) -> Result<Self, Error> {
-        let config = loaded.config.clone();
         // Check before writing anything, so that a failed start leaves no directory behind.
-        ports::check(&config)?;
+        let loaded = &Arc::new(effective_config(loaded)?);
+        ports::check(loaded)?;
+        let config = loaded.config.clone();
         let tls = Tls::open(&config, &metrics)?;
         let (tracer, exporter) = traces::start(&config, &metrics)?;
 
         let stopping = CancellationToken::new();
-        let opened = config.clone();
+        let opened = Arc::clone(loaded);
         let stopped = stopping.clone();
         let storage = tokio::task::spawn_blocking(move || Storage::open(&opened, &stopped))
             .await
@@ -172,13 +179,8 @@ impl Server {
         storage.cluster.service().trace_with(tracer.clone());
         let traced = TraceLayer(tracer);
 
-        let http =
-            Listener::bind("HTTP", (config.server.address, config.server.port).into()).await?;
-        let grpc = if config.grpc.enabled {
-            Some(Listener::bind("gRPC", (config.server.address, config.grpc.port).into()).await?)
-        } else {
-            None
-        };
+        let (http, grpc) = bind(&config).await?;
+        let etcd = etcd::bind(loaded).await?;
 
         let health = Arc::new(Health::new());
         checks::register(&health, &storage, &config, &stopping);
@@ -226,12 +228,16 @@ impl Server {
             },
         };
 
+        // The etcd port starts first, because it puts the API into etcd mode.
+        let (etcd, etcd_port) =
+            EtcdServer::new(loaded, &api, &health, &storage, &traced, &shared).start(etcd);
+
         let http_address = http.address;
         let grpc_address = grpc.as_ref().map(|grpc| grpc.address);
         let protocol = |http1| Protocol::new(http1, &config, api.traffic_gate());
         let gate = Stack::new(api.gate(), traced.clone());
         let web = move |arrived: &AcceptedStream| traced.layer(web.connection(arrived.on_loopback));
-        let mut ports = vec![http.serve(web, protocol(true), &shared)];
+        let mut ports = vec![etcd_port, http.serve(web, protocol(true), &shared)];
         let routes = grpc_service(&gate, routes, storage.cluster.service(), &shared.in_flight);
         ports.extend(grpc.map(|grpc| grpc.serve(routes, protocol(false), &shared)));
 
@@ -245,6 +251,7 @@ impl Server {
         let mut server = Self {
             http_address,
             grpc_address,
+            etcd,
             config,
             health,
             api,
@@ -276,6 +283,18 @@ impl Server {
         // again.
         self.joining = None;
         joined.unwrap_or_else(|error| Err(Error::Storage(error.to_string())))?;
+        if let Some(node) = self.storage.cluster.node() {
+            if self.storage.cluster.is_standalone() {
+                // A standalone node needs no quorum, so its first client can already list it.
+                Box::pin(self.etcd.publish(node)).await;
+            }
+
+            let publishing = self.etcd.clone().keep_published(Arc::clone(node));
+            let stopping = self.stopping.clone();
+            self.tasks.push(tokio::spawn(async move {
+                let _ = stopping.run_until_cancelled(publishing).await;
+            }));
+        }
         self.health.set_accepting(true);
 
         let cluster = Arc::clone(&self.storage.cluster);
@@ -301,6 +320,18 @@ impl Server {
         }));
         Ok(())
     }
+}
+
+/// Opens the HTTP port, and the gRPC port unless it is disabled.
+async fn bind(config: &Config) -> Result<(Listener, Option<Listener>), Error> {
+    let address = config.server.address;
+    let http = Listener::bind("HTTP", (address, config.server.port).into()).await?;
+    if !config.grpc.enabled {
+        return Ok((http, None));
+    }
+
+    let grpc = Listener::bind("gRPC", (address, config.grpc.port).into()).await?;
+    Ok((http, Some(grpc)))
 }
 
 /// Starts the threads that serve connections.

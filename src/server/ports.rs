@@ -7,15 +7,23 @@ use std::net::SocketAddr;
 use tokio::net::TcpSocket;
 
 use super::Error;
-use crate::config::Config;
+use crate::config::LoadedConfig;
 
-/// Checks that both ports can be bound. Does not listen on them, so that no client can connect
-/// during the check.
-pub(super) fn check(config: &Config) -> Result<(), Error> {
+/// The etcd port's name and setting, for error messages.
+pub(super) const ETCD_NAME: &str = "etcd clients";
+pub(super) const ETCD_KEY: &str = "kvstore.etcd.port (KVSTORE_ETCD_PORT, --etcd-port)";
+
+/// Checks that the node's ports can be bound. Does not listen on them, so that no client can
+/// connect during the check.
+pub(super) fn check(loaded: &LoadedConfig) -> Result<(), Error> {
+    let config = &loaded.config;
     let http = ("HTTP", config.server.port, "server.port (NODE_PORT, --port)");
     let grpc = ("gRPC", config.grpc.port, "kvstore.grpc.port (KVSTORE_GRPC_PORT, --grpc-port)");
     let grpc = config.grpc.enabled.then_some(grpc);
-    for (name, port, key) in std::iter::once(http).chain(grpc) {
+    let etcd = loaded.etcd();
+    let etcd = etcd.enabled.then_some((ETCD_NAME, etcd.port, ETCD_KEY));
+
+    for (name, port, key) in std::iter::once(http).chain(grpc).chain(etcd) {
         let address = SocketAddr::new(config.server.address, port);
         bind(address).map_err(|error| Error::Listen {
             name,
@@ -35,7 +43,7 @@ fn bind(address: SocketAddr) -> io::Result<()> {
 }
 
 /// Extends a bind error with advice on how to fix it.
-fn explained(error: io::Error, key: &str) -> io::Error {
+pub(super) fn explained(error: io::Error, key: &str) -> io::Error {
     let message = match error.kind() {
         io::ErrorKind::AddrInUse => {
             format!(

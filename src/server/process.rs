@@ -136,6 +136,7 @@ async fn serve(
             shards = config.hash_ring.shards,
             http = %server.http_address,
             grpc = server.grpc_address.map(tracing::field::display),
+            etcd = server.etcd.address().map(tracing::field::display),
             "{message}"
         );
     };

@@ -50,6 +50,16 @@ pub fn recover(
     config: &Config,
     is_confirmed: bool,
 ) -> Result<SurvivingCluster, Error> {
+    recover_in_mode(directories, config, is_confirmed, false)
+}
+
+/// As [`recover`], but if `requires_etcd_mode` is set, rejects an ordinary cluster.
+pub(crate) fn recover_in_mode(
+    directories: &[PathBuf],
+    config: &Config,
+    is_confirmed: bool,
+    requires_etcd_mode: bool,
+) -> Result<SurvivingCluster, Error> {
     let failed = |error: crate::error::Error| Error::Foreign(error.to_string());
     let fs: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
     let mut first: Option<(Uuid, &Path, Identity)> = None;
@@ -76,6 +86,11 @@ pub fn recover(
     };
 
     let recovery = Recovery::plan(nodes).map_err(failed)?;
+    if requires_etcd_mode && !recovery.is_etcd_mode() {
+        let message = "the cluster was not in etcd mode, and a recovery cannot change the mode; remove --etcd (kvstore.etcd.enabled)";
+        return Err(Error::Foreign(message.to_owned()));
+    }
+
     let left = SurvivingCluster {
         nodes: recovery.nodes().cloned().collect(),
         members: recovery.members().cloned().collect(),
@@ -138,5 +153,7 @@ fn fill(recovery: &Recovery, identity: &Identity, config: &Config) -> Result<(),
     populate::fill(&config, recovery.users(), |environment, scratch| {
         recovery.fill(environment, scratch).map_err(|error| error.to_string())
     })?;
+
+    let identity = identity.clone().with_etcd_mode(recovery.is_etcd_mode());
     identity.recovered(&RealFileSystem, &config.storage.data_dir, recovery.custom_layout())
 }

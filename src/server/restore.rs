@@ -8,7 +8,7 @@ use super::identity::Identity;
 use super::populate::{self, DirectoryState};
 use crate::access::{DOCUMENT_BYTES_MAX, Document};
 use crate::backup::{self, Manifest, shard_directory};
-use crate::cluster::{Feature, ShardLayout};
+use crate::cluster::{Capability, Feature, ShardLayout};
 use crate::config::{Config, Engine};
 use crate::util::fs::{FileSystem, RealFileSystem, read_file, replace_file};
 
@@ -41,7 +41,21 @@ pub(super) fn write_users(directory: &Path, users: &Document) -> Result<(), Erro
 /// directory is not empty, or a write fails. A node refuses to start on a partially restored
 /// directory, and the next restore clears it.
 pub fn restore(path: &Path, config: &Config) -> Result<Manifest, Error> {
+    restore_in_mode(path, config, false)
+}
+
+/// As [`restore`], but if `requires_etcd_mode` is set, rejects the backup of an ordinary node.
+pub(crate) fn restore_in_mode(
+    path: &Path,
+    config: &Config,
+    requires_etcd_mode: bool,
+) -> Result<Manifest, Error> {
     let manifest = backup::verify(path).map_err(|error| Error::Foreign(error.to_string()))?;
+    if requires_etcd_mode && !manifest.etcd {
+        let message = "the backup is a copy of a node that was not in etcd mode, and a restore cannot change the mode; remove --etcd (kvstore.etcd.enabled)";
+        return Err(Error::Foreign(message.to_owned()));
+    }
+
     let directory = &config.storage.data_dir;
     if config.cluster.is_set() {
         let message = "a single-node backup can only be restored into a standalone node; unset kvstore.cluster.members and kvstore.cluster.join";
@@ -61,6 +75,13 @@ pub fn restore(path: &Path, config: &Config) -> Result<Manifest, Error> {
         )));
     }
 
+    let needed = Capability::EtcdMode.since();
+    if manifest.etcd && config.cluster.version_max.is_some_and(|version| version < needed) {
+        return Err(Error::Foreign(format!(
+            "the backup is in etcd mode, which needs cluster version {needed}; unset kvstore.cluster.version-max"
+        )));
+    }
+
     // An unsplit shard can be split into any number of shards.
     let slices = config.hash_ring.shards;
     if manifest.shards != slices && manifest.shards != 1 {
@@ -77,7 +98,7 @@ pub fn restore(path: &Path, config: &Config) -> Result<Manifest, Error> {
         )));
     }
 
-    let first = if manifest.shards == slices { 0 } else { slices };
+    let first = if manifest.shards == slices && !manifest.etcd { 0 } else { slices };
     populate::fill(config, manifest.users.as_ref(), |environment, _| {
         let install = |shard| {
             environment.install(&shard_directory(first + shard), &path.join(shard_directory(shard)))
@@ -87,7 +108,7 @@ pub fn restore(path: &Path, config: &Config) -> Result<Manifest, Error> {
 
     let layout =
         manifest.key_groups.map(|rule| ShardLayout { shards: slices, key_groups: Some(rule) });
-    Identity::restored(&RealFileSystem, directory, config, layout)?;
+    Identity::restored(&RealFileSystem, directory, config, layout, manifest.etcd)?;
     populate::finish(directory)?;
     Ok(manifest)
 }

@@ -26,6 +26,10 @@ pub(super) fn initial_layout(
     identity: &Identity,
     environment: &dyn Environment,
 ) -> Result<Option<ShardLayout>, Error> {
+    if identity.is_etcd_mode {
+        return Ok(None);
+    }
+
     let ring = &config.hash_ring;
     let shards = config.hash_ring.shards;
     let engines = environment.list().map_err(|error| Error::Storage(error.to_string()))?;

@@ -38,11 +38,12 @@ pub(super) struct Storage {
 impl Storage {
     /// Opens or creates the data directory. Performs blocking I/O. Must be called on the runtime
     /// that will run the Raft groups.
-    pub(super) fn open(config: &Config, stopping: &CancellationToken) -> Result<Self, Error> {
+    pub(super) fn open(loaded: &LoadedConfig, stopping: &CancellationToken) -> Result<Self, Error> {
+        let config = &loaded.config;
         let in_memory = config.storage.engine == Engine::Memory;
         let fs: Arc<dyn FileSystem> =
             if in_memory { Arc::new(MemoryFileSystem::new()) } else { Arc::new(RealFileSystem) };
-        let directory = DataDirectory::open(&*fs, config)?;
+        let directory = DataDirectory::open_in_mode(&*fs, config, loaded.etcd().enabled)?;
         let environment = open_environment(config)?;
         let shared = Arc::clone(&environment);
         let cluster = Cluster::open(config, fs, directory, shared, stopping.clone())?;
@@ -61,12 +62,17 @@ impl Storage {
         let config = &loaded.config;
         let usual = (config.watch.history_time, config.watch.history_size);
         let archived = loaded.archived_history_limits();
+        // A node whose settings contradict etcd mode stops when it inherits the mode.
+        let etcd = loaded.in_etcd_mode().map_or(archived, |it| it.archived_history_limits());
         let cluster = Arc::clone(&self.cluster);
         let limits = move || {
             // Until the state is known, keep what continuous backup may need.
             let state = cluster.node().and_then(|node| node.meta().state());
-            let is_archived = state.is_none_or(|state| state.continuous_backup().is_some());
-            let (time, bytes) = if is_archived { archived } else { usual };
+            let (time, bytes) = match state {
+                Some(state) if state.is_etcd_mode() => etcd,
+                Some(state) if state.continuous_backup().is_none() => usual,
+                _ => archived,
+            };
             ChangeLogLimits { time, bytes }
         };
 

@@ -14,6 +14,7 @@
 
 mod backup;
 mod data;
+mod etcd;
 mod faults;
 #[path = "../harness/mod.rs"]
 mod harness;

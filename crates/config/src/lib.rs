@@ -21,6 +21,7 @@ mod check;
 mod compat;
 mod decode;
 mod environment;
+mod etcd;
 mod files;
 mod json;
 mod keys;
@@ -46,6 +47,8 @@ mod yaml;
 use kvstore_core::cluster;
 use kvstore_storage::util;
 
+#[doc(hidden)]
+pub use etcd::EtcdSettings;
 pub use keys::Key;
 pub use memory::{DetectedMemory, Memory, memory};
 pub use names::environment_name;
@@ -222,7 +225,9 @@ pub fn load(sources: &Sources) -> Result<LoadedConfig, ConfigError> {
     if config.logging.file.is_none() {
         config.logging.file = config.logging.directory.as_ref().map(|path| path.join(LOG_FILE));
     }
-    Ok(LoadedConfig { config, settings: listing(values), notes, warnings })
+
+    let loaded = LoadedConfig { config, settings: listing(values), notes, warnings };
+    if loaded.etcd().enabled { loaded.with_etcd_defaults() } else { Ok(loaded) }
 }
 
 /// Resolves a placeholder name to an environment variable, or else to a key's value in any layer,

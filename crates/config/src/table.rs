@@ -6,6 +6,7 @@
 //! guarantees that the integer conversion in [`narrow`] cannot fail.
 
 mod cluster;
+mod etcd;
 mod legacy;
 mod limits;
 mod maintenance;
@@ -42,6 +43,7 @@ const TOPICS: &[&[Key]] = &[
     cluster::KEYS,
     limits::KEYS,
     serving::KEYS,
+    etcd::KEYS,
     traces::KEYS,
     maintenance::KEYS,
     security::KEYS,

@@ -59,12 +59,16 @@ impl LoadedConfig {
         (space.total > 0 && storage.engine != Engine::Memory).then_some(space.total)
     }
 
-    /// The change logs of all shards may take a quarter of the volume.
+    /// The change logs of all shards may take a quarter of the volume. etcd mode has one shard,
+    /// whose change log shares that quarter with the revision index.
     fn history_divisor(&self) -> u64 {
+        if self.etcd().enabled {
+            return 8;
+        }
         4 * u64::from(self.config.hash_ring.shards).max(16)
     }
 
-    fn is_default(&self, key: &str) -> bool {
+    pub(super) fn is_default(&self, key: &str) -> bool {
         let index = row(key).expect("the table has the key");
         matches!(self.settings[index].origin, Origin::Default | Origin::Found(_))
     }

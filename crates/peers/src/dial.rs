@@ -215,12 +215,15 @@ async fn handshake(
     steps: &mut impl Steps,
 ) -> Result<Peer, DialError> {
     let standing = local.standing();
-    let calling = ClientHandshake::new(&local.who, &standing, node);
+    let calling = ClientHandshake::new(&local.who, &standing, node).in_mode(local.etcd_mode());
     let calling = if secured.is_some() { calling.over_tls() } else { calling };
     let secret = &local.secrets(secured)[0];
     let request = |step| HandshakeRequest { step: Some(step) };
     let step = |answer: Result<Option<HandshakeResponse>, Status>| {
-        answer.map(|answer| answer?.step).map_err(|status| refused(local, status))
+        answer.map(|answer| answer?.step).map_err(|status| match refused(local, status) {
+            DialError::Refused(rejection) => DialError::Refused(calling.explain(rejection)),
+            other => other,
+        })
     };
     let answer = steps.ask(request(handshake_request::Step::Hello(calling.hello()))).await;
     let Some(handshake_response::Step::Challenge(challenge)) = step(answer)? else {

@@ -23,6 +23,8 @@
 //! * A peer that is missing from this node's member list is accepted if it claims a higher
 //!   revision of the list. This lets a node that was down catch up from members that joined in
 //!   the meantime.
+//! * Initial members must agree on etcd mode, and a node that requires the mode cannot join an
+//!   ordinary cluster (`etcd_mode`).
 //! * Over TLS, the proofs also cover the channel binding key, which only the two endpoints
 //!   know. A man in the middle therefore cannot authenticate to either side.
 //! * Without TLS, the secret keeps unauthorized nodes out, but does not protect against an
@@ -40,6 +42,8 @@
 //!    each member's name and incarnation, token, age, revision.
 //!
 //! Strings and bytes are encoded with `put_slice` (length-prefixed), and numbers as varints.
+
+mod etcd_mode;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -385,8 +389,8 @@ impl ServerHandshake {
             Claims::Formed { cluster, .. } if cluster != ours.cluster => {
                 return Err(another_cluster(&self.node, cluster, &who.node, ours.cluster));
             }
-            Claims::Joining if self.hello.shards != who.shards => {
-                return Err(shards_differ(&self.node, self.hello.shards, who.shards));
+            Claims::Joining if self.shards() != who.shards => {
+                return Err(shards_differ(&self.node, self.shards(), who.shards));
             }
             _ => {}
         }
@@ -400,7 +404,7 @@ impl ServerHandshake {
         ours: &BTreeSet<NodeName>,
         theirs: &BTreeSet<NodeName>,
     ) -> Result<(), PeerRejection> {
-        if theirs == ours && self.hello.shards == who.shards {
+        if theirs == ours && self.shards() == who.shards {
             return Ok(());
         }
         Err(PeerRejection::new(
@@ -409,7 +413,7 @@ impl ServerHandshake {
                 "node {} wants to form a cluster of {} with {} shards, but node {} wants a cluster of {} with {} shards; set the same kvstore.cluster.members and kvstore.hash-ring.shards on all nodes",
                 self.node,
                 list(theirs),
-                self.hello.shards,
+                self.shards(),
                 who.node,
                 list(ours),
                 who.shards

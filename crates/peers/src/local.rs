@@ -71,6 +71,9 @@ pub struct LocalPeer {
     wiped: Mutex<BTreeSet<NodeName>>,
     /// The TLS configuration. It is only set if the node has a security directory.
     security: OnceLock<Arc<NodeSecurity>>,
+    /// Whether this node's cluster is, or must be, in etcd mode. `None` while the node would accept
+    /// either mode, or does not know its cluster's mode yet.
+    etcd_mode: watch::Sender<Option<bool>>,
 }
 
 impl LocalPeer {
@@ -99,6 +102,7 @@ impl LocalPeer {
             waits: Mutex::default(),
             wiped: Mutex::default(),
             security: OnceLock::new(),
+            etcd_mode: watch::Sender::new(None),
         })
     }
 
@@ -106,6 +110,25 @@ impl LocalPeer {
     pub fn secure_with(&self, security: Arc<NodeSecurity>) {
         let first = self.security.set(security).is_ok();
         assert!(first, "secure_with must be called at most once");
+    }
+
+    /// Records whether this node's cluster is in etcd mode. Before the node is a member, this is
+    /// the mode that it requires of its cluster.
+    #[doc(hidden)]
+    pub fn set_etcd_mode(&self, is_etcd_mode: bool) {
+        self.etcd_mode.send_replace(Some(is_etcd_mode));
+    }
+
+    /// Returns once this node is known to be in etcd mode, which never happens in an ordinary
+    /// cluster.
+    #[doc(hidden)]
+    pub async fn entered_etcd_mode(&self) {
+        // The wait cannot fail, because `self` owns the watch channel's sender.
+        let _ = self.etcd_mode.subscribe().wait_for(|mode| *mode == Some(true)).await;
+    }
+
+    pub(super) fn etcd_mode(&self) -> Option<bool> {
+        *self.etcd_mode.borrow()
     }
 
     /// Returns the TLS configuration, if the node has a security directory.
@@ -160,6 +183,8 @@ impl LocalPeer {
 
     /// Switches from bootstrapping a new cluster to joining an existing one.
     pub fn set_joining(&self) {
+        // Unlike an initial member, a joining node can inherit etcd mode.
+        self.etcd_mode.send_modify(|mode| *mode = mode.filter(|is_etcd_mode| *is_etcd_mode));
         self.standing.send_if_modified(|standing| {
             let founds = matches!(standing, MembershipState::Forming(_));
             if founds {

@@ -98,6 +98,7 @@ pub(super) fn cluster_health(admin: &AdminApi) -> Option<GetClusterHealthRespons
         health.id.clone_from(&name.0);
         health.reachable = member.is_up(name);
         health.cordoned = state.is_cordoned(name);
+        state.etcd_url(name).unwrap_or_default().clone_into(&mut health.etcd_url);
 
         let Some(report) = node.health_of(name) else { return health };
         health.sync_seconds = Some(report.sample.sync_latency.as_secs_f64());
@@ -113,6 +114,7 @@ pub(super) fn cluster_health(admin: &AdminApi) -> Option<GetClusterHealthRespons
 
     let mut response = GetClusterHealthResponse::default();
     response.nodes = state.members.keys().map(describe).collect();
+    response.etcd_mode = state.is_etcd_mode();
     if let Some(reason) = state.split_cancellation().filter(|_| state.awaits_split()) {
         reason.clone_into(&mut response.split_cancellation);
     }

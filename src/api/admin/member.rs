@@ -63,11 +63,11 @@ impl Member {
         Self { own, node, reaches, is_wiped, kept: Mutex::new(None) }
     }
 
-    pub(super) fn node(&self) -> Result<&Arc<Node>> {
+    pub(in crate::api) fn node(&self) -> Result<&Arc<Node>> {
         self.node.get().ok_or_else(not_joined)
     }
 
-    pub(super) fn state(&self) -> Result<Arc<ClusterState>> {
+    pub(in crate::api) fn state(&self) -> Result<Arc<ClusterState>> {
         self.node()?.meta().state().ok_or_else(not_joined)
     }
 

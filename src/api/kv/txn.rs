@@ -59,7 +59,7 @@ impl Api {
     ) -> Result<(ResponseContext, impl Future<Output = Result<TxnOutcome>> + use<>)> {
         self.check_serving()?;
         self.0.cluster.check_feature(Feature::Transactions)?;
-        let limits = &self.0.limits;
+        let limits = self.limits();
         let TxnRequest { conditions, operations, otherwise, request_id } = request;
         validate::batch_entries(
             conditions.len() + operations.len() + otherwise.len(),

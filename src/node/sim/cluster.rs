@@ -49,6 +49,7 @@ pub(crate) const STALE_MAX: Duration = Duration::from_secs(5);
 
 /// The configuration of a simulated cluster.
 #[derive(Debug, Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "scenarios set these switches by name")]
 pub(crate) struct Shape {
     /// The number of initial members.
     pub(crate) founders: usize,
@@ -59,6 +60,8 @@ pub(crate) struct Shape {
     /// True if the cluster starts with one unsplit shard, which is later split into the other
     /// groups.
     pub(crate) whole: bool,
+    /// True if the cluster is in etcd mode, which requires `whole`.
+    pub(crate) etcd: bool,
     pub(crate) election_timeout: Duration,
     pub(crate) heartbeat_interval: Duration,
     /// Log entries retained after a snapshot.
@@ -469,17 +472,7 @@ impl Cluster {
         }
         let log = LogStore::open(shared.clone(), "/node/log".into(), options);
         let log = Arc::new(log.map_err(super::io_error)?);
-        let mut options = LsmOptions { log: false, threads: 0, ..LsmOptions::tiny(seed) };
-        // Disable gradual write throttling, because it uses real time, which is not deterministic.
-        // When flushes or compactions lag, writes either stall or run at full speed.
-        options.pacer.l0_hard = options.pacer.l0_stop;
-        options.pacer.l0_soft = options.pacer.l0_stop - 1;
-        options.pacer.sealed_stop = 2;
-        options.disk_reserve_bytes = options.disk_reserve_bytes.min(self.disk_free_min() / 4);
-        if self.shape.large_memtables {
-            options.memtable_bytes = 1 << 20;
-            options.memtables_bytes_max = 8 << 20;
-        }
+        let options = self.engine_options(seed);
         let environment = Arc::new(LsmEnvironment::open(shared.clone(), "/node/data", options)?);
         let disk = tokio::spawn(work_disk(
             Arc::clone(&log),
@@ -511,6 +504,7 @@ impl Cluster {
         let downtime = *self.downtime.lock();
         let node = Node::start_with(
             downtime,
+            self.shape.etcd,
             NodeOptions {
                 routes: self.groups().map(ShardRoute::new).collect(),
                 origin: self.origin(index),
@@ -543,6 +537,21 @@ impl Cluster {
         let running = Incarnation { node, log, number, crashed, fs, process, transport };
         self.members.lock()[index].running = Some(running);
         Ok(())
+    }
+
+    fn engine_options(&self, seed: u64) -> LsmOptions {
+        let mut options = LsmOptions { log: false, threads: 0, ..LsmOptions::tiny(seed) };
+        // Disable gradual write throttling, because it uses real time, which is not deterministic.
+        // When flushes or compactions lag, writes either stall or run at full speed.
+        options.pacer.l0_hard = options.pacer.l0_stop;
+        options.pacer.l0_soft = options.pacer.l0_stop - 1;
+        options.pacer.sealed_stop = 2;
+        options.disk_reserve_bytes = options.disk_reserve_bytes.min(self.disk_free_min() / 4);
+        if self.shape.large_memtables {
+            options.memtable_bytes = 1 << 20;
+            options.memtables_bytes_max = 8 << 20;
+        }
+        options
     }
 
     /// Returns how the node becomes a member of the cluster.
@@ -619,6 +628,10 @@ fn first_state(shape: &Shape, founders: &[NodeName]) -> ClusterState {
     let program = Some(Release::this(shape.version_max));
     let founder = |name| JoiningNode { program: program.clone(), ..newcomer(name) };
     let founders = founders.iter().map(founder).collect();
+    if shape.etcd {
+        assert!(shape.whole, "a cluster in etcd mode has one unsplit shard");
+        return ClusterState::found_etcd(founders, groups, settings);
+    }
     if shape.whole {
         return ClusterState::found_whole(founders, groups, settings);
     }

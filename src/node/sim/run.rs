@@ -62,6 +62,7 @@ impl Plan {
             replication_factor: 5,
             groups: random.random_range(1..=3),
             whole: false,
+            etcd: false,
             election_timeout: Duration::from_millis(election_ms),
             heartbeat_interval: Duration::from_millis(election_ms / random.random_range(4..8)),
             log_keep: random.random_range(0..20),

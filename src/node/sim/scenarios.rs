@@ -37,6 +37,7 @@ pub(crate) fn shape() -> Shape {
         replication_factor: 3,
         groups: 1,
         whole: false,
+        etcd: false,
         election_timeout: ELECTION_TIMEOUT,
         heartbeat_interval: Duration::from_millis(150),
         log_keep: 5,

@@ -27,7 +27,13 @@ impl Client {
         };
         let stopping = CancellationToken::new();
         let traffic = TrafficGate::new(&stopping);
-        let protocol = Protocol { http1, idle_timeout: IDLE, http2, traffic: Arc::clone(&traffic) };
+        let protocol = Protocol {
+            http1,
+            idle_timeout: IDLE,
+            http2,
+            stream_window: super::STREAM_WINDOW,
+            traffic: Arc::clone(&traffic),
+        };
         let service = tower::service_fn(move |request: Request<Incoming>| async move {
             sleep(work).await;
             let response = match request.uri().query() {

@@ -355,3 +355,32 @@ fn a_damaged_identity_is_refused_wherever_it_is_damaged() {
         assert!(world.open().is_err(), "cut at {position}");
     }
 }
+
+#[test]
+fn etcd_mode_is_recorded_with_the_cluster_and_excludes_older_releases() {
+    let world = World::new().members(&["n1", "n2"]);
+    let directory = world.directory.path();
+    let mut data = DataDirectory::open_in_mode(&RealFileSystem, &world.config, true).expect("new");
+    assert!(!records_etcd_mode(&RealFileSystem, directory), "the node has no cluster yet");
+
+    data.set_formed(&RealFileSystem, formed(&["n1", "n2"])).expect("a writable directory");
+    drop(data);
+    assert!(records_etcd_mode(&RealFileSystem, directory));
+    assert!(world.open().expect("the mode is inherited").is_etcd_mode);
+
+    let refusal = world.refusal(|config| config.cluster.version_max = Some(3));
+    assert!(refusal.starts_with(" belongs to a cluster with version 4"), "{refusal}");
+}
+
+#[test]
+fn identity_in_etcd_mode_keeps_its_format() {
+    let world = World::new();
+    let cluster = r#""cluster":"6fa3bc4e-4a3f-4a6e-9b57-0f1d2c3b4a59""#;
+    write(&world, 5, &format!(r#"{cluster},"cluster-version":4,"etcd":true"#));
+    assert!(world.open().expect("it is read").is_etcd_mode);
+
+    let ordinary = World::new();
+    ordinary.open().expect("a fresh directory");
+    let text = std::fs::read_to_string(ordinary.directory.path().join(FILE)).expect("a file");
+    assert!(!text.contains("etcd"), "{text}");
+}

@@ -112,7 +112,9 @@ impl Node {
         let endpoint = listener.address.to_string().parse().expect("an address");
         let http2 = Config::default().http2;
         let traffic = crate::api::TrafficGate::new(&CancellationToken::new());
-        let protocol = Protocol { http1: false, idle_timeout: TIMEOUT, http2, traffic };
+        let stream_window = crate::server::connection::STREAM_WINDOW;
+        let protocol =
+            Protocol { http1: false, idle_timeout: TIMEOUT, http2, stream_window, traffic };
         listener.serve(
             grpc_service(&Identity::new(), Routes::default(), service, &in_flight),
             protocol,

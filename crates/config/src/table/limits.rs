@@ -13,7 +13,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "kvstore.limits.value-size",
         "1MiB",
-        "maximum value size",
+        "maximum value size; in etcd mode, the default is 1.5MiB",
         Kind::Size(1, 64 * MB, |c, v| c.limits.value_size = narrow(v)),
     ),
     key(
@@ -103,13 +103,13 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "kvstore.watch.history-time",
         "10m",
-        "how long each shard retains its change log so that watches can resume; slightly more may be kept; 0 disables watches; with continuous backup, the default is 1h",
+        "how long each shard retains its change log so that watches can resume; slightly more may be kept; 0 disables watches; with continuous backup or in etcd mode, the default is 1h",
         Kind::Duration(0, DAY, |c, v| c.watch.history_time = v),
     ),
     key(
         "kvstore.watch.history-size",
         "64MiB",
-        "size limit of each shard's change log; may be exceeded slightly; an eighth of it applies while disk space is low; with continuous backup, the default is 1GiB; the default shrinks on a small volume",
+        "size limit of each shard's change log; may be exceeded slightly; an eighth of it applies while disk space is low; with continuous backup or in etcd mode, the default is 1GiB; the default shrinks on a small volume",
         Kind::Size(KB, TB, |c, v| c.watch.history_size = v),
     ),
 ];

@@ -32,7 +32,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "kvstore.http2.connection-age",
         "4h",
-        "age at which an HTTP/2 connection is closed gracefully with GOAWAY; 0 means no limit",
+        "age at which an HTTP/2 connection is closed gracefully with GOAWAY; 0 means no limit; does not apply to the etcd port",
         Kind::Duration(0, 365 * DAY, |c, v| c.http2.connection_age = above_zero(v)),
     ),
     key(
@@ -44,7 +44,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "kvstore.http2.connections-max",
         "10000",
-        "maximum number of open connections across the HTTP and gRPC ports; the default shrinks with kvstore.memory",
+        "maximum number of open connections across all ports; the default shrinks with kvstore.memory",
         Kind::Count(1, 1_000_000, |c, v| c.http2.connections_max = narrow(v)),
     ),
     key(

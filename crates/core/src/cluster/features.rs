@@ -136,6 +136,8 @@ pub enum Capability {
     Events,
     /// The automatic split can be postponed, and every node knows its countdown.
     SplitPostponement,
+    /// A cluster can be created in etcd mode, in which it serves the etcd v3 API.
+    EtcdMode,
 }
 
 impl Capability {
@@ -155,6 +157,7 @@ impl Capability {
             Self::ContinuousBackup => "continuous backups",
             Self::Events => "cluster events",
             Self::SplitPostponement => "postponed splits",
+            Self::EtcdMode => "clusters in etcd mode",
         }
     }
 }

@@ -31,9 +31,9 @@
 //!
 //! # Encoding
 //!
-//! The state is JSON with `format` 1, 2 while the cluster is unsplit, or 3 once it has a custom
-//! shard layout (`split_plan`). Unknown fields are preserved, because a node with a newer release
-//! may have written them.
+//! The state is JSON with `format` 1, 2 while the cluster is unsplit, 3 once it has a custom shard
+//! layout (`split_plan`), or 4 in etcd mode (`etcd_mode`). Unknown fields are preserved, because a
+//! node with a newer release may have written them.
 //!
 //! Used by `node/meta` (stores the document), `node` (which replicas are local), `node/controller`
 //! (plans and reports) and `api`.
@@ -53,6 +53,7 @@ mod backups;
 mod checks;
 mod continuous_backup;
 mod cordons;
+mod etcd_mode;
 mod meta_voters;
 mod moves;
 mod renewed;
@@ -72,6 +73,7 @@ pub use self::checks::CheckOutcome;
 use self::checks::CheckRecord;
 #[doc(hidden)]
 pub use self::continuous_backup::ContinuousBackup;
+use self::etcd_mode::EtcdMode;
 use self::split_cancellation::SplitCancellation;
 pub use self::split_plan::{SplitPreference, SplitRequest};
 #[doc(hidden)]
@@ -89,6 +91,10 @@ const FORMAT_WHOLE: u32 = 2;
 /// The format version of a state with key groups, or with fewer shards than configured. It keeps
 /// older releases from reading the state, because they would send keys to the wrong shards.
 const FORMAT_CUSTOM_LAYOUT: u32 = 3;
+
+/// The format version of a state in etcd mode. It keeps older releases from reading the state,
+/// because they would split the shard.
+const FORMAT_ETCD: u32 = 4;
 
 /// Maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 1_024;
@@ -157,6 +163,9 @@ pub struct ClusterState {
     /// The latest postponement of the automatic split. `None` below cluster version 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     split_postponement: Option<SplitPostponement>,
+    /// Set if the cluster was created in etcd mode.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    etcd: Option<EtcdMode>,
     last_replica: ReplicaNumber,
     /// See [`UnknownFields`].
     #[serde(flatten)]
@@ -348,6 +357,7 @@ impl ClusterState {
             split_preferences: BTreeMap::new(),
             split_cancellation: None,
             split_postponement: None,
+            etcd: None,
             last_replica: 0,
             unknown: UnknownFields::new(),
         };
@@ -377,11 +387,11 @@ impl ClusterState {
     /// Returns a message if the JSON is invalid or its format version is unsupported.
     pub fn from_json(text: &[u8]) -> Result<Self, String> {
         let state: Self = serde_json::from_slice(text).map_err(|error| error.to_string())?;
-        if (FORMAT..=FORMAT_CUSTOM_LAYOUT).contains(&state.format) {
+        if (FORMAT..=FORMAT_ETCD).contains(&state.format) {
             Ok(state)
         } else {
             Err(format!(
-                "the cluster state has format {}, but this binary supports {FORMAT} to {FORMAT_CUSTOM_LAYOUT}",
+                "the cluster state has format {}, but this binary supports {FORMAT} to {FORMAT_ETCD}",
                 state.format
             ))
         }
@@ -522,6 +532,9 @@ impl ClusterState {
             self.members.remove(name);
             self.cordons.remove(name);
             self.split_preferences.remove(name);
+            if let Some(etcd) = &mut self.etcd {
+                etcd.urls.remove(name);
+            }
             self.replacements.retain(|_, old| old != name);
         }
         self.update_placement();

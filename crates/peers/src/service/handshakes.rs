@@ -137,6 +137,7 @@ impl Handshake {
         }
         called.check(secret, &local.who, &standing, proof)?;
         local.check_certificate(&called.node, self.secured.as_ref())?;
+        called.check_etcd_mode(&local.who, local.etcd_mode())?;
         if let Some(why) = local.closed.as_ref().filter(|_| called.claim() == Claim::Candidate) {
             return Err(PeerRejection::new(Reason::NotAdmitted, why));
         }

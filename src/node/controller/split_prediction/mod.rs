@@ -98,6 +98,7 @@ impl Node {
     ) -> Result<SplitPrediction> {
         let rejected = |why: String| Error::new(Reason::FailedPrecondition, why);
         let state = self.meta.confirmed().await?;
+        state.check_splittable().map_err(|why| rejected(why.0))?;
         let Some(whole) = state.whole.as_ref().filter(|_| state.awaits_split()) else {
             return Err(rejected(
                 "the split has begun; `kvstore shard list` shows the shards".to_owned(),

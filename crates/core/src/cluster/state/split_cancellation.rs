@@ -26,8 +26,11 @@ impl ClusterState {
     ///
     /// # Errors
     ///
-    /// Fails if the split is complete, or the cluster version is too old.
+    /// Fails if the split is complete, the cluster version is too old, or the cluster is in etcd
+    /// mode.
     pub fn cancel_split(&mut self, reason: &str) -> Result<bool, TransitionError> {
+        self.check_splittable()?;
+
         let configured = self.unsplit_id().0;
         let is_supported = self.supports(Capability::SplitCancellation);
         let Some(whole) = &mut self.whole else {

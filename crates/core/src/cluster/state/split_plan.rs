@@ -75,9 +75,9 @@ impl ClusterState {
         ShardId(self.configured_shards.unwrap_or_else(|| self.layout().shards))
     }
 
-    /// True if the split has not begun.
+    /// True if the split has not begun, and may still begin.
     pub fn awaits_split(&self) -> bool {
-        self.whole.is_some() && !self.is_splitting()
+        self.whole.is_some() && !self.is_splitting() && !self.is_etcd_mode()
     }
 
     /// True if the split has not begun, and more nodes may hold shards than a shard has replicas.
@@ -149,13 +149,14 @@ impl ClusterState {
     /// # Errors
     ///
     /// Fails if the request contradicts the settings or an earlier split, needs a newer cluster
-    /// version, or a node that may hold shards is not in `reached`.
+    /// version, or a node that may hold shards is not in `reached`. Always fails in etcd mode.
     pub fn split_on_request(
         &mut self,
         request: SplitRequest,
         own: SplitPreference,
         reached: &BTreeSet<NodeName>,
     ) -> Result<ShardLayout, TransitionError> {
+        self.check_splittable()?;
         if !self.awaits_split() {
             let layout = self.layout();
             let is_same = request.shards.is_none_or(|shards| shards == layout.shards)

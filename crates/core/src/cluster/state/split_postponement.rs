@@ -30,8 +30,9 @@ impl ClusterState {
     ///
     /// # Errors
     ///
-    /// Fails if the split has begun, or the cluster version is too old.
+    /// Fails if the split has begun, the cluster version is too old, or the cluster is in etcd mode.
     pub fn postpone_split(&mut self, seconds: u32) -> Result<(), TransitionError> {
+        self.check_splittable()?;
         if self.is_splitting() {
             return refuse("the split has begun; to stop it, run `kvstore cluster split --cancel`");
         }

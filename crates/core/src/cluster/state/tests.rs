@@ -240,9 +240,9 @@ fn unsupported_state_format_is_rejected() {
     let state = founded(&["n1"]);
     let text = String::from_utf8(state.to_json()).expect("JSON is text");
     assert_eq!(ClusterState::from_json(text.as_bytes()), Ok(state));
-    let later = text.replace("\"format\":1", "\"format\":4");
+    let later = text.replace("\"format\":1", "\"format\":5");
     let error = ClusterState::from_json(later.as_bytes()).expect_err("it is later");
-    assert_eq!(error, "the cluster state has format 4, but this binary supports 1 to 3");
+    assert_eq!(error, "the cluster state has format 5, but this binary supports 1 to 4");
     assert!(ClusterState::from_json(b"{}").is_err());
 }
 

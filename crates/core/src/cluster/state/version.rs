@@ -68,9 +68,11 @@ impl ClusterState {
     }
 
     /// True if the cluster is new and still waits for an initial member to report its release. A
-    /// cluster that bootstraps with a custom layout has the layout's minimum version until then.
+    /// cluster that bootstraps with a custom layout or in etcd mode has the minimum version that
+    /// this needs until then.
     pub(super) fn awaits_releases(&self) -> bool {
-        self.version == UNDECIDED || (self.custom_layout().is_some() && !self.knows_all_releases())
+        let has_minimum = self.custom_layout().is_some() || self.is_etcd_mode();
+        self.version == UNDECIDED || (has_minimum && !self.knows_all_releases())
     }
 
     fn knows_all_releases(&self) -> bool {

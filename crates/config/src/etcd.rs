@@ -1,0 +1,238 @@
+//! The settings of etcd mode, the defaults that the mode changes, and the settings that contradict
+//! it.
+//!
+//! A node that joins or restarts inherits the mode from its cluster, so the server applies the mode
+//! with [`LoadedConfig::in_etcd_mode`] even if `kvstore.etcd.enabled` is not set.
+
+use std::time::Duration;
+
+use super::keys::show_size;
+use super::layers::row;
+use super::{ConfigError, KEYS, LoadedConfig, Origin, Problem, Setting, value};
+use crate::cluster::Capability;
+
+const ENABLED: &str = "kvstore.etcd.enabled";
+const PORT: &str = "kvstore.etcd.port";
+const ADVERTISE_URL: &str = "kvstore.etcd.advertise-url";
+const PROGRESS_NOTIFY_INTERVAL: &str = "kvstore.etcd.progress-notify-interval";
+
+/// The default value limit, which equals etcd's default request limit.
+const VALUE_BYTES: usize = 1_536 << 10;
+
+/// The settings of the etcd port.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EtcdSettings {
+    /// `kvstore.etcd.enabled`.
+    pub enabled: bool,
+    /// `kvstore.etcd.port`; 0 picks a free port.
+    pub port: u16,
+    /// `kvstore.etcd.advertise-url`, if it is set.
+    pub advertise_url: Option<String>,
+    /// `kvstore.etcd.progress-notify-interval`.
+    pub progress_notify_interval: Duration,
+}
+
+impl EtcdSettings {
+    /// Parses the validated `settings`. A missing key has its default value.
+    fn read(settings: &[Setting]) -> Self {
+        let text = |key: &str| {
+            let setting = settings.iter().find(|setting| setting.key == key);
+            let default = KEYS[row(key).expect("the table has the key")].default;
+            setting.map_or(default, |setting| setting.value.trim())
+        };
+        let port = value::count(text(PORT)).and_then(|port| u16::try_from(port).ok());
+        let interval = value::duration(text(PROGRESS_NOTIFY_INTERVAL));
+
+        Self {
+            enabled: value::switch(text(ENABLED)).expect("the switch was validated"),
+            port: port.expect("the port was validated"),
+            advertise_url: Some(text(ADVERTISE_URL).to_owned()).filter(|url| !url.is_empty()),
+            progress_notify_interval: interval.expect("the interval was validated"),
+        }
+    }
+}
+
+impl Default for EtcdSettings {
+    fn default() -> Self {
+        Self::read(&[])
+    }
+}
+
+#[doc(hidden)]
+impl LoadedConfig {
+    /// Returns the settings of etcd mode.
+    pub fn etcd(&self) -> EtcdSettings {
+        EtcdSettings::read(&self.settings)
+    }
+
+    /// Returns a setting of the etcd port that was given explicitly, and so needs etcd mode.
+    pub fn explicit_etcd_setting(&self) -> Option<&Setting> {
+        let keys = [PORT, ADVERTISE_URL, PROGRESS_NOTIFY_INTERVAL];
+        let is_explicit =
+            |it: &&Setting| keys.contains(&it.key.as_str()) && it.origin != Origin::Default;
+        self.settings.iter().find(is_explicit)
+    }
+
+    /// Returns this configuration for a node in etcd mode. Idempotent.
+    ///
+    /// # Errors
+    ///
+    /// Lists the settings that contradict the mode.
+    pub fn in_etcd_mode(&self) -> Result<Self, ConfigError> {
+        if self.etcd().enabled {
+            return Ok(self.clone());
+        }
+
+        let mut loaded = self.clone();
+        loaded.derive(ENABLED, "true".to_owned(), "the cluster");
+        loaded.with_etcd_defaults().map(Self::fitted_to_volume)
+    }
+
+    /// Raises the defaults that etcd mode changes, and rejects contradicting settings.
+    pub(super) fn with_etcd_defaults(mut self) -> Result<Self, ConfigError> {
+        let problems = self.etcd_conflicts();
+        if !problems.is_empty() {
+            return Err(ConfigError { problems });
+        }
+
+        let value_bytes = VALUE_BYTES.min(self.config.limits.request_size);
+        for (key, text) in [
+            ("kvstore.limits.value-size", show_size(value_bytes as u64)),
+            ("kvstore.watch.history-time", "1h".to_owned()),
+            ("kvstore.watch.history-size", "1GB".to_owned()),
+        ] {
+            if self.is_default(key) {
+                self.derive(key, text, "etcd mode");
+            }
+        }
+        Ok(self)
+    }
+
+    fn derive(&mut self, key: &str, text: String, source: &'static str) {
+        let index = row(key).expect("the table has the key");
+        KEYS[index].apply(&mut self.config, &text).expect("the value is within the key's bounds");
+        self.settings[index].value = text;
+        self.settings[index].origin = Origin::Found(source);
+    }
+
+    fn etcd_conflicts(&self) -> Vec<Problem> {
+        let config = &self.config;
+        let port = self.etcd().port;
+        let is_port_taken =
+            port == config.server.port || config.grpc.enabled && port == config.grpc.port;
+        let needed_version = Capability::EtcdMode.since();
+        let never_splits =
+            "has no effect in etcd mode, which keeps all keys in one shard; remove it";
+
+        let rules = [
+            (
+                PORT,
+                port != 0 && is_port_taken,
+                "equals server.port or kvstore.grpc.port; the ports must differ",
+            ),
+            (
+                "kvstore.watch.history-time",
+                config.watch.history_time.is_zero(),
+                "is 0, but etcd mode needs the change log for revisions and watches; remove the setting",
+            ),
+            ("kvstore.hash-ring.split-at-start", config.hash_ring.split_at_start, never_splits),
+            (
+                "kvstore.hash-ring.split-after",
+                !self.is_default("kvstore.hash-ring.split-after"),
+                never_splits,
+            ),
+            (
+                "kvstore.hash-ring.key-group-segments",
+                config.hash_ring.key_group_segments > 0,
+                never_splits,
+            ),
+            (
+                "kvstore.cluster.version-max",
+                config.cluster.version_max.is_some_and(|version| version < needed_version),
+                "is too low, because etcd mode needs cluster version 4; remove the setting",
+            ),
+        ];
+
+        let problem = |(key, _, message): (&str, bool, &str)| {
+            let index = row(key).expect("the table has the key");
+            let origin = Some(self.settings[index].origin.clone());
+            Problem { origin, key: key.to_owned(), message: message.to_owned() }
+        };
+        rules.into_iter().filter(|(_, is_broken, _)| *is_broken).map(problem).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Sources, load};
+
+    const ON: &str = "kvstore.etcd.enabled=true";
+
+    fn loaded(set: &[&str]) -> Result<LoadedConfig, ConfigError> {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let set = set.iter().map(ToString::to_string).collect();
+        load(&Sources { working_dir: directory.path().into(), set, ..Sources::default() })
+    }
+
+    fn limits(loaded: &LoadedConfig) -> (usize, Duration, u64) {
+        let config = &loaded.config;
+        (config.limits.value_size, config.watch.history_time, config.watch.history_size)
+    }
+
+    #[test]
+    fn etcd_mode_raises_only_defaults() {
+        let raised = loaded(&[ON]).expect("valid");
+        assert_eq!(limits(&raised), (1_536 << 10, Duration::from_hours(1), 1 << 30));
+
+        let explicit = loaded(&[
+            ON,
+            "kvstore.limits.value-size=1MiB",
+            "kvstore.watch.history-time=10m",
+            "kvstore.watch.history-size=64MiB",
+        ]);
+        assert_eq!(limits(&explicit.expect("valid")), limits(&loaded(&[]).expect("valid")));
+    }
+
+    #[test]
+    fn inherited_etcd_mode_equals_the_flag() {
+        let inherited = loaded(&[]).expect("valid").in_etcd_mode().expect("no conflicts");
+        let explicit = loaded(&[ON]).expect("valid").fitted_to_volume();
+
+        assert_eq!(inherited.config, explicit.config);
+        assert_eq!(inherited.etcd(), EtcdSettings { enabled: true, ..EtcdSettings::default() });
+        assert_eq!(inherited.explicit_etcd_setting(), None);
+    }
+
+    #[test]
+    fn settings_that_contradict_etcd_mode_are_rejected() {
+        for setting in [
+            "kvstore.etcd.port=9090",
+            "kvstore.watch.history-time=0",
+            "kvstore.hash-ring.split-at-start=true",
+            "kvstore.hash-ring.split-after=1m",
+            "kvstore.hash-ring.key-group-segments=1",
+            "kvstore.cluster.version-max=3",
+        ] {
+            let error = loaded(&[ON, setting]).expect_err(setting);
+            assert!(setting.starts_with(&error.problems[0].key), "{error}");
+
+            let inherited = loaded(&[setting]).expect("valid without the mode").in_etcd_mode();
+            assert_eq!(inherited, Err(error));
+        }
+    }
+
+    #[test]
+    fn etcd_port_settings_are_parsed_and_bounded() {
+        let url = "kvstore.etcd.advertise-url=https://etcd.example:443";
+        let interval = "kvstore.etcd.progress-notify-interval=100ms";
+        let settings = loaded(&[ON, "kvstore.etcd.port=0", url, interval]).expect("valid").etcd();
+        assert_eq!(settings.port, 0);
+        assert_eq!(settings.advertise_url.as_deref(), Some("https://etcd.example:443"));
+        assert_eq!(settings.progress_notify_interval, Duration::from_millis(100));
+
+        assert!(loaded(&[ON, "kvstore.etcd.progress-notify-interval=99ms"]).is_err());
+        assert!(loaded(&[ON, "kvstore.etcd.advertise-url=etcd.example:2379"]).is_err());
+    }
+}
