@@ -58,7 +58,10 @@ async function fetchCluster(signal: AbortSignal): Promise<Cluster> {
     const { reachable = true, cordoned = false, degradationText = "" } = reports.get(node.id) ?? {};
     return { ...node, reachable, cordoned, degradationText };
   });
-  return { status, nodes: members, shards, settings, pendingSplit: health?.pendingSplit };
+  const etcdUrls = health?.etcdMode
+    ? health.nodes.map(({ etcdUrl }) => etcdUrl).filter((url) => url !== "")
+    : undefined;
+  return { status, nodes: members, shards, settings, pendingSplit: health?.pendingSplit, etcdUrls };
 }
 
 function updated(last: Snapshot, cluster: Cluster): Snapshot {

@@ -22,6 +22,8 @@ export interface Cluster {
   readonly status: StatusResponse;
   readonly settings: ClusterSettings | undefined;
   readonly pendingSplit?: PendingSplit | undefined;
+  /** The published URLs of the etcd ports, or `undefined` if the cluster is not in etcd mode. */
+  readonly etcdUrls?: readonly string[] | undefined;
 }
 
 export interface Problem {

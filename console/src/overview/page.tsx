@@ -13,6 +13,7 @@ import { SplitCountdown } from "../topology/split.js";
 import { CliHint, Failure, Loading, PageHeader, type PageProps } from "../ui/index.js";
 import { isAway, withAlarms, withSlowNodes } from "../verdict.js";
 import { Banner, Warnings } from "./banner.js";
+import { EtcdMode } from "./etcd.js";
 import { NodeTable } from "./nodes.js";
 import { evidenceOf, outliersOf } from "./outliers.js";
 import { useSlowResponders } from "./probes.js";
@@ -52,6 +53,7 @@ export function OverviewPage({ view, session }: PageProps) {
       )}
       <Warnings alarms={alarms} />
       <SplitCountdown view={view} session={session} />
+      <EtcdMode cluster={cluster} />
       <Tiles cluster={cluster} history={history} />
       {!failure && <Failure error={polled.failure} retry={polled.again} />}
       <SilentNotice silent={history?.silent ?? []} what="the rates and latencies" />
