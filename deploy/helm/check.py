@@ -6,6 +6,7 @@ Helm 3 and Helm 4 install, upgrade and roll back the chart on the private contro
 the rendered pods as processes. PROGRAM is target/release/kvstore by default.
 """
 
+import base64
 import concurrent.futures
 import functools
 import json
@@ -40,6 +41,8 @@ INVALID_VALUES = {
     "backup.url=s3://a,backup.existingClaim=b": "only one of",
     "backup.every=1h": "need a target",
     "backup.keep.daily=7": "needs backup.every",
+    "etcd.port=2380": "port",
+    "config.kvstore.etcd.enabled=true": "use etcd.enabled",
     "config.kvstore.storage.dataDir=/tmp": "the chart manages",
     "config.kvstore.security.peer-certificates=true": "share one certificate",
     "extraEnv[0].name=KVSTORE_SECURITY_DIR": "use the tls values",
@@ -224,6 +227,30 @@ def nodes_run_with_tls_and_backups(plane: ControlPlane, program: Path) -> None:
         assert shell("kubectl exec kvstore-4 -- kvstore get restored --timeout 60s").strip() == "42"
 
 
+def nodes_run_in_etcd_mode(plane: ControlPlane, program: Path) -> None:
+    """Writes a key through one pod's etcd port, and reads it through the native API of another."""
+    rendered = render(plane, "--set etcd.enabled=true")
+    objects = specs(rendered)
+    container = objects["StatefulSet/kvstore"]["template"]["spec"]["containers"][0]
+    assert {"name": "etcd", "containerPort": 2379} in container["ports"]
+    assert {"name": "etcd", "port": 2379, "targetPort": "etcd"} in objects["Service/kvstore"]["ports"]
+
+    with local_pods(str(plane.tools / "kubectl"), program) as environment:
+        shell = functools.partial(run_script, environment)
+        Path(environment["POD_STATE"], "rendered.yaml").write_text(rendered)
+        shell(documented("sh")[0].splitlines()[0])
+        shell("""
+            kubectl apply -f rendered.yaml
+            kubectl scale statefulset/kvstore --replicas=3
+            kubectl rollout status statefulset/kvstore
+        """)
+
+        put = json.dumps({"key": base64.b64encode(b"answer").decode(), "value": base64.b64encode(b"42").decode()})
+        response = json.loads(shell(f"curl -sS --fail-with-body -d '{put}' http://127.0.1.1:2379/v3/kv/put"))
+        assert response["header"]["revision"] == "2", response
+        assert shell("kubectl exec kvstore-2 -- kvstore get answer --timeout 60s").strip() == "42"
+
+
 def main() -> None:
     program = Path(sys.argv[1] if len(sys.argv) > 1 else os.environ.get("KVSTORE", RELEASE)).resolve()
     cases: list[tuple[Callable[..., None], tuple[str | Path, ...]]] = [
@@ -234,6 +261,7 @@ def main() -> None:
         (releases_keep_pods_and_volumes, ("helm3",)),
         (releases_keep_pods_and_volumes, ("helm4",)),
         (nodes_run_with_tls_and_backups, (program,)),
+        (nodes_run_in_etcd_mode, (program,)),
     ]
     with running_control_plane() as plane:
         for test, arguments in cases:

@@ -22,6 +22,11 @@ persistence:
   # Empty selects the default storage class.
   storageClass: ""
 
+etcd:
+  # Creates the cluster in etcd mode, which also serves the etcd v3 API on port 2379. The mode cannot
+  # change after the installation.
+  enabled: false
+
 tls:
   # Enables TLS and authentication. Needs either existingSecret or certManager.issuerRef.
   enabled: false

@@ -29,3 +29,6 @@ spec:
   ports:
     - { name: http, port: 8080, targetPort: http, appProtocol: {{ include "kvstore.scheme" . }} }
     - { name: grpc, port: 9090, targetPort: grpc, appProtocol: {{ ternary "https" "kubernetes.io/h2c" .Values.tls.enabled }} }
+    {{- if .Values.etcd.enabled }}
+    - { name: etcd, port: 2379, targetPort: etcd{{ if .Values.tls.enabled }}, appProtocol: https{{ end }} }
+    {{- end }}

@@ -63,6 +63,9 @@ spec:
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
             {{- end }}
             - { name: KVSTORE_STORAGE_DATADIR, value: /data/node }
+            {{- if .Values.etcd.enabled }}
+            - { name: KVSTORE_ETCD_ENABLED, value: "true" }
+            {{- end }}
             {{- if .Values.tls.enabled }}
             - { name: KVSTORE_SECURITY_DIR, value: /run/kvstore-security }
             - { name: KVSTORE_SECURITY_REQUIRED, value: {{ quote .Values.tls.required }} }
@@ -83,6 +86,9 @@ spec:
           ports:
             - { name: http, containerPort: 8080 }
             - { name: grpc, containerPort: 9090 }
+            {{- if .Values.etcd.enabled }}
+            - { name: etcd, containerPort: 2379 }
+            {{- end }}
           resources: {{ toJson .Values.resources }}
           startupProbe:
             httpGet: { path: /actuator/health/liveness, port: http{{ $probeScheme }} }

@@ -53,6 +53,7 @@
 {{- $managed := dict
   "(kvstore)?node(id|host|port)|server(address|port)|kvstoregrpc(port|enabled)|springprofilesactive" "remove it"
   "kvstorecluster(members|join)|kvstorestoragedatadir" "remove it"
+  "kvstoreetcd(enabled|port)" "use etcd.enabled, which opens port 2379"
   "kvstoreclustersecret(file)?" "use clusterSecret"
   "kvstoresecurity(dir|required)" "use the tls values"
   "kvstoresecuritypeercertificates" "remove it, because all pods share one certificate"
