@@ -40,6 +40,15 @@ const EXTENSIBLE: &[&str] = &[
     "PredictSplitRequest",
     "PredictSplitResponse",
     "PredictedShard",
+    "GetEtcdModeRequest",
+    "GetEtcdModeResponse",
+    "LoadEtcdRowsRequest",
+    "LoadedEtcdRow",
+    "LoadEtcdRowsResponse",
+    "VerifyMigrationRequest",
+    "VerifyMigrationResponse",
+    "EndMigrationRequest",
+    "EndMigrationResponse",
 ];
 
 /// The methods that release 0.3.0 added to `AdminService`.

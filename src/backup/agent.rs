@@ -24,6 +24,7 @@ use uuid::Uuid;
 use super::catalog::SharedCatalog;
 use super::job::JobProgress;
 use super::key_count::count_keys;
+use super::load_etcd::DocumentCensus;
 use super::node_target::TargetSettings;
 use super::points::ArchiverState;
 use super::rpc::{self, BackupRequest, decode_answer, encode_answer, from_json, to_json};
@@ -141,6 +142,9 @@ pub(super) struct RestoreState {
     /// True if the shard has leases or may have leased keys. Release 0.2.0 omits this field.
     #[serde(default)]
     pub(super) has_leases: bool,
+    /// The shard's revision, which has a meaning only in etcd mode.
+    #[serde(default)]
+    pub(super) revision: u64,
 }
 
 /// A chunk of a file, with a CRC-32C computed by the node that read it from disk.
@@ -342,6 +346,12 @@ impl Agent {
             BackupRequest::Look { shard } => {
                 self.restore_state(shard).await.map(|looked| to_json(&looked))
             }
+            BackupRequest::Census { shard } => {
+                let replica = self.replica(shard)?;
+                replica.confirm().await?;
+                let engine = replica.state().engine();
+                blocking(|| DocumentCensus::take(&*engine)).map(|census| to_json(&census))
+            }
         }
     }
 
@@ -537,6 +547,7 @@ impl Agent {
             parts: copying.and_then(|copying| copying.parts),
             is_empty,
             has_leases,
+            revision: replica.state().last_version().0.max(1),
         })
     }
 

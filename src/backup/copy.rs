@@ -21,6 +21,7 @@
 //! | `users` | the access document, omitted if it is the default; releases without access control reject a backup that has it |
 //! | `key_groups` | the key group rule, omitted if there is none; releases without key groups reject a backup that has it |
 //! | `has_leases` | `true`, or omitted; releases without leases reject a backup that has it |
+//! | `etcd` | `true`, or omitted; releases without etcd mode reject a backup that has it |
 //! | `files` | array of `{"path", "bytes", "crc32c"}`, sorted by path; paths are relative and use `/` |
 //!
 //! The object is followed by a line feed, its CRC-32C as eight hexadecimal digits, and a line feed.
@@ -45,7 +46,7 @@ use crate::cluster::KeyGroups;
 pub use crate::compat::backup_copy::*;
 use crate::error::{Error, Reason, Result};
 use crate::shard::Shard;
-use crate::state_machine::copied_leases;
+use crate::state_machine::{ChangeLogBounds, copied_leases};
 use crate::storage;
 use crate::util::fs::{FileSystem as _, RealFileSystem, private, read_file, replace_file};
 use crate::util::time::{Clock as _, SystemClock};
@@ -97,6 +98,9 @@ pub struct Manifest {
     /// True if the shards may have leases or leased keys.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_leases: bool,
+    /// True if the cluster is in etcd mode.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) etcd: bool,
     files: Vec<BackupFile>,
 }
 
@@ -230,12 +234,14 @@ fn write(
 ) -> Result<CopySummary> {
     check_all_here(shards)?;
     let (mut keys, mut has_leases) = (0, false);
+    let mut etcd = false;
     for (number, shard) in (0..).zip(shards) {
         let engine = shard.engine()?;
         // Check before and after, because a lease may begin or end in between.
         has_leases |= copied_leases::has_leases(&*engine)?;
         engine.checkpoint(&path.join(shard_directory(number)))?;
         has_leases |= copied_leases::has_leases(&*engine)?;
+        etcd |= ChangeLogBounds::read(&*engine)?.is_some_and(|bounds| bounds.is_etcd());
         keys += super::key_count::count_keys(&*engine, shards.len());
     }
     let mut files = Vec::new();
@@ -250,6 +256,7 @@ fn write(
         // The rule does not apply to the unsplit shard, even if the split has ended meanwhile.
         key_groups: shards.get(1).and_then(|shard| shard.route().key_groups()),
         has_leases,
+        etcd,
         files,
     };
     let text = serde_json::to_vec(&manifest)

@@ -18,6 +18,7 @@ use tokio::sync::mpsc::channel;
 
 pub(crate) use self::plan::RestorePlan;
 use super::aging::Aging;
+use super::etcd_mode::{check_row, etcd_mode_of};
 use super::restore::{RestoreReport, RestoreSummary, Row, give_up, joined, read};
 use super::{BackupError, Progress, VerifiedBackup};
 use crate::error::{Error, Reason, Result};
@@ -91,6 +92,7 @@ impl LiveRestore {
     /// Writes the backup's keys without reading the cluster's.
     pub(crate) async fn run(&self, client: &Client) -> Result<RestoreReport, BackupError> {
         self.check_conflicts(client).await?;
+        self.check_mode(client).await?;
 
         let restore = self.clone();
         let if_version = (self.part.existing != ConflictPolicy::Replace).then_some(0);
@@ -123,9 +125,44 @@ impl LiveRestore {
         Err(Error::new(Reason::FailedPrecondition, message).into())
     }
 
+    /// Fails if the cluster is in etcd mode, and would reject one of the writes.
+    async fn check_mode(&self, client: &Client) -> Result<(), BackupError> {
+        let is_etcd = match etcd_mode_of(client).await {
+            // This user learns of an unsupported key only when its write is rejected.
+            Err(failure) if failure.reason == Reason::NotAllowed.as_str() => false,
+            mode => mode?.enabled,
+        };
+        if !is_etcd {
+            return Ok(());
+        }
+
+        let restore = self.clone();
+        let check =
+            move || restore.scan(|key, row| row.map_or(Ok(()), |row| check_row(key, row.lives_ms)));
+        joined(tokio::task::spawn_blocking(check)).await?;
+        Ok(())
+    }
+
+    /// Like [`Self::scan`], and warns about the leased keys.
+    fn read(
+        &self,
+        visit: impl FnMut(String, Option<Row<'_>>) -> Result<()>,
+    ) -> Result<RestoreReport> {
+        let report = self.scan(visit)?;
+
+        if report.leased > 0 {
+            let noun = if report.leased == 1 { "key" } else { "keys" };
+            self.progress.warn(&format!(
+                "skipped {} leased {noun}, because only a full restore recreates leases",
+                report.leased
+            ));
+        }
+        Ok(report)
+    }
+
     /// Visits the destination of each of the backup's keys under the prefix, with its row unless
     /// the key is skipped. Returns a report with the numbers of skipped and revived keys.
-    fn read(
+    fn scan(
         &self,
         mut visit: impl FnMut(String, Option<Row<'_>>) -> Result<()>,
     ) -> Result<RestoreReport> {
@@ -137,20 +174,12 @@ impl LiveRestore {
         read(&self.backup, KeyRange::new(&start, end.as_deref()), |row| {
             let has_elapsed = self.aging.has_elapsed(row.lives_ms);
             report.elapsed += u64::from(has_elapsed);
-            report.leased += u64::from(row.lease.is_some());
+            report.leased += u64::from(row.meta.lease.is_some());
 
             let key = format!("{to}{}", row.key.strip_prefix(prefix).unwrap_or(row.key));
-            let is_skipped = row.lease.is_some() || has_elapsed && self.aging.is_counted;
+            let is_skipped = row.meta.lease.is_some() || has_elapsed && self.aging.is_counted;
             visit(key, (!is_skipped).then_some(row))
         })?;
-
-        if report.leased > 0 {
-            let noun = if report.leased == 1 { "key" } else { "keys" };
-            self.progress.warn(&format!(
-                "skipped {} leased {noun}, because only a full restore recreates leases",
-                report.leased
-            ));
-        }
         Ok(report)
     }
 

@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::agent::{Agent, RestoreState};
 use super::leases::check_version;
+use super::load_etcd::check_etcd_document;
 use super::rpc::BackupRequest;
 use crate::cluster::{ClusterState, Feature, KeyGroups, slice_of};
 use crate::command::{CopiedRow, Split, TtlSeconds, lease_hash};
@@ -174,7 +175,8 @@ impl Agent {
     ///
     /// FAILED_PRECONDITION if another restore has begun, or there is no such slice.
     pub async fn load(&self, run: u64, slice: u32, number: u64, rows: Vec<LoadRow>) -> Result<()> {
-        self.load_part(run, slice, number, rows.into_iter().map(CopiedRow::from).collect()).await
+        let documents = rows.into_iter().map(|row| (row, None)).collect();
+        self.load_with_leases(run, slice, number, documents, Vec::new()).await
     }
 
     /// Like [`Self::load`], for documents that may be leased, and for leases.
@@ -190,8 +192,18 @@ impl Agent {
         if !leases.is_empty() || documents.iter().any(|(_, lease)| lease.is_some()) {
             check_version(self.node()?.meta().state().map_or(0, |state| state.version))?;
         }
-        let is_home =
-            |id: &LeaseId| id.leading_zeros() > 0 && slice_of(lease_hash(*id), slices) == slice;
+
+        let is_etcd = self.node()?.is_etcd_mode();
+        if is_etcd {
+            documents
+                .iter()
+                .try_for_each(|(row, _)| check_etcd_document(&row.key, row.lives_ms))?;
+        }
+
+        // etcd's lease ids may be negative, which sets the top bit.
+        let is_home = |id: &LeaseId| {
+            (is_etcd || id.leading_zeros() > 0) && slice_of(lease_hash(*id), slices) == slice
+        };
         let mut rows: Vec<_> =
             documents.into_iter().map(|(row, lease)| copied_document(row, lease)).collect();
         for LoadedLease { id, granted_ttl, lives_ms, owner } in leases {
@@ -233,7 +245,7 @@ impl Agent {
         self.load_part(run, slice, number, rows).await
     }
 
-    async fn load_part(
+    pub(super) async fn load_part(
         &self,
         run: u64,
         slice: u32,
@@ -259,17 +271,7 @@ impl Agent {
     /// FAILED_PRECONDITION if another restore has begun.
     pub async fn end_load(&self, run: u64, last_version: Version, give_up: bool) -> Result<()> {
         let shards = self.serving()?;
-        let mut attempt = run;
-        if give_up {
-            if self.restore_states(&shards).await?.iter().any(|looked| looked.parts.is_none()) {
-                let message = "the restore cannot be aborted, because it has finished or is in its final step; run the restore again to complete it";
-                return Err(Error::new(Reason::FailedPrecondition, message));
-            }
-            // Abort the restore by starting a new load attempt that has no rows. That attempt uses
-            // the highest attempt number reserved for this restore.
-            attempt = run | u64::from(u32::MAX);
-            self.step_all(&shards, &Split::Receive { attempt }).await?;
-        }
+        let attempt = if give_up { self.discard_rows(&shards, run).await? } else { run };
         let now = self.node()?.meta().route().wall_clock()?;
         let last_version = version_floor(last_version, now);
         self.step_all(&shards, &Split::Serve { attempt, last_version }).await?;
@@ -279,6 +281,19 @@ impl Agent {
             );
         }
         Ok(())
+    }
+
+    /// Replaces the restore `run` by an attempt without rows, and returns that attempt's number,
+    /// which is the highest one reserved for the restore.
+    pub(super) async fn discard_rows(&self, shards: &[u32], run: u64) -> Result<u64> {
+        if self.restore_states(shards).await?.iter().any(|looked| looked.parts.is_none()) {
+            let message = "the restore cannot be aborted, because it has finished or is in its final step; run the restore again to complete it";
+            return Err(Error::new(Reason::FailedPrecondition, message));
+        }
+
+        let attempt = run | u64::from(u32::MAX);
+        self.step_all(shards, &Split::Receive { attempt }).await?;
+        Ok(attempt)
     }
 
     /// Waits for the split of the initial shard, which a new cluster with more nodes than replicas
@@ -308,14 +323,14 @@ impl Agent {
         Ok(())
     }
 
-    async fn restore_states(&self, shards: &[u32]) -> Result<Vec<RestoreState>> {
+    pub(super) async fn restore_states(&self, shards: &[u32]) -> Result<Vec<RestoreState>> {
         let survey = self.survey().await?;
         let look =
             |shard: &u32| self.at_replica(&survey, *shard, BackupRequest::Look { shard: *shard });
         try_join_all(shards.iter().map(look)).await
     }
 
-    async fn step_all(&self, shards: &[u32], step: &Split) -> Result<()> {
+    pub(super) async fn step_all(&self, shards: &[u32], step: &Split) -> Result<()> {
         let take =
             async |shard: &u32| self.route(*shard)?.take_step(step.clone(), STEP_TIMEOUT).await;
         try_join_all(shards.iter().map(take)).await.map(drop)

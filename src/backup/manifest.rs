@@ -5,7 +5,7 @@
 //!
 //! | field | contents |
 //! |---|---|
-//! | `magic`, `version` | `"kvstore-backup"`; `2`, `3` with `keyGroups` or leases, or `4` with `anchor` |
+//! | `magic`, `version` | `"kvstore-backup"`; `2`, `3` with `keyGroups` or leases, `4` with `anchor`, or `5` with `etcd` |
 //! | `cluster`, `engine` | the source; the backup can be restored into any cluster with any engine |
 //! | `madeMs` | start time, in milliseconds since the Unix epoch |
 //! | `consistent` | true if the backup is consistent across shards |
@@ -14,6 +14,7 @@
 //! | `settings` | the cluster settings and the backup schedule; release 0.2.0 neither writes nor reads this field |
 //! | `keyGroups` | the key group rule of the shards; omitted if there is none |
 //! | `anchor` | the last restore point before the backup began; omitted without continuous backup |
+//! | `etcd` | `true` if the cluster is in etcd mode; otherwise omitted |
 //! | `shards` | array of `shard`, `node`, `keys`, `lastVersion`, `nowMs`, `files`; a file has `name`, `bytes` and, if it is an SSTable, `uid` |
 
 use serde::{Deserialize, Serialize};
@@ -40,6 +41,9 @@ const VERSION_LEASES: u32 = 3;
 
 /// The version of a backup that restore points may need. Older releases would prune it.
 const VERSION_ANCHOR: u32 = 4;
+
+/// The version of a backup in etcd mode, whose rows older releases cannot decode.
+const VERSION_ETCD: u32 = 5;
 
 /// The contents of a backup.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -70,6 +74,9 @@ pub struct BackupManifest {
     /// The last restore point that was written before the backup began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) anchor: Option<PointName>,
+    /// True if the cluster is in etcd mode.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) etcd: bool,
     /// The shards that owned keys when the backup was created.
     pub shards: Vec<ManifestShard>,
 }
@@ -142,6 +149,7 @@ impl BackupManifest {
             settings: None,
             key_groups: None,
             anchor: None,
+            etcd: false,
             shards,
         }
     }
@@ -162,11 +170,20 @@ impl BackupManifest {
         self
     }
 
-    /// Makes the backup a possible base of the restore points after `anchor`. Call this last.
+    /// Makes the backup a possible base of the restore points after `anchor`.
     pub(super) fn with_anchor(mut self, anchor: Option<PointName>) -> Self {
         if anchor.is_some() {
-            self.version = VERSION_ANCHOR;
+            self.version = self.version.max(VERSION_ANCHOR);
             self.anchor = anchor;
+        }
+        self
+    }
+
+    /// Records whether the cluster is in etcd mode.
+    pub(super) fn with_etcd_mode(mut self, is_etcd: bool) -> Self {
+        if is_etcd {
+            self.version = self.version.max(VERSION_ETCD);
+            self.etcd = true;
         }
         self
     }
@@ -201,10 +218,10 @@ impl BackupManifest {
         let read = serde_json::from_slice::<Self>(json);
         let listed =
             read.map_err(|error| format!("the manifest has an unsupported format: {error}"))?;
-        if listed.magic != MAGIC || !(VERSION..=VERSION_ANCHOR).contains(&listed.version) {
+        if listed.magic != MAGIC || !(VERSION..=VERSION_ETCD).contains(&listed.version) {
             let version = listed.version;
             return Err(format!(
-                "the manifest has version {version}; this release reads versions {VERSION} to {VERSION_ANCHOR}"
+                "the manifest has version {version}; this release reads versions {VERSION} to {VERSION_ETCD}"
             ));
         }
         let names = listed.shards.iter().flat_map(|shard| &shard.files).map(|file| &file.name);
@@ -296,6 +313,16 @@ mod tests {
         assert_eq!(anchor.map(|anchor| anchor.time_ms), Some(4));
         assert_eq!(listed("x").with_anchor(anchor).version, 4);
         assert_eq!(listed("x").with_anchor(None).version, 2);
+    }
+
+    #[test]
+    fn only_a_manifest_in_etcd_mode_has_version_5() {
+        let etcd = listed("x").with_etcd_mode(true).with_leases(true);
+        let ordinary = String::from_utf8(listed("x").with_etcd_mode(false).encode()).expect("JSON");
+
+        assert_eq!((etcd.version, etcd.etcd), (5, true));
+        assert_eq!(BackupManifest::decode(&etcd.encode()), Ok(etcd));
+        assert!(ordinary.contains(r#""version":2"#) && !ordinary.contains("etcd"), "{ordinary}");
     }
 
     #[test]

@@ -12,6 +12,7 @@
 //! | verification, and the client side of a restore | `prepared`, `restore`, `parts`, `leases`; `live_restore` for a prefix; `aging` for TTLs |
 //! | continuous backup | `points` |
 //! | the node side of a restore | `load` |
+//! | etcd mode | `etcd_mode` checks a restore across modes, and `load_etcd` is the node side of a restore or migration |
 //! | single-node backups in the node's backup directory (format version 1) | `copy` |
 //!
 //! # Layout of a target
@@ -38,6 +39,7 @@ mod claim;
 mod consistent_cut;
 pub mod copy;
 mod create;
+mod etcd_mode;
 #[cfg(test)]
 mod fault_tests;
 mod in_doubt;
@@ -47,6 +49,7 @@ pub(crate) mod key_group_rule;
 mod leases;
 mod live_restore;
 mod load;
+mod load_etcd;
 mod manifest;
 mod node_target;
 mod ownership;
@@ -79,10 +82,12 @@ pub use self::consistent_cut::ConsistentCut;
 pub use self::copy::{Manifest, create as create_copy, is_copy, shard_directory, verify};
 pub use self::create::{BackupSummary, create};
 pub(crate) use self::create::{Consistency, create_with};
+pub(crate) use self::etcd_mode::etcd_mode_of;
 pub use self::live_restore::{ConflictPolicy, PrefixRestore, restore_part};
 pub(crate) use self::live_restore::{LiveRestore, RestorePlan};
 pub use self::load::{LoadRow, RestoreProgress};
 pub use self::manifest::BackupManifest;
+pub(crate) use self::parts::loaded_etcd_row;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub use self::points::fuzzing;

@@ -31,10 +31,11 @@ use super::leases;
 use super::prepared::VerifiedBackup;
 use super::restore::{Row, read};
 use crate::cluster::{ShardLayout, slice_of};
+use crate::command::etcd::RecordMeta;
 use crate::command::lease_hash;
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::loaded_row::Value as LoadedValue;
-use crate::proto::admin::{LoadedLease, LoadedRequestId, LoadedRow};
+use crate::proto::admin::{LoadedEtcdRow, LoadedLease, LoadedRequestId, LoadedRow};
 use crate::state_machine::request_rows;
 use crate::state_machine::split::{RowDestination, copied};
 use crate::storage::{EntryRef, KeyRange};
@@ -60,6 +61,9 @@ const PART_BYTES_MIN: usize = 64 << 10;
 /// it. This keeps a part of many small keys within the write limit of a log entry.
 const LEASE_BYTES: usize = 128;
 
+/// The size that a key adds to its part in etcd mode, for its metadata and its revision index row.
+const REVISION_BYTES: usize = 128;
+
 /// The rows of one restore request.
 #[derive(Debug, Clone)]
 pub(super) struct RestorePart {
@@ -73,6 +77,8 @@ pub(super) struct RestorePart {
 #[derive(Debug, Clone)]
 pub(super) enum PartRows {
     Documents(Vec<LoadedRow>),
+    /// The documents of a backup in etcd mode.
+    EtcdDocuments(Vec<LoadedEtcdRow>),
     Leases(Vec<LoadedLease>),
     RequestIds(Vec<LoadedRequestId>),
 }
@@ -90,7 +96,11 @@ pub(super) fn partition(
         next[slice as usize] += 1;
         emit(RestorePart { slice, number, rows })
     };
-    let keys = documents(prepared, layout, |slice, rows| emit(slice, PartRows::Documents(rows)))?;
+    let keys = if prepared.contents.etcd {
+        etcd_documents(prepared, |slice, rows| emit(slice, PartRows::EtcdDocuments(rows)))?
+    } else {
+        documents(prepared, layout, |slice, rows| emit(slice, PartRows::Documents(rows)))?
+    };
     // Leases follow the documents, because their remaining time runs from when they are loaded.
     let mut batcher =
         Batcher::new(layout.shards, |slice, rows| emit(slice, PartRows::Leases(rows)));
@@ -113,19 +123,47 @@ fn documents(
 ) -> Result<u64> {
     let mut batcher = Batcher::new(layout.shards, emit);
     let mut keys = 0;
-    read(prepared, KeyRange::ALL, |Row { key, value, version, lives_ms, lease }| {
-        let bytes = key.len() + value.bytes().len() + lease.map_or(0, |_| LEASE_BYTES);
-        let lease = lease.map(LeaseId::get);
-        let value = Some(match value {
-            Value::Json(text) => LoadedValue::Json(text),
-            Value::Raw(bytes) => LoadedValue::Raw(bytes),
-        });
+    read(prepared, KeyRange::ALL, |Row { key, value, meta, lives_ms }| {
+        let bytes = key.len() + value.bytes().len() + meta.lease.map_or(0, |_| LEASE_BYTES);
         keys += 1;
-        let row = LoadedRow { key: key.to_owned(), value, version, lives_ms, lease };
+        let row = LoadedRow { lives_ms, ..loaded_row(key.to_owned(), value, &meta) };
         batcher.push(layout.slice_of(key.as_bytes()), row, bytes)
     })?;
     batcher.finish()?;
     Ok(keys)
+}
+
+fn etcd_documents(
+    prepared: &VerifiedBackup,
+    emit: impl FnMut(u32, Vec<LoadedEtcdRow>) -> Result<()>,
+) -> Result<u64> {
+    let mut batcher = Batcher::new(1, emit);
+    let mut keys = 0;
+    read(prepared, KeyRange::ALL, |Row { key, value, meta, .. }| {
+        let bytes = key.len() + value.bytes().len() + REVISION_BYTES;
+        keys += 1;
+        batcher.push(0, loaded_etcd_row(key.to_owned(), value, &meta), bytes)
+    })?;
+    batcher.finish()?;
+    Ok(keys)
+}
+
+fn loaded_row(key: String, value: Value, meta: &RecordMeta) -> LoadedRow {
+    let value = Some(match value {
+        Value::Json(text) => LoadedValue::Json(text),
+        Value::Raw(bytes) => LoadedValue::Raw(bytes),
+    });
+    let lease = meta.lease.map(LeaseId::get);
+    LoadedRow { key, value, version: meta.mod_revision, lives_ms: None, lease }
+}
+
+/// Builds the message that loads a document into a cluster in etcd mode.
+pub(crate) fn loaded_etcd_row(key: String, value: Value, meta: &RecordMeta) -> LoadedEtcdRow {
+    let mut loaded = LoadedEtcdRow::default();
+    loaded.row = Some(loaded_row(key, value, meta));
+    loaded.create_revision = meta.create_revision;
+    loaded.writes = meta.writes;
+    loaded
 }
 
 fn request_ids(

@@ -9,6 +9,7 @@ use serde::Serialize;
 use tempfile::TempDir;
 
 use super::Progress;
+use super::etcd_mode::is_in_etcd_mode;
 use super::manifest::{BackupManifest, ManifestFile, ManifestShard, path_of};
 use super::points::Overlay;
 use super::target::{BackupTarget, check_name, scratch};
@@ -283,7 +284,7 @@ impl VerifiedBackup {
     ) -> Result<Self> {
         Ok(Self {
             name: String::new(),
-            contents,
+            contents: contents.with_etcd_mode(is_in_etcd_mode(&shards)?),
             checksum: 0,
             shards,
             overlay: None,
@@ -310,6 +311,8 @@ impl VerifiedBackup {
             shards.push(open(place, name, &contents, shard, &directory).await?);
             progress.advance(shard.files.iter().map(|file| file.bytes).sum());
         }
+
+        let contents = contents.with_etcd_mode(blocking(|| is_in_etcd_mode(&shards))?);
         Ok(Self { name: name.to_owned(), contents, checksum, shards, overlay: None, _files: files })
     }
 }

@@ -18,13 +18,14 @@ use super::aging::Aging;
 use super::in_doubt::Decisions;
 use super::parts::{PartRows, RestorePart, SCHEME, partition};
 use super::prepared::VerifiedBackup;
-use super::{BackupError, Progress, key_group_rule, leases};
+use super::{BackupError, Progress, etcd_mode, key_group_rule, leases};
 use crate::cluster::{ShardLayout, describe_key_groups};
+use crate::command::etcd::RecordMeta;
 use crate::error::{Error, Reason};
 use crate::net::Client;
 use crate::proto::admin::{
-    BeginRestoreRequest, BeginRestoreResponse, EndRestoreRequest, LoadRequestIdsRequest,
-    LoadRowsRequest, RestoredSlice,
+    BeginRestoreRequest, BeginRestoreResponse, EndRestoreRequest, LoadEtcdRowsRequest,
+    LoadRequestIdsRequest, LoadRowsRequest, RestoredSlice,
 };
 use crate::proto::v1::RangeRequest;
 use crate::raft::state::version_floor;
@@ -74,9 +75,10 @@ impl From<RestoreReport> for RestoreSummary {
 pub(super) struct Row<'a> {
     pub(super) key: &'a str,
     pub(super) value: Value,
-    pub(super) version: u64,
+    /// The version, which is the mod revision, and the lease. The other fields matter only in etcd
+    /// mode.
+    pub(super) meta: RecordMeta,
     pub(super) lives_ms: Option<u64>,
-    pub(super) lease: Option<LeaseId>,
 }
 
 /// Calls `visit` for each document of the backup in `range`, shard by shard, and then for those of a
@@ -91,24 +93,20 @@ pub(super) fn read(
     let live_leases = leases::ids(prepared)?;
     let mut visit_live = |mut row: Row<'_>, expires_ms: Option<u64>, now_ms: u64| {
         row.lives_ms = expires_ms.map(|at| at.saturating_sub(now_ms));
-        let has_ended = row.lease.is_some_and(|id| !live_leases.contains(&id));
+        let has_ended = row.meta.lease.is_some_and(|id| !live_leases.contains(&id));
         if row.lives_ms == Some(0) || has_ended { Ok(()) } else { visit(row) }
     };
 
     for (shard, rows) in prepared.contents.shards.iter().zip(&prepared.shards) {
         let mut fates = decisions.resolved_intents(shard.shard, rows)?;
         fates.retain(|key, _| range.contains(&document_key(key.as_bytes())));
-        let mut emit = |key: &str,
-                        value,
-                        version: Version,
-                        expires_at: Option<Timestamp>,
-                        lease: Option<LeaseId>| {
+        let mut emit = |key: &str, value, meta: RecordMeta, expires_at: Option<Timestamp>| {
             if let Some(overlay) = &prepared.overlay
                 && overlay.replaces(key)?
             {
                 return Ok(());
             }
-            let row = Row { key, value, version: version.0, lives_ms: None, lease };
+            let row = Row { key, value, meta, lives_ms: None };
             visit_live(row, expires_at.map(Timestamp::as_millis), shard.now_ms)
         };
 
@@ -120,16 +118,16 @@ pub(super) fn read(
             {
                 let (key, fate) = first.remove_entry();
                 if let ResolvedIntent::Stored { value, version, expires_at, lease } = fate {
-                    emit(&key, value, version, expires_at, lease)?;
+                    emit(&key, value, intent_meta(version, lease), expires_at)?;
                 }
             }
-            let lease = StoredDocument::decode(entry.value).and_then(|stored| stored.lease);
+            let meta = StoredDocument::decode(entry.value).map(|it| it.meta()).unwrap_or_default();
             match StoredRow::read(entry.key, entry.value) {
-                Some(StoredRow::Document { key, value, version }) => match fates.remove(key) {
-                    None => emit(key, value, version, entry.expires_at, lease),
-                    Some(ResolvedIntent::Expires(at)) => emit(key, value, version, Some(at), lease),
+                Some(StoredRow::Document { key, value, .. }) => match fates.remove(key) {
+                    None => emit(key, value, meta, entry.expires_at),
+                    Some(ResolvedIntent::Expires(at)) => emit(key, value, meta, Some(at)),
                     Some(ResolvedIntent::Stored { value, version, expires_at, lease }) => {
-                        emit(key, value, version, expires_at, lease)
+                        emit(key, value, intent_meta(version, lease), expires_at)
                     }
                     Some(ResolvedIntent::Removed) => Ok(()),
                 },
@@ -143,18 +141,22 @@ pub(super) fn read(
         })?;
         for (key, fate) in fates {
             if let ResolvedIntent::Stored { value, version, expires_at, lease } = fate {
-                emit(&key, value, version, expires_at, lease)?;
+                emit(&key, value, intent_meta(version, lease), expires_at)?;
             }
         }
     }
 
     let Some(overlay) = &prepared.overlay else { return Ok(()) };
     overlay.documents(range, |document| {
-        let StoredDocument { version: Version(version), lease, .. } = document.stored;
         let value = document.stored.value();
-        let row = Row { key: document.key, value, version, lives_ms: None, lease };
+        let row = Row { key: document.key, value, meta: document.stored.meta(), lives_ms: None };
         visit_live(row, document.expires_ms, document.now_ms)
     })
+}
+
+/// Returns the metadata of a write intent. Only ordinary clusters have intents.
+fn intent_meta(version: Version, lease: Option<LeaseId>) -> RecordMeta {
+    RecordMeta::after_write(None, version.0, lease)
 }
 
 /// Waits for a blocking task.
@@ -172,6 +174,7 @@ pub(crate) async fn preview_all(
     prepared: Arc<VerifiedBackup>,
     aging: Aging,
 ) -> Result<RestoreReport, BackupError> {
+    etcd_mode::check_target(client, &prepared).await?;
     leases::check_target(client, &prepared).await?;
     let probe = RangeRequest { limit: Some(1), keys_only: true, ..RangeRequest::default() };
     if !client.range(probe).await?.items.is_empty() {
@@ -216,6 +219,7 @@ pub(crate) async fn load_all(
     aging: Aging,
     progress: Arc<dyn Progress>,
 ) -> Result<(RestoreReport, EndRestoreRequest), BackupError> {
+    etcd_mode::check_target(client, &prepared).await?;
     leases::check_target(client, &prepared).await?;
     let (begun, target) = begin(client, &prepared, aging.is_counted).await?;
     let (run, last_version) = (begun.run, prepared.contents.last_version());
@@ -231,6 +235,13 @@ pub(crate) async fn load_all(
                 PartRows::Documents(rows) => {
                     let leases = Vec::new();
                     client.load_rows(LoadRowsRequest { run, slice, number, rows, leases }).await?;
+                }
+                PartRows::EtcdDocuments(rows) => {
+                    let mut request = LoadEtcdRowsRequest::default();
+                    request.run = run;
+                    request.number = number;
+                    request.rows = rows;
+                    client.load_etcd_rows(request).await?;
                 }
                 PartRows::Leases(leases) => {
                     let rows = Vec::new();
@@ -328,6 +339,10 @@ fn queue_parts(
                     row.lives_ms = row.lives_ms.map(|lives_ms| aging.remaining_ms(lives_ms));
                     !(has_elapsed && aging.is_counted)
                 });
+                report.keys += rows.len() as u64;
+            }
+            PartRows::EtcdDocuments(rows) => {
+                progress.advance(rows.len() as u64);
                 report.keys += rows.len() as u64;
             }
             PartRows::Leases(leases) => {

@@ -49,6 +49,8 @@ pub(super) enum BackupRequest {
     Probe { id: Uuid, step: ProbeStep },
     /// Returns the progress of the node's backup job. Needs `Feature::BackupJobs`.
     Progress,
+    /// Reads all documents of a shard, to verify a migration. Sent only in etcd mode.
+    Census { shard: u32 },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -144,6 +146,7 @@ mod tests {
             BackupRequest::Read { run, shard: 1, file: "000001.sst".to_owned(), offset: 1 << 40 },
             BackupRequest::End { run },
             BackupRequest::Look { shard: 16 },
+            BackupRequest::Census { shard: 16 },
             BackupRequest::Replicas,
             BackupRequest::Progress,
             BackupRequest::Verify { run, shard: 1, file: "000001.sst".to_owned() },

@@ -12,9 +12,10 @@ use super::manifest::{BackupManifest, ManifestShard};
 use super::parts::{PartRows, RestorePart, partition};
 use super::{Agent, ConsistentCut, LoadRow, ShardCheckpoint, VerifiedBackup};
 use crate::cluster::{KeyGroups, ShardLayout};
+use crate::command::etcd::{Record, RecordMeta};
 use crate::error::Result;
 use crate::proto::admin::loaded_row::Value as LoadedValue;
-use crate::proto::admin::{EndRestoreRequest, LoadedRow};
+use crate::proto::admin::{EndRestoreRequest, LoadedEtcdRow, LoadedRow};
 use crate::storage::Checkpoint;
 use crate::types::{Key, LeaseId, Value, Version};
 use crate::util::fs::FileSystem;
@@ -67,6 +68,7 @@ impl SimBackup {
     pub(crate) fn documents(&self) -> impl Iterator<Item = (LoadRow, Option<LeaseId>)> {
         let rows = self.parts.iter().flat_map(|part| match &part.rows {
             PartRows::Documents(rows) => rows.clone(),
+            PartRows::EtcdDocuments(rows) => rows.iter().filter_map(|it| it.row.clone()).collect(),
             PartRows::Leases(_) | PartRows::RequestIds(_) => Vec::new(),
         });
         rows.map(document)
@@ -91,6 +93,10 @@ impl SimBackup {
                     let rows = rows.into_iter().map(document).collect();
                     agent.load_with_leases(loading.run, slice, number, rows, Vec::new()).await?;
                 }
+                PartRows::EtcdDocuments(rows) => {
+                    let records = rows.into_iter().map(record).collect();
+                    agent.load_etcd(loading.run, number, records, Vec::new()).await?;
+                }
                 PartRows::Leases(leases) => {
                     agent.load_with_leases(loading.run, slice, number, Vec::new(), leases).await?;
                 }
@@ -105,6 +111,12 @@ impl SimBackup {
             give_up: false,
         })
     }
+}
+
+fn record(LoadedEtcdRow { row, create_revision, writes, .. }: LoadedEtcdRow) -> Record {
+    let (row, lease) = document(row.expect("every record has a document"));
+    let meta = RecordMeta { create_revision, mod_revision: row.version.0, writes, lease };
+    Record { key: row.key, value: row.value, meta }
 }
 
 fn document(

@@ -8,7 +8,7 @@ use super::agent::{Agent, FilePart, FileVerdict, PART_BYTES, ShardCheckpoint};
 use super::manifest::{BackupManifest, ManifestFile, ManifestShard};
 use super::points::PointName;
 use super::settings::SavedSettings;
-use super::{BackupError, ConsistentCut, key_group_rule};
+use super::{BackupError, ConsistentCut, etcd_mode_of, key_group_rule};
 use crate::access::Document;
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
@@ -41,11 +41,12 @@ impl<'a> Source<'a> {
         match self {
             Self::Client(client) => {
                 let settings = SavedSettings::of_cluster(client).await?;
+                let is_etcd = etcd_mode_of(client).await?.enabled;
                 let begun =
                     client.begin_backup(BeginBackupRequest { supports_key_groups: true }).await?;
                 let run = Uuid::try_parse(&begun.run)
                     .map_err(|_| invalid_response("without a valid run id"))?;
-                let mut contents = listed(&begun, made_ms)?;
+                let mut contents = listed(&begun, made_ms)?.with_etcd_mode(is_etcd);
                 contents.scheduled = Some(false);
                 contents.settings = Some(settings);
                 Ok(StartedBackup { run, contents })
@@ -63,7 +64,8 @@ impl<'a> Source<'a> {
                 let mut contents = BackupManifest::new(from, made_ms, consistent, users, shards)
                     .with_key_groups(agent.key_groups())
                     .with_leases(has_leases)
-                    .with_anchor(*anchor);
+                    .with_anchor(*anchor)
+                    .with_etcd_mode(agent.node()?.is_etcd_mode());
                 contents.scheduled = Some(*scheduled);
                 contents.settings =
                     agent.node()?.meta().state().as_deref().map(SavedSettings::from);

@@ -204,14 +204,14 @@ impl Command {
 }
 
 /// A progress bar on standard error, shown only on a terminal.
-struct Bar(ProgressBar);
+pub(super) struct Bar(pub(super) ProgressBar);
 
 impl Bar {
     fn of_bytes() -> Arc<Self> {
         Self::new("{msg} {bar:32} {bytes}/{total_bytes} {bytes_per_sec} {eta} left")
     }
 
-    fn of_keys() -> Arc<Self> {
+    pub(super) fn of_keys() -> Arc<Self> {
         Self::new("{msg} {bar:32} {human_pos}/{human_len} keys {per_sec} {eta} left")
     }
 
@@ -326,7 +326,7 @@ async fn list(place: &BackupTarget, form: &OutputArgs, output: &mut Output) -> R
 }
 
 fn listed(name: &str, contents: &BackupManifest) -> Value {
-    json!({
+    let mut object = json!({
         "name": name,
         "cluster": contents.cluster,
         "madeMs": contents.made_ms,
@@ -334,7 +334,11 @@ fn listed(name: &str, contents: &BackupManifest) -> Value {
         "bytes": contents.bytes(),
         "shards": contents.shards.len(),
         "consistent": contents.consistent,
-    })
+    });
+    if contents.etcd {
+        object["etcd"] = true.into();
+    }
+    object
 }
 
 async fn verify(

@@ -127,7 +127,7 @@ pub(in crate::api) async fn load(agent: &Agent, request: LoadRowsRequest) -> Res
 
 /// Validates a restored row. Configured size limits are not applied, because they may have been
 /// lowered since the backup.
-fn row(row: LoadedRow) -> Result<(LoadRow, Option<LeaseId>)> {
+pub(super) fn row(row: LoadedRow) -> Result<(LoadRow, Option<LeaseId>)> {
     let LoadedRow { key, value, version, lives_ms, lease } = row;
     let key = Key::new(key)
         .map_err(|_| Error::new(Reason::InvalidKey, "a backup record has an invalid key"))?;
@@ -172,7 +172,7 @@ pub(in crate::api) async fn end_restore(agent: &Agent, request: EndRestoreReques
     agent.end_load(run, Version(last_version), give_up).await
 }
 
-fn check_last_version(last_version: u64) -> Result<()> {
+pub(super) fn check_last_version(last_version: u64) -> Result<()> {
     if last_version > RESTORED_VERSION_MAX {
         let message =
             format!("last_version is {last_version}; it must be at most {RESTORED_VERSION_MAX}");

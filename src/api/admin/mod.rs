@@ -10,6 +10,7 @@
 //! * `member`: the implementation of that trait for a node.
 //! * `backups`: backup and restore.
 //! * `disk_reads`: keeps a hung disk from blocking status requests.
+//! * `etcd_restore`: restores and migrations in etcd mode.
 //! * `events`: the event list.
 //! * `inspect`: the metrics history, and the details of other nodes.
 //! * `maintenance`: the maintenance service.
@@ -27,6 +28,7 @@ mod changes;
 pub(super) mod cluster;
 mod continuous_backup;
 mod disk_reads;
+mod etcd_restore;
 mod events;
 mod handlers;
 pub(super) mod inspect;

@@ -102,6 +102,12 @@ admin_services! {
                 |admin, _, _| Ok(maintenance::cluster_health_with_split(admin).await);
             GetContinuousBackup get_continuous_backup(GetContinuousBackupRequest) -> GetContinuousBackupResponse [Admin]
                 |admin, request, _| admin.continuous_backup(request).await;
+            GetEtcdMode get_etcd_mode(GetEtcdModeRequest) -> GetEtcdModeResponse [Observe]
+                |admin, _, _| admin.describe_etcd_mode().await;
+            LoadEtcdRows load_etcd_rows(LoadEtcdRowsRequest) -> LoadEtcdRowsResponse [Admin]
+                |admin, request, _| admin.load_etcd_part(request).await;
+            VerifyMigration verify_migration(VerifyMigrationRequest) -> VerifyMigrationResponse [Admin]
+                |admin, request, _| admin.compare_migration(request).await;
         }
         handled {
             CordonNode cordon_node(CordonNodeRequest) -> CordonNodeResponse [Admin];
@@ -113,6 +119,7 @@ admin_services! {
             RecordRestore record_restore(RecordRestoreRequest) -> RecordRestoreResponse [Admin];
             RevokeLeases revoke_leases(RevokeLeasesRequest) -> RevokeLeasesResponse [Admin];
             SetContinuousBackup set_continuous_backup(SetContinuousBackupRequest) -> SetContinuousBackupResponse [Admin];
+            EndMigration end_migration(EndMigrationRequest) -> EndMigrationResponse [Admin];
         }
         streaming {}
     }

@@ -63,6 +63,7 @@ impl LiveRestore {
         is_exact: bool,
     ) -> Result<RestorePlan, BackupError> {
         self.check_conflicts(client).await?;
+        self.check_mode(client).await?;
 
         let restore = self.clone();
         let mut plan = joined(spawn_blocking(move || RestorePlan::new(restore, is_exact))).await?;
@@ -96,7 +97,7 @@ impl RestorePlan {
             let key = [&[SAVED], key.as_bytes()];
             let Some(row) = row else { return rows.put(&key, &[]) };
 
-            let document = document_row(&row.value, Version(row.version), None);
+            let document = document_row(&row.value, Version(row.meta.mod_revision), None);
             rows.put(&key, &[&row.lives_ms.unwrap_or(0).to_le_bytes(), &document])
         })?;
         rows.commit()?;

@@ -232,7 +232,7 @@ fn compare(restored: &VerifiedBackup, expected: SnapshotContents) -> Result<(), 
         read(restored, KeyRange::ALL, |row| {
             let earlier = rows.insert(
                 row.key.to_owned(),
-                (Some(row.value), row.version, row.lease, row.lives_ms),
+                (Some(row.value), row.meta.mod_revision, row.meta.lease, row.lives_ms),
             );
             assert!(earlier.is_none(), "{} is restored twice", row.key);
             Ok(())

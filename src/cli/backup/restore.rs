@@ -162,7 +162,8 @@ impl Restore {
         }
 
         let loaded = self.config.load()?;
-        let manifest = server::restore(Path::new(&self.place), &loaded.config)?;
+        let is_etcd = loaded.etcd().enabled;
+        let manifest = server::restore_in_mode(Path::new(&self.place), &loaded.config, is_etcd)?;
 
         let directory = loaded.config.storage.data_dir.display();
         let said = format!(

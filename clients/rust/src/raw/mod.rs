@@ -384,6 +384,14 @@ impl Client {
         postpone_split: maintenance(PostponeSplitRequest) -> PostponeSplitResponse, write;
         /// Predicts the size of each shard after a split.
         predict_split: maintenance(PredictSplitRequest) -> PredictSplitResponse, slow_write;
+        /// Returns whether the cluster is in etcd mode.
+        get_etcd_mode: maintenance(GetEtcdModeRequest) -> GetEtcdModeResponse, read;
+        /// Loads keys with etcd's metadata. Idempotent.
+        load_etcd_rows: maintenance(LoadEtcdRowsRequest) -> LoadEtcdRowsResponse, slow_write;
+        /// Checks the rows that a migration from etcd has loaded.
+        verify_migration: maintenance(VerifyMigrationRequest) -> VerifyMigrationResponse, slow_write;
+        /// Reopens the cluster after a migration from etcd. Idempotent.
+        end_migration: maintenance(EndMigrationRequest) -> EndMigrationResponse, slow_write;
     }
 }
 

@@ -19,7 +19,7 @@ const KNOWN: &str = "PROWA";
 const WRITERS: &str = "PWA";
 
 /// The callers allowed to use each gRPC method. Key operations use a key in the prefix.
-pub(super) const METHODS: [(&str, &str); 87] = [
+pub(super) const METHODS: [(&str, &str); 91] = [
     ("/kvstore.v1.KvService/Get", "RA"),
     ("/kvstore.v1.KvService/BatchGet", "RA"),
     ("/kvstore.v1.KvService/Range", "RA"),
@@ -99,6 +99,10 @@ pub(super) const METHODS: [(&str, &str); 87] = [
     ("/kvstore.admin.v1.MaintenanceService/RevokeLeases", "A"),
     ("/kvstore.admin.v1.MaintenanceService/GetContinuousBackup", "A"),
     ("/kvstore.admin.v1.MaintenanceService/SetContinuousBackup", "A"),
+    ("/kvstore.admin.v1.MaintenanceService/GetEtcdMode", "OA"),
+    ("/kvstore.admin.v1.MaintenanceService/LoadEtcdRows", "A"),
+    ("/kvstore.admin.v1.MaintenanceService/VerifyMigration", "A"),
+    ("/kvstore.admin.v1.MaintenanceService/EndMigration", "A"),
     ("/kvstore.raft.v1.RaftService/Handshake", ""),
     ("/kvstore.raft.v1.RaftService/Exchange", ""),
     ("/kvstore.raft.v1.RaftService/SendFiles", ""),

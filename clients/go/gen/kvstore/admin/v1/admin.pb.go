@@ -7875,7 +7875,9 @@ type GetClusterHealthResponse struct {
 	// A human-readable reason why the last split was cancelled. Empty once another split has begun.
 	SplitCancellation string `protobuf:"bytes,2,opt,name=split_cancellation,json=splitCancellation,proto3" json:"split_cancellation,omitempty"`
 	// The automatic split that the cluster is heading for. Absent if there is none.
-	PendingSplit  *PendingSplit `protobuf:"bytes,3,opt,name=pending_split,json=pendingSplit,proto3" json:"pending_split,omitempty"`
+	PendingSplit *PendingSplit `protobuf:"bytes,3,opt,name=pending_split,json=pendingSplit,proto3" json:"pending_split,omitempty"`
+	// Whether the cluster is in etcd mode.
+	EtcdMode      bool `protobuf:"varint,4,opt,name=etcd_mode,json=etcdMode,proto3" json:"etcd_mode,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7931,6 +7933,13 @@ func (x *GetClusterHealthResponse) GetPendingSplit() *PendingSplit {
 	return nil
 }
 
+func (x *GetClusterHealthResponse) GetEtcdMode() bool {
+	if x != nil {
+		return x.EtcdMode
+	}
+	return false
+}
+
 // The health of one node. The measurements are absent for a node that is down or standalone, and
 // below cluster version 4.
 type NodeHealth struct {
@@ -7953,7 +7962,9 @@ type NodeHealth struct {
 	// How late the operating system wakes the process, in seconds.
 	SchedulingDelaySeconds *float64 `protobuf:"fixed64,8,opt,name=scheduling_delay_seconds,json=schedulingDelaySeconds,proto3,oneof" json:"scheduling_delay_seconds,omitempty"`
 	// Whether the node reports that it has no space for puts.
-	DiskFull      bool `protobuf:"varint,9,opt,name=disk_full,json=diskFull,proto3" json:"disk_full,omitempty"`
+	DiskFull bool `protobuf:"varint,9,opt,name=disk_full,json=diskFull,proto3" json:"disk_full,omitempty"`
+	// The URL of the node's etcd port. Empty outside etcd mode, and until the node has published it.
+	EtcdUrl       string `protobuf:"bytes,10,opt,name=etcd_url,json=etcdUrl,proto3" json:"etcd_url,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8049,6 +8060,13 @@ func (x *NodeHealth) GetDiskFull() bool {
 		return x.DiskFull
 	}
 	return false
+}
+
+func (x *NodeHealth) GetEtcdUrl() string {
+	if x != nil {
+		return x.EtcdUrl
+	}
+	return ""
 }
 
 // Identifies a node to cordon.
@@ -9440,6 +9458,521 @@ func (x *PredictedShard) GetBytes() uint64 {
 	return 0
 }
 
+// Requests the cluster's mode.
+type GetEtcdModeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetEtcdModeRequest) Reset() {
+	*x = GetEtcdModeRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[151]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetEtcdModeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetEtcdModeRequest) ProtoMessage() {}
+
+func (x *GetEtcdModeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[151]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetEtcdModeRequest.ProtoReflect.Descriptor instead.
+func (*GetEtcdModeRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{151}
+}
+
+// The cluster's mode. In an ordinary cluster, all fields have their default values.
+type GetEtcdModeResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True if the cluster is in etcd mode.
+	Enabled bool `protobuf:"varint,1,opt,name=enabled,proto3" json:"enabled,omitempty"`
+	// The current revision.
+	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	// True if the cluster has neither keys nor leases.
+	Empty bool `protobuf:"varint,3,opt,name=empty,proto3" json:"empty,omitempty"`
+	// True between BeginRestore and the end of the restore or migration.
+	Restoring bool `protobuf:"varint,4,opt,name=restoring,proto3" json:"restoring,omitempty"`
+	// The responding node's limit on the size of a key. A byte above 127 counts twice.
+	KeyBytesMax uint64 `protobuf:"varint,5,opt,name=key_bytes_max,json=keyBytesMax,proto3" json:"key_bytes_max,omitempty"`
+	// The responding node's limit on the size of a value.
+	ValueBytesMax uint64 `protobuf:"varint,6,opt,name=value_bytes_max,json=valueBytesMax,proto3" json:"value_bytes_max,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetEtcdModeResponse) Reset() {
+	*x = GetEtcdModeResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[152]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetEtcdModeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetEtcdModeResponse) ProtoMessage() {}
+
+func (x *GetEtcdModeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[152]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetEtcdModeResponse.ProtoReflect.Descriptor instead.
+func (*GetEtcdModeResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{152}
+}
+
+func (x *GetEtcdModeResponse) GetEnabled() bool {
+	if x != nil {
+		return x.Enabled
+	}
+	return false
+}
+
+func (x *GetEtcdModeResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *GetEtcdModeResponse) GetEmpty() bool {
+	if x != nil {
+		return x.Empty
+	}
+	return false
+}
+
+func (x *GetEtcdModeResponse) GetRestoring() bool {
+	if x != nil {
+		return x.Restoring
+	}
+	return false
+}
+
+func (x *GetEtcdModeResponse) GetKeyBytesMax() uint64 {
+	if x != nil {
+		return x.KeyBytesMax
+	}
+	return 0
+}
+
+func (x *GetEtcdModeResponse) GetValueBytesMax() uint64 {
+	if x != nil {
+		return x.ValueBytesMax
+	}
+	return 0
+}
+
+// A batch of changes for a cluster in etcd mode, which has one slice. Send leases with LoadRows.
+type LoadEtcdRowsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The restore's id, from BeginRestoreResponse.
+	Run uint64 `protobuf:"varint,1,opt,name=run,proto3" json:"run,omitempty"`
+	// The batch's sequence number, in the same numbering as the LoadRows batches.
+	Number uint64 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	// The rows to store. They replace earlier rows with the same keys.
+	Rows []*LoadedEtcdRow `protobuf:"bytes,3,rep,name=rows,proto3" json:"rows,omitempty"`
+	// The keys to delete before the rows are stored.
+	DeletedKeys   []string `protobuf:"bytes,4,rep,name=deleted_keys,json=deletedKeys,proto3" json:"deleted_keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadEtcdRowsRequest) Reset() {
+	*x = LoadEtcdRowsRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[153]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadEtcdRowsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadEtcdRowsRequest) ProtoMessage() {}
+
+func (x *LoadEtcdRowsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[153]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadEtcdRowsRequest.ProtoReflect.Descriptor instead.
+func (*LoadEtcdRowsRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{153}
+}
+
+func (x *LoadEtcdRowsRequest) GetRun() uint64 {
+	if x != nil {
+		return x.Run
+	}
+	return 0
+}
+
+func (x *LoadEtcdRowsRequest) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *LoadEtcdRowsRequest) GetRows() []*LoadedEtcdRow {
+	if x != nil {
+		return x.Rows
+	}
+	return nil
+}
+
+func (x *LoadEtcdRowsRequest) GetDeletedKeys() []string {
+	if x != nil {
+		return x.DeletedKeys
+	}
+	return nil
+}
+
+// A document with etcd's metadata.
+type LoadedEtcdRow struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The document, without `lives_ms`. Each character of its key is one byte of the etcd key, its
+	// version is the mod revision, and its lease is etcd's signed id in two's complement.
+	Row *LoadedRow `protobuf:"bytes,1,opt,name=row,proto3" json:"row,omitempty"`
+	// The revision that created the key.
+	CreateRevision uint64 `protobuf:"varint,2,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
+	// The number of writes since the key was created, which etcd calls its version.
+	Writes        uint64 `protobuf:"varint,3,opt,name=writes,proto3" json:"writes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadedEtcdRow) Reset() {
+	*x = LoadedEtcdRow{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[154]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadedEtcdRow) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadedEtcdRow) ProtoMessage() {}
+
+func (x *LoadedEtcdRow) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[154]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadedEtcdRow.ProtoReflect.Descriptor instead.
+func (*LoadedEtcdRow) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{154}
+}
+
+func (x *LoadedEtcdRow) GetRow() *LoadedRow {
+	if x != nil {
+		return x.Row
+	}
+	return nil
+}
+
+func (x *LoadedEtcdRow) GetCreateRevision() uint64 {
+	if x != nil {
+		return x.CreateRevision
+	}
+	return 0
+}
+
+func (x *LoadedEtcdRow) GetWrites() uint64 {
+	if x != nil {
+		return x.Writes
+	}
+	return 0
+}
+
+// The batch is stored.
+type LoadEtcdRowsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadEtcdRowsResponse) Reset() {
+	*x = LoadEtcdRowsResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[155]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadEtcdRowsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadEtcdRowsResponse) ProtoMessage() {}
+
+func (x *LoadEtcdRowsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[155]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadEtcdRowsResponse.ProtoReflect.Descriptor instead.
+func (*LoadEtcdRowsResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{155}
+}
+
+// Describes the source of a migration.
+type VerifyMigrationRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The restore's id, from BeginRestoreResponse.
+	Run uint64 `protobuf:"varint,1,opt,name=run,proto3" json:"run,omitempty"`
+	// The source's final revision.
+	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The number of keys that the source has at that revision.
+	Keys          uint64 `protobuf:"varint,3,opt,name=keys,proto3" json:"keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VerifyMigrationRequest) Reset() {
+	*x = VerifyMigrationRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[156]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VerifyMigrationRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VerifyMigrationRequest) ProtoMessage() {}
+
+func (x *VerifyMigrationRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[156]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VerifyMigrationRequest.ProtoReflect.Descriptor instead.
+func (*VerifyMigrationRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{156}
+}
+
+func (x *VerifyMigrationRequest) GetRun() uint64 {
+	if x != nil {
+		return x.Run
+	}
+	return 0
+}
+
+func (x *VerifyMigrationRequest) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *VerifyMigrationRequest) GetKeys() uint64 {
+	if x != nil {
+		return x.Keys
+	}
+	return 0
+}
+
+// The result of the checks.
+type VerifyMigrationResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A human-readable difference between the loaded rows and the source. Empty if none was found.
+	Difference    string `protobuf:"bytes,1,opt,name=difference,proto3" json:"difference,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VerifyMigrationResponse) Reset() {
+	*x = VerifyMigrationResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[157]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VerifyMigrationResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VerifyMigrationResponse) ProtoMessage() {}
+
+func (x *VerifyMigrationResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[157]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VerifyMigrationResponse.ProtoReflect.Descriptor instead.
+func (*VerifyMigrationResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{157}
+}
+
+func (x *VerifyMigrationResponse) GetDifference() string {
+	if x != nil {
+		return x.Difference
+	}
+	return ""
+}
+
+// Finishes or aborts a migration.
+type EndMigrationRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The restore's id, from BeginRestoreResponse.
+	Run uint64 `protobuf:"varint,1,opt,name=run,proto3" json:"run,omitempty"`
+	// The revision that VerifyMigration has accepted. The next write gets the following revision, and
+	// earlier revisions are compacted.
+	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	// Abort the migration: discard the loaded rows and leave the cluster empty.
+	GiveUp        bool `protobuf:"varint,3,opt,name=give_up,json=giveUp,proto3" json:"give_up,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EndMigrationRequest) Reset() {
+	*x = EndMigrationRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[158]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EndMigrationRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EndMigrationRequest) ProtoMessage() {}
+
+func (x *EndMigrationRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[158]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EndMigrationRequest.ProtoReflect.Descriptor instead.
+func (*EndMigrationRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{158}
+}
+
+func (x *EndMigrationRequest) GetRun() uint64 {
+	if x != nil {
+		return x.Run
+	}
+	return 0
+}
+
+func (x *EndMigrationRequest) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *EndMigrationRequest) GetGiveUp() bool {
+	if x != nil {
+		return x.GiveUp
+	}
+	return false
+}
+
+// The cluster serves requests again.
+type EndMigrationResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EndMigrationResponse) Reset() {
+	*x = EndMigrationResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[159]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EndMigrationResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EndMigrationResponse) ProtoMessage() {}
+
+func (x *EndMigrationResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[159]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EndMigrationResponse.ProtoReflect.Descriptor instead.
+func (*EndMigrationResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{159}
+}
+
 var File_kvstore_admin_v1_admin_proto protoreflect.FileDescriptor
 
 const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
@@ -9993,11 +10526,12 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x13DeleteTokenResponse\x12\x18\n" +
 	"\adeleted\x18\x01 \x01(\bR\adeleted\x12\x18\n" +
 	"\apending\x18\x02 \x03(\tR\apending\"\x19\n" +
-	"\x17GetClusterHealthRequest\"\xc2\x01\n" +
+	"\x17GetClusterHealthRequest\"\xdf\x01\n" +
 	"\x18GetClusterHealthResponse\x122\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x1c.kvstore.admin.v1.NodeHealthR\x05nodes\x12-\n" +
 	"\x12split_cancellation\x18\x02 \x01(\tR\x11splitCancellation\x12C\n" +
-	"\rpending_split\x18\x03 \x01(\v2\x1e.kvstore.admin.v1.PendingSplitR\fpendingSplit\"\xa2\x03\n" +
+	"\rpending_split\x18\x03 \x01(\v2\x1e.kvstore.admin.v1.PendingSplitR\fpendingSplit\x12\x1b\n" +
+	"\tetcd_mode\x18\x04 \x01(\bR\betcdMode\"\xbd\x03\n" +
 	"\n" +
 	"NodeHealth\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
@@ -10008,7 +10542,9 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\fsync_seconds\x18\x06 \x01(\x01H\x00R\vsyncSeconds\x88\x01\x01\x123\n" +
 	"\x13apply_delay_seconds\x18\a \x01(\x01H\x01R\x11applyDelaySeconds\x88\x01\x01\x12=\n" +
 	"\x18scheduling_delay_seconds\x18\b \x01(\x01H\x02R\x16schedulingDelaySeconds\x88\x01\x01\x12\x1b\n" +
-	"\tdisk_full\x18\t \x01(\bR\bdiskFullB\x0f\n" +
+	"\tdisk_full\x18\t \x01(\bR\bdiskFull\x12\x19\n" +
+	"\betcd_url\x18\n" +
+	" \x01(\tR\aetcdUrlB\x0f\n" +
 	"\r_sync_secondsB\x16\n" +
 	"\x14_apply_delay_secondsB\x1b\n" +
 	"\x19_scheduling_delay_seconds\"#\n" +
@@ -10097,7 +10633,38 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\awarning\x18\x03 \x01(\tR\awarning\":\n" +
 	"\x0ePredictedShard\x12\x12\n" +
 	"\x04keys\x18\x01 \x01(\x04R\x04keys\x12\x14\n" +
-	"\x05bytes\x18\x02 \x01(\x04R\x05bytes2\xe0\"\n" +
+	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\"\x14\n" +
+	"\x12GetEtcdModeRequest\"\xcb\x01\n" +
+	"\x13GetEtcdModeResponse\x12\x18\n" +
+	"\aenabled\x18\x01 \x01(\bR\aenabled\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x14\n" +
+	"\x05empty\x18\x03 \x01(\bR\x05empty\x12\x1c\n" +
+	"\trestoring\x18\x04 \x01(\bR\trestoring\x12\"\n" +
+	"\rkey_bytes_max\x18\x05 \x01(\x04R\vkeyBytesMax\x12&\n" +
+	"\x0fvalue_bytes_max\x18\x06 \x01(\x04R\rvalueBytesMax\"\x97\x01\n" +
+	"\x13LoadEtcdRowsRequest\x12\x10\n" +
+	"\x03run\x18\x01 \x01(\x04R\x03run\x12\x16\n" +
+	"\x06number\x18\x02 \x01(\x04R\x06number\x123\n" +
+	"\x04rows\x18\x03 \x03(\v2\x1f.kvstore.admin.v1.LoadedEtcdRowR\x04rows\x12!\n" +
+	"\fdeleted_keys\x18\x04 \x03(\tR\vdeletedKeys\"\x7f\n" +
+	"\rLoadedEtcdRow\x12-\n" +
+	"\x03row\x18\x01 \x01(\v2\x1b.kvstore.admin.v1.LoadedRowR\x03row\x12'\n" +
+	"\x0fcreate_revision\x18\x02 \x01(\x04R\x0ecreateRevision\x12\x16\n" +
+	"\x06writes\x18\x03 \x01(\x04R\x06writes\"\x16\n" +
+	"\x14LoadEtcdRowsResponse\"Z\n" +
+	"\x16VerifyMigrationRequest\x12\x10\n" +
+	"\x03run\x18\x01 \x01(\x04R\x03run\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x12\n" +
+	"\x04keys\x18\x03 \x01(\x04R\x04keys\"9\n" +
+	"\x17VerifyMigrationResponse\x12\x1e\n" +
+	"\n" +
+	"difference\x18\x01 \x01(\tR\n" +
+	"difference\"\\\n" +
+	"\x13EndMigrationRequest\x12\x10\n" +
+	"\x03run\x18\x01 \x01(\x04R\x03run\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x17\n" +
+	"\agive_up\x18\x03 \x01(\bR\x06giveUp\"\x16\n" +
+	"\x14EndMigrationResponse2\xe0\"\n" +
 	"\fAdminService\x12K\n" +
 	"\x06Status\x12\x1f.kvstore.admin.v1.StatusRequest\x1a .kvstore.admin.v1.StatusResponse\x12N\n" +
 	"\aObserve\x12 .kvstore.admin.v1.ObserveRequest\x1a!.kvstore.admin.v1.ObserveResponse\x12l\n" +
@@ -10153,7 +10720,7 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"DeleteUser\x12#.kvstore.admin.v1.DeleteUserRequest\x1a$.kvstore.admin.v1.DeleteUserResponse\"#\x82\xd3\xe4\x93\x02\x1d*\x1b/api/v1/access/users/{name}\x12\x80\x01\n" +
 	"\bAddToken\x12!.kvstore.admin.v1.AddTokenRequest\x1a\".kvstore.admin.v1.AddTokenResponse\"-\x82\xd3\xe4\x93\x02':\x01*\"\"/api/v1/access/users/{user}/tokens\x12~\n" +
-	"\vDeleteToken\x12$.kvstore.admin.v1.DeleteTokenRequest\x1a%.kvstore.admin.v1.DeleteTokenResponse\"\"\x82\xd3\xe4\x93\x02\x1c*\x1a/api/v1/access/tokens/{id}2\xd6\b\n" +
+	"\vDeleteToken\x12$.kvstore.admin.v1.DeleteTokenRequest\x1a%.kvstore.admin.v1.DeleteTokenResponse\"\"\x82\xd3\xe4\x93\x02\x1c*\x1a/api/v1/access/tokens/{id}2\xd8\v\n" +
 	"\x12MaintenanceService\x12i\n" +
 	"\x10GetClusterHealth\x12).kvstore.admin.v1.GetClusterHealthRequest\x1a*.kvstore.admin.v1.GetClusterHealthResponse\x12W\n" +
 	"\n" +
@@ -10167,7 +10734,11 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"ListEvents\x12#.kvstore.admin.v1.ListEventsRequest\x1a$.kvstore.admin.v1.ListEventsResponse\x12`\n" +
 	"\rRecordRestore\x12&.kvstore.admin.v1.RecordRestoreRequest\x1a'.kvstore.admin.v1.RecordRestoreResponse\x12`\n" +
 	"\rPostponeSplit\x12&.kvstore.admin.v1.PostponeSplitRequest\x1a'.kvstore.admin.v1.PostponeSplitResponse\x12]\n" +
-	"\fPredictSplit\x12%.kvstore.admin.v1.PredictSplitRequest\x1a&.kvstore.admin.v1.PredictSplitResponseBn\n" +
+	"\fPredictSplit\x12%.kvstore.admin.v1.PredictSplitRequest\x1a&.kvstore.admin.v1.PredictSplitResponse\x12Z\n" +
+	"\vGetEtcdMode\x12$.kvstore.admin.v1.GetEtcdModeRequest\x1a%.kvstore.admin.v1.GetEtcdModeResponse\x12]\n" +
+	"\fLoadEtcdRows\x12%.kvstore.admin.v1.LoadEtcdRowsRequest\x1a&.kvstore.admin.v1.LoadEtcdRowsResponse\x12f\n" +
+	"\x0fVerifyMigration\x12(.kvstore.admin.v1.VerifyMigrationRequest\x1a).kvstore.admin.v1.VerifyMigrationResponse\x12]\n" +
+	"\fEndMigration\x12%.kvstore.admin.v1.EndMigrationRequest\x1a&.kvstore.admin.v1.EndMigrationResponseBn\n" +
 	"\x1aio.github.kvstore.admin.v1B\n" +
 	"AdminProtoP\x01ZBgithub.com/kvstore/kvstore/clients/go/gen/kvstore/admin/v1;adminv1b\x06proto3"
 
@@ -10183,7 +10754,7 @@ func file_kvstore_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_kvstore_admin_v1_admin_proto_rawDescData
 }
 
-var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 153)
+var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 162)
 var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*StatusRequest)(nil),                 // 0: kvstore.admin.v1.StatusRequest
 	(*StatusResponse)(nil),                // 1: kvstore.admin.v1.StatusResponse
@@ -10336,11 +10907,20 @@ var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*PredictSplitRequest)(nil),           // 148: kvstore.admin.v1.PredictSplitRequest
 	(*PredictSplitResponse)(nil),          // 149: kvstore.admin.v1.PredictSplitResponse
 	(*PredictedShard)(nil),                // 150: kvstore.admin.v1.PredictedShard
-	nil,                                   // 151: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
-	nil,                                   // 152: kvstore.admin.v1.ClusterEvent.DetailsEntry
+	(*GetEtcdModeRequest)(nil),            // 151: kvstore.admin.v1.GetEtcdModeRequest
+	(*GetEtcdModeResponse)(nil),           // 152: kvstore.admin.v1.GetEtcdModeResponse
+	(*LoadEtcdRowsRequest)(nil),           // 153: kvstore.admin.v1.LoadEtcdRowsRequest
+	(*LoadedEtcdRow)(nil),                 // 154: kvstore.admin.v1.LoadedEtcdRow
+	(*LoadEtcdRowsResponse)(nil),          // 155: kvstore.admin.v1.LoadEtcdRowsResponse
+	(*VerifyMigrationRequest)(nil),        // 156: kvstore.admin.v1.VerifyMigrationRequest
+	(*VerifyMigrationResponse)(nil),       // 157: kvstore.admin.v1.VerifyMigrationResponse
+	(*EndMigrationRequest)(nil),           // 158: kvstore.admin.v1.EndMigrationRequest
+	(*EndMigrationResponse)(nil),          // 159: kvstore.admin.v1.EndMigrationResponse
+	nil,                                   // 160: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	nil,                                   // 161: kvstore.admin.v1.ClusterEvent.DetailsEntry
 }
 var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
-	151, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	160, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
 	2,   // 1: kvstore.admin.v1.StatusResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	2,   // 2: kvstore.admin.v1.ObserveResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	5,   // 3: kvstore.admin.v1.ObserveResponse.nodes:type_name -> kvstore.admin.v1.NodeFigures
@@ -10398,129 +10978,139 @@ var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
 	137, // 55: kvstore.admin.v1.GetContinuousBackupResponse.windows:type_name -> kvstore.admin.v1.RestorableWindow
 	134, // 56: kvstore.admin.v1.SetContinuousBackupRequest.settings:type_name -> kvstore.admin.v1.ContinuousBackup
 	142, // 57: kvstore.admin.v1.ListEventsResponse.events:type_name -> kvstore.admin.v1.ClusterEvent
-	152, // 58: kvstore.admin.v1.ClusterEvent.details:type_name -> kvstore.admin.v1.ClusterEvent.DetailsEntry
+	161, // 58: kvstore.admin.v1.ClusterEvent.details:type_name -> kvstore.admin.v1.ClusterEvent.DetailsEntry
 	38,  // 59: kvstore.admin.v1.PendingSplit.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
 	38,  // 60: kvstore.admin.v1.PredictSplitRequest.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
 	150, // 61: kvstore.admin.v1.PredictSplitResponse.shards:type_name -> kvstore.admin.v1.PredictedShard
-	0,   // 62: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
-	3,   // 63: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
-	7,   // 64: kvstore.admin.v1.AdminService.GetMetricsHistory:input_type -> kvstore.admin.v1.GetMetricsHistoryRequest
-	11,  // 65: kvstore.admin.v1.AdminService.InspectNode:input_type -> kvstore.admin.v1.InspectNodeRequest
-	14,  // 66: kvstore.admin.v1.AdminService.GetNodeConfig:input_type -> kvstore.admin.v1.GetNodeConfigRequest
-	16,  // 67: kvstore.admin.v1.AdminService.ListClusterSlow:input_type -> kvstore.admin.v1.ListClusterSlowRequest
-	18,  // 68: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
-	21,  // 69: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
-	23,  // 70: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
-	25,  // 71: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
-	27,  // 72: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
-	29,  // 73: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
-	48,  // 74: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
-	52,  // 75: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
-	31,  // 76: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
-	35,  // 77: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
-	36,  // 78: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
-	39,  // 79: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
-	41,  // 80: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
-	43,  // 81: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
-	54,  // 82: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
-	56,  // 83: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
-	58,  // 84: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
-	61,  // 85: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
-	63,  // 86: kvstore.admin.v1.AdminService.ListBackups:input_type -> kvstore.admin.v1.ListBackupsRequest
-	68,  // 87: kvstore.admin.v1.AdminService.StartBackup:input_type -> kvstore.admin.v1.StartBackupRequest
-	70,  // 88: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
-	74,  // 89: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
-	76,  // 90: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
-	78,  // 91: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
-	80,  // 92: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
-	83,  // 93: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
-	87,  // 94: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
-	90,  // 95: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
-	92,  // 96: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
-	94,  // 97: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
-	98,  // 98: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
-	100, // 99: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
-	102, // 100: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
-	104, // 101: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
-	110, // 102: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
-	112, // 103: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
-	115, // 104: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
-	117, // 105: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
-	119, // 106: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
-	121, // 107: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
-	123, // 108: kvstore.admin.v1.MaintenanceService.GetClusterHealth:input_type -> kvstore.admin.v1.GetClusterHealthRequest
-	126, // 109: kvstore.admin.v1.MaintenanceService.CordonNode:input_type -> kvstore.admin.v1.CordonNodeRequest
-	128, // 110: kvstore.admin.v1.MaintenanceService.UncordonNode:input_type -> kvstore.admin.v1.UncordonNodeRequest
-	130, // 111: kvstore.admin.v1.MaintenanceService.CancelSplit:input_type -> kvstore.admin.v1.CancelSplitRequest
-	132, // 112: kvstore.admin.v1.MaintenanceService.RevokeLeases:input_type -> kvstore.admin.v1.RevokeLeasesRequest
-	135, // 113: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:input_type -> kvstore.admin.v1.GetContinuousBackupRequest
-	138, // 114: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:input_type -> kvstore.admin.v1.SetContinuousBackupRequest
-	140, // 115: kvstore.admin.v1.MaintenanceService.ListEvents:input_type -> kvstore.admin.v1.ListEventsRequest
-	143, // 116: kvstore.admin.v1.MaintenanceService.RecordRestore:input_type -> kvstore.admin.v1.RecordRestoreRequest
-	146, // 117: kvstore.admin.v1.MaintenanceService.PostponeSplit:input_type -> kvstore.admin.v1.PostponeSplitRequest
-	148, // 118: kvstore.admin.v1.MaintenanceService.PredictSplit:input_type -> kvstore.admin.v1.PredictSplitRequest
-	1,   // 119: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
-	4,   // 120: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
-	8,   // 121: kvstore.admin.v1.AdminService.GetMetricsHistory:output_type -> kvstore.admin.v1.GetMetricsHistoryResponse
-	12,  // 122: kvstore.admin.v1.AdminService.InspectNode:output_type -> kvstore.admin.v1.InspectNodeResponse
-	15,  // 123: kvstore.admin.v1.AdminService.GetNodeConfig:output_type -> kvstore.admin.v1.GetNodeConfigResponse
-	17,  // 124: kvstore.admin.v1.AdminService.ListClusterSlow:output_type -> kvstore.admin.v1.ListClusterSlowResponse
-	19,  // 125: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
-	22,  // 126: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
-	24,  // 127: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
-	26,  // 128: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
-	28,  // 129: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
-	30,  // 130: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
-	49,  // 131: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
-	53,  // 132: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
-	32,  // 133: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
-	47,  // 134: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
-	37,  // 135: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
-	40,  // 136: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
-	42,  // 137: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
-	44,  // 138: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
-	55,  // 139: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
-	57,  // 140: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
-	59,  // 141: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
-	62,  // 142: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
-	64,  // 143: kvstore.admin.v1.AdminService.ListBackups:output_type -> kvstore.admin.v1.ListBackupsResponse
-	69,  // 144: kvstore.admin.v1.AdminService.StartBackup:output_type -> kvstore.admin.v1.StartBackupResponse
-	71,  // 145: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
-	75,  // 146: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
-	77,  // 147: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
-	79,  // 148: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
-	81,  // 149: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
-	86,  // 150: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
-	89,  // 151: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
-	91,  // 152: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
-	93,  // 153: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
-	95,  // 154: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
-	99,  // 155: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
-	101, // 156: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
-	103, // 157: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
-	105, // 158: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
-	111, // 159: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
-	113, // 160: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
-	116, // 161: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
-	118, // 162: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
-	120, // 163: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
-	122, // 164: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
-	124, // 165: kvstore.admin.v1.MaintenanceService.GetClusterHealth:output_type -> kvstore.admin.v1.GetClusterHealthResponse
-	127, // 166: kvstore.admin.v1.MaintenanceService.CordonNode:output_type -> kvstore.admin.v1.CordonNodeResponse
-	129, // 167: kvstore.admin.v1.MaintenanceService.UncordonNode:output_type -> kvstore.admin.v1.UncordonNodeResponse
-	131, // 168: kvstore.admin.v1.MaintenanceService.CancelSplit:output_type -> kvstore.admin.v1.CancelSplitResponse
-	133, // 169: kvstore.admin.v1.MaintenanceService.RevokeLeases:output_type -> kvstore.admin.v1.RevokeLeasesResponse
-	136, // 170: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:output_type -> kvstore.admin.v1.GetContinuousBackupResponse
-	139, // 171: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:output_type -> kvstore.admin.v1.SetContinuousBackupResponse
-	141, // 172: kvstore.admin.v1.MaintenanceService.ListEvents:output_type -> kvstore.admin.v1.ListEventsResponse
-	144, // 173: kvstore.admin.v1.MaintenanceService.RecordRestore:output_type -> kvstore.admin.v1.RecordRestoreResponse
-	147, // 174: kvstore.admin.v1.MaintenanceService.PostponeSplit:output_type -> kvstore.admin.v1.PostponeSplitResponse
-	149, // 175: kvstore.admin.v1.MaintenanceService.PredictSplit:output_type -> kvstore.admin.v1.PredictSplitResponse
-	119, // [119:176] is the sub-list for method output_type
-	62,  // [62:119] is the sub-list for method input_type
-	62,  // [62:62] is the sub-list for extension type_name
-	62,  // [62:62] is the sub-list for extension extendee
-	0,   // [0:62] is the sub-list for field type_name
+	154, // 62: kvstore.admin.v1.LoadEtcdRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedEtcdRow
+	85,  // 63: kvstore.admin.v1.LoadedEtcdRow.row:type_name -> kvstore.admin.v1.LoadedRow
+	0,   // 64: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
+	3,   // 65: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
+	7,   // 66: kvstore.admin.v1.AdminService.GetMetricsHistory:input_type -> kvstore.admin.v1.GetMetricsHistoryRequest
+	11,  // 67: kvstore.admin.v1.AdminService.InspectNode:input_type -> kvstore.admin.v1.InspectNodeRequest
+	14,  // 68: kvstore.admin.v1.AdminService.GetNodeConfig:input_type -> kvstore.admin.v1.GetNodeConfigRequest
+	16,  // 69: kvstore.admin.v1.AdminService.ListClusterSlow:input_type -> kvstore.admin.v1.ListClusterSlowRequest
+	18,  // 70: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
+	21,  // 71: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
+	23,  // 72: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
+	25,  // 73: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
+	27,  // 74: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
+	29,  // 75: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
+	48,  // 76: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
+	52,  // 77: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
+	31,  // 78: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
+	35,  // 79: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
+	36,  // 80: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
+	39,  // 81: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
+	41,  // 82: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
+	43,  // 83: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
+	54,  // 84: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
+	56,  // 85: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
+	58,  // 86: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
+	61,  // 87: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
+	63,  // 88: kvstore.admin.v1.AdminService.ListBackups:input_type -> kvstore.admin.v1.ListBackupsRequest
+	68,  // 89: kvstore.admin.v1.AdminService.StartBackup:input_type -> kvstore.admin.v1.StartBackupRequest
+	70,  // 90: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
+	74,  // 91: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
+	76,  // 92: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
+	78,  // 93: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
+	80,  // 94: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
+	83,  // 95: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
+	87,  // 96: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
+	90,  // 97: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
+	92,  // 98: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
+	94,  // 99: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
+	98,  // 100: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
+	100, // 101: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
+	102, // 102: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
+	104, // 103: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
+	110, // 104: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
+	112, // 105: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
+	115, // 106: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
+	117, // 107: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
+	119, // 108: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
+	121, // 109: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
+	123, // 110: kvstore.admin.v1.MaintenanceService.GetClusterHealth:input_type -> kvstore.admin.v1.GetClusterHealthRequest
+	126, // 111: kvstore.admin.v1.MaintenanceService.CordonNode:input_type -> kvstore.admin.v1.CordonNodeRequest
+	128, // 112: kvstore.admin.v1.MaintenanceService.UncordonNode:input_type -> kvstore.admin.v1.UncordonNodeRequest
+	130, // 113: kvstore.admin.v1.MaintenanceService.CancelSplit:input_type -> kvstore.admin.v1.CancelSplitRequest
+	132, // 114: kvstore.admin.v1.MaintenanceService.RevokeLeases:input_type -> kvstore.admin.v1.RevokeLeasesRequest
+	135, // 115: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:input_type -> kvstore.admin.v1.GetContinuousBackupRequest
+	138, // 116: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:input_type -> kvstore.admin.v1.SetContinuousBackupRequest
+	140, // 117: kvstore.admin.v1.MaintenanceService.ListEvents:input_type -> kvstore.admin.v1.ListEventsRequest
+	143, // 118: kvstore.admin.v1.MaintenanceService.RecordRestore:input_type -> kvstore.admin.v1.RecordRestoreRequest
+	146, // 119: kvstore.admin.v1.MaintenanceService.PostponeSplit:input_type -> kvstore.admin.v1.PostponeSplitRequest
+	148, // 120: kvstore.admin.v1.MaintenanceService.PredictSplit:input_type -> kvstore.admin.v1.PredictSplitRequest
+	151, // 121: kvstore.admin.v1.MaintenanceService.GetEtcdMode:input_type -> kvstore.admin.v1.GetEtcdModeRequest
+	153, // 122: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:input_type -> kvstore.admin.v1.LoadEtcdRowsRequest
+	156, // 123: kvstore.admin.v1.MaintenanceService.VerifyMigration:input_type -> kvstore.admin.v1.VerifyMigrationRequest
+	158, // 124: kvstore.admin.v1.MaintenanceService.EndMigration:input_type -> kvstore.admin.v1.EndMigrationRequest
+	1,   // 125: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
+	4,   // 126: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
+	8,   // 127: kvstore.admin.v1.AdminService.GetMetricsHistory:output_type -> kvstore.admin.v1.GetMetricsHistoryResponse
+	12,  // 128: kvstore.admin.v1.AdminService.InspectNode:output_type -> kvstore.admin.v1.InspectNodeResponse
+	15,  // 129: kvstore.admin.v1.AdminService.GetNodeConfig:output_type -> kvstore.admin.v1.GetNodeConfigResponse
+	17,  // 130: kvstore.admin.v1.AdminService.ListClusterSlow:output_type -> kvstore.admin.v1.ListClusterSlowResponse
+	19,  // 131: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
+	22,  // 132: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
+	24,  // 133: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
+	26,  // 134: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
+	28,  // 135: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
+	30,  // 136: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
+	49,  // 137: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
+	53,  // 138: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
+	32,  // 139: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
+	47,  // 140: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
+	37,  // 141: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
+	40,  // 142: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
+	42,  // 143: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
+	44,  // 144: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
+	55,  // 145: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
+	57,  // 146: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
+	59,  // 147: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
+	62,  // 148: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
+	64,  // 149: kvstore.admin.v1.AdminService.ListBackups:output_type -> kvstore.admin.v1.ListBackupsResponse
+	69,  // 150: kvstore.admin.v1.AdminService.StartBackup:output_type -> kvstore.admin.v1.StartBackupResponse
+	71,  // 151: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
+	75,  // 152: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
+	77,  // 153: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
+	79,  // 154: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
+	81,  // 155: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
+	86,  // 156: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
+	89,  // 157: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
+	91,  // 158: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
+	93,  // 159: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
+	95,  // 160: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
+	99,  // 161: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
+	101, // 162: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
+	103, // 163: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
+	105, // 164: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
+	111, // 165: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
+	113, // 166: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
+	116, // 167: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
+	118, // 168: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
+	120, // 169: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
+	122, // 170: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
+	124, // 171: kvstore.admin.v1.MaintenanceService.GetClusterHealth:output_type -> kvstore.admin.v1.GetClusterHealthResponse
+	127, // 172: kvstore.admin.v1.MaintenanceService.CordonNode:output_type -> kvstore.admin.v1.CordonNodeResponse
+	129, // 173: kvstore.admin.v1.MaintenanceService.UncordonNode:output_type -> kvstore.admin.v1.UncordonNodeResponse
+	131, // 174: kvstore.admin.v1.MaintenanceService.CancelSplit:output_type -> kvstore.admin.v1.CancelSplitResponse
+	133, // 175: kvstore.admin.v1.MaintenanceService.RevokeLeases:output_type -> kvstore.admin.v1.RevokeLeasesResponse
+	136, // 176: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:output_type -> kvstore.admin.v1.GetContinuousBackupResponse
+	139, // 177: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:output_type -> kvstore.admin.v1.SetContinuousBackupResponse
+	141, // 178: kvstore.admin.v1.MaintenanceService.ListEvents:output_type -> kvstore.admin.v1.ListEventsResponse
+	144, // 179: kvstore.admin.v1.MaintenanceService.RecordRestore:output_type -> kvstore.admin.v1.RecordRestoreResponse
+	147, // 180: kvstore.admin.v1.MaintenanceService.PostponeSplit:output_type -> kvstore.admin.v1.PostponeSplitResponse
+	149, // 181: kvstore.admin.v1.MaintenanceService.PredictSplit:output_type -> kvstore.admin.v1.PredictSplitResponse
+	152, // 182: kvstore.admin.v1.MaintenanceService.GetEtcdMode:output_type -> kvstore.admin.v1.GetEtcdModeResponse
+	155, // 183: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:output_type -> kvstore.admin.v1.LoadEtcdRowsResponse
+	157, // 184: kvstore.admin.v1.MaintenanceService.VerifyMigration:output_type -> kvstore.admin.v1.VerifyMigrationResponse
+	159, // 185: kvstore.admin.v1.MaintenanceService.EndMigration:output_type -> kvstore.admin.v1.EndMigrationResponse
+	125, // [125:186] is the sub-list for method output_type
+	64,  // [64:125] is the sub-list for method input_type
+	64,  // [64:64] is the sub-list for extension type_name
+	64,  // [64:64] is the sub-list for extension extendee
+	0,   // [0:64] is the sub-list for field type_name
 }
 
 func init() { file_kvstore_admin_v1_admin_proto_init() }
@@ -10557,7 +11147,7 @@ func file_kvstore_admin_v1_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvstore_admin_v1_admin_proto_rawDesc), len(file_kvstore_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   153,
+			NumMessages:   162,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

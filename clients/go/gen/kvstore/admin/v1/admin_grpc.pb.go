@@ -2024,6 +2024,10 @@ const (
 	MaintenanceService_RecordRestore_FullMethodName       = "/kvstore.admin.v1.MaintenanceService/RecordRestore"
 	MaintenanceService_PostponeSplit_FullMethodName       = "/kvstore.admin.v1.MaintenanceService/PostponeSplit"
 	MaintenanceService_PredictSplit_FullMethodName        = "/kvstore.admin.v1.MaintenanceService/PredictSplit"
+	MaintenanceService_GetEtcdMode_FullMethodName         = "/kvstore.admin.v1.MaintenanceService/GetEtcdMode"
+	MaintenanceService_LoadEtcdRows_FullMethodName        = "/kvstore.admin.v1.MaintenanceService/LoadEtcdRows"
+	MaintenanceService_VerifyMigration_FullMethodName     = "/kvstore.admin.v1.MaintenanceService/VerifyMigration"
+	MaintenanceService_EndMigration_FullMethodName        = "/kvstore.admin.v1.MaintenanceService/EndMigration"
 )
 
 // MaintenanceServiceClient is the client API for MaintenanceService service.
@@ -2061,6 +2065,17 @@ type MaintenanceServiceClient interface {
 	PostponeSplit(ctx context.Context, in *PostponeSplitRequest, opts ...grpc.CallOption) (*PostponeSplitResponse, error)
 	// Predicts the size of each shard after a split, from the stored keys. Changes nothing.
 	PredictSplit(ctx context.Context, in *PredictSplitRequest, opts ...grpc.CallOption) (*PredictSplitResponse, error)
+	// Returns whether the cluster is in etcd mode. In that mode, the call needs a quorum.
+	GetEtcdMode(ctx context.Context, in *GetEtcdModeRequest, opts ...grpc.CallOption) (*GetEtcdModeResponse, error)
+	// Like LoadRows, for keys with etcd's metadata. Idempotent. FAILED_PRECONDITION unless the cluster
+	// is in etcd mode.
+	LoadEtcdRows(ctx context.Context, in *LoadEtcdRowsRequest, opts ...grpc.CallOption) (*LoadEtcdRowsResponse, error)
+	// Reads all rows that a migration from etcd has loaded, and checks their number, revisions and
+	// leases. Changes nothing.
+	VerifyMigration(ctx context.Context, in *VerifyMigrationRequest, opts ...grpc.CallOption) (*VerifyMigrationResponse, error)
+	// Like EndRestore, but the cluster continues at exactly the given revision. FAILED_PRECONDITION if
+	// the cluster has already reached that revision.
+	EndMigration(ctx context.Context, in *EndMigrationRequest, opts ...grpc.CallOption) (*EndMigrationResponse, error)
 }
 
 type maintenanceServiceClient struct {
@@ -2181,6 +2196,46 @@ func (c *maintenanceServiceClient) PredictSplit(ctx context.Context, in *Predict
 	return out, nil
 }
 
+func (c *maintenanceServiceClient) GetEtcdMode(ctx context.Context, in *GetEtcdModeRequest, opts ...grpc.CallOption) (*GetEtcdModeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetEtcdModeResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_GetEtcdMode_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *maintenanceServiceClient) LoadEtcdRows(ctx context.Context, in *LoadEtcdRowsRequest, opts ...grpc.CallOption) (*LoadEtcdRowsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LoadEtcdRowsResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_LoadEtcdRows_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *maintenanceServiceClient) VerifyMigration(ctx context.Context, in *VerifyMigrationRequest, opts ...grpc.CallOption) (*VerifyMigrationResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(VerifyMigrationResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_VerifyMigration_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *maintenanceServiceClient) EndMigration(ctx context.Context, in *EndMigrationRequest, opts ...grpc.CallOption) (*EndMigrationResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(EndMigrationResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_EndMigration_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // MaintenanceServiceServer is the server API for MaintenanceService service.
 // All implementations must embed UnimplementedMaintenanceServiceServer
 // for forward compatibility.
@@ -2216,6 +2271,17 @@ type MaintenanceServiceServer interface {
 	PostponeSplit(context.Context, *PostponeSplitRequest) (*PostponeSplitResponse, error)
 	// Predicts the size of each shard after a split, from the stored keys. Changes nothing.
 	PredictSplit(context.Context, *PredictSplitRequest) (*PredictSplitResponse, error)
+	// Returns whether the cluster is in etcd mode. In that mode, the call needs a quorum.
+	GetEtcdMode(context.Context, *GetEtcdModeRequest) (*GetEtcdModeResponse, error)
+	// Like LoadRows, for keys with etcd's metadata. Idempotent. FAILED_PRECONDITION unless the cluster
+	// is in etcd mode.
+	LoadEtcdRows(context.Context, *LoadEtcdRowsRequest) (*LoadEtcdRowsResponse, error)
+	// Reads all rows that a migration from etcd has loaded, and checks their number, revisions and
+	// leases. Changes nothing.
+	VerifyMigration(context.Context, *VerifyMigrationRequest) (*VerifyMigrationResponse, error)
+	// Like EndRestore, but the cluster continues at exactly the given revision. FAILED_PRECONDITION if
+	// the cluster has already reached that revision.
+	EndMigration(context.Context, *EndMigrationRequest) (*EndMigrationResponse, error)
 	mustEmbedUnimplementedMaintenanceServiceServer()
 }
 
@@ -2258,6 +2324,18 @@ func (UnimplementedMaintenanceServiceServer) PostponeSplit(context.Context, *Pos
 }
 func (UnimplementedMaintenanceServiceServer) PredictSplit(context.Context, *PredictSplitRequest) (*PredictSplitResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method PredictSplit not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) GetEtcdMode(context.Context, *GetEtcdModeRequest) (*GetEtcdModeResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method GetEtcdMode not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) LoadEtcdRows(context.Context, *LoadEtcdRowsRequest) (*LoadEtcdRowsResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method LoadEtcdRows not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) VerifyMigration(context.Context, *VerifyMigrationRequest) (*VerifyMigrationResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method VerifyMigration not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) EndMigration(context.Context, *EndMigrationRequest) (*EndMigrationResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method EndMigration not implemented")
 }
 func (UnimplementedMaintenanceServiceServer) mustEmbedUnimplementedMaintenanceServiceServer() {}
 func (UnimplementedMaintenanceServiceServer) testEmbeddedByValue()                            {}
@@ -2478,6 +2556,78 @@ func _MaintenanceService_PredictSplit_Handler(srv interface{}, ctx context.Conte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _MaintenanceService_GetEtcdMode_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetEtcdModeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).GetEtcdMode(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_GetEtcdMode_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).GetEtcdMode(ctx, req.(*GetEtcdModeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _MaintenanceService_LoadEtcdRows_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LoadEtcdRowsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).LoadEtcdRows(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_LoadEtcdRows_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).LoadEtcdRows(ctx, req.(*LoadEtcdRowsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _MaintenanceService_VerifyMigration_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(VerifyMigrationRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).VerifyMigration(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_VerifyMigration_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).VerifyMigration(ctx, req.(*VerifyMigrationRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _MaintenanceService_EndMigration_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(EndMigrationRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).EndMigration(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_EndMigration_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).EndMigration(ctx, req.(*EndMigrationRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // MaintenanceService_ServiceDesc is the grpc.ServiceDesc for MaintenanceService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -2528,6 +2678,22 @@ var MaintenanceService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "PredictSplit",
 			Handler:    _MaintenanceService_PredictSplit_Handler,
+		},
+		{
+			MethodName: "GetEtcdMode",
+			Handler:    _MaintenanceService_GetEtcdMode_Handler,
+		},
+		{
+			MethodName: "LoadEtcdRows",
+			Handler:    _MaintenanceService_LoadEtcdRows_Handler,
+		},
+		{
+			MethodName: "VerifyMigration",
+			Handler:    _MaintenanceService_VerifyMigration_Handler,
+		},
+		{
+			MethodName: "EndMigration",
+			Handler:    _MaintenanceService_EndMigration_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

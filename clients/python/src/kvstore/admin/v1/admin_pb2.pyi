@@ -3479,8 +3479,11 @@ class GetClusterHealthResponse(google.protobuf.message.Message):
     NODES_FIELD_NUMBER: builtins.int
     SPLIT_CANCELLATION_FIELD_NUMBER: builtins.int
     PENDING_SPLIT_FIELD_NUMBER: builtins.int
+    ETCD_MODE_FIELD_NUMBER: builtins.int
     split_cancellation: builtins.str
     """A human-readable reason why the last split was cancelled. Empty once another split has begun."""
+    etcd_mode: builtins.bool
+    """Whether the cluster is in etcd mode."""
     @property
     def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NodeHealth]:
         """The members, ordered by id. Empty until the responding node has joined its cluster."""
@@ -3495,9 +3498,10 @@ class GetClusterHealthResponse(google.protobuf.message.Message):
         nodes: collections.abc.Iterable[global___NodeHealth] | None = ...,
         split_cancellation: builtins.str = ...,
         pending_split: global___PendingSplit | None = ...,
+        etcd_mode: builtins.bool = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["pending_split", b"pending_split"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["nodes", b"nodes", "pending_split", b"pending_split", "split_cancellation", b"split_cancellation"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["etcd_mode", b"etcd_mode", "nodes", b"nodes", "pending_split", b"pending_split", "split_cancellation", b"split_cancellation"]) -> None: ...
 
 global___GetClusterHealthResponse = GetClusterHealthResponse
 
@@ -3518,6 +3522,7 @@ class NodeHealth(google.protobuf.message.Message):
     APPLY_DELAY_SECONDS_FIELD_NUMBER: builtins.int
     SCHEDULING_DELAY_SECONDS_FIELD_NUMBER: builtins.int
     DISK_FULL_FIELD_NUMBER: builtins.int
+    ETCD_URL_FIELD_NUMBER: builtins.int
     id: builtins.str
     """The node's id."""
     reachable: builtins.bool
@@ -3538,6 +3543,8 @@ class NodeHealth(google.protobuf.message.Message):
     """How late the operating system wakes the process, in seconds."""
     disk_full: builtins.bool
     """Whether the node reports that it has no space for puts."""
+    etcd_url: builtins.str
+    """The URL of the node's etcd port. Empty outside etcd mode, and until the node has published it."""
     def __init__(
         self,
         *,
@@ -3550,9 +3557,10 @@ class NodeHealth(google.protobuf.message.Message):
         apply_delay_seconds: builtins.float | None = ...,
         scheduling_delay_seconds: builtins.float | None = ...,
         disk_full: builtins.bool = ...,
+        etcd_url: builtins.str = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds", "_scheduling_delay_seconds", b"_scheduling_delay_seconds", "_sync_seconds", b"_sync_seconds", "apply_delay_seconds", b"apply_delay_seconds", "scheduling_delay_seconds", b"scheduling_delay_seconds", "sync_seconds", b"sync_seconds"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds", "_scheduling_delay_seconds", b"_scheduling_delay_seconds", "_sync_seconds", b"_sync_seconds", "apply_delay_seconds", b"apply_delay_seconds", "cordoned", b"cordoned", "degradation", b"degradation", "degradation_text", b"degradation_text", "disk_full", b"disk_full", "id", b"id", "reachable", b"reachable", "scheduling_delay_seconds", b"scheduling_delay_seconds", "sync_seconds", b"sync_seconds"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds", "_scheduling_delay_seconds", b"_scheduling_delay_seconds", "_sync_seconds", b"_sync_seconds", "apply_delay_seconds", b"apply_delay_seconds", "cordoned", b"cordoned", "degradation", b"degradation", "degradation_text", b"degradation_text", "disk_full", b"disk_full", "etcd_url", b"etcd_url", "id", b"id", "reachable", b"reachable", "scheduling_delay_seconds", b"scheduling_delay_seconds", "sync_seconds", b"sync_seconds"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds"]) -> typing.Literal["apply_delay_seconds"] | None: ...
     @typing.overload
@@ -4159,3 +4167,214 @@ class PredictedShard(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "keys", b"keys"]) -> None: ...
 
 global___PredictedShard = PredictedShard
+
+@typing.final
+class GetEtcdModeRequest(google.protobuf.message.Message):
+    """Requests the cluster's mode."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___GetEtcdModeRequest = GetEtcdModeRequest
+
+@typing.final
+class GetEtcdModeResponse(google.protobuf.message.Message):
+    """The cluster's mode. In an ordinary cluster, all fields have their default values."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ENABLED_FIELD_NUMBER: builtins.int
+    REVISION_FIELD_NUMBER: builtins.int
+    EMPTY_FIELD_NUMBER: builtins.int
+    RESTORING_FIELD_NUMBER: builtins.int
+    KEY_BYTES_MAX_FIELD_NUMBER: builtins.int
+    VALUE_BYTES_MAX_FIELD_NUMBER: builtins.int
+    enabled: builtins.bool
+    """True if the cluster is in etcd mode."""
+    revision: builtins.int
+    """The current revision."""
+    empty: builtins.bool
+    """True if the cluster has neither keys nor leases."""
+    restoring: builtins.bool
+    """True between BeginRestore and the end of the restore or migration."""
+    key_bytes_max: builtins.int
+    """The responding node's limit on the size of a key. A byte above 127 counts twice."""
+    value_bytes_max: builtins.int
+    """The responding node's limit on the size of a value."""
+    def __init__(
+        self,
+        *,
+        enabled: builtins.bool = ...,
+        revision: builtins.int = ...,
+        empty: builtins.bool = ...,
+        restoring: builtins.bool = ...,
+        key_bytes_max: builtins.int = ...,
+        value_bytes_max: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["empty", b"empty", "enabled", b"enabled", "key_bytes_max", b"key_bytes_max", "restoring", b"restoring", "revision", b"revision", "value_bytes_max", b"value_bytes_max"]) -> None: ...
+
+global___GetEtcdModeResponse = GetEtcdModeResponse
+
+@typing.final
+class LoadEtcdRowsRequest(google.protobuf.message.Message):
+    """A batch of changes for a cluster in etcd mode, which has one slice. Send leases with LoadRows."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    RUN_FIELD_NUMBER: builtins.int
+    NUMBER_FIELD_NUMBER: builtins.int
+    ROWS_FIELD_NUMBER: builtins.int
+    DELETED_KEYS_FIELD_NUMBER: builtins.int
+    run: builtins.int
+    """The restore's id, from BeginRestoreResponse."""
+    number: builtins.int
+    """The batch's sequence number, in the same numbering as the LoadRows batches."""
+    @property
+    def rows(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___LoadedEtcdRow]:
+        """The rows to store. They replace earlier rows with the same keys."""
+
+    @property
+    def deleted_keys(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The keys to delete before the rows are stored."""
+
+    def __init__(
+        self,
+        *,
+        run: builtins.int = ...,
+        number: builtins.int = ...,
+        rows: collections.abc.Iterable[global___LoadedEtcdRow] | None = ...,
+        deleted_keys: collections.abc.Iterable[builtins.str] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["deleted_keys", b"deleted_keys", "number", b"number", "rows", b"rows", "run", b"run"]) -> None: ...
+
+global___LoadEtcdRowsRequest = LoadEtcdRowsRequest
+
+@typing.final
+class LoadedEtcdRow(google.protobuf.message.Message):
+    """A document with etcd's metadata."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ROW_FIELD_NUMBER: builtins.int
+    CREATE_REVISION_FIELD_NUMBER: builtins.int
+    WRITES_FIELD_NUMBER: builtins.int
+    create_revision: builtins.int
+    """The revision that created the key."""
+    writes: builtins.int
+    """The number of writes since the key was created, which etcd calls its version."""
+    @property
+    def row(self) -> global___LoadedRow:
+        """The document, without `lives_ms`. Each character of its key is one byte of the etcd key, its
+        version is the mod revision, and its lease is etcd's signed id in two's complement.
+        """
+
+    def __init__(
+        self,
+        *,
+        row: global___LoadedRow | None = ...,
+        create_revision: builtins.int = ...,
+        writes: builtins.int = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["row", b"row"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["create_revision", b"create_revision", "row", b"row", "writes", b"writes"]) -> None: ...
+
+global___LoadedEtcdRow = LoadedEtcdRow
+
+@typing.final
+class LoadEtcdRowsResponse(google.protobuf.message.Message):
+    """The batch is stored."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___LoadEtcdRowsResponse = LoadEtcdRowsResponse
+
+@typing.final
+class VerifyMigrationRequest(google.protobuf.message.Message):
+    """Describes the source of a migration."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    RUN_FIELD_NUMBER: builtins.int
+    REVISION_FIELD_NUMBER: builtins.int
+    KEYS_FIELD_NUMBER: builtins.int
+    run: builtins.int
+    """The restore's id, from BeginRestoreResponse."""
+    revision: builtins.int
+    """The source's final revision."""
+    keys: builtins.int
+    """The number of keys that the source has at that revision."""
+    def __init__(
+        self,
+        *,
+        run: builtins.int = ...,
+        revision: builtins.int = ...,
+        keys: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["keys", b"keys", "revision", b"revision", "run", b"run"]) -> None: ...
+
+global___VerifyMigrationRequest = VerifyMigrationRequest
+
+@typing.final
+class VerifyMigrationResponse(google.protobuf.message.Message):
+    """The result of the checks."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    DIFFERENCE_FIELD_NUMBER: builtins.int
+    difference: builtins.str
+    """A human-readable difference between the loaded rows and the source. Empty if none was found."""
+    def __init__(
+        self,
+        *,
+        difference: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["difference", b"difference"]) -> None: ...
+
+global___VerifyMigrationResponse = VerifyMigrationResponse
+
+@typing.final
+class EndMigrationRequest(google.protobuf.message.Message):
+    """Finishes or aborts a migration."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    RUN_FIELD_NUMBER: builtins.int
+    REVISION_FIELD_NUMBER: builtins.int
+    GIVE_UP_FIELD_NUMBER: builtins.int
+    run: builtins.int
+    """The restore's id, from BeginRestoreResponse."""
+    revision: builtins.int
+    """The revision that VerifyMigration has accepted. The next write gets the following revision, and
+    earlier revisions are compacted.
+    """
+    give_up: builtins.bool
+    """Abort the migration: discard the loaded rows and leave the cluster empty."""
+    def __init__(
+        self,
+        *,
+        run: builtins.int = ...,
+        revision: builtins.int = ...,
+        give_up: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["give_up", b"give_up", "revision", b"revision", "run", b"run"]) -> None: ...
+
+global___EndMigrationRequest = EndMigrationRequest
+
+@typing.final
+class EndMigrationResponse(google.protobuf.message.Message):
+    """The cluster serves requests again."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___EndMigrationResponse = EndMigrationResponse

@@ -1708,6 +1708,26 @@ class MaintenanceServiceStub(object):
                 request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictSplitRequest.SerializeToString,
                 response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictSplitResponse.FromString,
                 )
+        self.GetEtcdMode = channel.unary_unary(
+                '/kvstore.admin.v1.MaintenanceService/GetEtcdMode',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetEtcdModeRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetEtcdModeResponse.FromString,
+                )
+        self.LoadEtcdRows = channel.unary_unary(
+                '/kvstore.admin.v1.MaintenanceService/LoadEtcdRows',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadEtcdRowsRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadEtcdRowsResponse.FromString,
+                )
+        self.VerifyMigration = channel.unary_unary(
+                '/kvstore.admin.v1.MaintenanceService/VerifyMigration',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.VerifyMigrationRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.VerifyMigrationResponse.FromString,
+                )
+        self.EndMigration = channel.unary_unary(
+                '/kvstore.admin.v1.MaintenanceService/EndMigration',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.EndMigrationRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.EndMigrationResponse.FromString,
+                )
 
 
 class MaintenanceServiceServicer(object):
@@ -1798,6 +1818,37 @@ class MaintenanceServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetEtcdMode(self, request, context):
+        """Returns whether the cluster is in etcd mode. In that mode, the call needs a quorum.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def LoadEtcdRows(self, request, context):
+        """Like LoadRows, for keys with etcd's metadata. Idempotent. FAILED_PRECONDITION unless the cluster
+        is in etcd mode.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def VerifyMigration(self, request, context):
+        """Reads all rows that a migration from etcd has loaded, and checks their number, revisions and
+        leases. Changes nothing.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def EndMigration(self, request, context):
+        """Like EndRestore, but the cluster continues at exactly the given revision. FAILED_PRECONDITION if
+        the cluster has already reached that revision.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_MaintenanceServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -1855,6 +1906,26 @@ def add_MaintenanceServiceServicer_to_server(servicer, server):
                     servicer.PredictSplit,
                     request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictSplitRequest.FromString,
                     response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictSplitResponse.SerializeToString,
+            ),
+            'GetEtcdMode': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetEtcdMode,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetEtcdModeRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetEtcdModeResponse.SerializeToString,
+            ),
+            'LoadEtcdRows': grpc.unary_unary_rpc_method_handler(
+                    servicer.LoadEtcdRows,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadEtcdRowsRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadEtcdRowsResponse.SerializeToString,
+            ),
+            'VerifyMigration': grpc.unary_unary_rpc_method_handler(
+                    servicer.VerifyMigration,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.VerifyMigrationRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.VerifyMigrationResponse.SerializeToString,
+            ),
+            'EndMigration': grpc.unary_unary_rpc_method_handler(
+                    servicer.EndMigration,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.EndMigrationRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.EndMigrationResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -2051,5 +2122,73 @@ class MaintenanceService(object):
         return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.MaintenanceService/PredictSplit',
             kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictSplitRequest.SerializeToString,
             kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictSplitResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def GetEtcdMode(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.MaintenanceService/GetEtcdMode',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.GetEtcdModeRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.GetEtcdModeResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def LoadEtcdRows(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.MaintenanceService/LoadEtcdRows',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadEtcdRowsRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadEtcdRowsResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def VerifyMigration(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.MaintenanceService/VerifyMigration',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.VerifyMigrationRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.VerifyMigrationResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def EndMigration(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.MaintenanceService/EndMigration',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.EndMigrationRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.EndMigrationResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

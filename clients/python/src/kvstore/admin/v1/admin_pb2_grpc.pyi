@@ -1242,6 +1242,36 @@ class MaintenanceServiceStub:
     ]
     """Predicts the size of each shard after a split, from the stored keys. Changes nothing."""
 
+    GetEtcdMode: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.GetEtcdModeRequest,
+        kvstore.admin.v1.admin_pb2.GetEtcdModeResponse,
+    ]
+    """Returns whether the cluster is in etcd mode. In that mode, the call needs a quorum."""
+
+    LoadEtcdRows: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.LoadEtcdRowsRequest,
+        kvstore.admin.v1.admin_pb2.LoadEtcdRowsResponse,
+    ]
+    """Like LoadRows, for keys with etcd's metadata. Idempotent. FAILED_PRECONDITION unless the cluster
+    is in etcd mode.
+    """
+
+    VerifyMigration: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.VerifyMigrationRequest,
+        kvstore.admin.v1.admin_pb2.VerifyMigrationResponse,
+    ]
+    """Reads all rows that a migration from etcd has loaded, and checks their number, revisions and
+    leases. Changes nothing.
+    """
+
+    EndMigration: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.EndMigrationRequest,
+        kvstore.admin.v1.admin_pb2.EndMigrationResponse,
+    ]
+    """Like EndRestore, but the cluster continues at exactly the given revision. FAILED_PRECONDITION if
+    the cluster has already reached that revision.
+    """
+
 class MaintenanceServiceAsyncStub:
     """Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service."""
 
@@ -1323,6 +1353,36 @@ class MaintenanceServiceAsyncStub:
         kvstore.admin.v1.admin_pb2.PredictSplitResponse,
     ]
     """Predicts the size of each shard after a split, from the stored keys. Changes nothing."""
+
+    GetEtcdMode: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.GetEtcdModeRequest,
+        kvstore.admin.v1.admin_pb2.GetEtcdModeResponse,
+    ]
+    """Returns whether the cluster is in etcd mode. In that mode, the call needs a quorum."""
+
+    LoadEtcdRows: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.LoadEtcdRowsRequest,
+        kvstore.admin.v1.admin_pb2.LoadEtcdRowsResponse,
+    ]
+    """Like LoadRows, for keys with etcd's metadata. Idempotent. FAILED_PRECONDITION unless the cluster
+    is in etcd mode.
+    """
+
+    VerifyMigration: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.VerifyMigrationRequest,
+        kvstore.admin.v1.admin_pb2.VerifyMigrationResponse,
+    ]
+    """Reads all rows that a migration from etcd has loaded, and checks their number, revisions and
+    leases. Changes nothing.
+    """
+
+    EndMigration: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.EndMigrationRequest,
+        kvstore.admin.v1.admin_pb2.EndMigrationResponse,
+    ]
+    """Like EndRestore, but the cluster continues at exactly the given revision. FAILED_PRECONDITION if
+    the cluster has already reached that revision.
+    """
 
 class MaintenanceServiceServicer(metaclass=abc.ABCMeta):
     """Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service."""
@@ -1427,5 +1487,43 @@ class MaintenanceServiceServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[kvstore.admin.v1.admin_pb2.PredictSplitResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.PredictSplitResponse]]:
         """Predicts the size of each shard after a split, from the stored keys. Changes nothing."""
+
+    @abc.abstractmethod
+    def GetEtcdMode(
+        self,
+        request: kvstore.admin.v1.admin_pb2.GetEtcdModeRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.GetEtcdModeResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.GetEtcdModeResponse]]:
+        """Returns whether the cluster is in etcd mode. In that mode, the call needs a quorum."""
+
+    @abc.abstractmethod
+    def LoadEtcdRows(
+        self,
+        request: kvstore.admin.v1.admin_pb2.LoadEtcdRowsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.LoadEtcdRowsResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.LoadEtcdRowsResponse]]:
+        """Like LoadRows, for keys with etcd's metadata. Idempotent. FAILED_PRECONDITION unless the cluster
+        is in etcd mode.
+        """
+
+    @abc.abstractmethod
+    def VerifyMigration(
+        self,
+        request: kvstore.admin.v1.admin_pb2.VerifyMigrationRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.VerifyMigrationResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.VerifyMigrationResponse]]:
+        """Reads all rows that a migration from etcd has loaded, and checks their number, revisions and
+        leases. Changes nothing.
+        """
+
+    @abc.abstractmethod
+    def EndMigration(
+        self,
+        request: kvstore.admin.v1.admin_pb2.EndMigrationRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.EndMigrationResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.EndMigrationResponse]]:
+        """Like EndRestore, but the cluster continues at exactly the given revision. FAILED_PRECONDITION if
+        the cluster has already reached that revision.
+        """
 
 def add_MaintenanceServiceServicer_to_server(servicer: MaintenanceServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

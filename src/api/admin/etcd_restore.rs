@@ -1,0 +1,91 @@
+//! The RPCs that load a backup or a live etcd into a cluster in etcd mode.
+
+use super::handlers::Handler;
+use super::{AdminApi, CLUSTER, backups, changes};
+use crate::command::etcd::{Record, RecordMeta};
+use crate::error::{Error, Reason, Result};
+use crate::proto::admin::{
+    EndMigrationRequest, EndMigrationResponse, GetEtcdModeResponse, LoadEtcdRowsRequest,
+    LoadEtcdRowsResponse, LoadedEtcdRow, VerifyMigrationRequest, VerifyMigrationResponse,
+};
+use crate::types::Key;
+
+impl AdminApi {
+    pub(super) async fn describe_etcd_mode(&self) -> Result<GetEtcdModeResponse> {
+        let mut response = GetEtcdModeResponse::default();
+        if !self.api.is_etcd_mode() {
+            return Ok(response);
+        }
+        let Some(target) = self.operations.agent.etcd_target().await? else { return Ok(response) };
+
+        response.enabled = true;
+        response.revision = target.revision;
+        response.empty = target.is_empty;
+        response.restoring = target.is_restoring;
+        response.key_bytes_max = self.api.limits().key_bytes as u64;
+        response.value_bytes_max = self.api.limits().value_bytes as u64;
+        Ok(response)
+    }
+
+    pub(super) async fn load_etcd_part(
+        &self,
+        request: LoadEtcdRowsRequest,
+    ) -> Result<LoadEtcdRowsResponse> {
+        let LoadEtcdRowsRequest { run, number, rows, deleted_keys, .. } = request;
+        let records = rows.into_iter().map(record).collect::<Result<_>>()?;
+        let deleted = deleted_keys.into_iter().map(Key::new).collect::<Result<_, _>>();
+        let deleted =
+            deleted.map_err(|_| Error::new(Reason::InvalidKey, "a deleted key is invalid"))?;
+
+        self.operations.agent.load_etcd(run, number, records, deleted).await?;
+        Ok(LoadEtcdRowsResponse::default())
+    }
+
+    pub(super) async fn compare_migration(
+        &self,
+        request: VerifyMigrationRequest,
+    ) -> Result<VerifyMigrationResponse> {
+        let VerifyMigrationRequest { run, revision, keys, .. } = request;
+        let difference = self.operations.agent.verify_migration(run, revision, keys).await?;
+
+        let mut response = VerifyMigrationResponse::default();
+        response.difference = difference.unwrap_or_default();
+        Ok(response)
+    }
+}
+
+impl Handler<'_> {
+    pub(super) async fn end_migration(
+        &self,
+        request: EndMigrationRequest,
+    ) -> Result<EndMigrationResponse> {
+        self.begin(CLUSTER, &changes::of_fields(None, &request)).map(drop)?;
+        backups::check_last_version(request.revision)?;
+
+        let agent = &self.admin.operations.agent;
+        if request.give_up {
+            agent.abort_migration(request.run).await?;
+            self.record_restore_step("aborted", "the migration from etcd was aborted");
+        } else {
+            agent.finish_migration(request.run, request.revision).await?;
+            let text = format!("the migration from etcd ended at revision {}", request.revision);
+            self.record_restore_step("done", &text);
+        }
+        Ok(EndMigrationResponse::default())
+    }
+}
+
+fn record(loaded: LoadedEtcdRow) -> Result<Record> {
+    let LoadedEtcdRow { row, create_revision, writes, .. } = loaded;
+    let (row, lease) = backups::row(row.unwrap_or_default())?;
+    let mod_revision = row.version.0;
+
+    backups::check_last_version(mod_revision)?;
+    if !(1..=mod_revision).contains(&create_revision) || writes == 0 || row.lives_ms.is_some() {
+        let message = "an etcd record needs a create revision from 1 to its version and at least one write, and cannot have a lifetime";
+        return Err(Error::new(Reason::InvalidRequest, message));
+    }
+
+    let meta = RecordMeta { create_revision, mod_revision, writes, lease };
+    Ok(Record { key: row.key, value: row.value, meta })
+}
