@@ -17,7 +17,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Monitor", &["status", "health", "top", "doctor", "events", "stats", "slow"]),
     ("Manage the cluster", &["node", "shard", "cluster", "backup", "compact", "flush", "engine"]),
     ("Security", &["user", "role", "token", "whoami", "cert"]),
-    ("Tools", &["config", "bench", "completions", "man"]),
+    ("Tools", &["config", "etcd", "bench", "completions", "man"]),
 ];
 
 /// Replaces the command list in the help of the top-level `command` with a grouped one.

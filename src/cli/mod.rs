@@ -22,6 +22,7 @@ mod doctor;
 mod document;
 mod engine;
 mod error;
+mod etcd;
 mod events;
 mod filter;
 mod findings;
@@ -182,6 +183,9 @@ enum Command {
     /// Create, verify and restore backups
     #[command(subcommand)]
     Backup(backup::Command),
+    /// Migrate from etcd
+    #[command(subcommand)]
+    Etcd(etcd::Command),
     /// Create and inspect TLS certificates
     #[command(subcommand)]
     Cert(cert::Command),
@@ -300,6 +304,7 @@ fn execute(command: Command, output: &mut Output) -> Result<()> {
         Command::Compact(compact) => block_on(compact.run(output)),
         Command::Flush(flush) => block_on(flush.run(output)),
         Command::Backup(backup) => backup.run(output),
+        Command::Etcd(etcd) => block_on(etcd.run(output)),
         Command::Cert(cert) => cert.run(output),
         Command::Engine(engine) => engine.run(output),
         Command::Bench(args) => {

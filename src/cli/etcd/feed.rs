@@ -1,0 +1,181 @@
+//! Follows all changes of etcd with a watch, and resumes the watch after a failure.
+//!
+//! Every revision has at least one event, so the events alone show how far the feed has come. It does
+//! not rely on progress notifications, which older releases of etcd may send too early.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use futures::stream::{self, StreamExt as _};
+use tokio::time::{sleep, timeout};
+use tonic::{Status, Streaming};
+
+use super::dial::Session;
+use super::source::{AttemptError, RESPONSE_BYTES_MAX, RETRY_DELAY, Source, UNBOUNDED, timed_out};
+use crate::command::etcd::Revision;
+use crate::proto::etcd::etcdserverpb::watch_client::WatchClient;
+use crate::proto::etcd::etcdserverpb::watch_request::RequestUnion;
+use crate::proto::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::proto::etcd::mvccpb::Event;
+
+/// How long to wait for an event that is known to exist.
+const EVENT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Maximum number of consecutive watches that fail before they complete a revision.
+const FAILURES_MAX: u32 = 5;
+
+/// The events after a revision, in order. After a failure, a part of one revision may be repeated.
+pub(super) struct Feed<'a> {
+    source: &'a Source,
+    has_previous: bool,
+    stream: Option<Streaming<WatchResponse>>,
+    failures: u32,
+    events: EventQueue,
+}
+
+/// The events of the last response that have not been consumed.
+struct EventQueue {
+    waiting: VecDeque<Event>,
+    /// All events up to this revision have been received.
+    complete: Revision,
+    /// The highest revision of any received event.
+    newest: Revision,
+}
+
+impl<'a> Feed<'a> {
+    /// Creates a feed of the events after `revision`. They include the previous values if
+    /// `has_previous` is set.
+    pub(super) const fn after(source: &'a Source, revision: Revision, has_previous: bool) -> Self {
+        Self {
+            source,
+            has_previous,
+            stream: None,
+            failures: 0,
+            events: EventQueue::after(revision),
+        }
+    }
+
+    /// Returns the next event, or `None` after all events up to `end`, which etcd must have reached.
+    pub(super) async fn next(&mut self, end: Revision) -> Result<Option<Event>, AttemptError> {
+        while self.events.waiting.is_empty() && self.events.complete < end {
+            self.receive().await?;
+        }
+        Ok(self.events.waiting.pop_front_if(|event| revision_of(event) <= end))
+    }
+
+    /// Receives one response, or drops a failed watch.
+    async fn receive(&mut self) -> Result<(), AttemptError> {
+        let mut stream = match self.stream.take() {
+            Some(stream) => stream,
+            None => self.watch().await?,
+        };
+
+        let failure = match timeout(EVENT_TIMEOUT, stream.message()).await {
+            Ok(Ok(Some(response))) if response.compact_revision > 0 => {
+                return Err(AttemptError::Compacted);
+            }
+            Ok(Ok(Some(response))) if response.canceled => Status::aborted(response.cancel_reason),
+            Ok(Ok(Some(response))) => {
+                let before = self.events.complete;
+                self.events.push(response)?;
+                if self.events.complete > before {
+                    self.failures = 0;
+                }
+                self.stream = Some(stream);
+                return Ok(());
+            }
+            Ok(Ok(None)) => Status::unavailable("the watch has ended"),
+            Ok(Err(status)) => status,
+            Err(_) => timed_out(),
+        };
+
+        self.failures += 1;
+        if self.failures == FAILURES_MAX {
+            return Err(failure.into());
+        }
+        self.source.fail_over();
+        sleep(RETRY_DELAY).await;
+        Ok(())
+    }
+
+    async fn watch(&self) -> Result<Streaming<WatchResponse>, Status> {
+        let create = WatchCreateRequest {
+            key: UNBOUNDED,
+            range_end: UNBOUNDED,
+            start_revision: (self.events.complete + 1).cast_signed(),
+            prev_kv: self.has_previous,
+            fragment: true,
+            ..WatchCreateRequest::default()
+        };
+        let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+
+        let open = async |session: Session| {
+            let client = WatchClient::new(session.channel.clone());
+            let requests = session.request(stream::iter([create.clone()]).chain(stream::pending()));
+            client.max_decoding_message_size(RESPONSE_BYTES_MAX).watch(requests).await
+        };
+        self.source.call(open).await
+    }
+}
+
+impl EventQueue {
+    const fn after(revision: Revision) -> Self {
+        Self { waiting: VecDeque::new(), complete: revision, newest: revision }
+    }
+
+    /// Adds the events of a response. A skipped revision counts as compacted, because older releases
+    /// of etcd silently drop the deletions at the compacted revision (etcd issue 18089).
+    fn push(&mut self, response: WatchResponse) -> Result<(), AttemptError> {
+        for revision in response.events.iter().map(revision_of) {
+            if revision > self.newest + 1 {
+                return Err(AttemptError::Compacted);
+            }
+            self.newest = self.newest.max(revision);
+        }
+
+        if let Some(last) = response.events.last().map(revision_of) {
+            self.complete = self.complete.max(last.saturating_sub(response.fragment.into()));
+        }
+        self.waiting.extend(response.events);
+        Ok(())
+    }
+}
+
+pub(super) fn revision_of(event: &Event) -> Revision {
+    event.kv.as_ref().map_or(0, |record| record.mod_revision.cast_unsigned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::etcd::mvccpb::KeyValue;
+
+    fn response(revisions: &[i64], fragment: bool) -> WatchResponse {
+        let event = |&mod_revision: &i64| Event {
+            kv: Some(KeyValue { mod_revision, ..KeyValue::default() }),
+            ..Event::default()
+        };
+        let events = revisions.iter().map(event).collect();
+        WatchResponse { events, fragment, ..WatchResponse::default() }
+    }
+
+    #[test]
+    fn revision_is_complete_only_after_its_last_fragment() {
+        let mut queue = EventQueue::after(4);
+
+        for (revisions, fragment, complete) in
+            [(&[][..], false, 4), (&[5, 6], true, 5), (&[6], true, 5), (&[6, 7], false, 7)]
+        {
+            queue.push(response(revisions, fragment)).expect("no revision is skipped");
+            assert_eq!(queue.complete, complete, "after {revisions:?}");
+        }
+    }
+
+    #[test]
+    fn skipped_revision_counts_as_compacted() {
+        for revisions in [&[6][..], &[5, 7]] {
+            let pushed = EventQueue::after(4).push(response(revisions, false));
+            assert!(matches!(pushed, Err(AttemptError::Compacted)), "{revisions:?}");
+        }
+    }
+}
