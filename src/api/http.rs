@@ -83,7 +83,7 @@ async fn openapi() -> axum::response::Response {
 }
 
 /// Allows cross-origin requests from `origins`, where `*` allows any origin.
-fn cors_layer(origins: &[String]) -> CorsLayer {
+pub(super) fn cors_layer(origins: &[String]) -> CorsLayer {
     let origins = if origins.iter().any(|origin| origin == "*") {
         AllowOrigin::any()
     } else {

@@ -152,7 +152,7 @@ pub(in crate::api) fn find(name: &str, query: &str, content: &[u8]) -> Option<St
 }
 
 /// Parses an integer in any JSON notation. Returns `None` if it has a fraction or is out of range.
-pub(super) fn parse_integer<T: std::str::FromStr>(text: &str) -> Option<T> {
+pub(in crate::api) fn parse_integer<T: std::str::FromStr>(text: &str) -> Option<T> {
     text.parse().ok().or_else(|| {
         let (sign, magnitude) = text.split_at(usize::from(text.starts_with('-')));
         format!("{sign}{}", normalize_integer(magnitude)?).parse().ok()
@@ -193,7 +193,7 @@ pub(super) fn pairs(query: &str) -> impl Iterator<Item = (&str, &str)> {
 
 /// Returns the decoded query parameters. Skips malformed ones, which the query parser rejects
 /// later.
-pub(super) fn parameters(query: &str) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
+pub(in crate::api) fn parameters(query: &str) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
     pairs(query).filter_map(|(name, value)| paths::decode(name).zip(paths::decode(value)))
 }
 

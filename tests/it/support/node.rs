@@ -54,6 +54,11 @@ impl TestNode {
         self.server = Some(server.expect("the node starts"));
     }
 
+    /// Adds a setting, which applies from the next start.
+    pub(crate) fn set(&mut self, setting: &str) {
+        self.settings.push(setting.to_owned());
+    }
+
     pub(crate) async fn stop(&mut self) {
         let server = self.server.take().expect("it runs");
         server.stop().await.expect("it stops cleanly");

@@ -18,8 +18,9 @@ use kvstore_net::proto::routes::{Field, Kind, ROUTES, Route};
 use smallvec::SmallVec;
 
 use self::errors::Location;
-use self::reader::Reader;
+pub(in crate::api) use self::reader::Reader;
 pub(super) use self::wire::Wire;
+pub(in crate::api) use self::wire::decode_base64;
 use super::embedded::{self, ValueForm};
 use super::fields::{self, Members, Text};
 use super::paths;

@@ -8,18 +8,18 @@ use crate::api::rest::fields::Text;
 use crate::error::{Error, Reason, Result};
 
 #[derive(Clone, Copy)]
-pub(super) struct Reader<'a> {
+pub(in crate::api) struct Reader<'a> {
     /// The text that has not been read.
-    pub(super) rest: &'a [u8],
+    pub(in crate::api) rest: &'a [u8],
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn is_at(self, token: &str) -> bool {
+    pub(in crate::api) fn is_at(self, token: &str) -> bool {
         self.rest[self.space()..].starts_with(token.as_bytes())
     }
 
     /// Consumes `token` if it comes next.
-    pub(super) fn take(&mut self, token: &str) -> bool {
+    pub(in crate::api) fn take(&mut self, token: &str) -> bool {
         let is_next = self.is_at(token);
         if is_next {
             self.rest = &self.rest[self.space() + token.len()..];
@@ -28,16 +28,16 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads any value as it is written. Does not recurse, so any depth is safe.
-    pub(super) fn raw(&mut self) -> Result<&'a RawValue> {
+    pub(in crate::api) fn raw(&mut self) -> Result<&'a RawValue> {
         self.read()
     }
 
-    pub(super) fn string(&mut self) -> Result<Text<'a>> {
+    pub(in crate::api) fn string(&mut self) -> Result<Text<'a>> {
         self.read()
     }
 
     /// Reads an object. `member` receives each name and must read the value.
-    pub(super) fn object(
+    pub(in crate::api) fn object(
         &mut self,
         mut member: impl FnMut(&mut Self, Text<'a>) -> Result<()>,
     ) -> Result<()> {
@@ -49,7 +49,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads comma-separated items in brackets. `item` receives each index and must read the item.
-    pub(super) fn sequence(
+    pub(in crate::api) fn sequence(
         &mut self,
         open: &str,
         close: &str,
@@ -65,7 +65,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    pub(super) fn end(self) -> Result<()> {
+    pub(in crate::api) fn end(self) -> Result<()> {
         require(self.space() == self.rest.len())
     }
 

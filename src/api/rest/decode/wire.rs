@@ -21,6 +21,11 @@ static BASE64: [GeneralPurpose; 2] = [
 /// Spare capacity after a string, so that the small fields that follow do not move a large value.
 const SPARE_BYTES: usize = 128;
 
+/// Decodes base64 in either alphabet, with or without padding.
+pub(in crate::api) fn decode_base64(text: &str) -> Option<Vec<u8>> {
+    BASE64.iter().find_map(|alphabet| alphabet.decode(text).ok())
+}
+
 /// An encoded protobuf message.
 #[derive(Default)]
 pub(in crate::api::rest) struct Wire(Vec<u8>);
@@ -34,9 +39,7 @@ impl Wire {
     pub(super) fn quoted(&mut self, field: &Field, text: &str) -> Option<()> {
         match field.kind {
             Kind::String => self.bytes(field.number, text.as_bytes()),
-            Kind::Bytes => {
-                self.bytes(field.number, &BASE64.iter().find_map(|it| it.decode(text).ok())?);
-            }
+            Kind::Bytes => self.bytes(field.number, &decode_base64(text)?),
             Kind::Enum(names) => {
                 self.varint(field, names.iter().position(|it| *it == text)? as u64);
             }
