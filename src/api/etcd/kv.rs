@@ -9,7 +9,6 @@ use prost::Message;
 use tonic::{Request, Response, Status};
 
 use super::errors::{for_metrics, to_status};
-use super::range::PAGE_BYTES;
 use super::{EtcdService, Reply, paths, request, response, validate};
 use crate::access::Permission;
 use crate::api::call::Call;
@@ -30,6 +29,7 @@ use crate::proto::etcd::etcdserverpb::{
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
 };
 use crate::router::Freshness;
+use crate::state_machine::etcd::PAGE_BYTES;
 use crate::storage::KeyRange;
 use crate::telemetry::Subject;
 

@@ -15,9 +15,7 @@ use crate::budget::{Charge, Share};
 use crate::command::etcd::{RangeQuery, RangeResult, Record};
 use crate::proto::etcd::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use crate::router::RangeReader;
-
-/// The approximate maximum size of a page of [`RangeReader`].
-pub(super) const PAGE_BYTES: usize = 4 << 20;
+use crate::state_machine::etcd::PAGE_BYTES;
 
 /// A message of `RangeStream` ends once it has this size, so that it stays below the 4 MiB that
 /// gRPC clients accept by default.

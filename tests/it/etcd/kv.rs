@@ -12,6 +12,13 @@ use kvstore::proto::etcd::etcdserverpb::{
 use kvstore::proto::v1::{self, get_response};
 use tonic::Code;
 use tonic::codec::CompressionEncoding;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
+use tonic_reflection::pb::v1::ServerReflectionRequest;
+use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
+use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
+use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
 use super::support::{
     EtcdNode, all, assert_error, bytes, delete, get, modified_at, operations, pairs, put, range,
@@ -160,7 +167,12 @@ async fn history_and_compaction_survive_a_restart() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn range_beyond_the_memory_share_fails_but_can_be_streamed() {
-    let node = EtcdNode::with(&["kvstore.limits.in-flight-size=10MiB"]).await;
+    let node = EtcdNode::with(&[
+        "kvstore.limits.in-flight-size=10MiB",
+        "kvstore.limits.request-size=4MiB",
+        "kvstore.limits.batch-size=2MiB",
+    ])
+    .await;
     let mut kv = node.kv().await;
     let value = vec![0xff; 1 << 20];
     for key in b'a'..=b'p' {
@@ -228,4 +240,26 @@ async fn calls_are_counted_and_range_deletes_are_listed() {
     let arguments = ["events", "--kind", "range_delete", "--since", "1h"];
     let events = kvstore(&node.node, &arguments, b"").done();
     assert!(events.contains("logs0") && events.contains("2 keys"), "{events}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn port_serves_health_and_reflection() {
+    let node = EtcdNode::start().await;
+
+    let health = HealthClient::new(node.channel().await).check(HealthCheckRequest::default()).await;
+    assert_eq!(health.expect("a status").get_ref().status(), ServingStatus::Serving);
+
+    let message_request = Some(MessageRequest::ListServices(String::new()));
+    let request = ServerReflectionRequest { host: String::new(), message_request };
+    let mut reflection = ServerReflectionClient::new(node.channel().await);
+    let responses = reflection.server_reflection_info(futures::stream::iter([request])).await;
+    let response = responses.expect("a stream").into_inner().message().await.expect("no error");
+    let Some(MessageResponse::ListServicesResponse(list)) =
+        response.and_then(|it| it.message_response)
+    else {
+        panic!("no list of services")
+    };
+    let names: Vec<_> = list.service.into_iter().map(|service| service.name).collect();
+    assert!(names.iter().any(|name| name == "etcdserverpb.KV"), "{names:?}");
+    assert!(!names.iter().any(|name| name.starts_with("kvstore.")), "{names:?}");
 }
