@@ -14,7 +14,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
 CACHE = Path.home() / ".cache/kvstore-tools"
 
-COREDNS = "1.8.4"
+COREDNS = "1.15.0"
 JETCD = "0.8.6"
 PATRONI = "4.1.5"
 POSTGRESQL = "18.6"
@@ -46,6 +46,11 @@ def conda(prefix: Path, *packages: str) -> None:
     installer("micromamba", "create", "--quiet", "--yes", f"--prefix={prefix}", *channel, *packages)
 
 
+def go_build(module: Path, *arguments: str | Path) -> None:
+    # The flags match those in scripts/etcd-tools, so that both share Go's build cache.
+    installer("env", "CGO_ENABLED=0", "go", "build", "-C", module, "-trimpath", "-ldflags=-w", *arguments)
+
+
 @functools.cache
 def etcd_tool(name: str) -> Path:
     """Returns the path of `etcd`, `etcdctl` or `benchmark`."""
@@ -55,7 +60,14 @@ def etcd_tool(name: str) -> Path:
 
 
 def coredns() -> Path:
-    return install_once(f"coredns-{COREDNS}", lambda prefix: conda(prefix, f"coredns={COREDNS}")) / "bin/coredns"
+    """Builds CoreDNS, because conda-forge has only 1.8.4, whose etcd client sends an invalid `:authority` header."""
+
+    def install(prefix: Path) -> None:
+        shutil.copytree(HERE / "coredns", prefix)
+        (prefix / "go.mod").write_text(f"module coredns\n\nrequire github.com/coredns/coredns v{COREDNS}\n")
+        go_build(prefix, "-mod=mod", "-o", "coredns", ".")
+
+    return install_once(f"coredns-{COREDNS}", install) / "coredns"
 
 
 def traefik() -> Path:
@@ -94,7 +106,5 @@ def kvstore() -> str:
 def objects(directory: Path) -> Path:
     """Builds objects.go into the directory, with the etcd client that the module in tests/etcd/go pins."""
     binary = directory / "objects"
-    # The flags match those in scripts/etcd-tools, so that both share Go's build cache.
-    build = ["go", "build", "-C", str(HERE.parent / "go"), "-trimpath", "-ldflags=-w"]
-    installer("env", "CGO_ENABLED=0", *build, "-o", binary, HERE / "objects.go")
+    go_build(HERE.parent / "go", "-o", binary, HERE / "objects.go")
     return binary
