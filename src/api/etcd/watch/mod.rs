@@ -80,7 +80,9 @@ struct WatchStream {
 
 struct OpenWatch {
     span: KeySpan,
-    has_previous: bool,
+    /// With `prev_kv`, the revision after which events include the previous value. As in etcd, an
+    /// event at the compacted revision has none, and Kubernetes' tests expect that.
+    previous_after: Option<Revision>,
     may_fragment: bool,
     _permit: WatchPermit,
 }
@@ -287,7 +289,7 @@ impl WatchStream {
             id,
             OpenWatch {
                 span,
-                has_previous: request.prev_kv,
+                previous_after: request.prev_kv.then(|| bounds.compacted.unwrap_or(0)),
                 may_fragment: request.fragment,
                 _permit: permit,
             },
@@ -328,9 +330,10 @@ impl WatchStream {
             WatchSetUpdate::Events { id, revision, events } => {
                 // The watch is missing if its permission has just been revoked.
                 let Some(watch) = self.watches.get(&id) else { return };
-                let events = events
-                    .iter()
-                    .map(|(revision, event)| responses::event(revision, event, watch.has_previous));
+                let events = events.iter().map(|(revision, event)| {
+                    let has_previous = watch.previous_after.is_some_and(|after| revision > after);
+                    responses::event(revision, event, has_previous)
+                });
                 let response = WatchResponse { events: events.collect(), ..response(id, revision) };
 
                 self.service.api.0.metrics.held.watch_events.inc_by(response.events.len() as u64);

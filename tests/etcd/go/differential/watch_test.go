@@ -131,10 +131,6 @@ func (w *watchStream) compareEvents(watch *watch) {
 			if position < len(events[i]) {
 				event = events[i][position]
 			}
-			// etcd reads prev_kv from the preceding revision, so it loses the value at the compacted revision. kvstore keeps it.
-			if event.Kv.GetModRevision() == w.s.compacted {
-				event.PrevKv = nil
-			}
 			outcomes[i].response = event
 		}
 		if !w.s.compare("watch event", watch.request, outcomes) {
