@@ -15,6 +15,9 @@ use crate::router::{EtcdFailure, EtcdResult, Freshness, RevisionBounds, Router};
 /// The pause before a failed catch-up read is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// How long a watch waits for a quorum before it uses a stale revision. This covers an election.
+const QUORUM_WITHIN: Duration = Duration::from_secs(3);
+
 /// The result of a catch-up read.
 pub(super) enum OldChanges {
     /// At least one change, starting at the requested revision.
@@ -33,7 +36,9 @@ impl Router {
     /// revisions are used, because etcd also creates watches without a leader.
     pub(crate) async fn etcd_watch_bounds(&self, deadline: Instant) -> EtcdResult<RevisionBounds> {
         let halfway = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
-        match self.etcd_revisions(Freshness::Linearizable, halfway).await {
+        let quorum_deadline = halfway.min(Instant::now() + QUORUM_WITHIN);
+
+        match self.etcd_revisions(Freshness::Linearizable, quorum_deadline).await {
             Err(EtcdFailure::Store(error)) if is_transient(&error) => {
                 Box::pin(self.etcd_revisions(Freshness::Stale, deadline)).await
             }
