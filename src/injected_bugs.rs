@@ -146,6 +146,11 @@ pub(crate) enum Bug {
     /// A split or a restore copies leased keys without their member rows, so the keys outlive their
     /// lease.
     DroppedLeaseMembers,
+    /// In etcd mode, a progress response overtakes the events of a watch that is catching up.
+    EarlyProgress,
+    /// In etcd mode, trimming a change also removes the index entries of its puts, although those
+    /// keys may not have been written since.
+    TrimmedLiveKeys,
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use crate::api::{self, AdminApi, Api, Member, Observer, Operations};
 use crate::backup::{self, Agent};
 use crate::budget::{Account, Budget, ClientId};
 use crate::cluster::{ShardLayout, SplitPreference};
+use crate::config::EtcdSettings;
 use crate::node::sim::{Cluster, NodeIndex, Shape};
 use crate::node::{Node, ShardRoute, SplitPolicy};
 use crate::raft::types::{GroupId, spawn};
@@ -136,6 +137,9 @@ impl Deployment {
         let (limits, operate) = (RequestLimits::default(), Arc::clone(&member));
         let api =
             Api::new(router.clone(), limits, Arc::default(), facts, operate, stopping.clone());
+        if self.cluster.shape.etcd {
+            api.enter_etcd_mode(EtcdSettings::default(), RequestLimits::default());
+        }
         spawn(api.clone().follow_node_health());
         let operations = Operations {
             health: Arc::new(Health::new()),

@@ -5,7 +5,7 @@
 //! run the test with `KVSTORE_SIM_SEEDS=20` and `--nocapture`: it lists every seed that finds the
 //! bug.
 
-use super::lifecycle::Extent::{self, Full, UntilSplit, WrongClocks};
+use super::lifecycle::Extent::{self, EtcdUntilFive, Full, UntilSplit, WrongClocks};
 use super::run::{Report, run, run_with};
 use super::workloads;
 use crate::injected_bugs::{self, Bug};
@@ -140,4 +140,20 @@ fn restore_point_without_touches_is_found() {
 #[ignore = "long"]
 fn restore_point_with_a_wrong_base_is_found() {
     assert_restore_point_differs(Bug::UnanchoredBase, 0);
+}
+
+fn run_etcd(seed: u64) -> Report {
+    run_with(seed, EtcdUntilFive, workloads::etcd::all)
+}
+
+#[test]
+#[ignore = "long"]
+fn etcd_progress_that_overtakes_events_is_found() {
+    assert_found_by(Bug::EarlyProgress, run_etcd, 1, &["a progress revision precedes"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn etcd_keys_that_vanish_with_their_history_are_found() {
+    assert_found_by(Bug::TrimmedLiveKeys, run_etcd, 2, &["differs from the state at its revision"]);
 }

@@ -22,6 +22,16 @@ pub(super) enum Extent {
     UntilSplit,
     /// Like `UntilSplit`, but all nodes restart with wrong clocks after every phase.
     WrongClocks,
+    /// The cluster is in etcd mode, so it neither splits nor has an older version.
+    Etcd,
+    /// Like `Etcd`, but the run ends once the cluster has five nodes.
+    EtcdUntilFive,
+}
+
+impl Extent {
+    pub(super) const fn is_etcd(self) -> bool {
+        matches!(self, Self::Etcd | Self::EtcdUntilFive)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,6 +86,14 @@ impl<'a> Operator<'a> {
         use Phase::{
             GrayFailure, GrowToFive, GrowToThree, Renew, Shrink, Split, Standalone, Upgrade,
         };
+        if extent.is_etcd() {
+            let phases = [Standalone, GrowToThree, GrowToFive, Shrink, Renew];
+            for phase in if extent == Extent::Etcd { &phases[..] } else { &phases[..3] } {
+                self.run_phase(*phase).await?;
+            }
+            return Ok(());
+        }
+
         let mut phases = vec![Standalone, GrowToThree, Split, GrowToFive, Shrink, Renew];
         // Two of three runs upgrade before the split. A split with key groups requires that.
         let is_late = self.client.deployment.manual_split.get().is_none() && self.world.one_in(3);
@@ -86,27 +104,7 @@ impl<'a> Operator<'a> {
         // Runs with random clock jumps do not count downtime, so only the others can miscount it.
         let wrong_clocks_after = self.cluster.counts_downtime().then(|| self.world.pick(&phases));
         for phase in phases {
-            self.world.phase.set(phase.name());
-            tracing::info!("{}", phase.name());
-            match phase {
-                Standalone => self.disturb().await,
-                GrowToThree => {
-                    self.admit(1).await?;
-                    self.admit(2).await?;
-                    self.disturb().await;
-                }
-                Split => self.split().await?,
-                GrowToFive => {
-                    self.admit(4).await?;
-                    self.disturb().await;
-                }
-                Shrink => self.shrink().await?,
-                Renew => self.renew().await?,
-                Upgrade => self.upgrade().await?,
-                GrayFailure => self.degrade_one().await?,
-            }
-            eventually(|| self.cluster.check_converged()).await?;
-            self.world.count(phase.name());
+            self.run_phase(phase).await?;
             if wrong_clocks_after == Some(phase) || extent == Extent::WrongClocks {
                 Box::pin(self.restart_with_wrong_clocks()).await?;
             }
@@ -119,6 +117,35 @@ impl<'a> Operator<'a> {
                 self.world.slowdown.set(2);
             }
         }
+        Ok(())
+    }
+
+    async fn run_phase(&mut self, phase: Phase) -> Check {
+        self.world.phase.set(phase.name());
+        tracing::info!("{}", phase.name());
+        match phase {
+            Phase::Standalone => self.disturb().await,
+            Phase::GrowToThree => {
+                self.admit(1).await?;
+                self.admit(2).await?;
+                self.disturb().await;
+            }
+            Phase::Split => self.split().await?,
+            Phase::GrowToFive => {
+                // Otherwise the fourth node has joined for the split.
+                if self.cluster.shape.etcd {
+                    self.admit(3).await?;
+                }
+                self.admit(4).await?;
+                self.disturb().await;
+            }
+            Phase::Shrink => self.shrink().await?,
+            Phase::Renew => self.renew().await?,
+            Phase::Upgrade => self.upgrade().await?,
+            Phase::GrayFailure => self.degrade_one().await?,
+        }
+        eventually(|| self.cluster.check_converged()).await?;
+        self.world.count(phase.name());
         Ok(())
     }
 

@@ -40,7 +40,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 
 use self::lifecycle::Extent;
-use self::run::{run, run_with};
+use self::run::{Report, run, run_with};
 use self::workloads::Workload;
 use crate::node::sim::seeds::{replay_command, run_all, selected};
 
@@ -91,18 +91,30 @@ const RARE_EVENTS: &[&str] = &[
     "query: count",
     "query: watch",
 ];
+const RARE_ETCD_EVENTS: &[&str] = &[
+    "fault: crash",
+    "fault: partition",
+    "error: outcome unknown",
+    "etcd: expiry",
+    "etcd: trimmed",
+];
 const SEEDS_FOR_RARE_EVENTS: usize = 20;
 
 #[test]
 #[ignore = "long"]
 fn all_features_work_together_under_faults() {
+    run_seeds(TEST, |seed| run(seed, Extent::Full), RARE_EVENTS);
+}
+
+/// Runs the selected seeds, and prints how often each event occurred.
+fn run_seeds(test: &str, run: impl Fn(u64) -> Report + Sync, rare_events: &[&str]) {
     let (seeds, began) = (selected(SEEDS, &[]), Instant::now());
     let count = seeds.len();
     let reports = Mutex::new(Vec::new());
-    run_all(TEST, seeds, |seed| {
-        let report = run(seed, Extent::Full);
+    run_all(test, seeds, |seed| {
+        let report = run(seed);
         if let Some(violation) = &report.violation {
-            println!("seed {seed}: {violation}\nreplay with {}", replay_command(TEST, seed));
+            println!("seed {seed}: {violation}\nreplay with {}", replay_command(test, seed));
         }
         reports.lock().push((seed, report));
     });
@@ -120,7 +132,7 @@ fn all_features_work_together_under_faults() {
     }
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
     if count >= SEEDS_FOR_RARE_EVENTS {
-        for &event in RARE_EVENTS {
+        for &event in rare_events {
             assert!(events.contains_key(event), "{event:?} never happened in {count} seeds");
         }
     }
@@ -178,6 +190,19 @@ fn reads_respect_causality_under_faults() {
 #[ignore = "long"]
 fn keys_do_not_expire_early_under_faults() {
     run_subset_in(Extent::WrongClocks, "everything::keys_do_not_expire", &[], workloads::of_expiry);
+}
+
+#[test]
+fn etcd_mode_works_with_one_seed() {
+    let test = "everything::etcd_mode_works_with";
+    run_subset_in(Extent::EtcdUntilFive, test, &[], workloads::etcd::all);
+}
+
+#[test]
+#[ignore = "long"]
+fn etcd_mode_works_under_faults() {
+    let run = |seed| run_with(seed, Extent::Etcd, workloads::etcd::all);
+    run_seeds("everything::etcd_mode_works_under", run, RARE_ETCD_EVENTS);
 }
 
 /// Two runs of a seed have the same messages, responses and states at every millisecond.

@@ -55,13 +55,8 @@ pub(super) fn run_with(
     simulate(seed, async || {
         let (mut world, panics_before) = (World::new(seed), panics());
         world.workloads = select();
-        let history = ChangeLogLimits {
-            // Some runs keep the change log for only 2 seconds, so that watchers fall behind and
-            // are reset.
-            time: Duration::from_secs(world.pick(&[2, 600, 600])),
-            bytes: 1 << 20,
-        };
-        let deployment = deploy(&world, history, seed);
+        let deployment =
+            if extent.is_etcd() { deploy_etcd(&world, seed) } else { deploy(&world, seed) };
         deployment.cluster.start_all().await.expect("empty disks that work");
         let invariants = RefCell::new(Invariants::new(&deployment.cluster, &world.record));
         let client = Client::new(&world, &deployment, 0);
@@ -94,7 +89,13 @@ pub(super) fn has_key_groups(seed: u64) -> bool {
 
 /// Creates the cluster. In every third seed, the operator splits it with key groups, and into fewer
 /// shards than configured.
-fn deploy(world: &World, history: ChangeLogLimits, seed: u64) -> Arc<Deployment> {
+fn deploy(world: &World, seed: u64) -> Arc<Deployment> {
+    let history = ChangeLogLimits {
+        // Some runs keep the change log for only 2 seconds, so that watchers fall behind and are
+        // reset.
+        time: Duration::from_secs(world.pick(&[2, 600, 600])),
+        bytes: 1 << 20,
+    };
     let shape = random_shape(world);
     if !has_key_groups(seed) {
         return Deployment::new(shape, history, seed);
@@ -104,6 +105,15 @@ fn deploy(world: &World, history: ChangeLogLimits, seed: u64) -> Arc<Deployment>
     let deployment = Deployment::new(Shape { groups: layout.shards + 2, ..shape }, history, seed);
     deployment.manual_split.get_or_init(|| layout);
     deployment
+}
+
+/// Creates a cluster in etcd mode. Most runs keep only 20 to 40 revisions, so that the history is
+/// trimmed under the readers.
+fn deploy_etcd(world: &World, seed: u64) -> Arc<Deployment> {
+    let bytes = world.pick(&[2 << 10, 4 << 10, 1 << 20]);
+    let history = ChangeLogLimits { time: Duration::from_hours(1), bytes };
+    let shape = Shape { etcd: true, groups: 1, version_max: None, ..random_shape(world) };
+    Deployment::new(shape, history, seed)
 }
 
 fn random_shape(world: &World) -> Shape {

@@ -38,7 +38,7 @@ pub(super) struct Backups {
 
 /// Creates a backup, partitioned for a restore into a cluster with this `layout`. Returns `None`
 /// if that fails, or if the backup is not marked as consistent.
-async fn create(client: &Client<'_>, layout: ShardLayout) -> Option<SimBackup> {
+pub(super) async fn create(client: &Client<'_>, layout: ShardLayout) -> Option<SimBackup> {
     let cluster = &client.deployment.cluster;
     let disk = |name: &str| -> Arc<dyn FileSystem> {
         let node = (0..cluster.shape.nodes()).find(|node| cluster.name(*node).0 == name);

@@ -12,6 +12,7 @@ mod consistency;
 mod cordons;
 mod counts;
 mod delete_range;
+pub(super) mod etcd;
 mod events;
 mod expiry;
 mod fenced_lock;
