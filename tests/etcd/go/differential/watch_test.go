@@ -133,6 +133,13 @@ func (w *watchStream) compareEvents(watch *watch) {
 			}
 			outcomes[i].response = event
 		}
+
+		// If one transaction puts and then deletes a key, the delete's prev_kv is that put. etcd reports the preceding revision.
+		want := outcomes[0].response.(*mvccpb.Event)
+		got := outcomes[1].response.(*mvccpb.Event)
+		if got.Type == mvccpb.Event_DELETE && got.PrevKv.GetModRevision() == got.Kv.GetModRevision() {
+			got.PrevKv = want.PrevKv
+		}
 		if !w.s.compare("watch event", watch.request, outcomes) {
 			return
 		}

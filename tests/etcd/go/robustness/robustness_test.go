@@ -224,6 +224,7 @@ func check(t *testing.T, workload traffic.Traffic, reports []report.ClientReport
 
 	config := validate.Config{ExpectRevisionUnique: workload.ExpectUniqueRevision()}
 	logger := zaptest.NewLogger(t, zaptest.Level(zap.WarnLevel))
+	start := time.Now()
 	result := validate.ValidateAndReturnVisualize(logger, config, reports, persisted, validationTimeout)
 	if err := result.Error(); err != nil {
 		saveEvidence(t, reports, result)
@@ -247,10 +248,15 @@ func check(t *testing.T, workload traffic.Traffic, reports []report.ClientReport
 			}
 		}
 	}
-	t.Logf("validated %d revisions, %d requests (%d failed) and %d events", len(history), requests, failures, events)
+	t.Logf("validated %d revisions, %d requests (%d failed) and %d events in %v",
+		len(history), requests, failures, events, time.Since(start).Round(time.Millisecond))
 
-	// A validation that accepts a watch with a gap would prove nothing.
+	// A validation that accepts a watch with a gap would prove nothing. To avoid a second linearization, only
+	// the first client keeps its request, which shows that the store was empty.
 	dropWatchResponse(t, reports)
+	for i := 1; i < len(reports); i++ {
+		reports[i].KeyValue = nil
+	}
 	result = validate.ValidateAndReturnVisualize(zap.NewNop(), config, reports, persisted, validationTimeout)
 	if result.Watch.Status != validate.Failure {
 		t.Errorf("the validation of a watch with a gap returned %q", result.Watch)
