@@ -227,7 +227,16 @@ impl Transcript {
             };
         };
 
-        let expected = self.events(history, id, next, last.mod_revision);
+        let mut expected = self.events(history, id, next, last.mod_revision);
+        // As in etcd, a watch that starts at the compacted revision gets no `prev_kv` for it.
+        let start = self.watches[index(id)].start_revision;
+        if response.events != expected && start <= history.compacted.get() {
+            for event in &mut expected {
+                if event.kv.as_ref().is_some_and(|it| it.mod_revision == start) {
+                    event.prev_kv = None;
+                }
+            }
+        }
         if response.events != expected || current < last.mod_revision {
             return Err(format!(
                 "the events from revision {next} differ from the history, which has {expected:?}"
