@@ -358,7 +358,10 @@ pub(crate) fn rejection_error(outcome: Outcome, id: Option<&RequestId>) -> Error
         }
         other => match other.into_etcd().map(|outcome| outcome.result) {
             Ok(Err(error)) => Error::new(Reason::FailedPrecondition, error.to_string()),
-            other => Error::new(Reason::Internal, format!("unexpected outcome from the shard: {other:?}")),
+            other => Error::new(
+                Reason::Internal,
+                format!("unexpected outcome from the shard: {other:?}"),
+            ),
         },
     }
 }

@@ -402,7 +402,9 @@ fn read_result(kind: u8, bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadR
             Some(ShardChanges { shard, next, changes })
         })?),
         LEASES => ReadResult::Leases(leases::read_report(cursor)?),
-        ETCD => ReadResult::Etcd(read_many(cursor, |cursor| EtcdOutcome::read(Some(bytes), cursor))?),
+        ETCD => {
+            ReadResult::Etcd(read_many(cursor, |cursor| EtcdOutcome::read(Some(bytes), cursor))?)
+        }
         DECISIONS => ReadResult::Decisions(read_decisions(cursor)?),
         SNAPSHOT => ReadResult::Taken(read_taken(cursor)?),
         EXPORTED => ReadResult::Exported(read_exported(bytes, cursor)?),

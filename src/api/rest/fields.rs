@@ -193,7 +193,9 @@ pub(super) fn pairs(query: &str) -> impl Iterator<Item = (&str, &str)> {
 
 /// Returns the decoded query parameters. Skips malformed ones, which the query parser rejects
 /// later.
-pub(in crate::api) fn parameters(query: &str) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
+pub(in crate::api) fn parameters(
+    query: &str,
+) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
     pairs(query).filter_map(|(name, value)| paths::decode(name).zip(paths::decode(value)))
 }
 

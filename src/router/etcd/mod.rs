@@ -59,9 +59,15 @@ impl Router {
     }
 
     /// Reads the current and the compacted revision.
-    pub(crate) async fn etcd_revisions(&self, freshness: Freshness, deadline: Instant) -> EtcdResult<RevisionBounds> {
+    pub(crate) async fn etcd_revisions(
+        &self,
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> EtcdResult<RevisionBounds> {
         match self.read_etcd(EtcdRead::Status, freshness, deadline).await? {
-            (current, EtcdResponse::Compacted(compacted)) => Ok(RevisionBounds { compacted, current }),
+            (current, EtcdResponse::Compacted(compacted)) => {
+                Ok(RevisionBounds { compacted, current })
+            }
             _ => Err(unexpected_response()),
         }
     }
@@ -88,7 +94,11 @@ impl Router {
     }
 
     /// Makes the revisions before `revision` unreadable. The leader trims them later.
-    pub(crate) async fn etcd_compact(&self, revision: Revision, deadline: Instant) -> EtcdResult<Revision> {
+    pub(crate) async fn etcd_compact(
+        &self,
+        revision: Revision,
+        deadline: Instant,
+    ) -> EtcdResult<Revision> {
         Ok(self.propose_etcd(EtcdCommand::Compact(revision), deadline).await?.0)
     }
 
@@ -107,8 +117,11 @@ impl Router {
         };
 
         let mut granted = grant(limit.leases).await;
-        if limit.has_shares && matches!(granted, Err(EtcdFailure::Rejected(EtcdError::TooManyLeases))) {
-            let others = self.leases_of_others(self.slices(), self.etcd_shard().id(), owner, deadline);
+        if limit.has_shares
+            && matches!(granted, Err(EtcdFailure::Rejected(EtcdError::TooManyLeases)))
+        {
+            let others =
+                self.leases_of_others(self.slices(), self.etcd_shard().id(), owner, deadline);
             let others = Box::pin(others).await?;
             granted = grant(limit.leases + others / 2).await;
         }
@@ -120,8 +133,14 @@ impl Router {
     }
 
     /// Ends a lease, and waits until its keys are deleted.
-    pub(crate) async fn etcd_revoke(&self, id: LeaseId, user: LeaseUser, deadline: Instant) -> EtcdResult<Revision> {
-        let (revision, response) = self.propose_etcd(EtcdCommand::Revoke { id, user }, deadline).await?;
+    pub(crate) async fn etcd_revoke(
+        &self,
+        id: LeaseId,
+        user: LeaseUser,
+        deadline: Instant,
+    ) -> EtcdResult<Revision> {
+        let (revision, response) =
+            self.propose_etcd(EtcdCommand::Revoke { id, user }, deadline).await?;
         if response == (EtcdResponse::Revoked { has_more_keys: false }) {
             return Ok(revision);
         }
@@ -131,17 +150,28 @@ impl Router {
             self.etcd_revisions(Freshness::Linearizable, deadline).await
         };
         let message = "the lease has ended, but some of its keys may not be deleted yet";
-        let bounds = Box::pin(released).await.map_err(|_| Error::new(Reason::OutcomeUnknown, message))?;
+        let bounds =
+            Box::pin(released).await.map_err(|_| Error::new(Reason::OutcomeUnknown, message))?;
         Ok(bounds.current)
     }
 
-    async fn propose_etcd(&self, command: EtcdCommand, deadline: Instant) -> EtcdResult<(Revision, EtcdResponse)> {
+    async fn propose_etcd(
+        &self,
+        command: EtcdCommand,
+        deadline: Instant,
+    ) -> EtcdResult<(Revision, EtcdResponse)> {
         let outcome = wait(self.etcd_shard().propose(command.into())?, deadline).await?;
-        let EtcdOutcome { revision, result } = outcome.into_etcd().map_err(|other| rejection_error(other, None))?;
+        let EtcdOutcome { revision, result } =
+            outcome.into_etcd().map_err(|other| rejection_error(other, None))?;
         Ok((revision, result?))
     }
 
-    async fn read_etcd(&self, read: EtcdRead, freshness: Freshness, deadline: Instant) -> EtcdResult<(Revision, EtcdResponse)> {
+    async fn read_etcd(
+        &self,
+        read: EtcdRead,
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> EtcdResult<(Revision, EtcdResponse)> {
         let read = Read::etcd(read);
         let mut outcome = self.read_outcome(&read, freshness, deadline).await?;
 

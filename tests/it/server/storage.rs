@@ -210,7 +210,7 @@ async fn restarts(engine: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_can_be_verified_and_restored_and_damage_is_found() {
     for engine in ON_DISK {
-        backs_up_and_restores(engine).await;
+        Box::pin(backs_up_and_restores(engine)).await;
     }
 }
 
