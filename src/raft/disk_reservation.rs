@@ -97,7 +97,7 @@ impl Reservation {
         reservations.measured.fetch_sub(bytes, Ordering::AcqRel);
 
         let advice = if is_delete {
-            "a cross-shard transaction rewrites the values of its keys that have a ttl, so delete the keys one at a time or with a range delete"
+            "a cross-shard transaction rewrites the values of its keys that have a ttl, and etcd mode logs the deleted values, so delete the keys one at a time or, outside etcd mode, with a range delete"
         } else {
             "the whole of each changed document is rewritten, so change fewer documents at a time, or free disk space"
         };

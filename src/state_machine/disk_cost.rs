@@ -96,15 +96,17 @@ pub(crate) fn may_rewrite(command: &Command, rules: EntryRules) -> bool {
     let has_rewrite = |txn: &Txn| txn.operations.iter().chain(&txn.otherwise).any(rewrites);
 
     match &command.change {
-        // The change log of etcd mode also stores previous values.
-        Change::Put { .. } | Change::PutMany { .. } | Change::Txn(_)
+        // The change log of etcd mode stores previous values, so even a delete rewrites them.
+        Change::Put { .. }
+        | Change::PutMany { .. }
+        | Change::Delete { .. }
+        | Change::DeleteMany { .. }
+        | Change::Txn(_)
             if rules == EntryRules::Etcd =>
         {
-            !command.is_delete()
+            true
         }
-        Change::Lease(LeaseCommand::Etcd(etcd)) => {
-            matches!(**etcd, EtcdCommand::Txn { .. }) && !command.is_delete()
-        }
+        Change::Lease(LeaseCommand::Etcd(etcd)) => matches!(**etcd, EtcdCommand::Txn { .. }),
         Change::Txn(txn) => has_rewrite(txn),
         Change::TxnStep(step) => match &**step {
             // Locking a key that has a TTL rewrites its value.

@@ -11,11 +11,14 @@ use super::access;
 use super::cluster::{Cluster, Shape};
 use super::run::simulate;
 use super::scenarios::{GROUP, PATIENCE, shape, wait};
+use crate::command::etcd::{EtcdCommand, EtcdOperation, EtcdTxn, KeySpan};
 use crate::command::{
-    Change, Operation, Outcome, Prepare, TtlSeconds, Txn, TxnId, TxnOutcome, TxnStep, Update,
+    Change, Command, LeaseUser, Operation, Outcome, Prepare, TtlSeconds, Txn, TxnId, TxnOutcome,
+    TxnStep, Update,
 };
 use crate::error::{Reason, Result};
 use crate::injected_bugs::{self, Bug};
+use crate::raft::types::GroupId;
 use crate::types::{Key, ShardId, Value};
 use crate::util::time::Timestamp;
 
@@ -31,18 +34,27 @@ fn key(number: usize) -> Key {
 
 async fn propose(cluster: &Cluster, change: Change) -> Result<Outcome> {
     // In a cluster, the last node forwards its commands.
-    cluster.propose(cluster.shape.founders - 1, GROUP, change, None, PATIENCE).await
+    cluster.propose(cluster.shape.founders - 1, data_group(cluster), change, None, PATIENCE).await
+}
+
+fn data_group(cluster: &Cluster) -> GroupId {
+    if cluster.shape.etcd { GroupId(cluster.shape.groups) } else { GROUP }
 }
 
 async fn with_documents(founders: usize) -> Arc<Cluster> {
-    let cluster = Cluster::new(Shape { founders, segment_bytes: 64 << 10, ..shape() }, 1);
+    filled(Shape { founders, ..shape() }).await
+}
+
+async fn filled(shape: Shape) -> Arc<Cluster> {
+    let ttl = TtlSeconds::new(3_600).filter(|_| !shape.etcd);
+    let cluster = Cluster::new(Shape { segment_bytes: 64 << 10, ..shape }, 1);
     cluster.disk_free_min.store(SPACE_BYTES * 5 / 4, Ordering::SeqCst);
     cluster.start_all().await.expect("empty disks that work");
-    wait("the first node leads", || cluster.leader(GROUP) == Some(0)).await;
+    wait("the first node leads", || cluster.leader(data_group(&cluster)) == Some(0)).await;
 
     for key in (0..DOCUMENTS).map(key) {
         let value = Value::Json(format!(r#"{{"a":"{}"}}"#, "x".repeat(DOCUMENT_BYTES)).into());
-        let put = Change::Put { key, value, ttl: TtlSeconds::new(3_600), if_version: None };
+        let put = Change::Put { key, value, ttl, if_version: None };
         propose(&cluster, put).await.expect("stored");
     }
     sleep(Duration::from_secs(5)).await;
@@ -116,6 +128,30 @@ fn cross_shard_delete_is_rejected_if_its_rewrites_do_not_fit() {
             cluster.end().await;
         });
     }
+}
+
+#[test]
+fn delete_in_etcd_mode_is_rejected_if_its_previous_values_do_not_fit() {
+    let delete = |span| {
+        let txn = EtcdTxn::of(EtcdOperation::Delete { span, returns_previous: false });
+        Command::from(EtcdCommand::Txn { txn, user: LeaseUser::Any }).change
+    };
+
+    simulate(1, async || {
+        let cluster = filled(Shape { founders: 1, etcd: true, whole: true, ..shape() }).await;
+        fill_disks(&cluster);
+
+        let native = Change::DeleteMany { keys: (0..DOCUMENTS).map(key).collect(), upto: None };
+        for large in [delete(KeySpan::from_etcd(&[0], &[0])), native] {
+            let error = propose(&cluster, large).await.expect_err("rejected");
+            assert_eq!(error.reason(), Reason::DiskFull);
+        }
+
+        let small = propose(&cluster, delete(KeySpan::One(key(0)))).await.expect("accepted");
+        let revision = small.into_etcd().expect("an outcome of etcd mode").revision;
+        assert_eq!(revision, 2 + DOCUMENTS as u64);
+        cluster.end().await;
+    });
 }
 
 #[test]
