@@ -23,9 +23,10 @@ use crate::types::{LeaseId, RequestLimits, ShardId};
 macro_rules! command_kinds {
     ($($kind:ident: $weight:literal),* $(,)?) => {
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-        pub(super) enum CommandKind { $($kind),* }
+        pub(super) enum CommandKind { $($kind,)* Etcd }
 
-        /// Every kind of command, with the relative frequency at which it is generated.
+        /// Every kind of command of an ordinary shard, with the relative frequency at which it is
+        /// generated.
         pub(super) const COMMAND_KINDS: &[(CommandKind, u32)] = &[$((CommandKind::$kind, $weight)),*];
     };
 }
@@ -35,8 +36,6 @@ command_kinds! {
     Prepare: 6, Commit: 6, Finish: 12, Settle: 2, Forget: 2,
     Begin: 1, Close: 1, Receive: 1, AlignClock: 1, Rows: 1, Serve: 1,
     Update: 20, Grant: 5, Renew: 2, Revoke: 2, Expire: 3, Release: 2, Postpone: 2,
-    // Only a workload in etcd mode has these.
-    Etcd: 0,
 }
 
 impl CommandKind {

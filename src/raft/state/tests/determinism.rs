@@ -247,8 +247,7 @@ fn check_huge(seed: u64) -> Verdict {
 #[test]
 fn generator_produces_every_command() {
     let log = Log::generate(0, SMALL, 1_000).expect("applies");
-    let kinds = &log.kinds | &Log::generate(0, ETCD, 10).expect("applies").kinds;
-    assert_eq!(kinds, COMMAND_KINDS.iter().map(|(kind, _)| *kind).collect());
+    assert_eq!(log.kinds, COMMAND_KINDS.iter().map(|(kind, _)| *kind).collect());
     let outcomes = log.outcomes.iter().flat_map(|outcomes| &outcomes.0);
     let blocked = outcomes.clone().filter(|it| matches!(it, Outcome::Closed | Outcome::Locked));
     assert!(2 * blocked.count() < outcomes.count(), "most commands have no effect");
@@ -267,6 +266,8 @@ fn every_engine_and_apply_path_gives_the_same_results() {
 fn etcd_mode_gives_the_same_results_everywhere() {
     for_seeds(3, |seed| {
         let log = Log::generate(seed, ETCD, 300)?;
+        assert!(log.kinds.contains(&CommandKind::Etcd));
+
         KINDS.into_iter().try_for_each(|kind| log.check_with_restarts(kind, seed))?;
         log.check_pipelined()?;
         log.check_other_paths()

@@ -95,8 +95,7 @@ fn charged_cost_covers_the_written_bytes() {
         }
         Ok(())
     });
-    let generated = COMMAND_KINDS.iter().filter(|(_, weight)| *weight > 0);
-    assert_eq!(kinds.borrow().len(), generated.count(), "every kind of command was checked");
+    assert_eq!(kinds.borrow().len(), COMMAND_KINDS.len(), "every kind of command was checked");
 }
 
 /// Row headers and the expiry index dominate the cost of tiny values.
