@@ -24,7 +24,7 @@ jobs:
         groups:
           - lint test simulations clippy
           - long
-          - compat clients console
+          - compat clients client-clusters console browser
           - docs deploy faults etcd
           - exhaustive
           - packages
