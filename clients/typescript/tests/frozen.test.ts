@@ -56,11 +56,14 @@ type Call = (c: Case) => Promise<unknown>;
 
 async function follow({ relay, direct, key }: Case, items: AsyncIterator<unknown>): Promise<void> {
   await direct.put(key, 1);
-  await items.next();
+  const first = (await items.next()).value;
 
   relay.frozen = true;
   const version = await direct.put(key, 2);
-  assert.equal((await items.next()).value.version, version);
+  let item = (await items.next()).value;
+  // If the relay froze before the first resume token arrived, a watch starts over.
+  if (first.token === "" && item.kind === "reset") item = (await items.next()).value;
+  assert.equal(item.version, version);
 }
 
 async function cache({ relay, kv, direct, until, key }: Case, filtered: boolean): Promise<void> {
