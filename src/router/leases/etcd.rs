@@ -9,7 +9,7 @@ use crate::shard::leases::{LeaseQuery, LiveLease};
 use crate::types::{Key, LeaseId};
 
 impl Router {
-    /// Returns the live leases among `ids`, whoever owns them.
+    /// Returns the live leases among `ids`, regardless of their owners.
     pub(crate) async fn etcd_find_leases(
         &self,
         ids: Vec<LeaseId>,

@@ -67,7 +67,7 @@ const METADATA: [&str; 3] = ["authorization", "token", "hasleader"];
 
 type HttpFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
-/// A request extension by which [`Gateway`] tells [`Transcoder`] what the client has sent.
+/// A request extension in which [`Gateway`] describes the original request for [`Transcoder`].
 #[derive(Debug, Clone)]
 enum HttpCall {
     Json(&'static Method),
