@@ -54,6 +54,7 @@ use tokio::time::{Instant, timeout_at};
 pub(crate) use self::batch::{Atomicity, Batch};
 use self::cover::CoverCache;
 pub(crate) use self::delete_range::DeleteCommands;
+use self::etcd::CountCache;
 pub(crate) use self::etcd::{EtcdFailure, EtcdResult, RangeReader, RevisionBounds};
 use self::leases::shares::CensusCache;
 pub(crate) use self::leases::shares::LeaseLimit;
@@ -100,6 +101,7 @@ pub struct Router {
     hub: Arc<Hub>,
     cover: Arc<CoverCache>,
     scan_pacer: Arc<ScanPacer>,
+    etcd_counts: Arc<CountCache>,
     /// One cache for each shard in `all`.
     lease_censuses: Arc<[CensusCache]>,
     /// The client's memory budget account, for background work; see [`Self::charging`].
@@ -165,6 +167,7 @@ impl Router {
             hub: Arc::default(),
             cover: Arc::default(),
             scan_pacer: Arc::default(),
+            etcd_counts: Arc::default(),
             account: None,
         }
     }

@@ -567,7 +567,7 @@ impl ReadRequest {
 
 /// True if a failed local read should be retried on another node, because the local replica was
 /// removed, no longer serves reads, or cannot read its data.
-fn should_try_elsewhere(shard: &Shard, handle: &ReadHandle, error: &Error) -> bool {
+pub(super) fn should_try_elsewhere(shard: &Shard, handle: &ReadHandle, error: &Error) -> bool {
     error.reason() == Reason::NotServing || is_unreadable(error) || !shard.holds(handle)
 }
 
@@ -579,7 +579,7 @@ fn check_bytes(bytes: usize, bytes_max: usize) -> Result<()> {
 }
 
 /// Waits until the replica of `shard` can serve a read with `freshness` (the read barrier).
-async fn prepared(
+pub(super) async fn prepared(
     shard: &Shard,
     handle: &ReadHandle,
     freshness: Freshness,

@@ -1,15 +1,18 @@
 //! The operations of etcd mode, in which the initial shard holds all keys.
 //!
 //! Each operation returns the store's revision with its result. `range.rs` reads large ranges in
-//! pages.
+//! pages, and `counts.rs` caches their counts.
 
+mod counts;
 mod range;
 
 use std::collections::BTreeSet;
 
 use tokio::time::Instant;
 
+pub(super) use self::counts::CountCache;
 pub(crate) use self::range::RangeReader;
+use super::reads::{prepared, should_try_elsewhere};
 use super::typed_read::Read;
 use super::{Freshness, LeaseLimit, Router, rejection_error, wait};
 use crate::command::etcd::{
@@ -172,6 +175,43 @@ impl Router {
         freshness: Freshness,
         deadline: Instant,
     ) -> EtcdResult<(Revision, EtcdResponse)> {
+        let outcome = match self.read_etcd_inline(&read, freshness, deadline).await? {
+            Some(outcome) if outcome.result != Err(EtcdError::NotInEtcdMode) => outcome,
+            // Boxed, so that the fast path does not pay for this large future.
+            _ => Box::pin(self.gather_etcd(read, freshness, deadline)).await?,
+        };
+        Ok((outcome.revision, outcome.result?))
+    }
+
+    /// The fast path for a short read of the local replica. Returns `None` if it does not apply.
+    async fn read_etcd_inline(
+        &self,
+        read: &EtcdRead,
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> Result<Option<EtcdOutcome>> {
+        let shard = self.etcd_shard();
+        let Some(handle) = shard.read_handle(freshness).filter(|_| !read.may_scan()) else {
+            return Ok(None);
+        };
+
+        let outcome = prepared(shard, &handle, freshness, deadline).await.and_then(|()| {
+            let outcome = shard.read_etcd(&handle, read)?;
+            handle.check_open(freshness).map(|()| outcome)
+        });
+        match outcome {
+            Err(error) if should_try_elsewhere(shard, &handle, &error) => Ok(None),
+            outcome => outcome.map(Some),
+        }
+    }
+
+    /// Runs a read on any replica that can serve it.
+    async fn gather_etcd(
+        &self,
+        read: EtcdRead,
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> EtcdResult<EtcdOutcome> {
         let read = Read::etcd(read);
         let mut outcome = self.read_outcome(&read, freshness, deadline).await?;
 
@@ -180,7 +220,7 @@ impl Router {
             wait(self.etcd_shard().propose(Change::Tick.into())?, deadline).await?;
             outcome = Box::pin(self.read_outcome(&read, Freshness::Linearizable, deadline)).await?;
         }
-        Ok((outcome.revision, outcome.result?))
+        Ok(outcome)
     }
 
     async fn read_outcome(

@@ -2,18 +2,19 @@
 
 use tokio::time::Instant;
 
+use super::counts::Remainder;
 use super::{EtcdFailure, EtcdResult, unexpected_response};
 use crate::command::etcd::{
     EtcdError, EtcdRead, EtcdResponse, KeySpan, RangeCollector, RangeQuery, RangeResult, Record,
     Revision,
 };
 use crate::router::{Freshness, Router};
-use crate::types::Key;
 
 /// The state of a paged range read.
 ///
-/// In ascending key order, each page's records are returned at once. In any other order they are
-/// collected until the last page, so the caller must check [`Self::buffered_bytes`] after each page.
+/// In ascending key order, each page's records are returned immediately. In any other order they
+/// are collected until the last page, so the caller must check [`Self::buffered_bytes`] after each
+/// page.
 pub(crate) struct RangeReader {
     /// The keys that are left, and the limit that is left.
     query: RangeQuery,
@@ -40,15 +41,14 @@ impl RangeReader {
         deadline: Instant,
     ) -> EtcdResult<Vec<Record>> {
         debug_assert!(!self.is_done, "the range has no more pages");
-        let (page, resume) = self.read_page(router, deadline).await?;
-
-        match (resume, &mut self.query.span) {
-            (Some(key), KeySpan::Range { start, .. }) => *start = key.into_string().into_bytes(),
-            _ => self.is_done = true,
-        }
+        let mut page = self.read_page(router, deadline).await?;
 
         let page = if self.query.is_in_key_order() {
             self.query.limit = self.query.limit.saturating_sub(page.records.len() as u64);
+            if page.more && !self.is_done {
+                page.count += Box::pin(self.count_remainder(router, deadline)).await?;
+                self.is_done = true;
+            }
             page
         } else {
             self.sorted.extend(&self.query, page);
@@ -88,11 +88,49 @@ impl RangeReader {
         self.more
     }
 
-    async fn read_page(
-        &mut self,
+    /// Counts the keys that are left once the limit is reached.
+    async fn count_remainder(&self, router: &Router, deadline: Instant) -> EtcdResult<u64> {
+        let (KeySpan::Range { start, end }, Some(revision)) =
+            (self.query.span.clone(), self.query.revision)
+        else {
+            return Err(unexpected_response());
+        };
+        let remainder = Remainder { revision, start, end };
+
+        let count = match router.etcd_counts.take(&remainder) {
+            Some((earlier, total)) => {
+                let end = Some(remainder.start.clone());
+                let between = KeySpan::Range { start: earlier.start, end };
+                let listed = self.count_span(router, between, deadline).await?;
+                total.checked_sub(listed).ok_or_else(unexpected_response)?
+            }
+            None => self.count_span(router, self.query.span.clone(), deadline).await?,
+        };
+
+        router.etcd_counts.insert(remainder, count);
+        Ok(count)
+    }
+
+    /// Counts the keys of `span` at the revision of this read.
+    async fn count_span(
+        &self,
         router: &Router,
+        span: KeySpan,
         deadline: Instant,
-    ) -> EtcdResult<(RangeResult, Option<Key>)> {
+    ) -> EtcdResult<u64> {
+        let query =
+            RangeQuery { revision: self.query.revision, count_only: true, ..RangeQuery::new(span) };
+        let mut counter = Self { revision: self.revision, ..Self::new(query, self.freshness) };
+
+        let mut count = 0;
+        while !counter.is_done {
+            count += counter.read_page(router, deadline).await?.count;
+        }
+        Ok(count)
+    }
+
+    /// Reads the next page, and advances the query past it.
+    async fn read_page(&mut self, router: &Router, deadline: Instant) -> EtcdResult<RangeResult> {
         let is_continuation = self.revision.is_some();
         let read = |freshness| {
             // Values that decide the order are needed until all pages are merged.
@@ -100,8 +138,10 @@ impl RangeReader {
             router.read_etcd(EtcdRead::Page { query, is_continuation }, freshness, deadline)
         };
 
-        let response = match read(self.freshness).await {
-            // A stale read has moved to a replica that lacks the revision of the first page.
+        // Later pages need no read barrier, because every replica that has the revision of the
+        // first page returns the same records.
+        let freshness = if is_continuation { Freshness::Stale } else { self.freshness };
+        let response = match read(freshness).await {
             Err(EtcdFailure::Rejected(EtcdError::FutureRevision)) if is_continuation => {
                 Box::pin(read(Freshness::Linearizable)).await
             }
@@ -113,6 +153,10 @@ impl RangeReader {
 
         self.revision.get_or_insert(revision);
         self.query.revision.get_or_insert(revision);
-        Ok((result, resume))
+        match (resume, &mut self.query.span) {
+            (Some(key), KeySpan::Range { start, .. }) => *start = key.into_string().into_bytes(),
+            _ => self.is_done = true,
+        }
+        Ok(result)
     }
 }

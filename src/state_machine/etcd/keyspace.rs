@@ -146,16 +146,16 @@ impl<'a> Keyspace<'a> {
         Ok(record)
     }
 
-    /// Runs `query` until its records exceed `bytes_max` or the work budget is spent. Also returns
-    /// the key at which it has then stopped.
+    /// Runs `query` until `is_complete` returns true or the work budget is spent. Also returns the
+    /// key at which it has then stopped.
     pub(super) fn range(
         &self,
         query: &RangeQuery,
-        bytes_max: usize,
+        is_complete: impl Fn(&RangeCollector) -> bool,
     ) -> Result<(RangeResult, Option<Key>)> {
         let mut collector = RangeCollector::default();
         let resume = self.scan(&query.span, query.revision, |live| {
-            if collector.size_bytes() >= bytes_max {
+            if is_complete(&collector) {
                 return Ok(false);
             }
 

@@ -37,7 +37,11 @@ pub(crate) fn read_etcd(view: &dyn Reader, read: &EtcdRead) -> Result<EtcdOutcom
         EtcdRead::Page { query, is_continuation } => {
             match keyspace.check(query.revision, *is_continuation) {
                 Ok(()) => {
-                    let (result, resume) = keyspace.range(query, PAGE_BYTES)?;
+                    // The router counts the keys beyond the limit, because it can cache that count.
+                    let (result, resume) = keyspace.range(query, |page| {
+                        page.size_bytes() >= PAGE_BYTES
+                            || page.has_more() && query.is_in_key_order()
+                    })?;
                     Ok(EtcdResponse::Page { result, resume })
                 }
                 Err(error) => Err(error),

@@ -148,7 +148,7 @@ impl<'a> Evaluation<'a> {
     }
 
     fn range(&self, query: &RangeQuery) -> Result<RangeResult, Abort> {
-        let (result, stopped_at) = self.keyspace.range(query, usize::MAX)?;
+        let (result, stopped_at) = self.keyspace.range(query, |_| false)?;
         self.require_complete(stopped_at)?;
         Ok(result)
     }

@@ -98,6 +98,31 @@ async fn ranges_are_filtered_sorted_and_limited_but_fully_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn interleaved_lists_count_the_keys_of_their_own_revision_and_range() {
+    let node = EtcdNode::start().await;
+    let mut kv = node.kv().await;
+    let name = |number: i64| format!("k{number:02}");
+    for number in 0..40 {
+        kv.put(put(name(number), "x")).await.expect("stored");
+    }
+    for number in (1..40).step_by(2) {
+        kv.delete_range(delete(&name(number), "")).await.expect("deleted");
+    }
+
+    // Pages may skip ahead, repeat and go back. Revision 41 has all keys, and 61 the even ones.
+    for start in [0, 2, 4, 12, 12, 6, 20] {
+        for (revision, end, step) in [(41, 40, 1), (61, 40, 2), (41, 30, 1), (0, 40, 2)] {
+            let request = RangeRequest { revision, limit: 2, ..range(name(start), name(end)) };
+            let page = kv.range(request.clone()).await.expect("read").into_inner();
+
+            let records = format!("{}=x {}=x", name(start), name(start + step));
+            let expected = (records, (end - start) / step, true);
+            assert_eq!((pairs(&page.kvs), page.count, page.more), expected, "{request:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn operations_see_earlier_writes_and_comparisons_do_not() {
     let node = EtcdNode::start().await;
     let mut kv = node.kv().await;

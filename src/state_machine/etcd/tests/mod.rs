@@ -2,6 +2,7 @@
 //! of its commands and reads.
 
 mod commands;
+mod format;
 mod model;
 
 use std::sync::Arc;
@@ -12,7 +13,8 @@ pub(crate) use self::commands::EtcdGenerator;
 use super::index::{INDEX, INDEX_END};
 use super::*;
 use crate::command::etcd::{
-    EtcdOperation, EtcdPut, EtcdRead, KeySpan, PutLease, RangeQuery, RangeResult,
+    Comparison, EtcdOperation, EtcdPut, EtcdRead, KeySpan, Operand, PutLease, RangeQuery,
+    RangeResult,
 };
 use crate::command::{
     ChangeLogUpdate, Command, CopiedRow, EntryRules, LeaseCommand, Proposal, Split, TtlSeconds,
@@ -70,6 +72,18 @@ impl Store {
             EtcdResponse::Page { result, resume } => Ok((result, resume)),
             other => panic!("{other:?}"),
         }
+    }
+
+    /// Reads a page, and counts the keys beyond its limit as the router does.
+    fn counted_page(&self, query: &RangeQuery) -> Verdict<RangeResult> {
+        let (mut result, resume) = self.page(query)?;
+        if let (Some(key), KeySpan::Range { end, .. }) = (resume, query.span.clone()) {
+            assert!(result.more, "only the limit ends a small page");
+            let span = KeySpan::Range { start: key.as_bytes().to_vec(), end };
+            result.count +=
+                self.page(&RangeQuery { span, count_only: true, ..query.clone() })?.0.count;
+        }
+        Ok(result)
     }
 
     fn records(&self, revision: Option<Revision>) -> Verdict<Vec<Record>> {

@@ -212,7 +212,7 @@ fn run(seed: u64) {
         for _ in 0..3 {
             let query = generator.query();
             assert_eq!(
-                store.page(&query).map(|(result, _)| result),
+                store.counted_page(&query),
                 model.range(model.current(), &query),
                 "{query:?}"
             );

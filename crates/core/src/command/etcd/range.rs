@@ -146,6 +146,11 @@ impl RangeCollector {
         self.bytes
     }
 
+    /// True if the limit has excluded a record.
+    pub const fn has_more(&self) -> bool {
+        self.result.more
+    }
+
     /// Returns the result.
     pub fn finish(mut self, query: &RangeQuery) -> RangeResult {
         self.apply_limit(query);
