@@ -96,6 +96,7 @@ const RARE_ETCD_EVENTS: &[&str] = &[
     "fault: partition",
     "error: outcome unknown",
     "etcd: expiry",
+    "etcd: contended lock",
     "etcd: trimmed",
 ];
 const SEEDS_FOR_RARE_EVENTS: usize = 20;

@@ -3,7 +3,7 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `writes`, `reads`, `watches` | the clients |
+//! | `writes`, `reads`, `watches`, `leases`, `locks` | the clients |
 //! | `requests` | sends requests through the etcd API |
 //! | `history` | every revision, copied from the change logs |
 //! | `journal`, `model` | compares the responses with a model, and attributes each revision |
@@ -11,6 +11,8 @@
 
 mod history;
 mod journal;
+mod leases;
+mod locks;
 mod model;
 mod reads;
 mod requests;
@@ -38,7 +40,8 @@ pub(in crate::api::tests::everything) fn all() -> Vec<Box<dyn Workload>> {
     vec![
         Box::new(Auditor(Rc::clone(&shared))),
         Box::new(writes::Writes(Rc::clone(&shared))),
-        Box::new(writes::Leases(Rc::clone(&shared))),
+        Box::new(leases::Leases(Rc::clone(&shared))),
+        Box::new(locks::Locks::new(Rc::clone(&shared))),
         Box::new(reads::Reads::new(Rc::clone(&shared))),
         Box::new(watches::Watches::new(Rc::clone(&shared))),
         Box::new(restore::Restore::new(shared)),

@@ -116,6 +116,8 @@ fn classify(world: &World, status: &Status) -> Failure {
         (_, "mvcc: required revision has been compacted") => Failure::Compacted,
         (_, "mvcc: required revision is a future revision") => Failure::FutureRevision,
         (_, "requested lease not found") => Failure::LeaseNotFound,
+        // A lock's key was created, and deleted while the call waited.
+        (_, "mutex: session is expired") => Failure::Unknown,
         (_, "request timed out") | (Code::DeadlineExceeded, _) => {
             world.count("error: outcome unknown");
             Failure::Unknown

@@ -1,27 +1,19 @@
-//! Puts, compare-and-swap transactions, range deletes, leases and native writes, all on the same
-//! keys. `journal` checks the responses after the run.
+//! Puts, compare-and-swap transactions, range deletes and native writes, all on the same keys.
+//! `journal` checks the responses after the run.
 
 use std::rc::Rc;
 
 use bytes::Bytes;
 
 use super::super::super::client::is_unknown;
-use super::journal::{Lease, Operation};
-use super::requests::{
-    KEYS, call, delete, only, operations, put, random_key, random_span, range, revision, txn,
-};
+use super::journal::Operation;
+use super::requests::{KEYS, delete, only, operations, put, random_key, random_span, range, txn};
 use super::{Client, Profile, Shared, Step, Workload};
 use crate::proto::etcd::etcdserverpb::compare::{CompareTarget, TargetUnion};
-use crate::proto::etcd::etcdserverpb::lease_server::Lease as LeaseService;
 use crate::proto::etcd::etcdserverpb::request_op::Request;
 use crate::proto::etcd::etcdserverpb::response_op::Response;
-use crate::proto::etcd::etcdserverpb::{
-    Compare, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, PutResponse, TxnRequest,
-};
+use crate::proto::etcd::etcdserverpb::{Compare, PutRequest, PutResponse, TxnRequest};
 use crate::proto::v1;
-
-/// The shortest TTL that etcd grants.
-const TTL_SECONDS: u8 = 2;
 
 /// A key that precedes all others and is rarely written, so that it outlives its change in the log.
 const COLD_KEY: &[u8] = b"A";
@@ -120,66 +112,5 @@ impl Writes {
         let equivalent =
             PutRequest { key, value: value.to_string().into(), ..PutRequest::default() };
         self.0.record(Operation { txn: txn([Request::RequestPut(equivalent)]), floor, outcome });
-    }
-}
-
-/// Grants leases, attaches keys, and then revokes each lease or lets it expire.
-pub(super) struct Leases(pub(super) Rc<Shared>);
-
-impl Workload for Leases {
-    fn profile(&self) -> Profile {
-        Profile { clients: 1, think_ms: 600, required: &["etcd: leased put", "etcd: revocation"] }
-    }
-
-    fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
-        Box::pin(async move {
-            let world = client.world;
-            let id = world.unique().cast_signed() * world.pick(&[1, -1]);
-            let expiry_ms = world.now().ms + u64::from(TTL_SECONDS) * 1_000;
-            self.0
-                .journal
-                .borrow_mut()
-                .leases
-                .insert(id, Lease { expiry_ms, is_revocation_sent: false, revoked_at: None });
-
-            let grant = LeaseGrantRequest { id, ttl: TTL_SECONDS.into() };
-            if call(client, grant, async |it, request| it.lease_grant(request).await).await.is_err()
-            {
-                return Ok(());
-            }
-
-            // No other client overwrites the second key, so that some leases end with keys.
-            let private = Bytes::from(format!("lease/{id}"));
-            let puts = [put(world, random_key(world), id), put(world, private, id)];
-            if self.0.send(client, txn(puts)).await.is_ok() {
-                world.count("etcd: leased put");
-            }
-
-            if world.one_in(2) {
-                world.sleep_ms(0..200).await;
-                self.revoke(client, id).await;
-            }
-            Ok(())
-        })
-    }
-}
-
-impl Leases {
-    async fn revoke(&self, client: &Client<'_>, id: i64) {
-        let update = |change: &dyn Fn(&mut Lease)| {
-            change(
-                self.0.journal.borrow_mut().leases.get_mut(&id).expect("the grant was recorded"),
-            );
-        };
-        update(&|lease| lease.is_revocation_sent = true);
-
-        let revoked = call(client, LeaseRevokeRequest { id }, async |it, request| {
-            it.lease_revoke(request).await
-        });
-        if let Ok(response) = revoked.await {
-            client.world.count("etcd: revocation");
-            self.0.history.see(revision(response.header));
-            update(&|lease| lease.revoked_at = Some(revision(response.header)));
-        }
     }
 }
