@@ -13,13 +13,11 @@ use super::errors::{etcd_status, to_status};
 use super::{EtcdService, Reply, paths};
 use crate::access::{Caller, Connection, TOKEN};
 use crate::api::middleware::auth::secret;
-use crate::command::etcd::Revision;
 use crate::error::{Error, Kind, Reason, Result};
 use crate::proto::etcd::etcdserverpb::auth_server::Auth;
 use crate::proto::etcd::etcdserverpb::{
     AuthStatusRequest, AuthStatusResponse, AuthenticateRequest, AuthenticateResponse,
 };
-use crate::router::Freshness;
 use crate::util::time::{Clock as _, SystemClock};
 
 /// Returns the credential in the headers of a request to `path`. etcd's clients
@@ -44,7 +42,7 @@ impl Auth for EtcdService {
         self.api.check_running().map_err(to_status)?;
 
         Ok(Response::new(AuthStatusResponse {
-            header: self.header(self.local_revision().await),
+            header: self.local_header(self.deadline()).await,
             enabled: connection(&request).is_some_and(|connection| connection.is_guarded),
             auth_revision: self.api.0.cluster.epoch(),
         }))
@@ -66,7 +64,7 @@ impl Auth for EtcdService {
             return Err(rejection(error));
         }
 
-        let header = self.header(self.local_revision().await);
+        let header = self.local_header(self.deadline()).await;
         Ok(Response::new(AuthenticateResponse { header, token: request.into_inner().password }))
     }
 }
@@ -82,14 +80,6 @@ impl EtcdService {
         }
         let error = Error::new(Reason::BadCredential, "the password is not a token of this user");
         Err(error.because("the token belongs to another user"))
-    }
-
-    /// Returns the revision that this node knows without a quorum, or 0 if it knows none, because
-    /// authentication must not depend on the data shard.
-    async fn local_revision(&self) -> Revision {
-        let bounds =
-            self.unchecked_router().etcd_revisions(Freshness::Stale, self.deadline()).await;
-        bounds.map_or(0, |bounds| bounds.current)
     }
 }
 

@@ -15,7 +15,7 @@ use crate::proto::etcd::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcd::etcdserverpb::maintenance_server::Maintenance;
 use crate::proto::etcd::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
-    DowngradeInfo, StatusRequest, StatusResponse,
+    DowngradeInfo, ResponseHeader, StatusRequest, StatusResponse,
 };
 use crate::raft::DiskPressure;
 use crate::raft::types::NodeName;
@@ -90,7 +90,7 @@ impl Maintenance for EtcdService {
             member_id: member_id(&name.0),
             alarm: AlarmType::Nospace.into(),
         };
-        let header = self.header(self.known_revision(call.deadline).await.unwrap_or(0));
+        let header = self.local_header(call.deadline).await;
         Ok(Response::new(AlarmResponse { header, alarms: full.iter().map(alarm).collect() }))
     }
 
@@ -123,8 +123,13 @@ impl EtcdService {
         Ok(names.filter(is_full).collect())
     }
 
-    /// Returns the local replica's revision, which needs no quorum. A node without a replica asks
-    /// another node, and returns `None` if that fails.
+    /// Returns a response header without waiting for a quorum. Its revision is 0 if it is unknown.
+    pub(super) async fn local_header(&self, deadline: Instant) -> Option<ResponseHeader> {
+        self.header(self.known_revision(deadline).await.unwrap_or(0))
+    }
+
+    /// Returns the local replica's revision, which needs no quorum. A node without a replica reads
+    /// it from another node, and returns `None` if that fails.
     async fn known_revision(&self, deadline: Instant) -> Option<Revision> {
         if let Some(replica) = self.route().local_replica() {
             let bounds = replica.state().history();
@@ -150,7 +155,7 @@ fn check_deactivation(request: &AlarmRequest, full: &[NodeName]) -> Result<(), S
     match full.iter().find(is_named) {
         Some(name) if request.alarm() == AlarmType::Nospace => {
             Err(Status::failed_precondition(format!(
-                "the disk of node {name} is still full; the alarm ends by itself once space is freed"
+                "the disk of node {name} is still full; the alarm clears automatically once space is freed"
             )))
         }
         _ => Ok(()),
