@@ -179,7 +179,13 @@ impl World {
     /// different value for the same key and version.
     pub(super) fn observe(&self, item: Item) -> (String, Entry) {
         let Item { key, version, ttl, content, lease } = item;
-        let Some(item::Content::Value(value)) = content else { panic!("{key} has {content:?}") };
+        let value = match content {
+            Some(item::Content::Value(value)) => value,
+            // Only the keys of etcd's locks have no JSON value.
+            Some(item::Content::Raw(bytes)) if bytes.is_empty() => String::new(),
+            other => panic!("{key} has {other:?}"),
+        };
+
         let mut versions = self.versions.borrow_mut();
         let of_key = versions.entry(key.clone()).or_default();
         let first = of_key.entry(version).or_insert_with(|| value.clone());
