@@ -138,6 +138,8 @@ pub enum Capability {
     SplitPostponement,
     /// A cluster can be created in etcd mode, in which it serves the etcd v3 API.
     EtcdMode,
+    /// Secondary indexes, ordered queries and membership tests.
+    Indexes,
 }
 
 impl Capability {
@@ -158,6 +160,7 @@ impl Capability {
             Self::Events => "cluster events",
             Self::SplitPostponement => "postponed splits",
             Self::EtcdMode => "clusters in etcd mode",
+            Self::Indexes => "indexes and queries",
         }
     }
 }
