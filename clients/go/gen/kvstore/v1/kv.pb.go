@@ -5640,6 +5640,876 @@ func (x *RingShard) GetReplicas() []uint32 {
 	return nil
 }
 
+// A test for membership in an array. Values compare as in FieldTest. A missing part and a raw value
+// fail both tests.
+type MembershipTest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The part, as a JSON Pointer such as `/tags`. Empty for the whole document.
+	Pointer string `protobuf:"bytes,1,opt,name=pointer,proto3" json:"pointer,omitempty"`
+	// The test. Exactly one field must be set.
+	//
+	// Types that are valid to be assigned to Test:
+	//
+	//	*MembershipTest_Contains
+	//	*MembershipTest_OneOf
+	Test          isMembershipTest_Test `protobuf_oneof:"test"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MembershipTest) Reset() {
+	*x = MembershipTest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[63]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MembershipTest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MembershipTest) ProtoMessage() {}
+
+func (x *MembershipTest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[63]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MembershipTest.ProtoReflect.Descriptor instead.
+func (*MembershipTest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{63}
+}
+
+func (x *MembershipTest) GetPointer() string {
+	if x != nil {
+		return x.Pointer
+	}
+	return ""
+}
+
+func (x *MembershipTest) GetTest() isMembershipTest_Test {
+	if x != nil {
+		return x.Test
+	}
+	return nil
+}
+
+func (x *MembershipTest) GetContains() string {
+	if x != nil {
+		if x, ok := x.Test.(*MembershipTest_Contains); ok {
+			return x.Contains
+		}
+	}
+	return ""
+}
+
+func (x *MembershipTest) GetOneOf() string {
+	if x != nil {
+		if x, ok := x.Test.(*MembershipTest_OneOf); ok {
+			return x.OneOf
+		}
+	}
+	return ""
+}
+
+type isMembershipTest_Test interface {
+	isMembershipTest_Test()
+}
+
+type MembershipTest_Contains struct {
+	// The part is an array with an element that equals this JSON text.
+	Contains string `protobuf:"bytes,2,opt,name=contains,proto3,oneof"`
+}
+
+type MembershipTest_OneOf struct {
+	// The part equals an element of this JSON array, such as `["open","paid"]`.
+	OneOf string `protobuf:"bytes,3,opt,name=one_of,json=oneOf,proto3,oneof"`
+}
+
+func (*MembershipTest_Contains) isMembershipTest_Test() {}
+
+func (*MembershipTest_OneOf) isMembershipTest_Test() {}
+
+// Reads or counts one page of a query.
+type QueryRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The start of the key range, inclusive. If empty, the range has no lower bound.
+	StartKey string `protobuf:"bytes,1,opt,name=start_key,json=startKey,proto3" json:"start_key,omitempty"`
+	// The end of the key range, exclusive. If empty, the range has no upper bound.
+	EndKey string `protobuf:"bytes,2,opt,name=end_key,json=endKey,proto3" json:"end_key,omitempty"`
+	// Restricts the range to keys with this prefix.
+	Prefix string `protobuf:"bytes,3,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// Selects only the documents that pass all of these tests. Comparisons of the `order_by` field
+	// bound the part of the index that is read.
+	Filter []*FieldTest `protobuf:"bytes,4,rep,name=filter,proto3" json:"filter,omitempty"`
+	// Selects only the documents that also pass all of these tests, which use no index.
+	Membership []*MembershipTest `protobuf:"bytes,5,rep,name=membership,proto3" json:"membership,omitempty"`
+	// Orders the documents by the part at this JSON Pointer, and then by key. Types sort as missing,
+	// null, false, true, numbers, strings, arrays and objects. All arrays are ties, as are all objects,
+	// and strings that agree in their first 255 bytes.
+	//
+	// Needs an index that covers the key range, whose last field is this one, and whose other fields
+	// all have an `equal` test. Otherwise the call returns FAILED_PRECONDITION. Its metadata `command`
+	// is the command that creates such an index, or `index` names the index that is still building.
+	// The user must be able to read all keys with the index's prefix, or all keys of its partition.
+	OrderBy *string `protobuf:"bytes,6,opt,name=order_by,json=orderBy,proto3,oneof" json:"order_by,omitempty"`
+	// Return the documents in descending order. Defaults to false.
+	Reverse bool `protobuf:"varint,7,opt,name=reverse,proto3" json:"reverse,omitempty"`
+	// The maximum number of items in the page, as in RangeRequest.
+	Limit *uint32 `protobuf:"varint,8,opt,name=limit,proto3,oneof" json:"limit,omitempty"`
+	// The `next_page_token` of the previous page; the other fields must stay the same. A document whose
+	// `order_by` field changes between pages may be repeated or missed, unless `consistency` is
+	// CONSISTENCY_SNAPSHOT.
+	PageToken string `protobuf:"bytes,9,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	// The consistency level. Defaults to linearizable.
+	Consistency Consistency `protobuf:"varint,10,opt,name=consistency,proto3,enum=kvstore.v1.Consistency" json:"consistency,omitempty"`
+	// Omit the values. Defaults to false.
+	KeysOnly bool `protobuf:"varint,11,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
+	// Replaces each value with these parts of it, as in RangeRequest.
+	Fields []string `protobuf:"bytes,12,rep,name=fields,proto3" json:"fields,omitempty"`
+	// Return `count` instead of items. Add up the counts until `next_page_token` is empty. Cannot be
+	// combined with `limit`, `keys_only` or `fields`.
+	CountOnly bool `protobuf:"varint,13,opt,name=count_only,json=countOnly,proto3" json:"count_only,omitempty"`
+	// Also return how the page was read.
+	Explain       bool `protobuf:"varint,14,opt,name=explain,proto3" json:"explain,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QueryRequest) Reset() {
+	*x = QueryRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[64]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QueryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QueryRequest) ProtoMessage() {}
+
+func (x *QueryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[64]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
+func (*QueryRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{64}
+}
+
+func (x *QueryRequest) GetStartKey() string {
+	if x != nil {
+		return x.StartKey
+	}
+	return ""
+}
+
+func (x *QueryRequest) GetEndKey() string {
+	if x != nil {
+		return x.EndKey
+	}
+	return ""
+}
+
+func (x *QueryRequest) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *QueryRequest) GetFilter() []*FieldTest {
+	if x != nil {
+		return x.Filter
+	}
+	return nil
+}
+
+func (x *QueryRequest) GetMembership() []*MembershipTest {
+	if x != nil {
+		return x.Membership
+	}
+	return nil
+}
+
+func (x *QueryRequest) GetOrderBy() string {
+	if x != nil && x.OrderBy != nil {
+		return *x.OrderBy
+	}
+	return ""
+}
+
+func (x *QueryRequest) GetReverse() bool {
+	if x != nil {
+		return x.Reverse
+	}
+	return false
+}
+
+func (x *QueryRequest) GetLimit() uint32 {
+	if x != nil && x.Limit != nil {
+		return *x.Limit
+	}
+	return 0
+}
+
+func (x *QueryRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+func (x *QueryRequest) GetConsistency() Consistency {
+	if x != nil {
+		return x.Consistency
+	}
+	return Consistency_CONSISTENCY_UNSPECIFIED
+}
+
+func (x *QueryRequest) GetKeysOnly() bool {
+	if x != nil {
+		return x.KeysOnly
+	}
+	return false
+}
+
+func (x *QueryRequest) GetFields() []string {
+	if x != nil {
+		return x.Fields
+	}
+	return nil
+}
+
+func (x *QueryRequest) GetCountOnly() bool {
+	if x != nil {
+		return x.CountOnly
+	}
+	return false
+}
+
+func (x *QueryRequest) GetExplain() bool {
+	if x != nil {
+		return x.Explain
+	}
+	return false
+}
+
+// One page of a query.
+type QueryResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The matching documents, in the requested order.
+	Items []*Item `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
+	// An opaque token for the next page, valid only for the same query. Empty on the last page. A page
+	// may be empty and still have a token.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	// The number of matching documents in this page. In REST: a JSON string.
+	Count uint64 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
+	// How the page was read. Set if the request had `explain`.
+	Plan          *QueryPlan `protobuf:"bytes,4,opt,name=plan,proto3" json:"plan,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QueryResponse) Reset() {
+	*x = QueryResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[65]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QueryResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QueryResponse) ProtoMessage() {}
+
+func (x *QueryResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[65]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QueryResponse.ProtoReflect.Descriptor instead.
+func (*QueryResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{65}
+}
+
+func (x *QueryResponse) GetItems() []*Item {
+	if x != nil {
+		return x.Items
+	}
+	return nil
+}
+
+func (x *QueryResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+func (x *QueryResponse) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *QueryResponse) GetPlan() *QueryPlan {
+	if x != nil {
+		return x.Plan
+	}
+	return nil
+}
+
+// How one page of a query was read. Each shard chooses an index independently, so during a build
+// some shards may use it while others scan.
+type QueryPlan struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The names of the indexes that were used.
+	Indexes []string `protobuf:"bytes,1,rep,name=indexes,proto3" json:"indexes,omitempty"`
+	// The number of shards that were read.
+	ShardsRead uint32 `protobuf:"varint,2,opt,name=shards_read,json=shardsRead,proto3" json:"shards_read,omitempty"`
+	// The number of those shards that scanned the key range instead of using an index.
+	ShardsScanned uint32 `protobuf:"varint,3,opt,name=shards_scanned,json=shardsScanned,proto3" json:"shards_scanned,omitempty"`
+	// Why a shard used no index. Empty if `shards_scanned` is 0.
+	ScanReason string `protobuf:"bytes,4,opt,name=scan_reason,json=scanReason,proto3" json:"scan_reason,omitempty"`
+	// The number of documents that were read to produce the page. In REST: a JSON string.
+	RowsExamined  uint64 `protobuf:"varint,5,opt,name=rows_examined,json=rowsExamined,proto3" json:"rows_examined,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QueryPlan) Reset() {
+	*x = QueryPlan{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QueryPlan) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QueryPlan) ProtoMessage() {}
+
+func (x *QueryPlan) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QueryPlan.ProtoReflect.Descriptor instead.
+func (*QueryPlan) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *QueryPlan) GetIndexes() []string {
+	if x != nil {
+		return x.Indexes
+	}
+	return nil
+}
+
+func (x *QueryPlan) GetShardsRead() uint32 {
+	if x != nil {
+		return x.ShardsRead
+	}
+	return 0
+}
+
+func (x *QueryPlan) GetShardsScanned() uint32 {
+	if x != nil {
+		return x.ShardsScanned
+	}
+	return 0
+}
+
+func (x *QueryPlan) GetScanReason() string {
+	if x != nil {
+		return x.ScanReason
+	}
+	return ""
+}
+
+func (x *QueryPlan) GetRowsExamined() uint64 {
+	if x != nil {
+		return x.RowsExamined
+	}
+	return 0
+}
+
+// Defines a secondary index. A cluster can have 64 indexes, of which at most 8 may cover one key.
+type CreateIndexRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name: 1 to 64 ASCII letters, digits, `-` or `_`, not starting with `-`.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The index covers the keys with this prefix, or all keys if it is empty.
+	Prefix string `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// One to four distinct JSON Pointers, such as `/status`, of at most 256 bytes each.
+	Fields []string `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty"`
+	// If not 0, partitions the index by this many leading segments of the key. With 2, the keys of
+	// `tenants/acme/` form one partition. The index then serves only ranges within one partition, and
+	// omits keys that have fewer delimiters.
+	Segments uint32 `protobuf:"varint,4,opt,name=segments,proto3" json:"segments,omitempty"`
+	// The ASCII punctuation character that ends a segment. Defaults to `/`. Needs `segments`.
+	Delimiter     string `protobuf:"bytes,5,opt,name=delimiter,proto3" json:"delimiter,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateIndexRequest) Reset() {
+	*x = CreateIndexRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[67]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateIndexRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateIndexRequest) ProtoMessage() {}
+
+func (x *CreateIndexRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[67]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateIndexRequest.ProtoReflect.Descriptor instead.
+func (*CreateIndexRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{67}
+}
+
+func (x *CreateIndexRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CreateIndexRequest) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *CreateIndexRequest) GetFields() []string {
+	if x != nil {
+		return x.Fields
+	}
+	return nil
+}
+
+func (x *CreateIndexRequest) GetSegments() uint32 {
+	if x != nil {
+		return x.Segments
+	}
+	return 0
+}
+
+func (x *CreateIndexRequest) GetDelimiter() string {
+	if x != nil {
+		return x.Delimiter
+	}
+	return ""
+}
+
+// The outcome of a CreateIndex.
+type CreateIndexResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The index, with the progress of its build.
+	Index *Index `protobuf:"bytes,1,opt,name=index,proto3" json:"index,omitempty"`
+	// False if the index already existed.
+	Created       bool `protobuf:"varint,2,opt,name=created,proto3" json:"created,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateIndexResponse) Reset() {
+	*x = CreateIndexResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[68]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateIndexResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateIndexResponse) ProtoMessage() {}
+
+func (x *CreateIndexResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[68]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateIndexResponse.ProtoReflect.Descriptor instead.
+func (*CreateIndexResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{68}
+}
+
+func (x *CreateIndexResponse) GetIndex() *Index {
+	if x != nil {
+		return x.Index
+	}
+	return nil
+}
+
+func (x *CreateIndexResponse) GetCreated() bool {
+	if x != nil {
+		return x.Created
+	}
+	return false
+}
+
+// A secondary index and the progress of its build.
+type Index struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The prefix of the keys that the index covers.
+	Prefix string `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// The indexed fields, as JSON Pointers.
+	Fields []string `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty"`
+	// The number of leading key segments that name a partition, or 0 if the index has no partitions.
+	Segments uint32 `protobuf:"varint,4,opt,name=segments,proto3" json:"segments,omitempty"`
+	// The character that ends a segment. Empty if `segments` is 0.
+	Delimiter string `protobuf:"bytes,5,opt,name=delimiter,proto3" json:"delimiter,omitempty"`
+	// True if every shard has reported that its build is complete.
+	Ready bool `protobuf:"varint,6,opt,name=ready,proto3" json:"ready,omitempty"`
+	// The number of shards.
+	Shards uint32 `protobuf:"varint,7,opt,name=shards,proto3" json:"shards,omitempty"`
+	// The number of shards whose build is complete.
+	ShardsReady uint32 `protobuf:"varint,8,opt,name=shards_ready,json=shardsReady,proto3" json:"shards_ready,omitempty"`
+	// The number of shards that did not respond, and whose progress is therefore unknown.
+	ShardsUnavailable uint32 `protobuf:"varint,9,opt,name=shards_unavailable,json=shardsUnavailable,proto3" json:"shards_unavailable,omitempty"`
+	// The number of existing documents that the build has indexed. Later writes do not change it. In
+	// REST: a JSON string.
+	DocumentsBackfilled uint64 `protobuf:"varint,10,opt,name=documents_backfilled,json=documentsBackfilled,proto3" json:"documents_backfilled,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
+}
+
+func (x *Index) Reset() {
+	*x = Index{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[69]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Index) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Index) ProtoMessage() {}
+
+func (x *Index) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[69]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Index.ProtoReflect.Descriptor instead.
+func (*Index) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{69}
+}
+
+func (x *Index) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Index) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *Index) GetFields() []string {
+	if x != nil {
+		return x.Fields
+	}
+	return nil
+}
+
+func (x *Index) GetSegments() uint32 {
+	if x != nil {
+		return x.Segments
+	}
+	return 0
+}
+
+func (x *Index) GetDelimiter() string {
+	if x != nil {
+		return x.Delimiter
+	}
+	return ""
+}
+
+func (x *Index) GetReady() bool {
+	if x != nil {
+		return x.Ready
+	}
+	return false
+}
+
+func (x *Index) GetShards() uint32 {
+	if x != nil {
+		return x.Shards
+	}
+	return 0
+}
+
+func (x *Index) GetShardsReady() uint32 {
+	if x != nil {
+		return x.ShardsReady
+	}
+	return 0
+}
+
+func (x *Index) GetShardsUnavailable() uint32 {
+	if x != nil {
+		return x.ShardsUnavailable
+	}
+	return 0
+}
+
+func (x *Index) GetDocumentsBackfilled() uint64 {
+	if x != nil {
+		return x.DocumentsBackfilled
+	}
+	return 0
+}
+
+// Lists the indexes.
+type ListIndexesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListIndexesRequest) Reset() {
+	*x = ListIndexesRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[70]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListIndexesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListIndexesRequest) ProtoMessage() {}
+
+func (x *ListIndexesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[70]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListIndexesRequest.ProtoReflect.Descriptor instead.
+func (*ListIndexesRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{70}
+}
+
+// The indexes.
+type ListIndexesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The indexes, in name order.
+	Indexes       []*Index `protobuf:"bytes,1,rep,name=indexes,proto3" json:"indexes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListIndexesResponse) Reset() {
+	*x = ListIndexesResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[71]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListIndexesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListIndexesResponse) ProtoMessage() {}
+
+func (x *ListIndexesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[71]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListIndexesResponse.ProtoReflect.Descriptor instead.
+func (*ListIndexesResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{71}
+}
+
+func (x *ListIndexesResponse) GetIndexes() []*Index {
+	if x != nil {
+		return x.Indexes
+	}
+	return nil
+}
+
+// Drops an index.
+type DropIndexRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DropIndexRequest) Reset() {
+	*x = DropIndexRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[72]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DropIndexRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DropIndexRequest) ProtoMessage() {}
+
+func (x *DropIndexRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[72]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DropIndexRequest.ProtoReflect.Descriptor instead.
+func (*DropIndexRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{72}
+}
+
+func (x *DropIndexRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+// The outcome of a DropIndex.
+type DropIndexResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// False if there was no such index.
+	Dropped       bool `protobuf:"varint,1,opt,name=dropped,proto3" json:"dropped,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DropIndexResponse) Reset() {
+	*x = DropIndexResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[73]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DropIndexResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DropIndexResponse) ProtoMessage() {}
+
+func (x *DropIndexResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[73]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DropIndexResponse.ProtoReflect.Descriptor instead.
+func (*DropIndexResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{73}
+}
+
+func (x *DropIndexResponse) GetDropped() bool {
+	if x != nil {
+		return x.Dropped
+	}
+	return false
+}
+
 var File_kvstore_v1_kv_proto protoreflect.FileDescriptor
 
 const file_kvstore_v1_kv_proto_rawDesc = "" +
@@ -6067,7 +6937,75 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x1b\n" +
 	"\x06leader\x18\x02 \x01(\rH\x00R\x06leader\x88\x01\x01\x12\x1a\n" +
 	"\breplicas\x18\x03 \x03(\rR\breplicasB\t\n" +
-	"\a_leader*\x90\x01\n" +
+	"\a_leader\"i\n" +
+	"\x0eMembershipTest\x12\x18\n" +
+	"\apointer\x18\x01 \x01(\tR\apointer\x12\x1c\n" +
+	"\bcontains\x18\x02 \x01(\tH\x00R\bcontains\x12\x17\n" +
+	"\x06one_of\x18\x03 \x01(\tH\x00R\x05oneOfB\x06\n" +
+	"\x04test\"\xfb\x03\n" +
+	"\fQueryRequest\x12\x1b\n" +
+	"\tstart_key\x18\x01 \x01(\tR\bstartKey\x12\x17\n" +
+	"\aend_key\x18\x02 \x01(\tR\x06endKey\x12\x16\n" +
+	"\x06prefix\x18\x03 \x01(\tR\x06prefix\x12-\n" +
+	"\x06filter\x18\x04 \x03(\v2\x15.kvstore.v1.FieldTestR\x06filter\x12:\n" +
+	"\n" +
+	"membership\x18\x05 \x03(\v2\x1a.kvstore.v1.MembershipTestR\n" +
+	"membership\x12\x1e\n" +
+	"\border_by\x18\x06 \x01(\tH\x00R\aorderBy\x88\x01\x01\x12\x18\n" +
+	"\areverse\x18\a \x01(\bR\areverse\x12\x19\n" +
+	"\x05limit\x18\b \x01(\rH\x01R\x05limit\x88\x01\x01\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\t \x01(\tR\tpageToken\x129\n" +
+	"\vconsistency\x18\n" +
+	" \x01(\x0e2\x17.kvstore.v1.ConsistencyR\vconsistency\x12\x1b\n" +
+	"\tkeys_only\x18\v \x01(\bR\bkeysOnly\x12\x16\n" +
+	"\x06fields\x18\f \x03(\tR\x06fields\x12\x1d\n" +
+	"\n" +
+	"count_only\x18\r \x01(\bR\tcountOnly\x12\x18\n" +
+	"\aexplain\x18\x0e \x01(\bR\aexplainB\v\n" +
+	"\t_order_byB\b\n" +
+	"\x06_limit\"\xa0\x01\n" +
+	"\rQueryResponse\x12&\n" +
+	"\x05items\x18\x01 \x03(\v2\x10.kvstore.v1.ItemR\x05items\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12\x14\n" +
+	"\x05count\x18\x03 \x01(\x04R\x05count\x12)\n" +
+	"\x04plan\x18\x04 \x01(\v2\x15.kvstore.v1.QueryPlanR\x04plan\"\xb3\x01\n" +
+	"\tQueryPlan\x12\x18\n" +
+	"\aindexes\x18\x01 \x03(\tR\aindexes\x12\x1f\n" +
+	"\vshards_read\x18\x02 \x01(\rR\n" +
+	"shardsRead\x12%\n" +
+	"\x0eshards_scanned\x18\x03 \x01(\rR\rshardsScanned\x12\x1f\n" +
+	"\vscan_reason\x18\x04 \x01(\tR\n" +
+	"scanReason\x12#\n" +
+	"\rrows_examined\x18\x05 \x01(\x04R\frowsExamined\"\x92\x01\n" +
+	"\x12CreateIndexRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x16\n" +
+	"\x06fields\x18\x03 \x03(\tR\x06fields\x12\x1a\n" +
+	"\bsegments\x18\x04 \x01(\rR\bsegments\x12\x1c\n" +
+	"\tdelimiter\x18\x05 \x01(\tR\tdelimiter\"X\n" +
+	"\x13CreateIndexResponse\x12'\n" +
+	"\x05index\x18\x01 \x01(\v2\x11.kvstore.v1.IndexR\x05index\x12\x18\n" +
+	"\acreated\x18\x02 \x01(\bR\acreated\"\xb8\x02\n" +
+	"\x05Index\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x16\n" +
+	"\x06fields\x18\x03 \x03(\tR\x06fields\x12\x1a\n" +
+	"\bsegments\x18\x04 \x01(\rR\bsegments\x12\x1c\n" +
+	"\tdelimiter\x18\x05 \x01(\tR\tdelimiter\x12\x14\n" +
+	"\x05ready\x18\x06 \x01(\bR\x05ready\x12\x16\n" +
+	"\x06shards\x18\a \x01(\rR\x06shards\x12!\n" +
+	"\fshards_ready\x18\b \x01(\rR\vshardsReady\x12-\n" +
+	"\x12shards_unavailable\x18\t \x01(\rR\x11shardsUnavailable\x121\n" +
+	"\x14documents_backfilled\x18\n" +
+	" \x01(\x04R\x13documentsBackfilled\"\x14\n" +
+	"\x12ListIndexesRequest\"B\n" +
+	"\x13ListIndexesResponse\x12+\n" +
+	"\aindexes\x18\x01 \x03(\v2\x11.kvstore.v1.IndexR\aindexes\"&\n" +
+	"\x10DropIndexRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"-\n" +
+	"\x11DropIndexResponse\x12\x18\n" +
+	"\adropped\x18\x01 \x01(\bR\adropped*\x90\x01\n" +
 	"\vConsistency\x12\x1b\n" +
 	"\x17CONSISTENCY_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18CONSISTENCY_LINEARIZABLE\x10\x01\x12\x15\n" +
@@ -6104,7 +7042,12 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"ListLeases\x12\x1d.kvstore.v1.ListLeasesRequest\x1a\x1e.kvstore.v1.ListLeasesResponse\"\x16\x82\xd3\xe4\x93\x02\x10\x12\x0e/api/v1/leases\x12F\n" +
 	"\aSession\x12\x1a.kvstore.v1.SessionRequest\x1a\x1b.kvstore.v1.SessionResponse(\x010\x01\x12V\n" +
 	"\x05Stats\x12\x18.kvstore.v1.StatsRequest\x1a\x19.kvstore.v1.StatsResponse\"\x18\x82\xd3\xe4\x93\x02\x12\x12\x10/api/v1/kv/stats\x12X\n" +
-	"\aGetRing\x12\x1a.kvstore.v1.GetRingRequest\x1a\x1b.kvstore.v1.GetRingResponse\"\x14\x82\xd3\xe4\x93\x02\x0e\x12\f/api/v1/ringBa\n" +
+	"\aGetRing\x12\x1a.kvstore.v1.GetRingRequest\x1a\x1b.kvstore.v1.GetRingResponse\"\x14\x82\xd3\xe4\x93\x02\x0e\x12\f/api/v1/ring2\xb6\x03\n" +
+	"\fQueryService\x12g\n" +
+	"\x05Query\x12\x18.kvstore.v1.QueryRequest\x1a\x19.kvstore.v1.QueryResponse\")\x82\xd3\xe4\x93\x02#Z\x12:\x01*\"\r/api/v1/query\x12\r/api/v1/query\x12j\n" +
+	"\vCreateIndex\x12\x1e.kvstore.v1.CreateIndexRequest\x1a\x1f.kvstore.v1.CreateIndexResponse\"\x1a\x82\xd3\xe4\x93\x02\x14:\x01*\"\x0f/api/v1/indexes\x12g\n" +
+	"\vListIndexes\x12\x1e.kvstore.v1.ListIndexesRequest\x1a\x1f.kvstore.v1.ListIndexesResponse\"\x17\x82\xd3\xe4\x93\x02\x11\x12\x0f/api/v1/indexes\x12h\n" +
+	"\tDropIndex\x12\x1c.kvstore.v1.DropIndexRequest\x1a\x1d.kvstore.v1.DropIndexResponse\"\x1e\x82\xd3\xe4\x93\x02\x18*\x16/api/v1/indexes/{name}Ba\n" +
 	"\x14io.github.kvstore.v1B\aKvProtoP\x01Z>github.com/kvstore/kvstore/clients/go/gen/kvstore/v1;kvstorev1b\x06proto3"
 
 var (
@@ -6120,7 +7063,7 @@ func file_kvstore_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_kvstore_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_kvstore_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
+var file_kvstore_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 76)
 var file_kvstore_v1_kv_proto_goTypes = []any{
 	(Consistency)(0),            // 0: kvstore.v1.Consistency
 	(EventKind)(0),              // 1: kvstore.v1.EventKind
@@ -6187,132 +7130,158 @@ var file_kvstore_v1_kv_proto_goTypes = []any{
 	(*KeyGroups)(nil),           // 62: kvstore.v1.KeyGroups
 	(*RingNode)(nil),            // 63: kvstore.v1.RingNode
 	(*RingShard)(nil),           // 64: kvstore.v1.RingShard
-	nil,                         // 65: kvstore.v1.BatchPutRequest.EntriesEntry
-	nil,                         // 66: kvstore.v1.StatsResponse.OperationsEntry
-	(*status.Status)(nil),       // 67: google.rpc.Status
+	(*MembershipTest)(nil),      // 65: kvstore.v1.MembershipTest
+	(*QueryRequest)(nil),        // 66: kvstore.v1.QueryRequest
+	(*QueryResponse)(nil),       // 67: kvstore.v1.QueryResponse
+	(*QueryPlan)(nil),           // 68: kvstore.v1.QueryPlan
+	(*CreateIndexRequest)(nil),  // 69: kvstore.v1.CreateIndexRequest
+	(*CreateIndexResponse)(nil), // 70: kvstore.v1.CreateIndexResponse
+	(*Index)(nil),               // 71: kvstore.v1.Index
+	(*ListIndexesRequest)(nil),  // 72: kvstore.v1.ListIndexesRequest
+	(*ListIndexesResponse)(nil), // 73: kvstore.v1.ListIndexesResponse
+	(*DropIndexRequest)(nil),    // 74: kvstore.v1.DropIndexRequest
+	(*DropIndexResponse)(nil),   // 75: kvstore.v1.DropIndexResponse
+	nil,                         // 76: kvstore.v1.BatchPutRequest.EntriesEntry
+	nil,                         // 77: kvstore.v1.StatsResponse.OperationsEntry
+	(*status.Status)(nil),       // 78: google.rpc.Status
 }
 var file_kvstore_v1_kv_proto_depIdxs = []int32{
-	0,  // 0: kvstore.v1.GetRequest.consistency:type_name -> kvstore.v1.Consistency
-	65, // 1: kvstore.v1.BatchPutRequest.entries:type_name -> kvstore.v1.BatchPutRequest.EntriesEntry
-	0,  // 2: kvstore.v1.BatchGetRequest.consistency:type_name -> kvstore.v1.Consistency
-	32, // 3: kvstore.v1.BatchGetResponse.items:type_name -> kvstore.v1.Item
-	17, // 4: kvstore.v1.TxnRequest.conditions:type_name -> kvstore.v1.Condition
-	19, // 5: kvstore.v1.TxnRequest.operations:type_name -> kvstore.v1.Operation
-	19, // 6: kvstore.v1.TxnRequest.otherwise:type_name -> kvstore.v1.Operation
-	18, // 7: kvstore.v1.Condition.field:type_name -> kvstore.v1.FieldTest
-	20, // 8: kvstore.v1.Operation.put:type_name -> kvstore.v1.PutOperation
-	21, // 9: kvstore.v1.Operation.delete:type_name -> kvstore.v1.DeleteOperation
-	22, // 10: kvstore.v1.Operation.get:type_name -> kvstore.v1.GetOperation
-	23, // 11: kvstore.v1.Operation.add:type_name -> kvstore.v1.AddOperation
-	24, // 12: kvstore.v1.Operation.patch:type_name -> kvstore.v1.PatchOperation
-	25, // 13: kvstore.v1.Operation.touch:type_name -> kvstore.v1.TouchOperation
-	27, // 14: kvstore.v1.TxnResponse.results:type_name -> kvstore.v1.OperationResult
-	3,  // 15: kvstore.v1.OperationResult.put:type_name -> kvstore.v1.PutResponse
-	7,  // 16: kvstore.v1.OperationResult.delete:type_name -> kvstore.v1.DeleteResponse
-	28, // 17: kvstore.v1.OperationResult.get:type_name -> kvstore.v1.GetResult
-	29, // 18: kvstore.v1.OperationResult.add:type_name -> kvstore.v1.AddResult
-	11, // 19: kvstore.v1.OperationResult.patch:type_name -> kvstore.v1.PatchResponse
-	9,  // 20: kvstore.v1.OperationResult.touch:type_name -> kvstore.v1.TouchResponse
-	32, // 21: kvstore.v1.GetResult.item:type_name -> kvstore.v1.Item
-	0,  // 22: kvstore.v1.RangeRequest.consistency:type_name -> kvstore.v1.Consistency
-	18, // 23: kvstore.v1.RangeRequest.filter:type_name -> kvstore.v1.FieldTest
-	32, // 24: kvstore.v1.RangeResponse.items:type_name -> kvstore.v1.Item
-	0,  // 25: kvstore.v1.ScanRequest.consistency:type_name -> kvstore.v1.Consistency
-	18, // 26: kvstore.v1.ScanRequest.filter:type_name -> kvstore.v1.FieldTest
-	18, // 27: kvstore.v1.CountRequest.filter:type_name -> kvstore.v1.FieldTest
-	0,  // 28: kvstore.v1.CountRequest.consistency:type_name -> kvstore.v1.Consistency
-	18, // 29: kvstore.v1.WatchRequest.filter:type_name -> kvstore.v1.FieldTest
-	41, // 30: kvstore.v1.WatchResponse.events:type_name -> kvstore.v1.Event
-	1,  // 31: kvstore.v1.Event.kind:type_name -> kvstore.v1.EventKind
-	32, // 32: kvstore.v1.Event.item:type_name -> kvstore.v1.Item
-	18, // 33: kvstore.v1.PollRequest.filter:type_name -> kvstore.v1.FieldTest
-	41, // 34: kvstore.v1.PollResponse.events:type_name -> kvstore.v1.Event
-	54, // 35: kvstore.v1.ListLeasesResponse.leases:type_name -> kvstore.v1.Lease
-	4,  // 36: kvstore.v1.SessionRequest.get:type_name -> kvstore.v1.GetRequest
-	2,  // 37: kvstore.v1.SessionRequest.put:type_name -> kvstore.v1.PutRequest
-	6,  // 38: kvstore.v1.SessionRequest.delete:type_name -> kvstore.v1.DeleteRequest
-	12, // 39: kvstore.v1.SessionRequest.batch_put:type_name -> kvstore.v1.BatchPutRequest
-	14, // 40: kvstore.v1.SessionRequest.batch_get:type_name -> kvstore.v1.BatchGetRequest
-	33, // 41: kvstore.v1.SessionRequest.range:type_name -> kvstore.v1.RangeRequest
-	16, // 42: kvstore.v1.SessionRequest.txn:type_name -> kvstore.v1.TxnRequest
-	10, // 43: kvstore.v1.SessionRequest.patch:type_name -> kvstore.v1.PatchRequest
-	8,  // 44: kvstore.v1.SessionRequest.touch:type_name -> kvstore.v1.TouchRequest
-	37, // 45: kvstore.v1.SessionRequest.count:type_name -> kvstore.v1.CountRequest
-	44, // 46: kvstore.v1.SessionRequest.grant_lease:type_name -> kvstore.v1.GrantLeaseRequest
-	46, // 47: kvstore.v1.SessionRequest.renew_leases:type_name -> kvstore.v1.RenewLeasesRequest
-	48, // 48: kvstore.v1.SessionRequest.revoke_lease:type_name -> kvstore.v1.RevokeLeaseRequest
-	50, // 49: kvstore.v1.SessionRequest.get_lease:type_name -> kvstore.v1.GetLeaseRequest
-	52, // 50: kvstore.v1.SessionRequest.list_leases:type_name -> kvstore.v1.ListLeasesRequest
-	5,  // 51: kvstore.v1.SessionResponse.get:type_name -> kvstore.v1.GetResponse
-	3,  // 52: kvstore.v1.SessionResponse.put:type_name -> kvstore.v1.PutResponse
-	7,  // 53: kvstore.v1.SessionResponse.delete:type_name -> kvstore.v1.DeleteResponse
-	13, // 54: kvstore.v1.SessionResponse.batch_put:type_name -> kvstore.v1.BatchPutResponse
-	15, // 55: kvstore.v1.SessionResponse.batch_get:type_name -> kvstore.v1.BatchGetResponse
-	34, // 56: kvstore.v1.SessionResponse.range:type_name -> kvstore.v1.RangeResponse
-	67, // 57: kvstore.v1.SessionResponse.status:type_name -> google.rpc.Status
-	26, // 58: kvstore.v1.SessionResponse.txn:type_name -> kvstore.v1.TxnResponse
-	11, // 59: kvstore.v1.SessionResponse.patch:type_name -> kvstore.v1.PatchResponse
-	9,  // 60: kvstore.v1.SessionResponse.touch:type_name -> kvstore.v1.TouchResponse
-	38, // 61: kvstore.v1.SessionResponse.count:type_name -> kvstore.v1.CountResponse
-	45, // 62: kvstore.v1.SessionResponse.grant_lease:type_name -> kvstore.v1.GrantLeaseResponse
-	47, // 63: kvstore.v1.SessionResponse.renew_leases:type_name -> kvstore.v1.RenewLeasesResponse
-	49, // 64: kvstore.v1.SessionResponse.revoke_lease:type_name -> kvstore.v1.RevokeLeaseResponse
-	51, // 65: kvstore.v1.SessionResponse.get_lease:type_name -> kvstore.v1.GetLeaseResponse
-	53, // 66: kvstore.v1.SessionResponse.list_leases:type_name -> kvstore.v1.ListLeasesResponse
-	66, // 67: kvstore.v1.StatsResponse.operations:type_name -> kvstore.v1.StatsResponse.OperationsEntry
-	59, // 68: kvstore.v1.StatsResponse.shards:type_name -> kvstore.v1.ShardStats
-	63, // 69: kvstore.v1.GetRingResponse.nodes:type_name -> kvstore.v1.RingNode
-	64, // 70: kvstore.v1.GetRingResponse.placements:type_name -> kvstore.v1.RingShard
-	62, // 71: kvstore.v1.GetRingResponse.key_groups:type_name -> kvstore.v1.KeyGroups
-	2,  // 72: kvstore.v1.KvService.Put:input_type -> kvstore.v1.PutRequest
-	4,  // 73: kvstore.v1.KvService.Get:input_type -> kvstore.v1.GetRequest
-	6,  // 74: kvstore.v1.KvService.Delete:input_type -> kvstore.v1.DeleteRequest
-	8,  // 75: kvstore.v1.KvService.Touch:input_type -> kvstore.v1.TouchRequest
-	10, // 76: kvstore.v1.KvService.Patch:input_type -> kvstore.v1.PatchRequest
-	12, // 77: kvstore.v1.KvService.BatchPut:input_type -> kvstore.v1.BatchPutRequest
-	14, // 78: kvstore.v1.KvService.BatchGet:input_type -> kvstore.v1.BatchGetRequest
-	16, // 79: kvstore.v1.KvService.Txn:input_type -> kvstore.v1.TxnRequest
-	30, // 80: kvstore.v1.KvService.DeleteRange:input_type -> kvstore.v1.DeleteRangeRequest
-	33, // 81: kvstore.v1.KvService.Range:input_type -> kvstore.v1.RangeRequest
-	35, // 82: kvstore.v1.KvService.Scan:input_type -> kvstore.v1.ScanRequest
-	37, // 83: kvstore.v1.KvService.Count:input_type -> kvstore.v1.CountRequest
-	39, // 84: kvstore.v1.KvService.Watch:input_type -> kvstore.v1.WatchRequest
-	42, // 85: kvstore.v1.KvService.Poll:input_type -> kvstore.v1.PollRequest
-	44, // 86: kvstore.v1.KvService.GrantLease:input_type -> kvstore.v1.GrantLeaseRequest
-	46, // 87: kvstore.v1.KvService.RenewLeases:input_type -> kvstore.v1.RenewLeasesRequest
-	48, // 88: kvstore.v1.KvService.RevokeLease:input_type -> kvstore.v1.RevokeLeaseRequest
-	50, // 89: kvstore.v1.KvService.GetLease:input_type -> kvstore.v1.GetLeaseRequest
-	52, // 90: kvstore.v1.KvService.ListLeases:input_type -> kvstore.v1.ListLeasesRequest
-	55, // 91: kvstore.v1.KvService.Session:input_type -> kvstore.v1.SessionRequest
-	57, // 92: kvstore.v1.KvService.Stats:input_type -> kvstore.v1.StatsRequest
-	60, // 93: kvstore.v1.KvService.GetRing:input_type -> kvstore.v1.GetRingRequest
-	3,  // 94: kvstore.v1.KvService.Put:output_type -> kvstore.v1.PutResponse
-	5,  // 95: kvstore.v1.KvService.Get:output_type -> kvstore.v1.GetResponse
-	7,  // 96: kvstore.v1.KvService.Delete:output_type -> kvstore.v1.DeleteResponse
-	9,  // 97: kvstore.v1.KvService.Touch:output_type -> kvstore.v1.TouchResponse
-	11, // 98: kvstore.v1.KvService.Patch:output_type -> kvstore.v1.PatchResponse
-	13, // 99: kvstore.v1.KvService.BatchPut:output_type -> kvstore.v1.BatchPutResponse
-	15, // 100: kvstore.v1.KvService.BatchGet:output_type -> kvstore.v1.BatchGetResponse
-	26, // 101: kvstore.v1.KvService.Txn:output_type -> kvstore.v1.TxnResponse
-	31, // 102: kvstore.v1.KvService.DeleteRange:output_type -> kvstore.v1.DeleteRangeResponse
-	34, // 103: kvstore.v1.KvService.Range:output_type -> kvstore.v1.RangeResponse
-	36, // 104: kvstore.v1.KvService.Scan:output_type -> kvstore.v1.ScanResponse
-	38, // 105: kvstore.v1.KvService.Count:output_type -> kvstore.v1.CountResponse
-	40, // 106: kvstore.v1.KvService.Watch:output_type -> kvstore.v1.WatchResponse
-	43, // 107: kvstore.v1.KvService.Poll:output_type -> kvstore.v1.PollResponse
-	45, // 108: kvstore.v1.KvService.GrantLease:output_type -> kvstore.v1.GrantLeaseResponse
-	47, // 109: kvstore.v1.KvService.RenewLeases:output_type -> kvstore.v1.RenewLeasesResponse
-	49, // 110: kvstore.v1.KvService.RevokeLease:output_type -> kvstore.v1.RevokeLeaseResponse
-	51, // 111: kvstore.v1.KvService.GetLease:output_type -> kvstore.v1.GetLeaseResponse
-	53, // 112: kvstore.v1.KvService.ListLeases:output_type -> kvstore.v1.ListLeasesResponse
-	56, // 113: kvstore.v1.KvService.Session:output_type -> kvstore.v1.SessionResponse
-	58, // 114: kvstore.v1.KvService.Stats:output_type -> kvstore.v1.StatsResponse
-	61, // 115: kvstore.v1.KvService.GetRing:output_type -> kvstore.v1.GetRingResponse
-	94, // [94:116] is the sub-list for method output_type
-	72, // [72:94] is the sub-list for method input_type
-	72, // [72:72] is the sub-list for extension type_name
-	72, // [72:72] is the sub-list for extension extendee
-	0,  // [0:72] is the sub-list for field type_name
+	0,   // 0: kvstore.v1.GetRequest.consistency:type_name -> kvstore.v1.Consistency
+	76,  // 1: kvstore.v1.BatchPutRequest.entries:type_name -> kvstore.v1.BatchPutRequest.EntriesEntry
+	0,   // 2: kvstore.v1.BatchGetRequest.consistency:type_name -> kvstore.v1.Consistency
+	32,  // 3: kvstore.v1.BatchGetResponse.items:type_name -> kvstore.v1.Item
+	17,  // 4: kvstore.v1.TxnRequest.conditions:type_name -> kvstore.v1.Condition
+	19,  // 5: kvstore.v1.TxnRequest.operations:type_name -> kvstore.v1.Operation
+	19,  // 6: kvstore.v1.TxnRequest.otherwise:type_name -> kvstore.v1.Operation
+	18,  // 7: kvstore.v1.Condition.field:type_name -> kvstore.v1.FieldTest
+	20,  // 8: kvstore.v1.Operation.put:type_name -> kvstore.v1.PutOperation
+	21,  // 9: kvstore.v1.Operation.delete:type_name -> kvstore.v1.DeleteOperation
+	22,  // 10: kvstore.v1.Operation.get:type_name -> kvstore.v1.GetOperation
+	23,  // 11: kvstore.v1.Operation.add:type_name -> kvstore.v1.AddOperation
+	24,  // 12: kvstore.v1.Operation.patch:type_name -> kvstore.v1.PatchOperation
+	25,  // 13: kvstore.v1.Operation.touch:type_name -> kvstore.v1.TouchOperation
+	27,  // 14: kvstore.v1.TxnResponse.results:type_name -> kvstore.v1.OperationResult
+	3,   // 15: kvstore.v1.OperationResult.put:type_name -> kvstore.v1.PutResponse
+	7,   // 16: kvstore.v1.OperationResult.delete:type_name -> kvstore.v1.DeleteResponse
+	28,  // 17: kvstore.v1.OperationResult.get:type_name -> kvstore.v1.GetResult
+	29,  // 18: kvstore.v1.OperationResult.add:type_name -> kvstore.v1.AddResult
+	11,  // 19: kvstore.v1.OperationResult.patch:type_name -> kvstore.v1.PatchResponse
+	9,   // 20: kvstore.v1.OperationResult.touch:type_name -> kvstore.v1.TouchResponse
+	32,  // 21: kvstore.v1.GetResult.item:type_name -> kvstore.v1.Item
+	0,   // 22: kvstore.v1.RangeRequest.consistency:type_name -> kvstore.v1.Consistency
+	18,  // 23: kvstore.v1.RangeRequest.filter:type_name -> kvstore.v1.FieldTest
+	32,  // 24: kvstore.v1.RangeResponse.items:type_name -> kvstore.v1.Item
+	0,   // 25: kvstore.v1.ScanRequest.consistency:type_name -> kvstore.v1.Consistency
+	18,  // 26: kvstore.v1.ScanRequest.filter:type_name -> kvstore.v1.FieldTest
+	18,  // 27: kvstore.v1.CountRequest.filter:type_name -> kvstore.v1.FieldTest
+	0,   // 28: kvstore.v1.CountRequest.consistency:type_name -> kvstore.v1.Consistency
+	18,  // 29: kvstore.v1.WatchRequest.filter:type_name -> kvstore.v1.FieldTest
+	41,  // 30: kvstore.v1.WatchResponse.events:type_name -> kvstore.v1.Event
+	1,   // 31: kvstore.v1.Event.kind:type_name -> kvstore.v1.EventKind
+	32,  // 32: kvstore.v1.Event.item:type_name -> kvstore.v1.Item
+	18,  // 33: kvstore.v1.PollRequest.filter:type_name -> kvstore.v1.FieldTest
+	41,  // 34: kvstore.v1.PollResponse.events:type_name -> kvstore.v1.Event
+	54,  // 35: kvstore.v1.ListLeasesResponse.leases:type_name -> kvstore.v1.Lease
+	4,   // 36: kvstore.v1.SessionRequest.get:type_name -> kvstore.v1.GetRequest
+	2,   // 37: kvstore.v1.SessionRequest.put:type_name -> kvstore.v1.PutRequest
+	6,   // 38: kvstore.v1.SessionRequest.delete:type_name -> kvstore.v1.DeleteRequest
+	12,  // 39: kvstore.v1.SessionRequest.batch_put:type_name -> kvstore.v1.BatchPutRequest
+	14,  // 40: kvstore.v1.SessionRequest.batch_get:type_name -> kvstore.v1.BatchGetRequest
+	33,  // 41: kvstore.v1.SessionRequest.range:type_name -> kvstore.v1.RangeRequest
+	16,  // 42: kvstore.v1.SessionRequest.txn:type_name -> kvstore.v1.TxnRequest
+	10,  // 43: kvstore.v1.SessionRequest.patch:type_name -> kvstore.v1.PatchRequest
+	8,   // 44: kvstore.v1.SessionRequest.touch:type_name -> kvstore.v1.TouchRequest
+	37,  // 45: kvstore.v1.SessionRequest.count:type_name -> kvstore.v1.CountRequest
+	44,  // 46: kvstore.v1.SessionRequest.grant_lease:type_name -> kvstore.v1.GrantLeaseRequest
+	46,  // 47: kvstore.v1.SessionRequest.renew_leases:type_name -> kvstore.v1.RenewLeasesRequest
+	48,  // 48: kvstore.v1.SessionRequest.revoke_lease:type_name -> kvstore.v1.RevokeLeaseRequest
+	50,  // 49: kvstore.v1.SessionRequest.get_lease:type_name -> kvstore.v1.GetLeaseRequest
+	52,  // 50: kvstore.v1.SessionRequest.list_leases:type_name -> kvstore.v1.ListLeasesRequest
+	5,   // 51: kvstore.v1.SessionResponse.get:type_name -> kvstore.v1.GetResponse
+	3,   // 52: kvstore.v1.SessionResponse.put:type_name -> kvstore.v1.PutResponse
+	7,   // 53: kvstore.v1.SessionResponse.delete:type_name -> kvstore.v1.DeleteResponse
+	13,  // 54: kvstore.v1.SessionResponse.batch_put:type_name -> kvstore.v1.BatchPutResponse
+	15,  // 55: kvstore.v1.SessionResponse.batch_get:type_name -> kvstore.v1.BatchGetResponse
+	34,  // 56: kvstore.v1.SessionResponse.range:type_name -> kvstore.v1.RangeResponse
+	78,  // 57: kvstore.v1.SessionResponse.status:type_name -> google.rpc.Status
+	26,  // 58: kvstore.v1.SessionResponse.txn:type_name -> kvstore.v1.TxnResponse
+	11,  // 59: kvstore.v1.SessionResponse.patch:type_name -> kvstore.v1.PatchResponse
+	9,   // 60: kvstore.v1.SessionResponse.touch:type_name -> kvstore.v1.TouchResponse
+	38,  // 61: kvstore.v1.SessionResponse.count:type_name -> kvstore.v1.CountResponse
+	45,  // 62: kvstore.v1.SessionResponse.grant_lease:type_name -> kvstore.v1.GrantLeaseResponse
+	47,  // 63: kvstore.v1.SessionResponse.renew_leases:type_name -> kvstore.v1.RenewLeasesResponse
+	49,  // 64: kvstore.v1.SessionResponse.revoke_lease:type_name -> kvstore.v1.RevokeLeaseResponse
+	51,  // 65: kvstore.v1.SessionResponse.get_lease:type_name -> kvstore.v1.GetLeaseResponse
+	53,  // 66: kvstore.v1.SessionResponse.list_leases:type_name -> kvstore.v1.ListLeasesResponse
+	77,  // 67: kvstore.v1.StatsResponse.operations:type_name -> kvstore.v1.StatsResponse.OperationsEntry
+	59,  // 68: kvstore.v1.StatsResponse.shards:type_name -> kvstore.v1.ShardStats
+	63,  // 69: kvstore.v1.GetRingResponse.nodes:type_name -> kvstore.v1.RingNode
+	64,  // 70: kvstore.v1.GetRingResponse.placements:type_name -> kvstore.v1.RingShard
+	62,  // 71: kvstore.v1.GetRingResponse.key_groups:type_name -> kvstore.v1.KeyGroups
+	18,  // 72: kvstore.v1.QueryRequest.filter:type_name -> kvstore.v1.FieldTest
+	65,  // 73: kvstore.v1.QueryRequest.membership:type_name -> kvstore.v1.MembershipTest
+	0,   // 74: kvstore.v1.QueryRequest.consistency:type_name -> kvstore.v1.Consistency
+	32,  // 75: kvstore.v1.QueryResponse.items:type_name -> kvstore.v1.Item
+	68,  // 76: kvstore.v1.QueryResponse.plan:type_name -> kvstore.v1.QueryPlan
+	71,  // 77: kvstore.v1.CreateIndexResponse.index:type_name -> kvstore.v1.Index
+	71,  // 78: kvstore.v1.ListIndexesResponse.indexes:type_name -> kvstore.v1.Index
+	2,   // 79: kvstore.v1.KvService.Put:input_type -> kvstore.v1.PutRequest
+	4,   // 80: kvstore.v1.KvService.Get:input_type -> kvstore.v1.GetRequest
+	6,   // 81: kvstore.v1.KvService.Delete:input_type -> kvstore.v1.DeleteRequest
+	8,   // 82: kvstore.v1.KvService.Touch:input_type -> kvstore.v1.TouchRequest
+	10,  // 83: kvstore.v1.KvService.Patch:input_type -> kvstore.v1.PatchRequest
+	12,  // 84: kvstore.v1.KvService.BatchPut:input_type -> kvstore.v1.BatchPutRequest
+	14,  // 85: kvstore.v1.KvService.BatchGet:input_type -> kvstore.v1.BatchGetRequest
+	16,  // 86: kvstore.v1.KvService.Txn:input_type -> kvstore.v1.TxnRequest
+	30,  // 87: kvstore.v1.KvService.DeleteRange:input_type -> kvstore.v1.DeleteRangeRequest
+	33,  // 88: kvstore.v1.KvService.Range:input_type -> kvstore.v1.RangeRequest
+	35,  // 89: kvstore.v1.KvService.Scan:input_type -> kvstore.v1.ScanRequest
+	37,  // 90: kvstore.v1.KvService.Count:input_type -> kvstore.v1.CountRequest
+	39,  // 91: kvstore.v1.KvService.Watch:input_type -> kvstore.v1.WatchRequest
+	42,  // 92: kvstore.v1.KvService.Poll:input_type -> kvstore.v1.PollRequest
+	44,  // 93: kvstore.v1.KvService.GrantLease:input_type -> kvstore.v1.GrantLeaseRequest
+	46,  // 94: kvstore.v1.KvService.RenewLeases:input_type -> kvstore.v1.RenewLeasesRequest
+	48,  // 95: kvstore.v1.KvService.RevokeLease:input_type -> kvstore.v1.RevokeLeaseRequest
+	50,  // 96: kvstore.v1.KvService.GetLease:input_type -> kvstore.v1.GetLeaseRequest
+	52,  // 97: kvstore.v1.KvService.ListLeases:input_type -> kvstore.v1.ListLeasesRequest
+	55,  // 98: kvstore.v1.KvService.Session:input_type -> kvstore.v1.SessionRequest
+	57,  // 99: kvstore.v1.KvService.Stats:input_type -> kvstore.v1.StatsRequest
+	60,  // 100: kvstore.v1.KvService.GetRing:input_type -> kvstore.v1.GetRingRequest
+	66,  // 101: kvstore.v1.QueryService.Query:input_type -> kvstore.v1.QueryRequest
+	69,  // 102: kvstore.v1.QueryService.CreateIndex:input_type -> kvstore.v1.CreateIndexRequest
+	72,  // 103: kvstore.v1.QueryService.ListIndexes:input_type -> kvstore.v1.ListIndexesRequest
+	74,  // 104: kvstore.v1.QueryService.DropIndex:input_type -> kvstore.v1.DropIndexRequest
+	3,   // 105: kvstore.v1.KvService.Put:output_type -> kvstore.v1.PutResponse
+	5,   // 106: kvstore.v1.KvService.Get:output_type -> kvstore.v1.GetResponse
+	7,   // 107: kvstore.v1.KvService.Delete:output_type -> kvstore.v1.DeleteResponse
+	9,   // 108: kvstore.v1.KvService.Touch:output_type -> kvstore.v1.TouchResponse
+	11,  // 109: kvstore.v1.KvService.Patch:output_type -> kvstore.v1.PatchResponse
+	13,  // 110: kvstore.v1.KvService.BatchPut:output_type -> kvstore.v1.BatchPutResponse
+	15,  // 111: kvstore.v1.KvService.BatchGet:output_type -> kvstore.v1.BatchGetResponse
+	26,  // 112: kvstore.v1.KvService.Txn:output_type -> kvstore.v1.TxnResponse
+	31,  // 113: kvstore.v1.KvService.DeleteRange:output_type -> kvstore.v1.DeleteRangeResponse
+	34,  // 114: kvstore.v1.KvService.Range:output_type -> kvstore.v1.RangeResponse
+	36,  // 115: kvstore.v1.KvService.Scan:output_type -> kvstore.v1.ScanResponse
+	38,  // 116: kvstore.v1.KvService.Count:output_type -> kvstore.v1.CountResponse
+	40,  // 117: kvstore.v1.KvService.Watch:output_type -> kvstore.v1.WatchResponse
+	43,  // 118: kvstore.v1.KvService.Poll:output_type -> kvstore.v1.PollResponse
+	45,  // 119: kvstore.v1.KvService.GrantLease:output_type -> kvstore.v1.GrantLeaseResponse
+	47,  // 120: kvstore.v1.KvService.RenewLeases:output_type -> kvstore.v1.RenewLeasesResponse
+	49,  // 121: kvstore.v1.KvService.RevokeLease:output_type -> kvstore.v1.RevokeLeaseResponse
+	51,  // 122: kvstore.v1.KvService.GetLease:output_type -> kvstore.v1.GetLeaseResponse
+	53,  // 123: kvstore.v1.KvService.ListLeases:output_type -> kvstore.v1.ListLeasesResponse
+	56,  // 124: kvstore.v1.KvService.Session:output_type -> kvstore.v1.SessionResponse
+	58,  // 125: kvstore.v1.KvService.Stats:output_type -> kvstore.v1.StatsResponse
+	61,  // 126: kvstore.v1.KvService.GetRing:output_type -> kvstore.v1.GetRingResponse
+	67,  // 127: kvstore.v1.QueryService.Query:output_type -> kvstore.v1.QueryResponse
+	70,  // 128: kvstore.v1.QueryService.CreateIndex:output_type -> kvstore.v1.CreateIndexResponse
+	73,  // 129: kvstore.v1.QueryService.ListIndexes:output_type -> kvstore.v1.ListIndexesResponse
+	75,  // 130: kvstore.v1.QueryService.DropIndex:output_type -> kvstore.v1.DropIndexResponse
+	105, // [105:131] is the sub-list for method output_type
+	79,  // [79:105] is the sub-list for method input_type
+	79,  // [79:79] is the sub-list for extension type_name
+	79,  // [79:79] is the sub-list for extension extendee
+	0,   // [0:79] is the sub-list for field type_name
 }
 
 func init() { file_kvstore_v1_kv_proto_init() }
@@ -6432,15 +7401,20 @@ func file_kvstore_v1_kv_proto_init() {
 		(*SessionResponse_ListLeases)(nil),
 	}
 	file_kvstore_v1_kv_proto_msgTypes[62].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[63].OneofWrappers = []any{
+		(*MembershipTest_Contains)(nil),
+		(*MembershipTest_OneOf)(nil),
+	}
+	file_kvstore_v1_kv_proto_msgTypes[64].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvstore_v1_kv_proto_rawDesc), len(file_kvstore_v1_kv_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   65,
+			NumMessages:   76,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   2,
 		},
 		GoTypes:           file_kvstore_v1_kv_proto_goTypes,
 		DependencyIndexes: file_kvstore_v1_kv_proto_depIdxs,

@@ -2444,3 +2444,394 @@ class RingShard(google.protobuf.message.Message):
     def WhichOneof(self, oneof_group: typing.Literal["_leader", b"_leader"]) -> typing.Literal["leader"] | None: ...
 
 global___RingShard = RingShard
+
+@typing.final
+class MembershipTest(google.protobuf.message.Message):
+    """A test for membership in an array. Values compare as in FieldTest. A missing part and a raw value
+    fail both tests.
+    """
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    POINTER_FIELD_NUMBER: builtins.int
+    CONTAINS_FIELD_NUMBER: builtins.int
+    ONE_OF_FIELD_NUMBER: builtins.int
+    pointer: builtins.str
+    """The part, as a JSON Pointer such as `/tags`. Empty for the whole document."""
+    contains: builtins.str
+    """The part is an array with an element that equals this JSON text."""
+    one_of: builtins.str
+    """The part equals an element of this JSON array, such as `["open","paid"]`."""
+    def __init__(
+        self,
+        *,
+        pointer: builtins.str = ...,
+        contains: builtins.str = ...,
+        one_of: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["contains", b"contains", "one_of", b"one_of", "test", b"test"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["contains", b"contains", "one_of", b"one_of", "pointer", b"pointer", "test", b"test"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["test", b"test"]) -> typing.Literal["contains", "one_of"] | None: ...
+
+global___MembershipTest = MembershipTest
+
+@typing.final
+class QueryRequest(google.protobuf.message.Message):
+    """Reads or counts one page of a query."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    START_KEY_FIELD_NUMBER: builtins.int
+    END_KEY_FIELD_NUMBER: builtins.int
+    PREFIX_FIELD_NUMBER: builtins.int
+    FILTER_FIELD_NUMBER: builtins.int
+    MEMBERSHIP_FIELD_NUMBER: builtins.int
+    ORDER_BY_FIELD_NUMBER: builtins.int
+    REVERSE_FIELD_NUMBER: builtins.int
+    LIMIT_FIELD_NUMBER: builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    CONSISTENCY_FIELD_NUMBER: builtins.int
+    KEYS_ONLY_FIELD_NUMBER: builtins.int
+    FIELDS_FIELD_NUMBER: builtins.int
+    COUNT_ONLY_FIELD_NUMBER: builtins.int
+    EXPLAIN_FIELD_NUMBER: builtins.int
+    start_key: builtins.str
+    """The start of the key range, inclusive. If empty, the range has no lower bound."""
+    end_key: builtins.str
+    """The end of the key range, exclusive. If empty, the range has no upper bound."""
+    prefix: builtins.str
+    """Restricts the range to keys with this prefix."""
+    order_by: builtins.str
+    """Orders the documents by the part at this JSON Pointer, and then by key. Types sort as missing,
+    null, false, true, numbers, strings, arrays and objects. All arrays are ties, as are all objects,
+    and strings that agree in their first 255 bytes.
+
+    Needs an index that covers the key range, whose last field is this one, and whose other fields
+    all have an `equal` test. Otherwise the call returns FAILED_PRECONDITION. Its metadata `command`
+    is the command that creates such an index, or `index` names the index that is still building.
+    The user must be able to read all keys with the index's prefix, or all keys of its partition.
+    """
+    reverse: builtins.bool
+    """Return the documents in descending order. Defaults to false."""
+    limit: builtins.int
+    """The maximum number of items in the page, as in RangeRequest."""
+    page_token: builtins.str
+    """The `next_page_token` of the previous page; the other fields must stay the same. A document whose
+    `order_by` field changes between pages may be repeated or missed, unless `consistency` is
+    CONSISTENCY_SNAPSHOT.
+    """
+    consistency: global___Consistency.ValueType
+    """The consistency level. Defaults to linearizable."""
+    keys_only: builtins.bool
+    """Omit the values. Defaults to false."""
+    count_only: builtins.bool
+    """Return `count` instead of items. Add up the counts until `next_page_token` is empty. Cannot be
+    combined with `limit`, `keys_only` or `fields`.
+    """
+    explain: builtins.bool
+    """Also return how the page was read."""
+    @property
+    def filter(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FieldTest]:
+        """Selects only the documents that pass all of these tests. Comparisons of the `order_by` field
+        bound the part of the index that is read.
+        """
+
+    @property
+    def membership(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___MembershipTest]:
+        """Selects only the documents that also pass all of these tests, which use no index."""
+
+    @property
+    def fields(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Replaces each value with these parts of it, as in RangeRequest."""
+
+    def __init__(
+        self,
+        *,
+        start_key: builtins.str = ...,
+        end_key: builtins.str = ...,
+        prefix: builtins.str = ...,
+        filter: collections.abc.Iterable[global___FieldTest] | None = ...,
+        membership: collections.abc.Iterable[global___MembershipTest] | None = ...,
+        order_by: builtins.str | None = ...,
+        reverse: builtins.bool = ...,
+        limit: builtins.int | None = ...,
+        page_token: builtins.str = ...,
+        consistency: global___Consistency.ValueType = ...,
+        keys_only: builtins.bool = ...,
+        fields: collections.abc.Iterable[builtins.str] | None = ...,
+        count_only: builtins.bool = ...,
+        explain: builtins.bool = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_limit", b"_limit", "_order_by", b"_order_by", "limit", b"limit", "order_by", b"order_by"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_limit", b"_limit", "_order_by", b"_order_by", "consistency", b"consistency", "count_only", b"count_only", "end_key", b"end_key", "explain", b"explain", "fields", b"fields", "filter", b"filter", "keys_only", b"keys_only", "limit", b"limit", "membership", b"membership", "order_by", b"order_by", "page_token", b"page_token", "prefix", b"prefix", "reverse", b"reverse", "start_key", b"start_key"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_limit", b"_limit"]) -> typing.Literal["limit"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_order_by", b"_order_by"]) -> typing.Literal["order_by"] | None: ...
+
+global___QueryRequest = QueryRequest
+
+@typing.final
+class QueryResponse(google.protobuf.message.Message):
+    """One page of a query."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ITEMS_FIELD_NUMBER: builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    COUNT_FIELD_NUMBER: builtins.int
+    PLAN_FIELD_NUMBER: builtins.int
+    next_page_token: builtins.str
+    """An opaque token for the next page, valid only for the same query. Empty on the last page. A page
+    may be empty and still have a token.
+    """
+    count: builtins.int
+    """The number of matching documents in this page. In REST: a JSON string."""
+    @property
+    def items(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Item]:
+        """The matching documents, in the requested order."""
+
+    @property
+    def plan(self) -> global___QueryPlan:
+        """How the page was read. Set if the request had `explain`."""
+
+    def __init__(
+        self,
+        *,
+        items: collections.abc.Iterable[global___Item] | None = ...,
+        next_page_token: builtins.str = ...,
+        count: builtins.int = ...,
+        plan: global___QueryPlan | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["plan", b"plan"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["count", b"count", "items", b"items", "next_page_token", b"next_page_token", "plan", b"plan"]) -> None: ...
+
+global___QueryResponse = QueryResponse
+
+@typing.final
+class QueryPlan(google.protobuf.message.Message):
+    """How one page of a query was read. Each shard chooses an index independently, so during a build
+    some shards may use it while others scan.
+    """
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    INDEXES_FIELD_NUMBER: builtins.int
+    SHARDS_READ_FIELD_NUMBER: builtins.int
+    SHARDS_SCANNED_FIELD_NUMBER: builtins.int
+    SCAN_REASON_FIELD_NUMBER: builtins.int
+    ROWS_EXAMINED_FIELD_NUMBER: builtins.int
+    shards_read: builtins.int
+    """The number of shards that were read."""
+    shards_scanned: builtins.int
+    """The number of those shards that scanned the key range instead of using an index."""
+    scan_reason: builtins.str
+    """Why a shard used no index. Empty if `shards_scanned` is 0."""
+    rows_examined: builtins.int
+    """The number of documents that were read to produce the page. In REST: a JSON string."""
+    @property
+    def indexes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The names of the indexes that were used."""
+
+    def __init__(
+        self,
+        *,
+        indexes: collections.abc.Iterable[builtins.str] | None = ...,
+        shards_read: builtins.int = ...,
+        shards_scanned: builtins.int = ...,
+        scan_reason: builtins.str = ...,
+        rows_examined: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["indexes", b"indexes", "rows_examined", b"rows_examined", "scan_reason", b"scan_reason", "shards_read", b"shards_read", "shards_scanned", b"shards_scanned"]) -> None: ...
+
+global___QueryPlan = QueryPlan
+
+@typing.final
+class CreateIndexRequest(google.protobuf.message.Message):
+    """Defines a secondary index. A cluster can have 64 indexes, of which at most 8 may cover one key."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    PREFIX_FIELD_NUMBER: builtins.int
+    FIELDS_FIELD_NUMBER: builtins.int
+    SEGMENTS_FIELD_NUMBER: builtins.int
+    DELIMITER_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    """The name: 1 to 64 ASCII letters, digits, `-` or `_`, not starting with `-`."""
+    prefix: builtins.str
+    """The index covers the keys with this prefix, or all keys if it is empty."""
+    segments: builtins.int
+    """If not 0, partitions the index by this many leading segments of the key. With 2, the keys of
+    `tenants/acme/` form one partition. The index then serves only ranges within one partition, and
+    omits keys that have fewer delimiters.
+    """
+    delimiter: builtins.str
+    """The ASCII punctuation character that ends a segment. Defaults to `/`. Needs `segments`."""
+    @property
+    def fields(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """One to four distinct JSON Pointers, such as `/status`, of at most 256 bytes each."""
+
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        prefix: builtins.str = ...,
+        fields: collections.abc.Iterable[builtins.str] | None = ...,
+        segments: builtins.int = ...,
+        delimiter: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["delimiter", b"delimiter", "fields", b"fields", "name", b"name", "prefix", b"prefix", "segments", b"segments"]) -> None: ...
+
+global___CreateIndexRequest = CreateIndexRequest
+
+@typing.final
+class CreateIndexResponse(google.protobuf.message.Message):
+    """The outcome of a CreateIndex."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    INDEX_FIELD_NUMBER: builtins.int
+    CREATED_FIELD_NUMBER: builtins.int
+    created: builtins.bool
+    """False if the index already existed."""
+    @property
+    def index(self) -> global___Index:
+        """The index, with the progress of its build."""
+
+    def __init__(
+        self,
+        *,
+        index: global___Index | None = ...,
+        created: builtins.bool = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["index", b"index"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["created", b"created", "index", b"index"]) -> None: ...
+
+global___CreateIndexResponse = CreateIndexResponse
+
+@typing.final
+class Index(google.protobuf.message.Message):
+    """A secondary index and the progress of its build."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    PREFIX_FIELD_NUMBER: builtins.int
+    FIELDS_FIELD_NUMBER: builtins.int
+    SEGMENTS_FIELD_NUMBER: builtins.int
+    DELIMITER_FIELD_NUMBER: builtins.int
+    READY_FIELD_NUMBER: builtins.int
+    SHARDS_FIELD_NUMBER: builtins.int
+    SHARDS_READY_FIELD_NUMBER: builtins.int
+    SHARDS_UNAVAILABLE_FIELD_NUMBER: builtins.int
+    DOCUMENTS_BACKFILLED_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    """The name."""
+    prefix: builtins.str
+    """The prefix of the keys that the index covers."""
+    segments: builtins.int
+    """The number of leading key segments that name a partition, or 0 if the index has no partitions."""
+    delimiter: builtins.str
+    """The character that ends a segment. Empty if `segments` is 0."""
+    ready: builtins.bool
+    """True if every shard has reported that its build is complete."""
+    shards: builtins.int
+    """The number of shards."""
+    shards_ready: builtins.int
+    """The number of shards whose build is complete."""
+    shards_unavailable: builtins.int
+    """The number of shards that did not respond, and whose progress is therefore unknown."""
+    documents_backfilled: builtins.int
+    """The number of existing documents that the build has indexed. Later writes do not change it. In
+    REST: a JSON string.
+    """
+    @property
+    def fields(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The indexed fields, as JSON Pointers."""
+
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        prefix: builtins.str = ...,
+        fields: collections.abc.Iterable[builtins.str] | None = ...,
+        segments: builtins.int = ...,
+        delimiter: builtins.str = ...,
+        ready: builtins.bool = ...,
+        shards: builtins.int = ...,
+        shards_ready: builtins.int = ...,
+        shards_unavailable: builtins.int = ...,
+        documents_backfilled: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["delimiter", b"delimiter", "documents_backfilled", b"documents_backfilled", "fields", b"fields", "name", b"name", "prefix", b"prefix", "ready", b"ready", "segments", b"segments", "shards", b"shards", "shards_ready", b"shards_ready", "shards_unavailable", b"shards_unavailable"]) -> None: ...
+
+global___Index = Index
+
+@typing.final
+class ListIndexesRequest(google.protobuf.message.Message):
+    """Lists the indexes."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___ListIndexesRequest = ListIndexesRequest
+
+@typing.final
+class ListIndexesResponse(google.protobuf.message.Message):
+    """The indexes."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    INDEXES_FIELD_NUMBER: builtins.int
+    @property
+    def indexes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Index]:
+        """The indexes, in name order."""
+
+    def __init__(
+        self,
+        *,
+        indexes: collections.abc.Iterable[global___Index] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["indexes", b"indexes"]) -> None: ...
+
+global___ListIndexesResponse = ListIndexesResponse
+
+@typing.final
+class DropIndexRequest(google.protobuf.message.Message):
+    """Drops an index."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    """The name."""
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["name", b"name"]) -> None: ...
+
+global___DropIndexRequest = DropIndexRequest
+
+@typing.final
+class DropIndexResponse(google.protobuf.message.Message):
+    """The outcome of a DropIndex."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    DROPPED_FIELD_NUMBER: builtins.int
+    dropped: builtins.bool
+    """False if there was no such index."""
+    def __init__(
+        self,
+        *,
+        dropped: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["dropped", b"dropped"]) -> None: ...
+
+global___DropIndexResponse = DropIndexResponse

@@ -877,3 +877,189 @@ class KvService(object):
             kvstore_dot_v1_dot_kv__pb2.GetRingResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+
+class QueryServiceStub(object):
+    """Queries documents by their fields, and manages secondary indexes. Needs cluster version 4. A node
+    of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
+
+    Each shard updates its part of an index atomically with the documents, so a query has the same
+    consistency as a Range. Range, Scan and Count also use an index if their `filter` has an `equal`
+    test for each of its fields.
+    """
+
+    def __init__(self, channel):
+        """Constructor.
+
+        Args:
+            channel: A grpc.Channel.
+        """
+        self.Query = channel.unary_unary(
+                '/kvstore.v1.QueryService/Query',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.QueryRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.QueryResponse.FromString,
+                )
+        self.CreateIndex = channel.unary_unary(
+                '/kvstore.v1.QueryService/CreateIndex',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.CreateIndexRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.CreateIndexResponse.FromString,
+                )
+        self.ListIndexes = channel.unary_unary(
+                '/kvstore.v1.QueryService/ListIndexes',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.ListIndexesRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.ListIndexesResponse.FromString,
+                )
+        self.DropIndex = channel.unary_unary(
+                '/kvstore.v1.QueryService/DropIndex',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.DropIndexRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.DropIndexResponse.FromString,
+                )
+
+
+class QueryServiceServicer(object):
+    """Queries documents by their fields, and manages secondary indexes. Needs cluster version 4. A node
+    of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
+
+    Each shard updates its part of an index atomically with the documents, so a query has the same
+    consistency as a Range. Range, Scan and Count also use an index if their `filter` has an `equal`
+    test for each of its fields.
+    """
+
+    def Query(self, request, context):
+        """Reads or counts one page of the documents in a key range that pass a filter, in key order or
+        ordered by a field.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CreateIndex(self, request, context):
+        """Creates an index, and returns without waiting for its build. Reads and writes continue during
+        the build, and ListIndexes reports its progress. Needs the admin permission. Repeating a call is
+        not an error, but a different definition with the same name returns FAILED_PRECONDITION.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListIndexes(self, request, context):
+        """Lists the indexes that the user can query, in name order. Administrators see all indexes.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DropIndex(self, request, context):
+        """Drops an index, or cancels its build. Needs the admin permission. A missing index is not an
+        error: `dropped` is false.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+
+def add_QueryServiceServicer_to_server(servicer, server):
+    rpc_method_handlers = {
+            'Query': grpc.unary_unary_rpc_method_handler(
+                    servicer.Query,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.QueryRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.QueryResponse.SerializeToString,
+            ),
+            'CreateIndex': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateIndex,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.CreateIndexRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.CreateIndexResponse.SerializeToString,
+            ),
+            'ListIndexes': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListIndexes,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.ListIndexesRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.ListIndexesResponse.SerializeToString,
+            ),
+            'DropIndex': grpc.unary_unary_rpc_method_handler(
+                    servicer.DropIndex,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.DropIndexRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.DropIndexResponse.SerializeToString,
+            ),
+    }
+    generic_handler = grpc.method_handlers_generic_handler(
+            'kvstore.v1.QueryService', rpc_method_handlers)
+    server.add_generic_rpc_handlers((generic_handler,))
+
+
+ # This class is part of an EXPERIMENTAL API.
+class QueryService(object):
+    """Queries documents by their fields, and manages secondary indexes. Needs cluster version 4. A node
+    of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
+
+    Each shard updates its part of an index atomically with the documents, so a query has the same
+    consistency as a Range. Range, Scan and Count also use an index if their `filter` has an `equal`
+    test for each of its fields.
+    """
+
+    @staticmethod
+    def Query(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.QueryService/Query',
+            kvstore_dot_v1_dot_kv__pb2.QueryRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.QueryResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def CreateIndex(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.QueryService/CreateIndex',
+            kvstore_dot_v1_dot_kv__pb2.CreateIndexRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.CreateIndexResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListIndexes(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.QueryService/ListIndexes',
+            kvstore_dot_v1_dot_kv__pb2.ListIndexesRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.ListIndexesResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def DropIndex(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.QueryService/DropIndex',
+            kvstore_dot_v1_dot_kv__pb2.DropIndexRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.DropIndexResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

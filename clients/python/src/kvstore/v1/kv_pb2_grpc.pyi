@@ -738,3 +738,134 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
         """
 
 def add_KvServiceServicer_to_server(servicer: KvServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+
+class QueryServiceStub:
+    """Queries documents by their fields, and manages secondary indexes. Needs cluster version 4. A node
+    of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
+
+    Each shard updates its part of an index atomically with the documents, so a query has the same
+    consistency as a Range. Range, Scan and Count also use an index if their `filter` has an `equal`
+    test for each of its fields.
+    """
+
+    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
+    Query: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.QueryRequest,
+        kvstore.v1.kv_pb2.QueryResponse,
+    ]
+    """Reads or counts one page of the documents in a key range that pass a filter, in key order or
+    ordered by a field.
+    """
+
+    CreateIndex: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.CreateIndexRequest,
+        kvstore.v1.kv_pb2.CreateIndexResponse,
+    ]
+    """Creates an index, and returns without waiting for its build. Reads and writes continue during
+    the build, and ListIndexes reports its progress. Needs the admin permission. Repeating a call is
+    not an error, but a different definition with the same name returns FAILED_PRECONDITION.
+    """
+
+    ListIndexes: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.ListIndexesRequest,
+        kvstore.v1.kv_pb2.ListIndexesResponse,
+    ]
+    """Lists the indexes that the user can query, in name order. Administrators see all indexes."""
+
+    DropIndex: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.DropIndexRequest,
+        kvstore.v1.kv_pb2.DropIndexResponse,
+    ]
+    """Drops an index, or cancels its build. Needs the admin permission. A missing index is not an
+    error: `dropped` is false.
+    """
+
+class QueryServiceAsyncStub:
+    """Queries documents by their fields, and manages secondary indexes. Needs cluster version 4. A node
+    of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
+
+    Each shard updates its part of an index atomically with the documents, so a query has the same
+    consistency as a Range. Range, Scan and Count also use an index if their `filter` has an `equal`
+    test for each of its fields.
+    """
+
+    Query: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.QueryRequest,
+        kvstore.v1.kv_pb2.QueryResponse,
+    ]
+    """Reads or counts one page of the documents in a key range that pass a filter, in key order or
+    ordered by a field.
+    """
+
+    CreateIndex: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.CreateIndexRequest,
+        kvstore.v1.kv_pb2.CreateIndexResponse,
+    ]
+    """Creates an index, and returns without waiting for its build. Reads and writes continue during
+    the build, and ListIndexes reports its progress. Needs the admin permission. Repeating a call is
+    not an error, but a different definition with the same name returns FAILED_PRECONDITION.
+    """
+
+    ListIndexes: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.ListIndexesRequest,
+        kvstore.v1.kv_pb2.ListIndexesResponse,
+    ]
+    """Lists the indexes that the user can query, in name order. Administrators see all indexes."""
+
+    DropIndex: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.DropIndexRequest,
+        kvstore.v1.kv_pb2.DropIndexResponse,
+    ]
+    """Drops an index, or cancels its build. Needs the admin permission. A missing index is not an
+    error: `dropped` is false.
+    """
+
+class QueryServiceServicer(metaclass=abc.ABCMeta):
+    """Queries documents by their fields, and manages secondary indexes. Needs cluster version 4. A node
+    of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
+
+    Each shard updates its part of an index atomically with the documents, so a query has the same
+    consistency as a Range. Range, Scan and Count also use an index if their `filter` has an `equal`
+    test for each of its fields.
+    """
+
+    @abc.abstractmethod
+    def Query(
+        self,
+        request: kvstore.v1.kv_pb2.QueryRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.QueryResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.QueryResponse]]:
+        """Reads or counts one page of the documents in a key range that pass a filter, in key order or
+        ordered by a field.
+        """
+
+    @abc.abstractmethod
+    def CreateIndex(
+        self,
+        request: kvstore.v1.kv_pb2.CreateIndexRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.CreateIndexResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.CreateIndexResponse]]:
+        """Creates an index, and returns without waiting for its build. Reads and writes continue during
+        the build, and ListIndexes reports its progress. Needs the admin permission. Repeating a call is
+        not an error, but a different definition with the same name returns FAILED_PRECONDITION.
+        """
+
+    @abc.abstractmethod
+    def ListIndexes(
+        self,
+        request: kvstore.v1.kv_pb2.ListIndexesRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.ListIndexesResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.ListIndexesResponse]]:
+        """Lists the indexes that the user can query, in name order. Administrators see all indexes."""
+
+    @abc.abstractmethod
+    def DropIndex(
+        self,
+        request: kvstore.v1.kv_pb2.DropIndexRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.DropIndexResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.DropIndexResponse]]:
+        """Drops an index, or cancels its build. Needs the admin permission. A missing index is not an
+        error: `dropped` is false.
+        """
+
+def add_QueryServiceServicer_to_server(servicer: QueryServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
