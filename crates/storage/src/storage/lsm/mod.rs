@@ -10,7 +10,7 @@
 //! | memtables | `memtable` |
 //! | table files and their handles, levels, versions, the manifest | `files`, `open_files`, `level`, `version`, `manifest` |
 //! | compaction policy, merging and write stalls | `compaction` |
-//! | point reads and scans | `tree`, `read`, `merge`, `scan`, `deleted_ranges` |
+//! | point reads and scans | `tree`, `read`, `merge`, `scan`, `dead_run`, `deleted_ranges` |
 //! | operations of one engine | `engine`, `write`, `flush`, `flush_space`, `compact`, `reclaim`, `checkpoint`, `recovery`, `status` |
 //! | all engines of a node | `environment`, `catalogue`, `quarantine`, `shared`, `disk_space`, `settings`, `worker` |
 //! | checksum verification of an open engine | `scrub` |
@@ -26,6 +26,7 @@ mod catalogue;
 mod checkpoint;
 mod compact;
 pub(crate) mod compaction;
+mod dead_run;
 mod deleted_ranges;
 mod disk_space;
 mod engine;

@@ -11,7 +11,8 @@
 
 use std::sync::Arc;
 
-use super::deleted_ranges::KEYS_MIN;
+use super::dead_run::DeadRun;
+use super::deleted_ranges::Gap;
 use super::files::TableFile;
 use super::key::Kind;
 use super::level::Span;
@@ -46,24 +47,20 @@ pub(super) struct TreeScan<G> {
     /// The merge iterator. It stops at the next key range that is known to have no live keys.
     merge: Option<Merge>,
     deletions: Vec<Deletions>,
-    /// The key range (start, optional end) at which the scan resumes after it skips the next range
-    /// that is known to be empty.
+    /// The range that is known to be empty and follows the current piece.
+    gap: Option<Gap>,
+    /// The key range (start, optional end) at which the scan resumes after it skips `gap`.
     left: Option<(Vec<u8>, Option<Vec<u8>>)>,
     moment: ReadPoint,
     direction: Direction,
     /// Forward scans: true if the merge's current entry has already been returned.
     current_returned: bool,
-    /// In a reverse scan, the key whose versions are being examined. A forward scan periodically
-    /// saves its position here while it skips deleted or expired keys, so that it can cache the
-    /// range up to this key as empty.
+    /// Reverse scans: the key whose versions are being examined.
     key: Vec<u8>,
     /// Reverse scans: the value of the newest version of `key` so far.
     value: Vec<u8>,
     expires_at: Option<Timestamp>,
-    /// Number of consecutive deleted or expired keys that a forward scan has skipped. If there are
-    /// enough, the scan caches the range that starts at `passed_from` as empty.
-    passed: usize,
-    passed_from: Vec<u8>,
+    dead_run: DeadRun,
     tree: Arc<Tree>,
     _guard: G,
 }
@@ -80,6 +77,7 @@ impl<G> TreeScan<G> {
         let mut scan = Self {
             merge: None,
             deletions: Vec::new(),
+            gap: None,
             left: None,
             moment,
             direction,
@@ -87,8 +85,7 @@ impl<G> TreeScan<G> {
             key: Vec::new(),
             value: Vec::new(),
             expires_at: None,
-            passed: 0,
-            passed_from: Vec::new(),
+            dead_run: DeadRun::new(direction),
             tree,
             _guard: guard,
         };
@@ -96,13 +93,19 @@ impl<G> TreeScan<G> {
         Ok(scan)
     }
 
+    /// Returns the number of dead keys and cached ranges that the scan has passed.
+    #[cfg(test)]
+    pub(super) const fn work(&self) -> usize {
+        self.dead_run.work
+    }
+
     /// Starts scanning `range`, up to the first subrange that is known to be empty. Saves the part
     /// beyond that subrange in `self.left`.
     fn start(&mut self, range: KeyRange<'_>) -> Result<()> {
-        let deleted = self.tree.deleted_ranges.first_in(range, self.direction, self.moment.seqno);
-        let (piece, left) = match &deleted {
+        self.gap = self.tree.deleted_ranges.first_in(range, self.direction, self.moment.seqno);
+        let (piece, left) = match &self.gap {
             None => (range, None),
-            Some((start, end)) => {
+            Some(Gap { start, end, .. }) => {
                 let before = KeyRange::new(range.start, Some(start));
                 let behind = KeyRange::new(end, range.end);
                 match self.direction {
@@ -126,29 +129,25 @@ impl<G> TreeScan<G> {
     /// left to scan.
     #[cold]
     fn next_piece(&mut self) -> Result<bool> {
-        let Some((start, end)) = self.left.take() else { return Ok(false) };
+        if let Some(gap) = self.gap.take() {
+            self.dead_run.skip(gap);
+        }
+
+        let Some((start, end)) = self.left.take() else {
+            self.dead_run.finish(None, self.moment.seqno, &self.tree.deleted_ranges);
+            return Ok(false);
+        };
         self.start(KeyRange::new(&start, end.as_deref()))?;
         Ok(true)
     }
 
     fn forward(&mut self) -> Result<bool> {
-        loop {
-            if self.forward_in_piece()? {
-                return Ok(true);
-            }
+        while !self.forward_in_piece()? {
             if !self.next_piece()? {
-                if self.passed >= KEYS_MIN {
-                    // The scan ended in a long run of deleted or expired keys. Cache that run as an
-                    // empty range, up to and including `self.key`. Appending a zero byte turns the
-                    // key into an exclusive end bound.
-                    self.key.push(0);
-                    let Self { key, passed_from, passed, moment, .. } = self;
-                    self.tree.deleted_ranges.note(passed_from, key, moment.seqno, *passed);
-                    self.passed = 0;
-                }
                 return Ok(false);
             }
         }
+        Ok(true)
     }
 
     fn forward_in_piece(&mut self) -> Result<bool> {
@@ -169,22 +168,17 @@ impl<G> TreeScan<G> {
                 _ => merge.entry().is_some_and(|it| is_shown(&it, &self.deletions, self.moment)),
             };
             if is_shown {
-                if self.passed >= KEYS_MIN {
-                    let (from, since) = (&self.passed_from, self.moment.seqno);
-                    self.tree.deleted_ranges.note(from, key, since, self.passed);
-                    merge.set_access(Access::Scan);
+                if !self.dead_run.is_empty() {
+                    let was_long = self.dead_run.is_long();
+                    self.dead_run.finish(Some(key), self.moment.seqno, &self.tree.deleted_ranges);
+                    if was_long {
+                        merge.set_access(Access::Scan);
+                    }
                 }
-                self.passed = 0;
                 self.current_returned = true;
                 return Ok(true);
             }
-            self.passed += 1;
-            if self.passed.is_multiple_of(KEYS_MIN) {
-                self.key.clear();
-                self.key.extend_from_slice(key);
-                if self.passed == KEYS_MIN {
-                    self.passed_from.clone_from(&self.key);
-                }
+            if self.dead_run.step(key) {
                 merge.set_access(Access::Hidden);
             }
             merge.skip_key()?;
@@ -218,8 +212,19 @@ impl<G> TreeScan<G> {
                 }
                 merge.advance()?;
             }
+
             if shown {
+                if self.dead_run.is_long() {
+                    merge.set_access(Access::Scan);
+                }
+                if !self.dead_run.is_empty() {
+                    let live = Some(self.key.as_slice());
+                    self.dead_run.finish(live, self.moment.seqno, &self.tree.deleted_ranges);
+                }
                 return Ok(true);
+            }
+            if self.dead_run.step(&self.key) {
+                merge.set_access(Access::Hidden);
             }
         }
         Ok(false)
@@ -236,7 +241,9 @@ impl<G: Send> Scan for TreeScan<G> {
             Ok(true) => {}
             Ok(false) => return Ok(None),
             Err(error) => {
-                (self.merge, self.left) = (None, None);
+                // Forget the gap and the run, because the keys before the gap have not been read.
+                (self.merge, self.gap, self.left) = (None, None, None);
+                self.dead_run = DeadRun::new(self.direction);
                 return Err(error);
             }
         }

@@ -1,10 +1,13 @@
 //! Scans over ranges where everything was deleted.
 
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use super::*;
-use crate::storage::Direction;
+use crate::storage::lsm::deleted_ranges::Gap;
+use crate::storage::lsm::scan::TreeScan;
+use crate::storage::{Direction, Scan as _};
 
 const DIRECTIONS: [Direction; 2] = [Direction::Forward, Direction::Reverse];
 
@@ -42,7 +45,7 @@ fn scans_skip_a_deleted_range_until_a_put_into_it() {
             found.sort();
             assert_eq!(found, rest);
         }
-        let (start, end) = deleted().expect("it was noted");
+        let Gap { start, end, .. } = deleted().expect("it was noted");
         assert!(start < vec![20] && end == [90], "{start:?} to {end:?}");
     }
     assert_eq!(keys(&*engine, KeyRange::new(&[50], None), Direction::Forward).len(), 10);
@@ -57,6 +60,109 @@ fn scans_skip_a_deleted_range_until_a_put_into_it() {
         count += 1;
     }
     assert_eq!(count, 100, "a view from before the deletes");
+}
+
+/// Runs a queue whose head is its first key in `direction`, and returns the most dead keys and
+/// cached ranges that one scan for the head passed. Each scan runs `lag` writes after it took its
+/// read point, as scans do under a steady write load.
+fn most_work_to_find_the_head(direction: Direction, lag: usize) -> usize {
+    const LENGTH: u32 = 50;
+
+    let options = LsmOptions { threads: 0, ..LsmOptions::new(1) };
+    let fs = Arc::new(SimFileSystem::new(1));
+    let environment = LsmEnvironment::open(fs, DIRECTORY, options).expect("opens");
+    let engine = environment.open("engine").expect("opens");
+    let write = |batch: &WriteBatch| _ = engine.write(batch, Durability::None).expect("writes");
+    let key = |number: u32| match direction {
+        Direction::Forward => number.to_be_bytes(),
+        Direction::Reverse => (!number).to_be_bytes(),
+    };
+    (0..LENGTH).for_each(|number| write(&put(&key(number), b"")));
+
+    // Fill the cache with larger ranges that the queue's scans never reach.
+    let (tree, moment) = environment.engine("engine").pin_owned();
+    for number in 0..20 {
+        tree.deleted_ranges.note(&[128, number, 0], &[128, number, 1], moment.seqno, 1_000_000);
+    }
+
+    let mut read_points = VecDeque::new();
+    let mut most_work = 0;
+    for head in 0..2_000 {
+        read_points.push_back((environment.engine("engine").pin_owned(), head));
+        if read_points.len() > lag {
+            let ((tree, moment), expected) = read_points.pop_front().expect("is not empty");
+            let mut scan =
+                TreeScan::new(tree, moment, KeyRange::ALL, direction, ()).expect("sound");
+            assert_eq!(scan.next().expect("sound").expect("has a head").key, key(expected));
+            most_work = most_work.max(scan.work());
+        }
+
+        let mut batch = put(&key(head + LENGTH), b"");
+        batch.delete(&[&key(head)]);
+        write(&batch);
+    }
+    most_work
+}
+
+#[test]
+fn queue_finds_its_head_with_constant_work_in_both_directions() {
+    for direction in DIRECTIONS {
+        for lag in [0, 1, 8] {
+            let work = most_work_to_find_the_head(direction, lag);
+            assert!((1..=4 + 3 * lag).contains(&work), "{work} steps, {direction:?}, lag {lag}");
+        }
+    }
+}
+
+/// Scans run in random order at current and earlier read points, so they record, confirm, extend
+/// and supersede ranges while puts split them.
+#[test]
+fn scans_at_earlier_read_points_match_a_model() {
+    for seed in 0..20 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let options = LsmOptions { threads: 0, ..LsmOptions::new(1) };
+        let fs = Arc::new(SimFileSystem::new(seed));
+        let environment = LsmEnvironment::open(fs, DIRECTORY, options).expect("opens");
+        let engine = environment.open("engine").expect("opens");
+
+        let mut live = BTreeSet::new();
+        let mut read_points = VecDeque::new();
+        for _ in 0..500 {
+            // A key with a trailing zero is the immediate successor of the key without it.
+            let mut key = vec![random.random_range(0..30u8)];
+            key.resize(random.random_range(1..=2), 0);
+            let mut batch = WriteBatch::new();
+            if random.random_ratio(1, 5) {
+                batch.put(&[&key], &[], None);
+                live.insert(key);
+            } else {
+                batch.delete(&[&key]);
+                live.remove(&key);
+            }
+            engine.write(&batch, Durability::None).expect("writes");
+            read_points.push_front((environment.engine("engine").pin_owned(), live.clone()));
+            read_points.truncate(6);
+
+            let ((tree, moment), model) = &read_points[random.random_range(0..read_points.len())];
+            let start = [random.random_range(0..15u8)];
+            let end = [random.random_range(15..31u8)];
+            let range = KeyRange::new(&start, Some(&end));
+            let direction = DIRECTIONS[random.random_range(0..DIRECTIONS.len())];
+            let mut scan =
+                TreeScan::new(Arc::clone(tree), *moment, range, direction, ()).expect("sound");
+            let mut found = Vec::new();
+            while let Some(entry) = scan.next().expect("sound") {
+                found.push(entry.key.to_vec());
+            }
+
+            let mut expected: Vec<_> =
+                model.iter().filter(|key| range.contains(key)).cloned().collect();
+            if direction == Direction::Reverse {
+                expected.reverse();
+            }
+            assert_eq!(found, expected, "seed {seed}, {direction:?}");
+        }
+    }
 }
 
 #[test]
