@@ -3,7 +3,7 @@
 import { createClient } from "@connectrpc/connect";
 import { createGrpcWebTransport } from "@connectrpc/connect-web";
 
-import { KvService } from "../../clients/typescript/gen/kvstore/v1/kv_pb.js";
+import { KvService, QueryService } from "../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { Client, KvError } from "../../clients/typescript/src/browser.js";
 import { failureOf } from "../../clients/typescript/src/errors.js";
 import { AdminService, MaintenanceService } from "../gen/kvstore/admin/v1/admin_pb.js";
@@ -28,6 +28,9 @@ export const maintenance = createClient(MaintenanceService, transport);
 
 /** The generated stubs behind `kv`, for single pages and streams. They do not retry. */
 export const kvService = createClient(KvService, transport);
+
+/** The client for queries and indexes, which need cluster version 4. It does not retry. */
+export const queryService = createClient(QueryService, transport);
 
 /** Converts anything that a call throws to a KvError. */
 export function errorOf(thrown: unknown): KvError {

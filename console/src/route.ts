@@ -15,6 +15,7 @@ export type Page =
   | "events"
   | "backups"
   | "leases"
+  | "indexes"
   | "metrics"
   | "cluster"
   | "access";

@@ -34,6 +34,7 @@ const ALL: Query = {
   delimiter: "",
   contains: "",
   filter: [],
+  membership: [],
   cursor: "",
   reverse: false,
 };

@@ -255,7 +255,7 @@ test("live mode misses nothing after the list, while hidden, or across a restart
   cluster.visit("#/keys?prefix=jobs/&where=open=true", async (page) => {
     await page.getByText("No documents match").waitFor();
     // This write follows the list, but precedes the page's next request.
-    await page.route("**/Range", async (route) => {
+    await page.route("**/Query", async (route) => {
       if (!route.request().postData()?.includes("/open")) {
         return route.continue();
       }

@@ -177,7 +177,13 @@ test("imports and exports are bounded", async () => {
     yield* Array<Entry>(BYTES_MAX >> 20).fill(entry);
   }
   assert.equal(
-    await exportKeys({ range }, { prefix: "", filter: [] }, "snapshot", signal, () => {}),
+    await exportKeys(
+      { range, query: range },
+      { prefix: "", filter: [] },
+      "snapshot",
+      signal,
+      () => {},
+    ),
     "too large",
   );
 });

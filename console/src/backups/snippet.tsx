@@ -1,3 +1,4 @@
+import { visible } from "../text.js";
 import { CopyButton } from "../ui/index.js";
 import "./backups.css";
 
@@ -5,7 +6,7 @@ import "./backups.css";
 export function Snippet({ text, label }: { text: string; label: string }) {
   return (
     <div class="backup-snippet">
-      <code>{text}</code>
+      <code>{text.split("\n").map(visible).join("\n")}</code>
       <CopyButton text={text} label={label} />
     </div>
   );

@@ -4,10 +4,12 @@ import { useId, useRef, useState } from "preact/hooks";
 
 import { visible } from "../text.js";
 import { Button, Field, Tabs, useFocus } from "../ui/index.js";
-import { formatPath, PATH_HELP, parsePath, unquoted } from "./fields.js";
+import { formatPath, PATH_HELP, parsePath, type Suggestions, unquoted } from "./fields.js";
 import {
   formatTest,
   inferType,
+  isArray,
+  isMembership,
   isUnary,
   type Operator,
   operandOf,
@@ -26,6 +28,8 @@ const OPERATORS: Record<Operator, string> = {
   "<=": "≤",
   ">": ">",
   ">=": "≥",
+  contains: "contains",
+  in: "in",
   exists: "exists",
   "!exists": "is missing",
 };
@@ -35,6 +39,11 @@ const TYPES = [
   { id: "number", label: "Number" },
   { id: "json", label: "JSON" },
 ] as const;
+
+const VALUE_HINTS: Partial<Record<Operator, string>> = {
+  contains: "An element of the array, not a substring.",
+  in: 'A JSON array, such as ["open", "paid"].',
+};
 
 const OFFERED_MAX = 24;
 
@@ -46,6 +55,12 @@ export function TestText({ test }: { test: Test }) {
   );
 }
 
+/** Returns the array fields, each with the samples of its first element. */
+function arraysOf(fields: Suggestions): Suggestions {
+  const elements = [...fields].filter(([name]) => name.endsWith(".0"));
+  return new Map(elements.map(([name, samples]) => [name.slice(0, -".0".length), samples]));
+}
+
 /** Returns what a user would type for a JSON value. */
 function inputOf(json: string): string {
   const bare = unquoted(json);
@@ -54,6 +69,9 @@ function inputOf(json: string): string {
 
 function valueProblem(operator: Operator, input: string, type: ValueType): string | undefined {
   const operand = operandOf(input, type);
+  if (operator === "in") {
+    return isArray(input.trim()) ? undefined : 'Enter a JSON array, such as ["open", "paid"].';
+  }
   if (input.trim() === "") {
     return 'Enter a value, or "" for empty text.';
   }
@@ -75,22 +93,29 @@ interface FormProps extends SampleProps {
 
 export function FilterForm(props: FormProps) {
   const { initial, onApply, onClose } = props;
-  const suggestions = useSuggestions(props);
+  const scalars = useSuggestions(props);
   const [field, setField] = useState(initial ? formatPath(initial.path) : "");
   const [operator, setOperator] = useState(initial?.operator ?? "=");
   const [input, setInput] = useState(inputOf(initial?.operand ?? ""));
-  const [chosenType, setType] = useState(initial?.operand ? typeOf(initial.operand) : undefined);
+  const [chosenType, setType] = useState(
+    initial?.operand && initial.operator !== "in" ? typeOf(initial.operand) : undefined,
+  );
   const [submitted, setSubmitted] = useState(false);
   const fieldInput = useFocus<HTMLInputElement>();
   const valueInput = useRef<HTMLInputElement>(null);
   const id = useId();
 
+  const suggestions = operator === "contains" ? arraysOf(scalars) : scalars;
+  const operators = (Object.keys(OPERATORS) as Operator[]).filter(
+    (other) => props.folders.source.indexes || !isMembership(other),
+  );
+  const list = operator === "in";
   const path = parsePath(field.trim());
   const samples = path && suggestions.get(formatPath(path));
   const type = chosenType ?? inferType(input || ([...(samples ?? [])][0] ?? ""), samples);
   const unary = isUnary(operator);
   const problem = unary ? undefined : valueProblem(operator, input, type);
-  const operand = unary ? "" : (operandOf(input, type) ?? "");
+  const operand = unary ? "" : (operandOf(input, list ? "json" : type) ?? "");
   // A whole test, such as `age>=18`, may also be typed in place of the field.
   const test = path && !problem ? { path, operator, operand } : parseTest(field.trim());
   const offered = [...suggestions.keys()].filter(
@@ -128,28 +153,30 @@ export function FilterForm(props: FormProps) {
             value={operator}
             onChange={(event) => setOperator(event.currentTarget.value as Operator)}
           >
-            {Object.entries(OPERATORS).map(([value, label]) => (
+            {operators.map((value) => (
               <option key={value} value={value}>
-                {label}
+                {OPERATORS[value]}
               </option>
             ))}
           </select>
         </Field>
         {!unary && (
           <>
-            <Field label="Value" error={submitted && path && problem}>
+            <Field label="Value" hint={VALUE_HINTS[operator]} error={submitted && path && problem}>
               <input
                 {...plain}
                 ref={valueInput}
-                list={`${id}-values`}
+                list={list ? undefined : `${id}-values`}
                 value={input}
                 onInput={(event) => setInput(event.currentTarget.value)}
               />
             </Field>
-            <div class="field">
-              <span aria-hidden="true">Compare as</span>
-              <Tabs label="Compare as" tabs={TYPES} current={type} onSelect={setType} />
-            </div>
+            {!list && (
+              <div class="field">
+                <span aria-hidden="true">Compare as</span>
+                <Tabs label="Compare as" tabs={TYPES} current={type} onSelect={setType} />
+              </div>
+            )}
           </>
         )}
       </div>

@@ -5,6 +5,8 @@ import { create } from "@bufbuild/protobuf";
 import {
   type FieldTest,
   FieldTestSchema,
+  type MembershipTest,
+  MembershipTestSchema,
 } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { DOTTED, formatPath, isJson, type Path, parsePath, pointerOf, unquoted } from "./fields.js";
 
@@ -17,7 +19,9 @@ const COMPARISONS = {
   ">=": "greaterOrEqual",
 } as const;
 
-export type Operator = keyof typeof COMPARISONS | "exists" | "!exists";
+const MEMBERSHIPS = { contains: "contains", in: "oneOf" } as const;
+
+export type Operator = keyof typeof COMPARISONS | keyof typeof MEMBERSHIPS | "exists" | "!exists";
 
 export interface Test {
   readonly path: Path;
@@ -30,6 +34,14 @@ export function isUnary(operator: Operator): operator is "exists" | "!exists" {
   return operator.endsWith("exists");
 }
 
+export function isMembership(operator: Operator): operator is keyof typeof MEMBERSHIPS {
+  return operator in MEMBERSHIPS;
+}
+
+const MEMBERSHIP = new RegExp(
+  String.raw`^(${DOTTED}|/[^\s=!<>]*)\s+(contains|in)(?:\s+|(?=["[]))(.+)$`,
+  "su",
+);
 const COMPARISON = new RegExp(String.raw`^(${DOTTED}|/[^=!<>]*)\s*([=!<>]=|[=<>])\s*(.+)$`, "su");
 
 /** Rewrites a number such as `.5` or `5.` as JSON, and returns any other text unchanged. */
@@ -40,13 +52,25 @@ function normalizeNumber(text: string): string {
   return digits ? sign + digits : text;
 }
 
-/** Parses a test such as `age>=18` or `!exists(email)`. */
+export function isArray(text: string): boolean {
+  return text.startsWith("[") && isJson(text);
+}
+
+/** Parses a test such as `age>=18`, `!exists(email)`, `tags contains "x"` or `n in [1,2]`. */
 export function parseTest(text: string): Test | undefined {
+  // A comparison takes precedence, because its JSON Pointer may contain spaces, as in `/a in b=1`.
+  return parseWith(COMPARISON, text) ?? parseWith(MEMBERSHIP, text);
+}
+
+function parseWith(binaryPattern: RegExp, text: string): Test | undefined {
   const [, unary, inner] = /^(!?exists)\((.+)\)$/s.exec(text) ?? [];
-  const [, field, binary, input = ""] = COMPARISON.exec(text) ?? [];
+  const [, field, binary, input = ""] = binaryPattern.exec(text) ?? [];
   const value = normalizeNumber(input);
   const path = parsePath((inner ?? field ?? "").trim());
   const operator = (unary ?? (binary === "==" ? "=" : binary)) as Operator;
+  if (operator === "in" && !isArray(value)) {
+    return undefined;
+  }
   if (unary || isJson(value)) {
     return path && { path, operator, operand: value };
   }
@@ -56,16 +80,29 @@ export function parseTest(text: string): Test | undefined {
 
 export function formatTest({ path, operator, operand }: Test): string {
   const field = formatPath(path);
-  return isUnary(operator) ? `${operator}(${field})` : field + operator + operand;
+  if (isUnary(operator)) {
+    return `${operator}(${field})`;
+  }
+  return [field, operator, operand].join(isMembership(operator) ? " " : "");
 }
 
-export function fieldTest({ path, operator, operand }: Test): FieldTest {
-  return create(FieldTestSchema, {
-    pointer: pointerOf(path),
-    test: isUnary(operator)
-      ? { case: "exists", value: operator === "exists" }
-      : { case: COMPARISONS[operator], value: operand },
-  });
+/** Converts tests to the two lists of a request. */
+export function requestTests(tests: readonly Test[]) {
+  const filter: FieldTest[] = [];
+  const membership: MembershipTest[] = [];
+  for (const { path, operator, operand } of tests) {
+    const pointer = pointerOf(path);
+    if (isMembership(operator)) {
+      const test = { case: MEMBERSHIPS[operator], value: operand };
+      membership.push(create(MembershipTestSchema, { pointer, test }));
+    } else {
+      const test: FieldTest["test"] = isUnary(operator)
+        ? { case: "exists", value: operator === "exists" }
+        : { case: COMPARISONS[operator], value: operand };
+      filter.push(create(FieldTestSchema, { pointer, test }));
+    }
+  }
+  return { filter, membership };
 }
 
 export type ValueType = "string" | "number" | "json";
@@ -96,7 +133,7 @@ export function operandOf(input: string, type: ValueType): string | undefined {
 export function withOtherType(test: Test): Test | undefined {
   const type = typeOf(test.operand);
   const text = unquoted(test.operand);
-  const isLiteral = test.operator === "=" && /^(true|false|null)$/.test(text);
+  const isLiteral = ["=", "contains"].includes(test.operator) && /^(true|false|null)$/.test(text);
   if (type === "json" && !isLiteral) {
     return undefined;
   }

@@ -1,13 +1,13 @@
 // A cache of subfolders and key counts, shared by the tree and the table.
 
 import { kvService } from "../api.js";
-import { fieldTest } from "./filter.js";
+import { requestTests } from "./filter.js";
 import { compareKeys, folderOf } from "./keys.js";
 import { PagedRead, Queue } from "./paged.js";
 import { type Source, TIMEOUT_MS } from "./source.js";
 
 /** No value is less than the empty string, so a Range with this filter returns only folders. */
-const NO_DOCUMENTS = [fieldTest({ path: [], operator: "<", operand: '""' })];
+const NO_DOCUMENTS = requestTests([{ path: [], operator: "<", operand: '""' }]).filter;
 const FOLDERS_PER_PAGE = 100;
 /** A request examines up to 100,000 keys. */
 const FOLDER_REQUESTS = 50;

@@ -3,13 +3,18 @@
 // Pages are addressed by key instead of by page token, so that a URL stays valid and the previous
 // page is a reverse read. One page may take many requests, because a response can be empty.
 
-import type { FieldTest, Item } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
+import type {
+  FieldTest,
+  Item,
+  MembershipTest,
+  QueryPlan,
+} from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { compareKeys, folderOf } from "./keys.js";
 import type { Source } from "./source.js";
 
 export const PAGE_ROWS = 100;
 /** A page of large documents ends early. */
-const PAGE_CHARACTERS = 4 << 20;
+export const PAGE_CHARACTERS = 4 << 20;
 
 export interface Query {
   readonly prefix: string;
@@ -20,9 +25,37 @@ export interface Query {
   /** Text that a key must contain after `prefix`. */
   readonly contains: string;
   readonly filter: FieldTest[];
-  /** The exclusive key at which the page starts. Empty for the first page. */
+  readonly membership: MembershipTest[];
+  /** The JSON Pointer by which the documents are sorted. `undefined` for key order. */
+  readonly orderBy?: string | undefined;
+  /** The exclusive key at which the page starts, or a sorted page's token. Empty for the first page. */
   readonly cursor: string;
   readonly reverse: boolean;
+}
+
+/** How the server read a page, summed over its requests. */
+export interface Plan {
+  readonly indexes: readonly string[];
+  /** True if any shard used no index, for this `reason`. */
+  readonly scanned: boolean;
+  readonly reason: string;
+  readonly examined: number;
+}
+
+export function withPlan(sum: Plan | undefined, plan: QueryPlan | undefined): Plan | undefined {
+  if (plan === undefined) {
+    return sum;
+  }
+  return {
+    indexes: [...new Set([...(sum?.indexes ?? []), ...plan.indexes])],
+    scanned: sum?.scanned || plan.shardsScanned > 0,
+    reason: sum?.reason || plan.scanReason,
+    examined: (sum?.examined ?? 0) + Number(plan.rowsExamined),
+  };
+}
+
+export function isFiltered({ filter, membership }: Query): boolean {
+  return filter.length + membership.length > 0;
 }
 
 export interface Listing {
@@ -36,6 +69,9 @@ export interface Listing {
   /** The number of keys and folders received. */
   readonly received: number;
   readonly hasFolders: boolean;
+  /** The token of the next page, if the query is sorted. */
+  readonly nextToken?: string;
+  readonly plan?: Plan | undefined;
 }
 
 export const UNREAD: Listing = {
@@ -80,14 +116,14 @@ function trimmed(listing: Listing): Listing {
     : { ...listing, items: listing.items.slice(0, end), more: true, resume: undefined };
 }
 
-/** Extends an incomplete listing by one Range request. */
+/** Extends an incomplete listing in key order by one request. */
 export async function advance(
   source: Pick<Source, "range" | "values">,
   query: Query,
   listing: Listing,
   signal: AbortSignal,
 ): Promise<Listing> {
-  const { cursor, reverse, delimiter, filter } = query;
+  const { cursor, reverse, delimiter, filter, membership } = query;
   const scopes = query.scopes
     .filter((scope) => followsCursor(query, scope) || (!reverse && cursor.startsWith(scope)))
     .sort((left, right) => order(query, left, right));
@@ -103,6 +139,8 @@ export async function advance(
       prefix,
       delimiter,
       filter,
+      membership,
+      explain: isFiltered(query),
       reverse,
       keysOnly,
       startKey: reverse ? "" : cursor,
@@ -123,6 +161,7 @@ export async function advance(
     requests: listing.requests + 1,
     received: listing.received + response.items.length + response.prefixes.length,
     hasFolders: listing.hasFolders || response.prefixes.length > 0,
+    plan: withPlan(listing.plan, response.plan),
   });
   for await (const items of source.values(keysOnly ? matches.map(({ key }) => key) : [], signal)) {
     next = trimmed({ ...next, items: [...next.items, ...items] });

@@ -4,6 +4,8 @@ import { Lock, Plus } from "lucide";
 import { useLayoutEffect, useMemo } from "preact/hooks";
 
 import { kvService } from "../api.js";
+import { INDEXES_VERSION } from "../indexes/definition.js";
+import { IndexNeeded, needsIndex } from "../indexes/needed.js";
 import { usePolled } from "../load.js";
 import { address, go } from "../route.js";
 import { quoted, visibleKey } from "../text.js";
@@ -22,10 +24,11 @@ import {
 import { Breadcrumbs } from "./breadcrumbs.js";
 import { Total } from "./counts.js";
 import { DelimiterChoice, DelimiterHint } from "./delimiter.js";
-import { fieldTest, parseTest } from "./filter.js";
+import { parsePath, pointerOf } from "./fields.js";
+import { parseTest, requestTests } from "./filter.js";
 import { Folders } from "./folders.js";
 import { scopesOf } from "./keys.js";
-import { PAGE_ROWS, type Query } from "./listing.js";
+import { isFiltered, PAGE_ROWS, type Query } from "./listing.js";
 import { LiveChanges } from "./live.js";
 import { bindMemory, memory } from "./memory.js";
 import { addressOf, isSearch, type Params, paramsOf } from "./params.js";
@@ -43,16 +46,18 @@ export function BrowsePage(props: PageProps) {
   bindMemory(props.session);
   // Release 0.2.0 would silently ignore a filter or a delimiter, so the version must be known first.
   const {
-    value: queries = memory.queries,
+    value: version = memory.version,
     failure,
     again,
   } = usePolled(async (signal) => {
-    memory.queries ||=
-      (await kvService.getRing({}, { signal, timeoutMs: TIMEOUT_MS })).clusterVersion >= 3;
-    return memory.queries;
+    if ((memory.version ?? 0) < INDEXES_VERSION) {
+      const ring = await kvService.getRing({}, { signal, timeoutMs: TIMEOUT_MS });
+      memory.version = Math.max(memory.version ?? 0, ring.clusterVersion);
+    }
+    return memory.version;
   }, VERSION_POLL_MS);
-  if (queries !== undefined) {
-    return <Browser {...props} queries={queries} />;
+  if (version !== undefined) {
+    return <Browser {...props} version={version} />;
   }
   return (
     <>
@@ -62,27 +67,35 @@ export function BrowsePage(props: PageProps) {
   );
 }
 
-function Browser({ route, session, queries }: PageProps & { queries: boolean }) {
+function Browser({ route, session, version }: PageProps & { version: number }) {
   const params = paramsOf(route);
-  const { prefix, delimiter, search, where } = params;
+  const { prefix, delimiter, search, where, sort } = params;
   const folders = useMemo(
-    () => new Folders(createSource(queries), delimiter),
-    [queries, delimiter, session],
+    () => new Folders(createSource(version), delimiter),
+    [version, delimiter, session],
   );
+  const { queries, indexes } = folders.source;
   const filter = where.flatMap((text) => parseTest(text) ?? []);
-  const invalid = filter.length < where.length || (filter.length > 0 && !queries);
-  const recursive = params.flat || isSearch(params) || delimiter === "";
+  const tests = requestTests(filter);
+  const needsUpgrade = tests.membership.length > 0 && !indexes;
+  const invalid = filter.length < where.length || (filter.length > 0 && !queries) || needsUpgrade;
+  const alwaysFlat = isSearch(params) || sort !== "";
+  const recursive = params.flat || alwaysFlat || delimiter === "";
   const start = params.contains ? prefix : prefix + search;
   const searchable = scopesOf(prefix, session.read).length > 0;
+  const sortPath = parsePath(sort);
+  const sortable = indexes && session.canRead(start);
+  const unsortable = sort !== "" && !(sortable && sortPath);
   const query: Query = {
     prefix: start,
-    scopes: invalid ? [] : scopesOf(start, session.read),
+    scopes: invalid || unsortable ? [] : scopesOf(start, session.read),
     // Above the user's own prefixes, the table lists all keys within them.
     delimiter: recursive || !session.canRead(prefix) ? "" : delimiter,
     contains: params.contains ? search : "",
-    filter: filter.map(fieldTest),
+    ...tests,
+    orderBy: sortPath && pointerOf(sortPath),
     cursor: params.before || params.after,
-    reverse: params.before !== "",
+    reverse: params.descending || params.before !== "",
   };
   const reader = useReader(query, folders, params.live);
   useLayoutEffect(() => void scrollTo(0, 0), [prefix, query.cursor]);
@@ -141,16 +154,35 @@ function Browser({ route, session, queries }: PageProps & { queries: boolean }) 
               Filters and counts need cluster version 3. Finish the upgrade to use them.
             </Notice>
           )}
-          {invalid && <Notice tone="bad">This filter cannot be applied. Edit or remove it.</Notice>}
-          <Failure error={reader.failure} retry={refresh} />
+          {invalid && (
+            <Notice tone="bad">
+              This filter cannot be applied
+              {needsUpgrade &&
+                `, because “contains” and “in” need cluster version ${INDEXES_VERSION}`}
+              . Edit or remove it.
+            </Notice>
+          )}
+          {unsortable && searchable && <Notice tone="bad">{sortProblem(indexes, sortable)}</Notice>}
+          {reader.failure && needsIndex(reader.failure) ? (
+            <IndexNeeded
+              key={reader.failure.metadata.command}
+              error={reader.failure}
+              field={sort}
+              admin={session.admin}
+              retry={() => reader.act("reset")}
+            />
+          ) : (
+            <Failure error={reader.failure} retry={refresh} />
+          )}
           {params.live && query.scopes.length > 0 && <LiveChanges state={reader} />}
           {!recursive && <Subfolders {...shared} key={prefix} />}
           {query.delimiter && <DelimiterHint {...shared} keys={items.map(({ key }) => key)} />}
-          {searchable && !invalid && (
+          {searchable && !invalid && !unsortable && (
             <Results
               {...shared}
               reader={reader}
-              alwaysFlat={isSearch(params) || !session.canRead(prefix)}
+              alwaysFlat={alwaysFlat || !session.canRead(prefix)}
+              sortable={sortable}
             />
           )}
           {!searchable && (
@@ -172,6 +204,15 @@ function Browser({ route, session, queries }: PageProps & { queries: boolean }) 
   );
 }
 
+function sortProblem(indexes: boolean, sortable: boolean): string {
+  if (!indexes) {
+    return `Sorting needs cluster version ${INDEXES_VERSION}. Finish the upgrade, or remove the sort.`;
+  }
+  return sortable
+    ? "The sort does not name a valid field. Remove it."
+    : "Sorting needs the permission to read this whole folder. Open one of your folders, or remove the sort.";
+}
+
 /** Keeps the end of a long prefix. */
 function abbreviated(prefix: string): string {
   return visibleKey(prefix.replace(/^.+(.{32})$/su, "…$1"));
@@ -183,16 +224,17 @@ function titleOf({ prefix, delimiter }: Params): string {
 }
 
 /** Describes the keys that the bulk actions cover, which are more than the table shows. */
-function scopeOf({ prefix, contains, filter }: Query, writable: boolean): string {
+function scopeOf(query: Query, writable: boolean): string {
+  const { prefix, contains } = query;
   const actions = writable ? "Export and delete cover" : "Export covers";
   if (contains) {
     return "Bulk actions are unavailable for a “contains” search.";
   }
-  const keys = filter.length > 0 ? "all matching keys" : "all keys";
+  const keys = isFiltered(query) ? "all matching keys" : "all keys";
   return `${actions} ${keys}${prefix && ` that start with “${abbreviated(prefix)}”`}, including subfolders.`;
 }
 
-function commandOf({ prefix, delimiter }: Query, { where }: Params): string {
+function commandOf({ prefix, delimiter }: Query, { where, sort, descending }: Params): string {
   const option = (name: string, value: string): string =>
     value && ` --${name}${value.startsWith("-") ? "=" : " "}${quoted(value)}`;
   return [
@@ -200,5 +242,7 @@ function commandOf({ prefix, delimiter }: Query, { where }: Params): string {
     option("prefix", prefix),
     option("delimiter", delimiter),
     ...where.map((test) => option("where", test)),
+    option("order-by", sort),
+    descending ? " --reverse" : "",
   ].join("");
 }

@@ -15,11 +15,16 @@ export interface Params {
   /** Whether the user has chosen to include subfolders. */
   readonly flat: boolean;
   readonly live: boolean;
+  /** The field by which the documents are sorted. Empty for key order. */
+  readonly sort: string;
+  readonly descending: boolean;
+  /** The key after which the page starts or, with `sort`, its page token. */
   readonly after: string;
   readonly before: string;
 }
 
 export const FIRST_PAGE = { after: "", before: "" };
+export const KEY_ORDER = { ...FIRST_PAGE, sort: "", descending: false };
 /** The maximum number of tests, as on the server, and of columns. */
 export const TERMS_MAX = 32;
 
@@ -39,6 +44,7 @@ export interface ControlProps {
 export function paramsOf(route: Route): Params {
   const lines = (name: string) => [...new Set(route.field(name).split("\n"))].filter(Boolean);
   const delimiter = route.field("delimiter") || remembered.value || "/";
+  const sort = route.field("sort");
   return {
     prefix: route.field("prefix"),
     delimiter: delimiter === NO_DELIMITER ? "" : delimiter,
@@ -48,8 +54,10 @@ export function paramsOf(route: Route): Params {
     columns: lines("columns").slice(0, TERMS_MAX),
     flat: route.field("flat") !== "",
     live: route.field("live") !== "",
+    sort,
+    descending: sort !== "" && route.field("order") === "desc",
     after: route.field("after"),
-    before: route.field("before"),
+    before: sort ? "" : route.field("before"),
   };
 }
 
@@ -65,14 +73,22 @@ export function addressOf(params: Params): string {
     columns: params.columns.join("\n"),
     flat: params.flat ? "yes" : "",
     live: params.live ? "yes" : "",
+    sort: params.sort,
+    order: params.descending ? "desc" : "",
     after,
     before,
   });
 }
 
-/** Drops the search, filter and columns, because another folder has other kinds of documents. */
+/** Drops the search, filter, columns and sort, because another folder has other kinds of documents. */
 export function folderAddress(params: Params, prefix: string): string {
-  return addressOf({ ...params, ...FIRST_PAGE, prefix, search: "", where: [], columns: [] });
+  return addressOf({ ...params, ...KEY_ORDER, prefix, search: "", where: [], columns: [] });
+}
+
+/** Returns the order after a click on a column's heading: ascending, descending, then key order. */
+export function nextOrder({ sort, descending }: Params, field: string): typeof KEY_ORDER {
+  const same = sort === field;
+  return same && descending ? KEY_ORDER : { ...FIRST_PAGE, sort: field, descending: same };
 }
 
 /** Searches and filters always include subfolders. */

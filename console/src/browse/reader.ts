@@ -4,6 +4,9 @@
 // change falls between the two. It uses Poll instead of Watch because a browser buffers a stream
 // without bound, while a poll returns only one batch at a time. If changes arrive faster than the
 // page consumes them, or the token expires, it takes a new token and lists the keys again.
+//
+// An event does not reveal a document's place in a sorted page, and Poll has no membership tests, so
+// for those queries every batch of changes causes the page to be read again.
 
 import { EventKind } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { errorOf, type KvError, kvService, passes } from "../api.js";
@@ -12,17 +15,20 @@ import {
   advance,
   applyChanges,
   type Change,
+  isFiltered,
   type Listing,
   matchesSearch,
   PAGE_ROWS,
   type Query,
   UNREAD,
 } from "./listing.js";
+import { advanceSorted } from "./sorted.js";
 import { RETRY_MS, sleep, TIMEOUT_MS } from "./source.js";
 
 /** A search pauses after this many requests. */
 const REQUESTS = 100;
 const POLL_PAUSE_MS = 200;
+const REREAD_PAUSE_MS = 1_000;
 const POLL_WAIT_SECONDS = 10;
 /** A batch of this size suggests that more changes are waiting. */
 const FLOOD = { events: 1_000, characters: 512 << 10, pauseMs: 1_000 };
@@ -142,9 +148,10 @@ export class Reader {
   async #list({ source }: Folders, signal: AbortSignal): Promise<void> {
     const unfinished = () =>
       this.#listing.resume !== undefined && this.#listing.requests < this.#budget;
+    const step = this.query.orderBy === undefined ? advance : advanceSorted;
     while (unfinished()) {
       this.#show({ reading: true });
-      const listing = await advance(source, this.query, this.#listing, signal);
+      const listing = await step(source, this.query, this.#listing, signal);
       signal.throwIfAborted();
       this.#listing = listing;
       const caughtUp = listing.requests > this.state.listing.requests;
@@ -169,7 +176,8 @@ export class Reader {
       this.#show({ live: "following" });
     }
     const wasFlooded = this.state.live === "flooded";
-    await sleep(wasFlooded ? FLOOD.pauseMs : POLL_PAUSE_MS);
+    const rereads = this.query.orderBy !== undefined || this.query.membership.length > 0;
+    await sleep(wasFlooded ? FLOOD.pauseMs : rereads ? REREAD_PAUSE_MS : POLL_PAUSE_MS);
     const wait = wasFlooded || this.state.failure ? 1 : POLL_WAIT_SECONDS;
     const { events, token } = await this.#poll(wait, signal);
     const changes = events.flatMap(({ kind, item }): Change[] =>
@@ -181,7 +189,7 @@ export class Reader {
     );
     const flooded = changes.length >= FLOOD.events || size >= FLOOD.characters;
     const before = this.#listing;
-    const listing = applyChanges(this.query, before, changes);
+    const listing = rereads ? before : applyChanges(this.query, before, changes);
     this.#listing = listing;
     this.#token = token;
     this.#show({
@@ -199,6 +207,8 @@ export class Reader {
     const drained = listing.items.length < Math.min(before.items.length, PAGE_ROWS / 2);
     if (flooded || (drained && listing.more)) {
       this.reset();
+    } else if (rereads && changes.length > 0) {
+      this.#listing = UNREAD;
     }
   }
 
@@ -208,7 +218,7 @@ export class Reader {
     const relevant = changes.filter(
       ({ kind, item: { key } }) =>
         matchesSearch(this.query, key) &&
-        (kind === "written" || this.query.filter.length === 0 || displayed.has(key)),
+        (kind === "written" || !isFiltered(this.query) || displayed.has(key)),
     );
     const latest = relevant
       .slice(-RECENT_MAX)

@@ -1,19 +1,22 @@
 // One page of documents with its progress, its pagination and its empty states.
 
 import { ChevronLeft, ChevronRight, ChevronsLeft, Folder, SearchX } from "lucide";
+import { useEffect } from "preact/hooks";
 
 import { count, several } from "../text.js";
 import { Button, Empty, Loading } from "../ui/index.js";
 import { formatTest, parseTest, withOtherType } from "./filter.js";
 import { TestText } from "./filter-form.js";
+import { memory, rememberPredecessor } from "./memory.js";
 import { type ControlProps, FIRST_PAGE, isSearch, type Params } from "./params.js";
-import { DocumentTable } from "./table.js";
+import { PlanSummary } from "./plan.js";
+import { columnsOf, DocumentTable } from "./table.js";
 import type { ReaderView } from "./use-reader.js";
 
-type ResultsProps = ControlProps & { reader: ReaderView; alwaysFlat: boolean };
+type ResultsProps = ControlProps & { reader: ReaderView; alwaysFlat: boolean; sortable: boolean };
 
 export function Results(props: ResultsProps) {
-  const { params, change, reader } = props;
+  const { params, change, reader, sortable } = props;
   const { listing, reading, failure } = reader;
   const items = params.before ? [...listing.items].reverse() : listing.items;
   const hasPrevious = params.before ? listing.more : params.after !== "";
@@ -29,6 +32,20 @@ export function Results(props: ResultsProps) {
     },
   });
   const [first, last] = [items[0], items.at(-1)];
+  const { nextToken = "" } = listing;
+  const predecessor = memory.predecessors.get(params.after);
+  const previous = params.sort
+    ? predecessor !== undefined && { after: predecessor }
+    : !!first && { before: first.key };
+  const next = !!last && { after: params.sort ? nextToken : last.key };
+  useEffect(() => {
+    if (listing.more && nextToken) {
+      rememberPredecessor(nextToken, params.after);
+    }
+  }, [listing]);
+
+  // The headings stay while a new order loads, so that the one that was activated keeps the focus.
+  const keepsHeadings = sortable && listing.resume && columnsOf(params).length > 0;
   return (
     <div class="card">
       <div class="browse-bar row">
@@ -56,25 +73,15 @@ export function Results(props: ResultsProps) {
             label="First page"
             {...turn((hasPrevious || (params.before !== "" && !first)) && {})}
           />
-          <Button
-            icon={ChevronLeft}
-            label="Previous page"
-            {...turn(hasPrevious && !!first && { before: first.key })}
-          />
-          <Button
-            icon={ChevronRight}
-            label="Next page"
-            {...turn(hasNext && !!last && { after: last.key })}
-          />
+          <Button icon={ChevronLeft} label="Previous page" {...turn(hasPrevious && previous)} />
+          <Button icon={ChevronRight} label="Next page" {...turn(hasNext && next)} />
         </div>
       </div>
-      {items.length > 0 ? (
-        <DocumentTable params={params} items={items} changed={reader.changed} />
-      ) : listing.resume ? (
-        reading && <Loading />
-      ) : (
-        <NoDocuments {...props} />
+      {listing.plan && <PlanSummary plan={listing.plan} />}
+      {(items.length > 0 || keepsHeadings) && (
+        <DocumentTable {...props} items={items} changed={reader.changed} />
       )}
+      {items.length === 0 && (listing.resume ? reading && <Loading /> : <NoDocuments {...props} />)}
     </div>
   );
 }
@@ -85,7 +92,7 @@ function summary({ params, reader: { listing, reading } }: ResultsProps): string
   if (!resume) {
     return more || params.after || params.before ? `${found} on this page` : found;
   }
-  // The server does not report how many documents a filter has examined.
+  // Below cluster version 4, the server does not report how many documents a filter has examined.
   const progress =
     params.where.length > 0
       ? `${count(requests)} ${requests === 1 ? "batch" : "batches"} of keys`

@@ -1,44 +1,77 @@
 // The table of documents.
 
+import { ArrowDown, ArrowUp, ChevronsUpDown } from "lucide";
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 
 import type { Item } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { address } from "../route.js";
 import { bytes, shortSpan, visible, visibleKey } from "../text.js";
-import { Badge, Table } from "../ui/index.js";
+import { Badge, type Head, Icon, Table } from "../ui/index.js";
 import { extract, formatPath, parsePath } from "./fields.js";
 import { parseTest } from "./filter.js";
 import { JsonText } from "./json-text.js";
 import { ancestors } from "./keys.js";
 import { memory } from "./memory.js";
-import { addressOf, type Params } from "./params.js";
+import { addressOf, type ControlProps, nextOrder, type Params } from "./params.js";
 
 const RAW_PREVIEW_BYTES = 24;
 /** Longer keys are shortened in the middle, because keys often differ only at the end. */
 const KEY = { whole: 20, tail: 8 };
 
-interface TableProps {
-  readonly params: Params;
+interface TableProps extends ControlProps {
+  /** False if the cluster or the user's role does not allow sorting these keys. */
+  readonly sortable: boolean;
   readonly items: readonly Item[];
   readonly changed: ReadonlySet<string>;
 }
 
-/** By default, shows the field of the latest inequality, because the preview may end before it. */
-function columnsOf({ columns, where }: Params): readonly string[] {
+/**
+ * By default, shows the field of the latest test that allows several values, because the preview may
+ * end before it. Always shows the sorted field.
+ */
+export function columnsOf({ columns, where, sort }: Params): readonly string[] {
   const tests = where.flatMap((text) => parseTest(text) ?? []);
   const varying = tests.filter(({ operator }) => operator !== "=" && operator !== "!exists");
-  return columns.length > 0 ? columns : varying.slice(-1).map(({ path }) => formatPath(path));
+  const shown =
+    columns.length > 0 ? columns : varying.slice(-1).map(({ path }) => formatPath(path));
+  return sort === "" || shown.includes(sort) ? shown : [...shown, sort];
 }
 
-export function DocumentTable({ params, items, changed }: TableProps) {
+function sortingHead({ params, change }: ControlProps, name: string): Head {
+  const sorted = params.sort === name;
+  const [sort, icon, next] = !sorted
+    ? ([undefined, ChevronsUpDown, "Sort ascending"] as const)
+    : params.descending
+      ? (["descending", ArrowDown, "Return to key order"] as const)
+      : (["ascending", ArrowUp, "Sort descending"] as const);
+  const label = (
+    <button
+      type="button"
+      class="browse-sort"
+      title={next}
+      onClick={() => change(nextOrder(params, name))}
+    >
+      <span class="truncate">{visible(name)}</span>
+      <Icon icon={icon} size={12} />
+    </button>
+  );
+  return { label, sort };
+}
+
+export function DocumentTable(props: TableProps) {
+  const { params, items, changed, sortable } = props;
   const folder = ancestors(params.prefix, params.delimiter).at(-1) ?? "";
-  const fields = columnsOf(params).map((name) => ({ label: visible(name), class: "truncate" }));
+  const fields = columnsOf(params).map((name) =>
+    sortable && parsePath(name)
+      ? sortingHead(props, name)
+      : { label: visible(name), class: "truncate" },
+  );
   return (
     <Table
       label="Documents"
       class="browse-table"
       heads={[
-        "Key",
+        { label: "Key", sort: params.sort ? undefined : "ascending" },
         ...fields,
         params.columns.length === 0 && "Preview",
         { label: "Size", numeric: true },
@@ -92,7 +125,7 @@ function Row({
   }, [version]);
   const cells = useMemo(
     () => <Cells item={item} params={params} />,
-    [item, params.columns.join("\n"), params.where.join("\n")],
+    [item, params.columns.join("\n"), params.where.join("\n"), params.sort],
   );
   const characters = Array.from(visibleKey(name));
   const tail = characters.length > KEY.whole ? characters.splice(-KEY.tail).join("") : "";

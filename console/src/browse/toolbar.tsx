@@ -8,13 +8,13 @@ import { Button, Popover } from "../ui/index.js";
 import { ColumnChoice } from "./columns.js";
 import { parseTest } from "./filter.js";
 import { FilterForm, TestText } from "./filter-form.js";
-import { type ControlProps, FIRST_PAGE, TERMS_MAX } from "./params.js";
+import { type ControlProps, FIRST_PAGE, KEY_ORDER, TERMS_MAX } from "./params.js";
 import { KeySearch } from "./search.js";
 import type { SampleProps } from "./suggestions.js";
 
 export function Toolbar(props: ControlProps & SampleProps & { refresh(): void }) {
   const { params, change, folders, refresh } = props;
-  const { where, live } = params;
+  const { where, live, sort, descending } = params;
   /** The test that the form edits. Empty for a new test. */
   const [edited, setEdited] = useState<string>();
   const buttons = useRef<HTMLDivElement>(null);
@@ -80,6 +80,32 @@ export function Toolbar(props: ControlProps & SampleProps & { refresh(): void })
             );
           })}
         </fieldset>
+      )}
+      {sort && (
+        <div class="browse-term">
+          <small>sorted by</small>
+          <span class="browse-chip">
+            <Button
+              small
+              variant="ghost"
+              title="Reverse the order"
+              onClick={() => change({ ...FIRST_PAGE, descending: !descending })}
+            >
+              <code class="truncate">{visible(sort)}</code>{" "}
+              {descending ? "descending" : "ascending"}
+            </Button>
+            <Button
+              small
+              variant="ghost"
+              icon={X}
+              label="Remove the sort"
+              onClick={() => {
+                close();
+                change(KEY_ORDER);
+              }}
+            />
+          </span>
+        </div>
       )}
       {edited !== undefined && (
         <FilterForm

@@ -38,6 +38,7 @@ const KINDS = new Map([
   ["membership", "Membership"],
   ["alarm", "Alarm"],
   ["split", "Split"],
+  ["index", "Index"],
 ]);
 
 /** A kind that a later release adds keeps its identifier. */

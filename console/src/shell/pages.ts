@@ -6,6 +6,7 @@ import {
   FolderTree,
   Grid2x2,
   LayoutDashboard,
+  ListOrdered,
   LockKeyhole,
   Network,
   ScrollText,
@@ -21,6 +22,7 @@ import { BrowsePage } from "../browse/page.js";
 import { NewDocumentPage } from "../document/new.js";
 import { DocumentPage } from "../document/page.js";
 import { EventsPage } from "../events/page.js";
+import { IndexesPage } from "../indexes/page.js";
 import { LeasesPage } from "../leases/page.js";
 import { MetricsPage } from "../metrics/page.js";
 import { SlowCallsPage } from "../metrics/slow.js";
@@ -49,6 +51,7 @@ export const PAGES: Record<Page, PageEntry> = {
   keys: { component: BrowsePage, needs: "read" },
   document: { component: DocumentPage, needs: "read", parent: "keys" },
   new: { component: NewDocumentPage, needs: "write", parent: "keys" },
+  indexes: { component: IndexesPage, needs: "read" },
   leases: { component: LeasesPage, needs: "write" },
   cluster: { component: ClusterPage, needs: "observe" },
   node: { component: NodePage, needs: "observe" },
@@ -66,6 +69,7 @@ export const NAVIGATION: Record<string, readonly (readonly [Page, string, IconNo
   ],
   Data: [
     ["keys", "Documents", FolderTree],
+    ["indexes", "Indexes", ListOrdered],
     ["leases", "Leases and locks", LockKeyhole],
   ],
   Cluster: [

@@ -1,15 +1,18 @@
 // Counts, lists and exports the keys that a prefix and a filter select.
 
-import type { Client } from "../../../clients/typescript/src/browser.js";
+import type { Client, RangeOptions } from "../../../clients/typescript/src/browser.js";
 import type { FieldTest } from "../../../clients/typescript/src/documents.js";
 import { undefinedOn } from "../../../clients/typescript/src/errors.js";
+import type { MembershipTest } from "../../../clients/typescript/src/queries.js";
 import { pointerOf } from "../browse/fields.js";
-import { formatTest, isUnary, type Test } from "../browse/filter.js";
+import { formatTest, isMembership, isUnary, type Test } from "../browse/filter.js";
 import { quoted } from "../text.js";
 import { formatEntry } from "./format.js";
 import { BYTES_MAX, KEYS_MAX, TIMEOUT_MS, utf8Length } from "./limits.js";
 
 const PROGRESS_KEYS = 100;
+
+type Reader = Pick<Client, "range" | "query">;
 
 export interface Selection {
   readonly prefix: string;
@@ -21,15 +24,36 @@ export interface ListedKey {
   readonly version: bigint;
 }
 
-function clientTest({ path, operator, operand }: Test): FieldTest {
-  const pointer = pointerOf(path);
-  return isUnary(operator)
-    ? { pointer, exists: operator === "exists" }
-    : { pointer, op: operator === "=" ? "==" : operator, text: operand };
+/** Returns the options for Range and Count, and those for Query if only Query can apply the filter. */
+function requests(selection: Selection, signal: AbortSignal) {
+  const filter: FieldTest[] = [];
+  const membership: MembershipTest[] = [];
+  for (const { path, operator, operand: text } of selection.filter) {
+    const pointer = pointerOf(path);
+    if (isMembership(operator)) {
+      membership.push({ pointer, op: operator === "in" ? "oneOf" : operator, text });
+    } else if (isUnary(operator)) {
+      filter.push({ pointer, exists: operator === "exists" });
+    } else {
+      filter.push({ pointer, op: operator === "=" ? "==" : operator, text });
+    }
+  }
+
+  const range = { prefix: selection.prefix, filter, signal, timeoutMs: TIMEOUT_MS };
+  return {
+    range,
+    query: membership.length > 0 && { ...range, filter: [...filter, ...membership] },
+  };
 }
 
-function request({ prefix, filter }: Selection, signal: AbortSignal) {
-  return { prefix, filter: filter.map(clientTest), signal, timeoutMs: TIMEOUT_MS };
+function entries(
+  client: Reader,
+  selection: Selection,
+  signal: AbortSignal,
+  options: Pick<RangeOptions, "keysOnly" | "consistency">,
+) {
+  const { range, query } = requests(selection, signal);
+  return query ? client.query({ ...query, ...options }) : client.range({ ...range, ...options });
 }
 
 /** Returns the CLI options for a selection. The `=` form allows values that start with a dash. */
@@ -40,14 +64,14 @@ export function cliOptions({ prefix, filter }: Selection): string[] {
 
 /** Lists the keys with their versions. The list is not `complete` if it reached a limit. */
 export async function listKeys(
-  client: Pick<Client, "range">,
+  client: Reader,
   selection: Selection,
   signal: AbortSignal,
   progress?: (keys: number) => void,
 ) {
   const keys: ListedKey[] = [];
   let [leased, size] = [0, 0];
-  for await (const entry of client.range({ ...request(selection, signal), keysOnly: true })) {
+  for await (const entry of entries(client, selection, signal, { keysOnly: true })) {
     size += entry.key.length;
     if (keys.length === KEYS_MAX || size > BYTES_MAX) {
       return { keys, leased, complete: false };
@@ -62,7 +86,9 @@ export async function listKeys(
 
 /** Counts the keys. Below cluster version 3, which has no Count call, it lists them instead. */
 export async function countKeys(client: Client, selection: Selection, signal: AbortSignal) {
-  const total = await client.count(request(selection, signal)).catch(undefinedOn("unsupported"));
+  const { range, query } = requests(selection, signal);
+  const counted = query ? client.queryCount(query) : client.count(range);
+  const total = await counted.catch(undefinedOn("unsupported"));
   if (total !== undefined) {
     return { total, complete: true };
   }
@@ -72,7 +98,7 @@ export async function countKeys(client: Client, selection: Selection, signal: Ab
 
 /** Builds the complete export, or returns "too large". It never returns part of an export. */
 export async function exportKeys(
-  client: Pick<Client, "range">,
+  client: Reader,
   selection: Selection,
   consistency: "snapshot" | "linearizable",
   signal: AbortSignal,
@@ -80,7 +106,7 @@ export async function exportKeys(
 ) {
   const lines: string[] = [];
   let [leased, size] = [0, 0];
-  for await (const entry of client.range({ ...request(selection, signal), consistency })) {
+  for await (const entry of entries(client, selection, signal, { consistency })) {
     const line = `${formatEntry(entry)}\n`;
     size += utf8Length(line);
     if (lines.length === KEYS_MAX || size > BYTES_MAX) {

@@ -7,6 +7,8 @@ interface Column {
   /** Shows the heading only to screen readers, for example above a column of buttons. */
   readonly hidden?: boolean;
   readonly class?: string;
+  /** Set on the column by which the rows are sorted. */
+  readonly sort?: "ascending" | "descending" | undefined;
 }
 
 /** A column heading. `false` omits the column. */
@@ -35,6 +37,7 @@ export function Table({ label, heads, class: extra, children }: TableProps) {
               <th
                 scope="col"
                 key={index}
+                aria-sort={column.sort}
                 class={`${column.numeric ? "num" : ""} ${column.class ?? ""}`}
               >
                 {column.hidden ? <span class="sr-only">{column.label}</span> : column.label}

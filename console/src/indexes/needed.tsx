@@ -1,0 +1,107 @@
+// Explains why a sort must wait for an index, creates the index, and follows its build.
+
+import { useState } from "preact/hooks";
+
+import type { Index } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
+import { type KvError, queryService } from "../api.js";
+import { Snippet } from "../backups/snippet.js";
+import { sleep, TIMEOUT_MS } from "../browse/source.js";
+import { useAction, usePolled } from "../load.js";
+import { visible } from "../text.js";
+import { Button, Failure, Notice } from "../ui/index.js";
+import { type Definition, parseCommand } from "./definition.js";
+import { BUILD_POLL_MS, BuildProgress } from "./progress.js";
+
+/** Limits the rate of queries if a replica still lacks an index that its leader reports as ready. */
+const RETRY_PAUSE_MS = 300;
+
+/** True if a query failed because its index is missing or still building. */
+export function needsIndex({ code, metadata }: KvError): boolean {
+  return code === "FAILED_PRECONDITION" && Boolean(metadata.command || metadata.index);
+}
+
+interface NeededProps {
+  readonly error: KvError;
+  readonly field: string;
+  readonly admin: boolean;
+  /** Runs the query again. */
+  retry(): void;
+}
+
+export function IndexNeeded({ error, field, admin, retry }: NeededProps) {
+  const { command = "", index } = error.metadata;
+  const [created, setCreated] = useState("");
+  const building = index || created;
+  const definition = admin ? parseCommand(command) : undefined;
+  const done = (): void => {
+    setCreated("");
+    retry();
+  };
+  return (
+    <Notice tone={building ? "info" : "warn"}>
+      <div class="stack index-needed">
+        <p role="status">
+          <strong>
+            Sorting by <code>{visible(field)}</code>{" "}
+            {building ? `starts when the index ${building} is built.` : "needs an index."}
+          </strong>{" "}
+          {!building &&
+            (admin
+              ? "Reads and writes continue while it is built."
+              : "Ask an administrator to run this command.")}
+        </p>
+        {building ? (
+          <Build name={building} onDone={done} />
+        ) : (
+          <Snippet text={command} label="Copy the command that creates the index" />
+        )}
+        {!building && definition && <Create definition={definition} onCreated={setCreated} />}
+      </div>
+    </Notice>
+  );
+}
+
+function Create(props: { definition: Definition; onCreated(name: string): void }) {
+  const { run, busy, failure } = useAction(async () => {
+    await queryService.createIndex(props.definition, { timeoutMs: TIMEOUT_MS });
+    // The button disappears, so return the focus to the heading that started the sort.
+    document.querySelector<HTMLElement>("[aria-sort] button")?.focus();
+    props.onCreated(props.definition.name);
+  });
+  return (
+    <>
+      <div class="row">
+        <Button variant="primary" busy={busy} onClick={run}>
+          Create index and sort
+        </Button>
+      </div>
+      <Failure error={failure} />
+    </>
+  );
+}
+
+/** Calls `onDone` when the index is ready, or has been dropped. */
+function Build({ name, onDone }: { name: string; onDone(): void }) {
+  const { value, failure } = usePolled<Index | undefined>(
+    async (signal, show) => {
+      const { indexes } = await queryService.listIndexes({}, { signal, timeoutMs: TIMEOUT_MS });
+      const index = indexes.find((other) => other.name === name);
+      show(index);
+
+      if (index === undefined || index.ready) {
+        await sleep(RETRY_PAUSE_MS);
+        signal.throwIfAborted();
+        onDone();
+      }
+      return index;
+    },
+    BUILD_POLL_MS,
+    [name],
+  );
+  return (
+    <>
+      {value && <BuildProgress index={value} />}
+      <Failure error={failure} />
+    </>
+  );
+}

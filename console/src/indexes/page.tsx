@@ -1,0 +1,175 @@
+// The secondary indexes that the user can query, with the progress of their builds.
+
+import { ListOrdered, Plus } from "lucide";
+import { useState } from "preact/hooks";
+
+import type { Index } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
+import { ifImplemented, kvService, queryService } from "../api.js";
+import { TIMEOUT_MS } from "../browse/source.js";
+import { usePolled } from "../load.js";
+import { address } from "../route.js";
+import { several, visible, visibleKey } from "../text.js";
+import {
+  Button,
+  Card,
+  CliHint,
+  ConfirmDialog,
+  Empty,
+  Failure,
+  Loading,
+  PageHeader,
+  type PageProps,
+  Table,
+  toast,
+} from "../ui/index.js";
+import { CreateDialog } from "./create.js";
+import { fieldName, INDEXES_VERSION } from "./definition.js";
+import { BUILD_POLL_MS, BuildProgress, IndexState } from "./progress.js";
+
+/** Longer than during a build, because each list queries every shard. */
+const IDLE_POLL_MS = 5_000;
+
+async function readIndexes(signal: AbortSignal): Promise<Index[] | "unsupported"> {
+  const call = { signal, timeoutMs: TIMEOUT_MS };
+  if ((await kvService.getRing({}, call)).clusterVersion < INDEXES_VERSION) {
+    return "unsupported";
+  }
+  return (await ifImplemented(queryService.listIndexes({}, call)))?.indexes ?? "unsupported";
+}
+
+export function IndexesPage({ session }: PageProps) {
+  const [pollMs, setPollMs] = useState(IDLE_POLL_MS);
+  const { value, failure, again } = usePolled(
+    async (signal) => {
+      const list = await readIndexes(signal);
+      const building = list !== "unsupported" && list.some(({ ready }) => !ready);
+      setPollMs(building ? BUILD_POLL_MS : IDLE_POLL_MS);
+      return list;
+    },
+    pollMs,
+    [session],
+  );
+  const indexes = value === "unsupported" ? undefined : value;
+
+  const [dialog, setDialog] = useState<"create" | Index | undefined>(undefined);
+  const close = (): void => {
+    setDialog(undefined);
+    again();
+  };
+  return (
+    <>
+      <PageHeader
+        title="Indexes"
+        description={
+          session.admin
+            ? "An index finds and sorts documents by their fields without a scan."
+            : "The indexes that you can query. Only administrators create and drop indexes."
+        }
+        actions={
+          session.admin &&
+          indexes && (
+            <Button variant="primary" icon={Plus} onClick={() => setDialog("create")}>
+              New index
+            </Button>
+          )
+        }
+      />
+      <Failure error={failure} retry={again} />
+      {!value && !failure && <Loading />}
+      {value === "unsupported" && (
+        <Card>
+          <Empty icon={ListOrdered} title={`Indexes need cluster version ${INDEXES_VERSION}`}>
+            Upgrade every node, and finish the upgrade.
+          </Empty>
+        </Card>
+      )}
+      {indexes?.length === 0 && (
+        <Card>
+          <Empty icon={ListOrdered} title="No indexes">
+            Without an index, a filter scans its folder, and documents are listed in key order.
+          </Empty>
+        </Card>
+      )}
+      {indexes && indexes.length > 0 && (
+        <Card>
+          <Table
+            label="Indexes"
+            heads={[
+              "Name",
+              "Keys",
+              "Fields",
+              "State",
+              session.admin && { label: "Actions", hidden: true },
+            ]}
+          >
+            {indexes.map((index) => (
+              <Row
+                key={index.name}
+                index={index}
+                onDrop={session.admin && (() => setDialog(index))}
+              />
+            ))}
+          </Table>
+        </Card>
+      )}
+      <CliHint command="index list" />
+      {dialog === "create" && <CreateDialog onClose={close} />}
+      {typeof dialog === "object" && <DropDialog index={dialog} onClose={close} />}
+    </>
+  );
+}
+
+function Row({ index, onDrop }: { index: Index; onDrop: (() => void) | false }) {
+  const { name, prefix, segments, delimiter } = index;
+  const fields = index.fields.map(fieldName);
+  return (
+    <tr>
+      <th scope="row" class="mono">
+        {name}
+      </th>
+      <td class="wrap">
+        <a
+          class={prefix && "mono"}
+          href={address("keys", { prefix, columns: fields.join("\n"), flat: "yes" })}
+        >
+          {visibleKey(prefix) || "All keys"}
+        </a>
+        {segments > 0 && (
+          <div class="muted small">
+            Partitioned by {several(segments, "segment")}, at <code>{delimiter}</code>
+          </div>
+        )}
+      </td>
+      <td class="mono wrap">{visible(fields.join(", "))}</td>
+      <td>
+        <div class="index-state">
+          <IndexState index={index} />
+          {!index.ready && <BuildProgress index={index} />}
+        </div>
+      </td>
+      {onDrop && (
+        <td class="num">
+          <Button small label={`Drop index ${name}`} onClick={onDrop}>
+            Drop
+          </Button>
+        </td>
+      )}
+    </tr>
+  );
+}
+
+function DropDialog({ index: { name }, onClose }: { index: Index; onClose(): void }) {
+  const drop = async (): Promise<void> => {
+    const { dropped } = await queryService.dropIndex({ name }, { timeoutMs: TIMEOUT_MS });
+    toast(dropped ? `Dropped index ${name}` : "The index had already been dropped");
+  };
+  return (
+    <ConfirmDialog title="Drop index" confirm="Drop" danger action={drop} onClose={onClose}>
+      <p class="wrap">
+        This drops the index <code>{name}</code>, and keeps the documents. Unless another index
+        fits, <strong>queries that sort with it will fail</strong>, and filters will scan.
+      </p>
+      <CliHint command="index drop" argument={name} />
+    </ConfirmDialog>
+  );
+}

@@ -1,0 +1,294 @@
+// Tests indexes, sorting and membership filters in Chromium.
+
+import assert from "node:assert/strict";
+import { readFile } from "node:fs/promises";
+import { after, test } from "node:test";
+
+import { create, type DescMessage, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
+import type { Page } from "playwright-core";
+
+import {
+  GetRingResponseSchema,
+  ListIndexesResponseSchema,
+} from "../../clients/typescript/gen/kvstore/v1/kv_pb.js";
+import { assertAccessible, eventually, MARKUP, startCluster } from "./support/index.js";
+
+const cluster = await startCluster({ auth: true });
+after(() => cluster.stop());
+const { kv } = cluster;
+
+/** The totals are distinct, and their order differs from both key order and text order. */
+const ORDERS = Array.from({ length: 250 }, (_, n) => ({
+  name: String(1_000 + n),
+  total: (n * 37) % 251,
+  status: ["open", "paid", "sent"][n % 3],
+  tags: n % 50 === 0 ? ["new", "gift"] : ["new"],
+}));
+const BY_TOTAL = [...ORDERS].sort((left, right) => left.total - right.total);
+await kv.batchPut(new Map(ORDERS.map(({ name, ...order }) => [`orders/${name}`, order])));
+
+const button = (page: Page, name: string) => page.getByRole("button", { name, exact: true });
+const sortedHead = (page: Page, order: string) => page.locator(`th[aria-sort=${order}]`);
+
+function shows(page: Page, documents: readonly { name: string }[]): Promise<void> {
+  const names = documents.map(({ name }) => name);
+  return eventually(
+    async () => assert.deepEqual(await page.locator("tbody th a").allTextContents(), names),
+    30_000,
+  );
+}
+
+function createIndex(name: string, prefix: string, fields: string): Promise<string> {
+  return cluster.cli("index", "create", name, "--prefix", prefix, "--fields", fields);
+}
+
+async function listIndexes(): Promise<{ name: string; prefix: string; fields: string[] }[]> {
+  return (await (await cluster.fetch("/api/v1/indexes")).json()).indexes ?? [];
+}
+
+/** Replaces the responses of one method with a gRPC-Web message. */
+async function respond<Schema extends DescMessage>(
+  page: Page,
+  method: string,
+  schema: Schema,
+  message: MessageInitShape<Schema>,
+): Promise<void> {
+  const bytes = toBinary(schema, create(schema, message));
+  const header = Buffer.alloc(5);
+  header.writeUInt32BE(bytes.length, 1);
+
+  const body = Buffer.concat([header, bytes, Buffer.from("\x80\0\0\0\x0dgrpc-status:0", "latin1")]);
+  await page.route(`**/${method}`, (route) =>
+    route.fulfill({ contentType: "application/grpc-web+proto", body }),
+  );
+}
+
+test("an administrator creates and drops an index, and sees what is invalid", () =>
+  cluster.visit("#/indexes", async (page) => {
+    const submit = async (inputs: Record<string, string>): Promise<void> => {
+      for (const [label, text] of Object.entries(inputs)) {
+        await page.getByRole("dialog").getByLabel(label, { exact: true }).fill(text);
+      }
+      await button(page, "Create index").click();
+    };
+
+    await button(page, "New index").click();
+    await submit({ Name: "by city", Fields: "a, a" });
+    await page.getByText("Enter 1 to 64 ASCII letters").waitFor();
+    await page.getByText("List each field only once").waitFor();
+    await assertAccessible(page);
+
+    const fields = `address.city, ${JSON.stringify(MARKUP)}`;
+    await submit({ Name: "by-city", "Key prefix": MARKUP, Fields: fields });
+    const row = page.getByRole("row", { name: /by-city/ });
+    await row.getByText("Ready").waitFor();
+    assert.deepEqual((await row.locator("td").allTextContents()).slice(0, 2), [MARKUP, fields]);
+    assert.equal(await page.locator("main img").count(), 0);
+    await assertAccessible(page);
+
+    await button(page, "New index").click();
+    await submit({ Name: "by-city", Fields: "other" });
+    await page.getByRole("dialog").getByText("FAILED_PRECONDITION").waitFor();
+    await button(page, "Cancel").click();
+
+    await button(page, "Drop index by-city").click();
+    await button(page, "Cancel").click();
+    assert.equal((await listIndexes())[0]?.fields[0], "/address/city");
+    await button(page, "Drop index by-city").click();
+    await button(page, "Drop").click();
+    await page.getByText("No indexes").waitFor();
+    assert.deepEqual(await listIndexes(), []);
+  }));
+
+test("the list follows a build", () =>
+  cluster.visit("icon.svg", async (page) => {
+    const index = { name: "slow", fields: ["/a"], shards: 16 };
+    const report = (progress: object) =>
+      respond(page, "ListIndexes", ListIndexesResponseSchema, {
+        indexes: [{ ...index, ...progress }],
+      });
+
+    await report({ shardsReady: 4, documentsBackfilled: 1_500n });
+    await page.goto(`${cluster.url}#/indexes`);
+    await page.getByText("1,500 documents indexed, 4 of 16 shards ready").waitFor();
+    assert.equal(await page.getByRole("progressbar").getAttribute("value"), "0.25");
+    await assertAccessible(page);
+
+    await report({ shardsReady: 15, shardsUnavailable: 1 });
+    await page.getByRole("row", { name: /Unknown.*1 shard not responding/ }).waitFor();
+    await report({ shardsReady: 16, ready: true });
+    await page.getByText("Ready", { exact: true }).waitFor();
+  }));
+
+test("a heading sorts after one click creates its index, with paging and by keyboard", () =>
+  cluster.visit("#/keys?prefix=orders/&columns=total", async (page) => {
+    await shows(page, ORDERS.slice(0, 100));
+    await button(page, "total").click();
+    await page.getByText(/^kvstore index create .*orders\/.*total/).waitFor();
+    await assertAccessible(page);
+    await button(page, "Create index and sort").click();
+    await shows(page, BY_TOTAL.slice(0, 100));
+    await page.getByText("Used index").waitFor();
+    assert.equal(await sortedHead(page, "ascending").innerText(), "total");
+
+    await page.keyboard.press("Enter");
+    await shows(page, BY_TOTAL.slice(-100).reverse());
+    assert.equal(await sortedHead(page, "descending").innerText(), "total");
+    await assertAccessible(page);
+    await page.keyboard.press("Space");
+    await shows(page, ORDERS.slice(0, 100));
+    assert.equal(await sortedHead(page, "ascending").innerText(), "Key");
+
+    await page.keyboard.press("Enter");
+    await shows(page, BY_TOTAL.slice(0, 100));
+    for (const [name, start] of [
+      ["Next page", 100],
+      ["Next page", 200],
+      ["Previous page", 100],
+    ] as const) {
+      await button(page, name).click();
+      await shows(page, BY_TOTAL.slice(start, start + 100));
+    }
+    await page.reload();
+    await shows(page, BY_TOTAL.slice(100, 200));
+    await button(page, "First page").click();
+    await shows(page, BY_TOTAL.slice(0, 100));
+  }));
+
+test("a sort combines with filters and searches, and matches its CLI command", async () => {
+  await createIndex("by-status-total", "orders/", "status,total");
+  const view = '#/keys?prefix=orders/&sort=total&order=desc&where=status="paid"%0Atotal<100';
+  const expected = BY_TOTAL.filter(({ status, total }) => status === "paid" && total < 100);
+  expected.reverse();
+
+  await cluster.visit(view, async (page) => {
+    await shows(page, expected);
+    await page.getByText("Used index by-status-total").waitFor();
+
+    const command = await page.locator(".cli-hint code").innerText();
+    const output = await cluster.cli(...command.replaceAll("'", "").split(" ").slice(1));
+    assert.deepEqual(
+      output.match(/(?<=orders\/)\d+/g),
+      expected.map(({ name }) => name),
+    );
+
+    await page.goto(`${cluster.url}${view}&search=7&match=contains`);
+    await shows(
+      page,
+      expected.filter(({ name }) => name.includes("7")),
+    );
+  });
+});
+
+test("the suggested index is created exactly, whatever its prefix and field contain", async () => {
+  const prefix = `-it's ${MARKUP}/`;
+  await kv.batchPut(new Map([2, 1].map((n) => [`${prefix}k${3 - n}`, { "a, b": n }])));
+
+  await cluster.visit(`#/keys?${new URLSearchParams({ prefix, sort: '"a, b"' })}`, async (page) => {
+    await button(page, "Create index and sort").click();
+    await shows(page, [{ name: "k2" }, { name: "k1" }]);
+    const index = (await listIndexes()).find((other) => other.prefix === prefix);
+    assert.deepEqual(index?.fields, ["/a, b"]);
+  });
+});
+
+test("live mode keeps a sorted page in order", async () => {
+  await createIndex("by-score", "players/", "score");
+  await kv.batchPut(new Map(["a", "b"].map((name, score) => [`players/${name}`, { score }])));
+
+  await cluster.visit("#/keys?prefix=players/&sort=score&live=yes", async (page) => {
+    await page.getByText("Following changes").waitFor();
+    await shows(page, [{ name: "a" }, { name: "b" }]);
+    await kv.put("players/a", { score: 9 });
+    await shows(page, [{ name: "b" }, { name: "a" }]);
+  });
+});
+
+test("membership tests filter the table, the export and the deletion", async () => {
+  await kv.batchPut(new Map(ORDERS.map(({ name, ...order }) => [`copies/${name}`, order])));
+  const gifts = ORDERS.filter(({ tags }) => tags.includes("gift"));
+  const unsent = gifts.filter(({ status }) => status !== "sent");
+
+  await cluster.visit("#/keys?prefix=copies/", async (page) => {
+    await button(page, "Filter by field").click();
+    await page.getByLabel("Operator").selectOption("contains");
+    await button(page, "tags").click();
+    await page.keyboard.type("gift\n");
+    await shows(page, gifts);
+    await page.getByText("No index used").waitFor();
+
+    await button(page, "Filter by field").click();
+    await page.keyboard.type("status");
+    await page.getByLabel("Operator").selectOption("in");
+    await page.getByLabel("Value").fill("open");
+    await button(page, "Apply filter").click();
+    await page.getByText("Enter a JSON array").waitFor();
+    await assertAccessible(page);
+    await page.getByLabel("Value").fill('["open","paid"]');
+    await button(page, "Apply filter").click();
+    await shows(page, unsent);
+
+    await button(page, "Export").click();
+    const download = page.waitForEvent("download");
+    await button(page, `Export ${unsent.length} keys`).click();
+    assert.deepEqual(
+      (await readFile(await (await download).path(), "utf8")).match(/(?<=copies\/)\d+/g),
+      unsent.map(({ name }) => name),
+    );
+    await page.reload();
+
+    await button(page, "Delete…").click();
+    await button(page, `Delete ${unsent.length} keys`).click();
+    await page.getByText(`Deleted ${unsent.length} keys`).waitFor();
+    assert.equal(await kv.count({ prefix: "copies/" }), ORDERS.length - unsent.length);
+  });
+});
+
+test("other users see their indexes and the missing command, but cannot change them", async () => {
+  await createIndex("by-status-total", "orders/", "status,total");
+  await createIndex("by-score", "players/", "score");
+
+  await cluster.visit(
+    "#/indexes",
+    async (page) => {
+      await page.getByRole("rowheader", { name: "by-status-total" }).waitFor();
+      assert.equal(await page.getByText("by-score").count(), 0);
+      assert.equal(await page.getByRole("button", { name: /New index|Drop/ }).count(), 0);
+
+      await page.goto(`${cluster.url}#/keys?prefix=orders/&sort=tags.0`);
+      await page.getByText("Ask an administrator to run this command").waitFor();
+      assert.equal(await button(page, "Create index and sort").count(), 0);
+
+      await page.goto(`${cluster.url}#/keys?sort=total`);
+      await page.getByText("Sorting needs the permission").waitFor();
+      await button(page, "Remove the sort").click();
+      await page.getByText("100 documents on this page").waitFor();
+    },
+    { as: "prefix" },
+  );
+});
+
+test("below cluster version 4, filters work and nothing calls the query service", () =>
+  cluster.visit("icon.svg", async (page) => {
+    const calls: string[] = [];
+    page.on("request", (request) => calls.push(request.url()));
+    await respond(page, "GetRing", GetRingResponseSchema, { clusterVersion: 3 });
+
+    await page.goto(`${cluster.url}#/indexes`);
+    await page.getByText("Indexes need cluster version 4").waitFor();
+    assert.equal(await button(page, "New index").count(), 0);
+
+    await page.goto(`${cluster.url}#/keys?prefix=orders/&where=total<1`);
+    await shows(page, BY_TOTAL.slice(0, 1));
+    assert.equal(await page.locator("thead button").count(), 0);
+
+    await page.goto(`${cluster.url}#/keys?prefix=orders/&sort=total`);
+    await page.getByText("Sorting needs cluster version 4").waitFor();
+    await page.goto(`${cluster.url}#/keys?prefix=orders/&where=tags contains "gift"`);
+    await page.getByText("This filter cannot be applied, because").waitFor();
+    assert.equal(await page.getByRole("button", { name: "Delete" }).count(), 0);
+    assert.deepEqual(
+      calls.filter((url) => url.includes("QueryService")),
+      [],
+    );
+  }));
