@@ -5,7 +5,7 @@
 
 import { ConnectError, createClient, type CallOptions as AttemptOptions, type Client, type Transport } from "@connectrpc/connect";
 
-import { KvService, type GetRingResponse } from "../gen/kvstore/v1/kv_pb.js";
+import { KvService, QueryService, type GetRingResponse } from "../gen/kvstore/v1/kv_pb.js";
 import { cancelled, failureOf, invalid, KvError, settles } from "./errors.js";
 import type { Router } from "./routing.js";
 
@@ -32,8 +32,8 @@ export interface Channel {
   close?(): void;
 }
 
-/** The generated client of one endpoint. */
-export type Stub = Client<typeof KvService>;
+/** The generated clients of one endpoint's services. */
+export type Stub = Client<typeof KvService> & Client<typeof QueryService>;
 
 /** The target of an attempt: an endpoint, by index, or a shard's replica, by URL. */
 export interface Place {
@@ -259,7 +259,8 @@ export class Calls {
         throw closed();
       }
       const channel = this.#open(url);
-      open = { channel, stub: createClient(KvService, channel.transport) };
+      const stub = { ...createClient(KvService, channel.transport), ...createClient(QueryService, channel.transport) };
+      open = { channel, stub };
       this.#channels.set(url, open);
     }
     return open;

@@ -14,7 +14,10 @@ import {
   DeleteRequestSchema,
   GetRequestSchema,
   PutRequestSchema,
+  QueryRequestSchema,
   RangeRequestSchema,
+  type QueryRequest,
+  type QueryResponse,
   type RangeResponse,
   type StatsResponse,
   type TxnRequest,
@@ -30,6 +33,9 @@ import { Lease, type GetLeaseOptions, type LeaseDetails, type LeaseInfo, type Li
 import { Acquisition, Election, type Lock, type LockOptions } from "./lock.js";
 import { checkPrivate, type Token } from "./login.js";
 import { checkOptions, isList, isPlainObject, rejectOptions, SCHEMAS } from "./options.js";
+import { awaitBuild, indexDefinition, indexInfo, indexName, planOf, rethrowUnsupported, selectionOf } from "./queries.js";
+import type { CreateIndexOptions, IndexInfo, QueryPage, QueryPlan } from "./queries.js";
+import type { DocumentQueryOptions, QueryCountOptions, QueryPageOptions } from "./queries.js";
 import type { Router } from "./routing.js";
 import { Scan } from "./scan.js";
 import { Runs, Transaction, type ExpiryOptions } from "./transact.js";
@@ -413,16 +419,23 @@ export abstract class BaseClient {
     const request = create(RangeRequestSchema, { ...bounds(options), ...freshness(options), ...query });
     const needsV3 = queryNeedsV3(request) || request.delimiter !== "";
     const route = readRoute(lowerBound(options), options);
-    const { pageSize } = options;
-    const pageMax = pageSize === undefined ? PAGE_SIZE : uint("pageSize", pageSize, "INVALID_LIMIT");
+    yield* this.#pages(options, request, itemsOf, async () => {
+      const checked = needsV3 ? await this.#version.require(options) : options;
+      return this.#calls.run(false, checked, (stub, call) => stub.range(request, call), route);
+    });
+  }
+
+  /** Yields items up to the limit. Sets the limit and the token of `request` before `fetch` sends it. */
+  async *#pages<Page extends { nextPageToken: string }, T>(
+    options: Omit<RangeOptions, "filter">,
+    request: { limit?: number | undefined; pageToken: string },
+    itemsOf: (page: Page) => T[],
+    fetch: () => Promise<Page>,
+  ): AsyncGenerator<T, void, undefined> {
     let left = limitOf(options) ?? Infinity;
     do {
-      // Without a limit, the server's configured page size applies.
-      if (pageSize !== undefined || left < PAGE_SIZE) {
-        request.limit = Math.min(left, pageMax);
-      }
-      const checked = needsV3 ? await this.#version.require(options) : options;
-      const page = await this.#calls.run(false, checked, (stub, call) => stub.range(request, call), route);
+      request.limit = pageLimit(options, left);
+      const page = await fetch();
       const items = itemsOf(page).slice(0, left);
       for (const item of items) {
         this.#calls.check(options.signal);
@@ -445,6 +458,80 @@ export abstract class BaseClient {
       request.pageToken = page.nextPageToken;
     } while (request.pageToken !== "");
     return total;
+  }
+
+  /** Like `range`, but can also order by a field and test membership. Needs cluster version 4. */
+  async *query(options: DocumentQueryOptions = {}): AsyncGenerator<Entry, void, undefined> {
+    checkOptions("query", options, SCHEMAS.query);
+    const request = queryRequest(options);
+    yield* this.#pages<QueryResponse, Entry>(options, request, pageEntries, () => this.#query(request, options));
+  }
+
+  /** Reads one page of a `query`, for example to serve one page of a web application. */
+  async queryPage(options: QueryPageOptions = {}): Promise<QueryPage> {
+    checkOptions("queryPage", options, SCHEMAS.queryPage);
+    const page = await this.#query(pageRequest(options), options);
+    return { entries: pageEntries(page), nextPageToken: page.nextPageToken || undefined };
+  }
+
+  /**
+   * Counts the entries that `query` would return. With `orderBy`, comparisons of that field limit the part of its index
+   * that is read. `timeoutMs` applies to each page.
+   */
+  async queryCount(options: QueryCountOptions = {}): Promise<number> {
+    checkOptions("queryCount", options, SCHEMAS.queryCount);
+    const request = { ...queryRequest(options), countOnly: true };
+
+    let total = 0;
+    do {
+      const page = await this.#query(request, options);
+      total += Number(page.count);
+      request.pageToken = page.nextPageToken;
+    } while (request.pageToken !== "");
+    return total;
+  }
+
+  /** Reads the first page of a `query`, and returns how the page was read. */
+  async explain(options: DocumentQueryOptions = {}): Promise<QueryPlan> {
+    checkOptions("explain", options, SCHEMAS.query);
+    const limit = pageLimit(options, limitOf(options) ?? Infinity);
+    return planOf(await this.#query({ ...queryRequest(options), ...(limit !== undefined && { limit }), explain: true }, options));
+  }
+
+  async #query(request: QueryRequest, options: DocumentQueryOptions): Promise<QueryResponse> {
+    return this.#runV4(false, options, (stub, call) => stub.query(request, call), readRoute(lowerBound(options), options));
+  }
+
+  /**
+   * Creates a secondary index, and waits until it is ready. Needs the admin permission. Repeating the call is not an
+   * error, but a different definition with the same name is.
+   *
+   * `timeoutMs` includes the wait. Without it, the client's timeout applies to each request, and only `signal` limits the
+   * wait. The build continues after a timeout.
+   */
+  async createIndex(name: string, options: CreateIndexOptions): Promise<IndexInfo> {
+    checkOptions("createIndex", options, SCHEMAS.createIndex);
+    const request = indexDefinition(name, options);
+    const deadline = options.timeoutMs === undefined ? Infinity : this.#calls.deadline(options);
+
+    const { index } = await this.#runV4(true, options, (stub, call) => stub.createIndex(request, call));
+    if (options.wait === false || index?.ready) {
+      return indexInfo(index);
+    }
+    return awaitBuild(this.#calls, this.listIndexes.bind(this), name, deadline, options);
+  }
+
+  /** Lists the indexes that the user can query, in name order, with the progress of their builds. */
+  async listIndexes(options: CallOptions = {}): Promise<IndexInfo[]> {
+    checkOptions("listIndexes", options, SCHEMAS.call);
+    return (await this.#runV4(false, options, (stub, call) => stub.listIndexes({}, call))).indexes.map(indexInfo);
+  }
+
+  /** Drops an index, or cancels its build. Returns whether the index existed. Needs the admin permission. */
+  async dropIndex(name: string, options: CallOptions = {}): Promise<boolean> {
+    checkOptions("dropIndex", options, SCHEMAS.call);
+    const request = { name: indexName(name) };
+    return (await this.#runV4(true, options, (stub, call) => stub.dropIndex(request, call))).dropped;
   }
 
   /**
@@ -596,6 +683,10 @@ export abstract class BaseClient {
   readonly #runV3: Calls["run"] = async (write, options, attempt, route) =>
     this.#calls.run(write, await this.#version.require(options), attempt, route);
 
+  /** Runs a call of QueryService. It needs no version check, because a node that lacks the service rejects the call. */
+  readonly #runV4: Calls["run"] = async (write, options, attempt, route) =>
+    this.#calls.run(write, options, attempt, route).catch(rethrowUnsupported);
+
   /** Returns the storage and operation statistics of the responding node. */
   async stats(options: CallOptions = {}): Promise<Stats> {
     checkOptions("stats", options, SCHEMAS.stats);
@@ -622,7 +713,21 @@ function endpointUrl(endpoint: string): string {
   throw invalid("INVALID_ENDPOINT", `endpoint ${JSON.stringify(endpoint)} is not http://host:port, https://host:port or host:port`);
 }
 
-function pageEntries({ items }: RangeResponse): Entry[] {
+function queryRequest(options: DocumentQueryOptions): QueryRequest {
+  return create(QueryRequestSchema, { ...bounds(options), ...freshness(options), ...selectionOf(options) });
+}
+
+/** Returns the request for a single page, whose size is `limit`. */
+function pageRequest(options: QueryPageOptions): QueryRequest {
+  const { limit, pageToken = "" } = options;
+  return {
+    ...queryRequest(options),
+    ...(limit !== undefined && { limit: uint("limit", limit, "INVALID_LIMIT") }),
+    pageToken: text(pageToken, "pageToken", "INVALID_PAGE_TOKEN"),
+  };
+}
+
+function pageEntries({ items }: RangeResponse | QueryResponse): Entry[] {
   return items.map((item) => new Entry(item));
 }
 
@@ -637,11 +742,19 @@ function readRoute(key: string | undefined, { consistency }: ReadOptions): Route
 }
 
 /** Returns the first possible key of a non-empty range. */
-function lowerBound({ prefix = "", start = "" }: ScanOptions): string {
+function lowerBound({ prefix = "", start = "" }: Omit<ScanOptions, "filter">): string {
   return start.startsWith(prefix) ? start : prefix;
 }
 
-function limitOf({ limit }: ScanOptions): number | undefined {
+/** Returns the size of the next page if `left` items remain, or `undefined` for the server's configured page size. */
+function pageLimit({ pageSize }: Pick<RangeOptions, "pageSize">, left: number): number | undefined {
+  if (pageSize === undefined) {
+    return left < PAGE_SIZE ? left : undefined;
+  }
+  return Math.min(left, uint("pageSize", pageSize, "INVALID_LIMIT"));
+}
+
+function limitOf({ limit }: Omit<ScanOptions, "filter">): number | undefined {
   return limit === undefined ? undefined : uint("limit", limit, "INVALID_LIMIT", Number.MAX_SAFE_INTEGER);
 }
 
@@ -661,7 +774,7 @@ function freshness({ consistency }: ReadOptions): { consistency?: ConsistencyEnu
   return { consistency: known };
 }
 
-function bounds({ prefix, start = "", end = "", reverse, keysOnly }: ScanOptions) {
+function bounds({ prefix, start = "", end = "", reverse, keysOnly }: Omit<ScanOptions, "filter">) {
   return {
     startKey: text(start, "start", "INVALID_KEY"),
     endKey: text(end, "end", "INVALID_KEY"),

@@ -51,6 +51,9 @@ export function fieldTestMessage(test: unknown, where: string): FieldTestMessage
   if (only(given, ["exists", "op"], where) === "exists") {
     return create(FieldTestSchema, { pointer, test: { case: "exists", value: given["exists"] === true } });
   }
+  if (given["op"] === "contains" || given["op"] === "oneOf") {
+    throw invalid("INVALID_REQUEST", `${where}: only queries accept the op "${given["op"]}"; use query, queryPage or queryCount`);
+  }
   const op = given["op"] as Comparison;
   if (!Object.hasOwn(TESTS, op)) {
     throw invalid("INVALID_REQUEST", `${where}: op is "${op}"; allowed values are ${Object.keys(TESTS).join(", ")}`);

@@ -40,7 +40,7 @@ export type KvErrorCode = (typeof CODES)[Code];
  * - `field-not-found`: the key exists, but its document has no part at the JSON Pointer.
  * - `lease-not-found`: the lease has expired, was revoked or never existed. Grant a new lease.
  * - `patch-failed`: the patch does not apply to the stored document. Nothing was written.
- * - `unsupported`: not sent, because the cluster version is too low. Upgrade the cluster.
+ * - `unsupported`: not applied, because the cluster or the node is too old. Upgrade the cluster.
  * - `overloaded`: not applied, because a server limit was reached. Reduce the request rate.
  * - `unavailable`: not applied, because no node could serve the request. Retry later.
  * - `outcome-unknown`: the write may or may not have been applied. Read the key, or retry with the same `requestId`.

@@ -26,6 +26,8 @@ export { Entry } from "./entry.js";
 export { KvError, type KvErrorCode, type KvErrorKind } from "./errors.js";
 export type { GetLeaseOptions, Lease, LeaseDetails, LeaseInfo, ListLeasesOptions } from "./lease.js";
 export type { CampaignOptions, Election, Leadership, Lock, LockOptions } from "./lock.js";
+export type { CreateIndexOptions, IndexInfo, MembershipTest, QueryPage, QueryPlan } from "./queries.js";
+export type { DocumentQueryOptions, QueryCountOptions, QueryPageOptions } from "./queries.js";
 export type { ExpiryOptions, Transaction } from "./transact.js";
 export type { Condition, Content, Operation, OperationResult, TxnOptions, TxnResult } from "./txn.js";
 export { applyChange, type Change, type GoneChange, type Notice, type PutChange, type WatchOptions } from "./watch.js";

@@ -21,6 +21,7 @@ import type {
 import { invalid } from "./errors.js";
 import type { GetLeaseOptions, ListLeasesOptions } from "./lease.js";
 import type { CampaignOptions, LockOptions } from "./lock.js";
+import type { CreateIndexOptions, DocumentQueryOptions, QueryCountOptions, QueryPageOptions } from "./queries.js";
 import type { ExpiryOptions } from "./transact.js";
 import type { TxnOptions } from "./txn.js";
 import type { FilteredWatchOptions } from "./watch.js";
@@ -53,6 +54,8 @@ const READ: Schema<ReadOptions> = { ...NO_WRITE, consistency: "other", ...CALL }
 const BOUNDS = { prefix: "other", start: "other", end: "other" } as const;
 const QUERY = { filter: "list", fields: "list" } as const;
 const SCAN: Schema<ScanOptions> = { ...BOUNDS, ...READ, limit: "other", reverse: "flag", keysOnly: "flag", ...QUERY };
+// In a single page, `limit` is the page size, so ignoring `pageSize` would return more entries than the caller expects.
+const { pageSize: _pageSize, ...ONE_PAGE } = { ...SCAN, pageSize: "ignored", orderBy: "other" } as const;
 const EXPIRY: Schema<ExpiryOptions> = { ttl: "other", keepTtl: "flag", lease: "other" };
 const CAMPAIGN: Schema<CampaignOptions> = { ttl: "other", timeoutMs: "other", signal: "other" };
 const PATCH = { value: "other", text: "other", create: "flag" } as const;
@@ -86,6 +89,17 @@ export const SCHEMAS = {
   range: { ...SCAN, pageSize: "other" } satisfies Schema<RangeOptions>,
   listFolder: { delimiter: "other", ...SCAN, pageSize: "other" } satisfies Schema<ListFolderOptions>,
   count: { ...NO_READ, ...BOUNDS, filter: "list", ...READ } satisfies Schema<CountOptions>,
+  query: { ...ONE_PAGE, pageSize: "other" } satisfies Schema<DocumentQueryOptions>,
+  queryPage: { ...ONE_PAGE, pageToken: "other" } satisfies Schema<QueryPageOptions>,
+  queryCount: { ...BOUNDS, filter: "list", orderBy: "other", consistency: "other", ...CALL } satisfies Schema<QueryCountOptions>,
+  createIndex: {
+    prefix: "other",
+    fields: "list",
+    segments: "other",
+    delimiter: "other",
+    wait: "flag",
+    ...CALL,
+  } satisfies Schema<CreateIndexOptions>,
   getLease: { keys: "flag", ...CALL } satisfies Schema<GetLeaseOptions>,
   listLeases: { pageSize: "other", ...CALL } satisfies Schema<ListLeasesOptions>,
   lock: { value: "other", ...CAMPAIGN } satisfies Schema<LockOptions>,
@@ -135,6 +149,7 @@ const SYNONYMS: Readonly<Record<string, readonly string[]>> = {
   token: ["watchtoken"],
   endpoints: ["url", "host", "address"],
   filter: ["where"],
+  orderBy: ["sort", "sortby", "order"],
   pointer: ["path"],
   routing: ["route"],
   by: ["value", "amount", "delta"],

@@ -5,6 +5,7 @@ import type { BaseClient } from "../src/client.js";
 import type { FieldTest } from "../src/documents.js";
 import type { Entry } from "../src/entry.js";
 import type { KvError } from "../src/errors.js";
+import type { CreateIndexOptions } from "../src/queries.js";
 import type { Condition, Operation, OperationResult } from "../src/txn.js";
 
 export interface Case {
@@ -29,7 +30,7 @@ export async function runCase(client: BaseClient, { steps }: Case): Promise<void
     try {
       result = await perform(client, op, resolve(given, kept) as Fields);
     } catch (thrown) {
-      if (isKvError(thrown) && error?.["code"] === thrown.code && error["reason"] === thrown.reason) {
+      if (isKvError(thrown) && error?.["code"] === thrown.code && error["reason"] === thrown.reason && hasMetadata(thrown, error)) {
         continue;
       }
       const what = isKvError(thrown) ? `${thrown.code} ${thrown.reason}: ${thrown.message}` : String(thrown);
@@ -46,9 +47,14 @@ function isKvError(thrown: unknown): thrown is KvError {
   return thrown instanceof Error && thrown.name === "KvError";
 }
 
+function hasMetadata({ metadata }: KvError, expected: Fields): boolean {
+  return ((expected["has_metadata"] ?? []) as string[]).every((name) => metadata[name]);
+}
+
 async function perform(client: BaseClient, op: string, given: Fields): Promise<Json> {
-  const { key, value, raw_base64, entries, keys, if_version, request_id, ttl, start, end, keys_only, page_size, per_shard, ...rest } = given as Fields & {
+  const { key, value, raw_base64, entries, keys, if_version, request_id, ttl, start, end, keys_only, page_size, per_shard, order_by, name, ...rest } = given as Fields & {
     key: string;
+    name: string;
     value: string;
     entries: Record<string, string>;
     keys: string[];
@@ -57,6 +63,7 @@ async function perform(client: BaseClient, op: string, given: Fields): Promise<J
   const write = { ...lifetimeOf(given), requestId: request_id as string, ifVersion };
   const filter = (given["filter"] as Fields[] | undefined)?.map(fieldTest);
   const range = { ...rest, start: start as string, end: end as string, keysOnly: keys_only as boolean, filter };
+  const query = { ...range, orderBy: order_by as string, pageSize: page_size as number };
   const id = given["id"] as bigint;
   switch (op) {
     case "put":
@@ -89,6 +96,18 @@ async function perform(client: BaseClient, op: string, given: Fields): Promise<J
     }
     case "count":
       return { count: await client.count(range) };
+    case "query":
+      return listed(await all(client.query(query)));
+    case "query_count":
+      return { count: await client.queryCount(query) };
+    case "explain":
+      return snakeCase(await client.explain(query));
+    case "create_index":
+      return snakeCase(await client.createIndex(name, rest as unknown as CreateIndexOptions));
+    case "list_indexes":
+      return snakeCase((await client.listIndexes()).find((index) => index.name === name) ?? { missing: true });
+    case "drop_index":
+      return { dropped: await client.dropIndex(name) };
     case "grant_lease":
       return { id: await client.grantLease(ttl as number, { requestId: write.requestId }) };
     case "renew_leases":
@@ -140,9 +159,10 @@ function resolve(value: Json, kept: Map<string, Json>): Json {
 }
 
 const COMPARISONS = { equal: "==", not_equal: "!=", less: "<", less_or_equal: "<=", greater: ">", greater_or_equal: ">=" };
+const OPERATORS = { ...COMPARISONS, contains: "contains", one_of: "oneOf" };
 
 function fieldTest(given: Fields): FieldTest {
-  const [name, op] = Object.entries(COMPARISONS).find(([name]) => name in given) ?? [];
+  const [name, op] = Object.entries(OPERATORS).find(([name]) => name in given) ?? [];
   return (name === undefined ? given : { pointer: given["pointer"], op, text: given[name] }) as FieldTest;
 }
 

@@ -11,13 +11,13 @@ import { Code, ConnectError, type HandlerContext, type ServiceImpl } from "@conn
 import { connectNodeAdapter } from "@connectrpc/connect-node";
 
 import { ErrorInfoSchema, RetryInfoSchema } from "../gen/google/rpc/error_details_pb.js";
-import { KvService } from "../gen/kvstore/v1/kv_pb.js";
+import { KvService, QueryService } from "../gen/kvstore/v1/kv_pb.js";
 import type { Calls, Clock } from "../src/calls.js";
 import { grpc, grpcWeb } from "../src/channels.js";
 import { BaseClient, type ClientOptions } from "../src/client.js";
 import type { Router } from "../src/routing.js";
 
-export type Handlers = Partial<ServiceImpl<typeof KvService>>;
+export type Handlers = Partial<ServiceImpl<typeof KvService> & ServiceImpl<typeof QueryService>>;
 
 export interface Fake extends AsyncDisposable {
   readonly url: string;
@@ -37,7 +37,15 @@ export async function fake(
   port = 0,
   tls?: SecureServerOptions,
 ): Promise<Fake> {
-  const adapter = connectNodeAdapter({ routes: (router) => router.service(KvService, handlers) });
+  const adapter = connectNodeAdapter({
+    routes: (router) => {
+      router.service(KvService, handlers);
+      // Without query handlers, the fake lacks the whole service, as an older node does.
+      if (QueryService.methods.some(({ localName }) => localName in handlers)) {
+        router.service(QueryService, handlers);
+      }
+    },
+  });
   const handler: typeof adapter = (request, response) => {
     if (!deadlines) {
       delete request.headers["grpc-timeout"];

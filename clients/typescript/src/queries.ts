@@ -1,0 +1,226 @@
+// The types and request fields for queries and index management, which QueryService provides.
+
+import { create } from "@bufbuild/protobuf";
+
+import {
+  MembershipTestSchema,
+  type Index,
+  type MembershipTest as MembershipTestMessage,
+  type QueryRequest,
+  type QueryResponse,
+} from "../gen/kvstore/v1/kv_pb.js";
+import { only, pointerText, text, uint, valueText, type Members } from "./arguments.js";
+import { retryable, type CallOptions, type Calls } from "./calls.js";
+import type { RangeOptions } from "./client.js";
+import { fieldTestMessage, type FieldTest } from "./documents.js";
+import type { Entry } from "./entry.js";
+import { invalid, KvError } from "./errors.js";
+import { jsonText } from "./json.js";
+import { checkOptions, SCHEMAS } from "./options.js";
+
+/**
+ * A test for membership in an array, for queries only. With `contains`, the part is an array with an element that equals
+ * the operand. With `oneOf`, the part equals an element of the operand. `text` is an already encoded operand.
+ */
+export type MembershipTest = { readonly pointer: string } & (
+  | { readonly op: "contains"; readonly value: unknown }
+  | { readonly op: "oneOf"; readonly value: readonly unknown[] }
+  | { readonly op: "contains" | "oneOf"; readonly text: string }
+);
+
+/** The options of `query` and `explain`. */
+export interface DocumentQueryOptions extends Omit<RangeOptions, "filter"> {
+  /** Selects only the documents that pass all of these tests. */
+  filter?: readonly (FieldTest | MembershipTest)[] | undefined;
+  /**
+   * Orders by the part at this JSON Pointer, and then by key. Needs an index whose last field is this one, and whose other
+   * fields have an `==` test. Otherwise the error has the code FAILED_PRECONDITION, and its `metadata` has the `command`
+   * that creates the index, or the name of the `index` that is still building.
+   */
+  orderBy?: string | undefined;
+}
+
+export interface QueryPageOptions extends Omit<DocumentQueryOptions, "limit" | "pageSize"> {
+  /** The maximum number of entries in the page. Defaults to the server's page size (1000). */
+  limit?: number | undefined;
+  /** The `nextPageToken` of the previous page of the same query. */
+  pageToken?: string | undefined;
+}
+
+export type QueryCountOptions = Omit<DocumentQueryOptions, "limit" | "pageSize" | "reverse" | "keysOnly" | "fields">;
+
+/** One page of a query. */
+export interface QueryPage {
+  /** The matching entries. A page may be empty although another page follows. */
+  readonly entries: Entry[];
+  /** The `pageToken` of the next page, or `undefined` on the last page. */
+  readonly nextPageToken: string | undefined;
+}
+
+/** How the first page of a query was read. */
+export interface QueryPlan {
+  /** The names of the indexes that were used. */
+  readonly indexes: readonly string[];
+  readonly shardsRead: number;
+  /** The number of shards that scanned the key range instead of using an index. */
+  readonly shardsScanned: number;
+  /** Why a shard used no index. Empty if `shardsScanned` is 0. */
+  readonly scanReason: string;
+  /** The number of documents that were read to produce the page. */
+  readonly rowsExamined: number;
+  /** The number of entries in the page. */
+  readonly rowsReturned: number;
+}
+
+export interface CreateIndexOptions extends CallOptions {
+  /** The index covers the keys with this prefix, or all keys if it is empty. */
+  prefix: string;
+  /** One to four JSON Pointers. */
+  fields: readonly string[];
+  /** Partitions the index by this many leading key segments. The index then serves only ranges within one partition. */
+  segments?: number | undefined;
+  /** The character that ends a segment. Defaults to `/`. Needs `segments`. */
+  delimiter?: string | undefined;
+  /** With false, return while the index is still building. Defaults to true. */
+  wait?: boolean | undefined;
+}
+
+/** A secondary index and the progress of its build. */
+export interface IndexInfo {
+  readonly name: string;
+  readonly prefix: string;
+  readonly fields: readonly string[];
+  /** The number of leading key segments that name a partition, or 0 if the index has no partitions. */
+  readonly segments: number;
+  /** The character that ends a segment. Empty if `segments` is 0. */
+  readonly delimiter: string;
+  /** True if every shard has reported that its build is complete. */
+  readonly ready: boolean;
+  readonly shards: number;
+  readonly shardsReady: number;
+  /** The number of shards that did not respond, and whose progress is therefore unknown. */
+  readonly shardsUnavailable: number;
+  /** The number of existing documents that the build has indexed. */
+  readonly documentsBackfilled: number;
+}
+
+/** The delay between polls of an index build doubles, because each poll contacts every shard. */
+const POLL_FIRST_MS = 20;
+const POLL_MAX_MS = 1_000;
+
+type Selection = Pick<QueryRequest, "filter" | "membership" | "fields" | "orderBy">;
+
+/** Returns the request fields that select, order and project the documents. */
+export function selectionOf({ filter, fields, orderBy }: DocumentQueryOptions): Selection {
+  const selection: Selection = {
+    filter: [],
+    membership: [],
+    fields: Array.from(fields ?? [], pointerText),
+    ...(orderBy !== undefined && { orderBy: pointerText(orderBy) }),
+  };
+
+  for (const [position, test] of Array.from(filter ?? []).entries()) {
+    const where = `filter[${position}]`;
+    checkOptions(where, test, SCHEMAS.fieldTest);
+    const op = (test as Members)["op"];
+    if (op === "contains" || op === "oneOf") {
+      selection.membership.push(membershipMessage(test, op, where));
+    } else {
+      selection.filter.push(fieldTestMessage(test, where));
+    }
+  }
+  return selection;
+}
+
+function membershipMessage(test: Members, op: "contains" | "oneOf", where: string): MembershipTestMessage {
+  only(test, ["exists", "op"], where);
+  const operand = only(test, ["value", "text"], where);
+  if (op === "oneOf" && operand === "value" && !Array.isArray(test["value"])) {
+    throw invalid("INVALID_REQUEST", `${where}: the value of oneOf must be an array`);
+  }
+
+  const value = operand === "text" ? valueText(test["text"]) : jsonText(test["value"]);
+  return create(MembershipTestSchema, { pointer: pointerText(test["pointer"]), test: { case: op, value } });
+}
+
+export function planOf({ plan, items }: QueryResponse): QueryPlan {
+  if (plan === undefined) {
+    throw new KvError("other", "INTERNAL", "", "the node returned no query plan");
+  }
+  const { indexes, shardsRead, shardsScanned, scanReason, rowsExamined } = plan;
+  return { indexes, shardsRead, shardsScanned, scanReason, rowsExamined: Number(rowsExamined), rowsReturned: items.length };
+}
+
+export function indexName(name: unknown): string {
+  return text(name, "the index name", "INVALID_REQUEST");
+}
+
+export function indexDefinition(name: string, { prefix, fields, segments, delimiter }: CreateIndexOptions) {
+  return {
+    name: indexName(name),
+    prefix: text(prefix, "prefix", "INVALID_KEY"),
+    fields: Array.from(fields ?? [], pointerText),
+    segments: uint("segments", segments ?? 0, "INVALID_REQUEST"),
+    delimiter: text(delimiter ?? "", "delimiter", "INVALID_REQUEST"),
+  };
+}
+
+export function indexInfo(index: Index | undefined): IndexInfo {
+  if (index === undefined) {
+    throw new KvError("other", "INTERNAL", "", "the node returned no index");
+  }
+  const { $typeName: _type, $unknown: _unknown, documentsBackfilled, ...rest } = index;
+  return { ...rest, documentsBackfilled: Number(documentsBackfilled) };
+}
+
+/** Polls `list` until the index is ready or dropped, the deadline passes or the signal is aborted. */
+export async function awaitBuild(
+  calls: Calls,
+  list: (options: CallOptions) => Promise<IndexInfo[]>,
+  name: string,
+  deadline: number,
+  { signal, headers }: CallOptions,
+): Promise<IndexInfo> {
+  for (let delayMs = POLL_FIRST_MS; ; delayMs = Math.min(2 * delayMs, POLL_MAX_MS)) {
+    calls.check(signal);
+    await calls.sleep(Math.max(Math.min(delayMs, deadline - calls.clock.now()), 0), signal);
+    const leftMs = deadline - calls.clock.now();
+    if (leftMs <= 0) {
+      const message = `timed out waiting for index "${name}"; its build continues`;
+      throw new KvError("deadline-exceeded", "DEADLINE_EXCEEDED", "", message, { index: name });
+    }
+
+    const indexes = await list({ signal, headers, timeoutMs: Math.min(leftMs, calls.timeoutMs) }).catch(undefinedIfTransient);
+    if (indexes === undefined) {
+      continue;
+    }
+
+    const index = indexes.find((each) => each.name === name);
+    if (index === undefined) {
+      const message = `index "${name}" was dropped before its build was complete`;
+      throw new KvError("other", "FAILED_PRECONDITION", "FAILED_PRECONDITION", message, { index: name });
+    }
+    if (index.ready) {
+      return index;
+    }
+  }
+}
+
+/** A rejection handler that lets the wait for a build outlast elections and restarts. */
+function undefinedIfTransient(error: unknown): undefined {
+  if (error instanceof KvError && (retryable(error) || error.kind === "deadline-exceeded")) {
+    return undefined;
+  }
+  throw error;
+}
+
+/** A rejection handler that turns the UNIMPLEMENTED of a node without QueryService into `unsupported`. */
+export function rethrowUnsupported(error: unknown): never {
+  if (error instanceof KvError && error.code === "UNIMPLEMENTED") {
+    const message =
+      "the node does not implement queries and indexes, which need cluster version 4; " +
+      "upgrade all nodes and run `kvstore cluster upgrade`";
+    throw new KvError("unsupported", "FAILED_PRECONDITION", "FAILED_PRECONDITION", message, {}, { cause: error });
+  }
+  throw error;
+}
