@@ -60,11 +60,13 @@ async def run(case: dict[str, Any], way: str, endpoints: str) -> None:
         for number, step in enumerate(case["steps"], 1):
             arguments = resolve(expand(step, prefix), kept)
             want, error = arguments.pop("expect", {}), arguments.pop("error", None)
+            metadata = error.pop("has_metadata", ()) if error else ()
             where = f"step {number}, {json.dumps(step)[:300]}"
             try:
                 result = await perform(client, keys, arguments)
             except KvError as failure:
                 assert {"code": failure.code, "reason": failure.reason} == error, f"{where}: {failure}"
+                assert all(failure.metadata.get(name) for name in metadata), f"{where}: {failure.metadata}"
             else:
                 assert error is None, f"{where}: got {result!r:.300}"
                 compare(want, result, kept, where)
@@ -74,7 +76,7 @@ async def perform(client: Any, keys: Any, arguments: dict[str, Any]) -> dict[str
     """Returns the result of a step, using the suite's field names."""
     op = arguments.pop("op")
     if "filter" in arguments:
-        arguments["filter"] = [field_test(each) for each in arguments["filter"]]
+        arguments["filter"] = [filter_test(each) for each in arguments["filter"]]
     match op:
         case "put" if "raw_base64" in arguments:
             raw = base64.b64decode(arguments.pop("raw_base64"))
@@ -101,10 +103,17 @@ async def perform(client: Any, keys: Any, arguments: dict[str, Any]) -> dict[str
             items = await collect(client.list_folder(**arguments))
             prefixes = [item for item in items if isinstance(item, str)]
             return {**listed([item for item in items if isinstance(item, Entry)]), "prefixes": prefixes}
-        case "range" | "scan":
+        case "range" | "scan" | "query":
             return listed(await collect(getattr(client, op)(**arguments)))
-        case "count":
-            return {"count": await settled(client.count(**arguments))}
+        case "count" | "query_count":
+            return {"count": await settled(getattr(client, op)(**arguments))}
+        case "explain" | "create_index":
+            return asdict(await settled(getattr(client, op)(**arguments)))
+        case "list_indexes":
+            indexes = await settled(client.list_indexes())
+            return next((asdict(index) for index in indexes if index.name == arguments["name"]), {"missing": True})
+        case "drop_index":
+            return {"dropped": await settled(client.drop_index(**arguments))}
         case "grant_lease":
             return {"id": await settled(keys.grant_lease(**arguments))}
         case "renew_leases":
@@ -141,6 +150,14 @@ def patch(target: Any, key: str, merge: str | None = None, json_patch: str | Non
     if merge is not None:
         return target.merge_patch_text(key, merge, **options)
     return target.json_patch_text(key, json_patch, **options)
+
+
+def filter_test(given: dict[str, Any]) -> kv_pb2.FieldTest | kv_pb2.MembershipTest:
+    if "contains" in given:
+        return kvstore.field_contains_text(given["pointer"], given["contains"])
+    if "one_of" in given:
+        return kvstore.field_one_of_text(given["pointer"], given["one_of"])
+    return field_test(given)
 
 
 def field_test(given: dict[str, Any]) -> kv_pb2.FieldTest:

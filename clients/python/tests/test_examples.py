@@ -37,6 +37,13 @@ PRINTED = {
         "people: 2",
         "folders: examples/people/guests/",
     ],
+    "indexes": [
+        "rejected: ada@example.com is taken",
+        "found: examples/users/2",
+        "examples/players/eve 310",
+        "examples/players/ada 120",
+        "rank of 95: 3",
+    ],
     "counter": ["visits: 100", "every visit has a number of its own: True"],
     "transfer": ["refused: examples/account/ada has less than 50", "balances: [40, 60]"],
     "cache": ["at first: red", "keys after the delete: 0"],

@@ -13,11 +13,21 @@ from kvstore._aio_lock import AsyncElection, AsyncLeadership, AsyncLock
 from kvstore._aio_session import AsyncSession
 from kvstore._cache import AsyncCache, Cache
 from kvstore._client import Client
-from kvstore._fields import Comparison, field, field_exists, field_text
+from kvstore._fields import (
+    Comparison,
+    field,
+    field_contains,
+    field_contains_text,
+    field_exists,
+    field_one_of,
+    field_one_of_text,
+    field_text,
+)
 from kvstore._keep_alive import AsyncLease, Lease
 from kvstore._leases import LeaseInfo
 from kvstore._lock import Election, Leadership, Lock
 from kvstore._operations import Consistency, Entry, ShardStats, Stats
+from kvstore._queries import IndexInfo, QueryPage, QueryPlan
 from kvstore._session import Session
 from kvstore._transact import AsyncTransaction, Transaction
 from kvstore._txn import (
@@ -84,6 +94,7 @@ __all__ = [
     "Election",
     "Entry",
     "FieldNotFound",
+    "IndexInfo",
     "InvalidArgument",
     "KeyNotFound",
     "KvError",
@@ -97,6 +108,8 @@ __all__ = [
     "Overloaded",
     "PatchFailed",
     "PermissionDenied",
+    "QueryPage",
+    "QueryPlan",
     "Session",
     "ShardStats",
     "Stats",
@@ -112,7 +125,11 @@ __all__ = [
     "delete",
     "exists",
     "field",
+    "field_contains",
+    "field_contains_text",
     "field_exists",
+    "field_one_of",
+    "field_one_of_text",
     "field_text",
     "get",
     "has_field",

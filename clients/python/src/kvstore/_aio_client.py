@@ -13,6 +13,7 @@ from kvstore import _aio_transport as transport
 from kvstore import _arguments as arguments
 from kvstore import _leases as leases
 from kvstore import _operations as operations
+from kvstore import _queries as queries
 from kvstore._aio_lock import AsyncElection, AsyncLock, acquire
 from kvstore._aio_session import AsyncSession
 from kvstore._aio_transport import Interceptor
@@ -24,6 +25,7 @@ from kvstore._leases import LeaseInfo
 from kvstore._locking import Acquisition
 from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions
 from kvstore._operations import Consistency, CountPages, Entry, FolderPages, Operation, Stats, Walk
+from kvstore._queries import BuildWait, IndexInfo, QueryCountPages, QueryPage, QueryPages, QueryPlan
 from kvstore._routing import LoopRouter
 from kvstore._security import security_of
 from kvstore._streams import Slot, StreamPool
@@ -31,8 +33,8 @@ from kvstore._transact import AsyncTransaction, Runs
 from kvstore._txn import TxnResult, txn
 from kvstore._version import CLUSTER_VERSION, REQUIRED_VERSION, VersionCheck
 from kvstore._watch import Change, Watching
-from kvstore.errors import VersionMismatch
-from kvstore.v1.kv_pb2 import Condition, FieldTest
+from kvstore.errors import KvError, VersionMismatch
+from kvstore.v1.kv_pb2 import Condition, FieldTest, MembershipTest
 from kvstore.v1.kv_pb2 import Operation as TxnOperation
 
 if TYPE_CHECKING:
@@ -470,6 +472,174 @@ class AsyncClient:
         if not walk.streamable:
             return transport.items(self, walk, self._call_timeout(timeout))
         return transport.scan(self, walk, None if timeout is None else arguments.timeout(timeout))
+
+    def query(
+        self,
+        *,
+        prefix: str | None = None,
+        start: str | None = None,
+        end: str | None = None,
+        filter: Iterable[FieldTest | MembershipTest] = (),
+        order_by: str | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        keys_only: bool = False,
+        fields: Iterable[str] = (),
+        page_size: int | None = None,
+        consistency: Consistency = "linearizable",
+        timeout: float | None = None,
+    ) -> AsyncGenerator[Entry, None]:
+        """Like `range`, but can also order by a field and test membership. Needs cluster version 4.
+
+        filter: field tests, and the membership tests `field_contains` and `field_one_of`.
+        order_by: order by the part at this JSON Pointer, and then by key. Needs an index whose last field is this one,
+        and whose other fields have an "==" test. Otherwise it raises a `KvError` with code FAILED_PRECONDITION, whose
+        `metadata` has the `command` that creates the index, or the name of the `index` that is still building.
+        """
+        request = queries.request(
+            prefix,
+            start,
+            end,
+            filter,
+            consistency,
+            order_by=order_by,
+            reverse=reverse,
+            keys_only=keys_only,
+            fields=fields,
+        )
+        return transport.items(self, QueryPages(request, limit, page_size), self._call_timeout(timeout))
+
+    async def query_page(
+        self,
+        *,
+        prefix: str | None = None,
+        start: str | None = None,
+        end: str | None = None,
+        filter: Iterable[FieldTest | MembershipTest] = (),
+        order_by: str | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        keys_only: bool = False,
+        fields: Iterable[str] = (),
+        page_token: str | None = None,
+        consistency: Consistency = "linearizable",
+        timeout: float | None = None,
+    ) -> QueryPage:
+        """Reads one page of a `query`, for example to serve one page of a web application.
+
+        limit: the maximum number of entries in the page. Defaults to the server's page size.
+        page_token: the `next_page_token` of the previous page of the same query.
+        """
+        request = queries.request(
+            prefix,
+            start,
+            end,
+            filter,
+            consistency,
+            order_by=order_by,
+            reverse=reverse,
+            keys_only=keys_only,
+            fields=fields,
+            limit=limit,
+            page_token=page_token,
+        )
+        return await self._run(queries.page(request), timeout)
+
+    async def query_count(
+        self,
+        *,
+        prefix: str | None = None,
+        start: str | None = None,
+        end: str | None = None,
+        filter: Iterable[FieldTest | MembershipTest] = (),
+        order_by: str | None = None,
+        consistency: Consistency = "linearizable",
+        timeout: float | None = None,
+    ) -> int:
+        """Counts the entries that `query` would return. `timeout` applies to each page.
+
+        order_by: count in the index of this field, where comparisons of the field limit the entries that are read.
+        """
+        pages = QueryCountPages(queries.request(prefix, start, end, filter, consistency, order_by=order_by))
+        total = 0
+        while not pages.finished:
+            total += await self._run(pages.page(), timeout)
+        return total
+
+    async def explain(
+        self,
+        *,
+        prefix: str | None = None,
+        start: str | None = None,
+        end: str | None = None,
+        filter: Iterable[FieldTest | MembershipTest] = (),
+        order_by: str | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        keys_only: bool = False,
+        fields: Iterable[str] = (),
+        page_size: int | None = None,
+        consistency: Consistency = "linearizable",
+        timeout: float | None = None,
+    ) -> QueryPlan:
+        """Reads the first page of a `query`, and returns how the page was read."""
+        request = queries.request(
+            prefix,
+            start,
+            end,
+            filter,
+            consistency,
+            order_by=order_by,
+            reverse=reverse,
+            keys_only=keys_only,
+            fields=fields,
+        )
+        return await self._run(QueryPages(request, limit, page_size).explain(), timeout)
+
+    async def create_index(
+        self,
+        name: str,
+        *,
+        prefix: str,
+        fields: Iterable[str],
+        segments: int | None = None,
+        delimiter: str | None = None,
+        wait: bool = True,
+        timeout: float | None = None,
+    ) -> IndexInfo:
+        """Creates a secondary index of the keys with `prefix`, and waits until it is ready. Needs the admin permission.
+
+        Repeating the call is not an error, but a different definition with the same name is.
+
+        fields: one to four JSON Pointers.
+        segments, delimiter: partition the index by this many leading key segments, each of which ends with
+        `delimiter` ("/" by default). The index then serves only ranges within one partition.
+        wait: with false, return while the index is still building.
+        timeout: the time limit in seconds, including the wait. Without it, the client's timeout applies to each
+        request, and the wait is unlimited. The build continues after a timeout.
+        """
+        waits = arguments.flag("wait", wait)
+        build = BuildWait(name, timeout)
+        index = await self._run(queries.create_index(name, prefix, fields, segments, delimiter), timeout)
+
+        while waits and not index.ready:
+            await asyncio.sleep(build.delay())
+            poll_timeout = build.time_left(self._timeout)
+            try:
+                indexes = await self.list_indexes(timeout=poll_timeout)
+            except KvError as error:
+                build.poll_failed(error)
+            else:
+                index = build.find(indexes)
+        return index
+
+    async def list_indexes(self, *, timeout: float | None = None) -> list[IndexInfo]:
+        """Lists the indexes that the user can query, in name order, with the progress of their builds."""
+        return await self._run(queries.list_indexes(), timeout)
+
+    async def drop_index(self, name: str, *, timeout: float | None = None) -> bool:
+        """Drops an index, or cancels its build. Returns whether the index existed. Needs the admin permission."""
+        return await self._run(queries.drop_index(name), timeout)
 
     def watch(
         self,

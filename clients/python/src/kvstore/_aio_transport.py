@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 import grpc
 import grpc.aio
 
+from kvstore._channels import Stub
 from kvstore._fork import FORKS
 from kvstore._locking import advertised_ttl
 from kvstore._operations import Entry, Operation, Pages, Walk
@@ -20,7 +21,6 @@ from kvstore._watch import SILENCE_SECONDS, Change, Watching
 from kvstore._watchdog import LoopWatchdog
 from kvstore.errors import DeadlineExceeded, KvError, from_rpc, from_transport, metadata_of
 from kvstore.v1.kv_pb2 import ScanRequest
-from kvstore.v1.kv_pb2_grpc import KvServiceStub
 
 if TYPE_CHECKING:
     from kvstore._aio_client import AsyncClient
@@ -223,4 +223,4 @@ def _cancels() -> int:
 
 def new_stub(channel: grpc.aio.Channel) -> KvServiceAsyncStub:
     # The sync and async stubs are one class at run time, but two in the type stubs.
-    return cast("KvServiceAsyncStub", KvServiceStub(channel))
+    return cast("KvServiceAsyncStub", Stub(channel))

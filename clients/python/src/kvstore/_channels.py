@@ -17,6 +17,7 @@ from kvstore._drain import DrainingInterceptor
 from kvstore._fork import FORKS, GRPC_FORK_SUPPORT
 from kvstore._security import Security
 from kvstore._streams import STREAMS_PER_CHANNEL
+from kvstore.v1.kv_pb2_grpc import KvServiceStub, QueryServiceStub
 
 #: A gRPC channel argument.
 Option = tuple[str, int | str]
@@ -56,6 +57,14 @@ LOOP_INTERCEPTORS: tuple[type, ...] = (
     grpc.aio.UnaryStreamClientInterceptor,
     grpc.aio.StreamStreamClientInterceptor,
 )
+
+
+class Stub(KvServiceStub, QueryServiceStub):
+    """The methods of both services on one channel."""
+
+    def __init__(self, channel: grpc.Channel | grpc.aio.Channel) -> None:
+        KvServiceStub.__init__(self, channel)
+        QueryServiceStub.__init__(self, channel)
 
 
 @dataclass(frozen=True)

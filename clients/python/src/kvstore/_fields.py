@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
 from typing import Any, Literal
 
 from kvstore import _arguments as arguments
-from kvstore.v1.kv_pb2 import FieldTest
+from kvstore.v1.kv_pb2 import FieldTest, MembershipTest
 
 #: A comparison operator. Only two numbers or two strings have an order.
 Comparison = Literal["==", "!=", "<", "<=", ">", ">="]
@@ -36,3 +37,26 @@ def field_text(pointer: str, op: Comparison, text: str) -> FieldTest:
 def field_exists(pointer: str, exists: bool = True) -> FieldTest:
     """Tests whether the document has a part at a JSON Pointer."""
     return FieldTest(pointer=arguments.text("pointer", pointer), exists=arguments.flag("exists", exists))
+
+
+def field_contains(pointer: str, value: object) -> MembershipTest:
+    """Tests whether the part at a JSON Pointer is an array with an element that equals `value`. For queries only."""
+    return field_contains_text(pointer, arguments.json_text("value", value))
+
+
+def field_contains_text(pointer: str, text: str) -> MembershipTest:
+    """Like `field_contains`, but takes encoded JSON text."""
+    return MembershipTest(pointer=arguments.text("pointer", pointer), contains=arguments.text("text", text))
+
+
+def field_one_of(pointer: str, values: Iterable[object]) -> MembershipTest:
+    """Tests whether the part at a JSON Pointer equals one of `values`. For queries only."""
+    # A string would be read as its characters, and a mapping as its keys.
+    if isinstance(values, (str, bytes, bytearray, memoryview, Mapping)) or not isinstance(values, Iterable):
+        raise arguments.wrong_type("values", "a list of values", values)
+    return field_one_of_text(pointer, arguments.json_text("values", list(values)))
+
+
+def field_one_of_text(pointer: str, text: str) -> MembershipTest:
+    """Like `field_one_of`, but takes an encoded JSON array."""
+    return MembershipTest(pointer=arguments.text("pointer", pointer), one_of=arguments.text("text", text))

@@ -249,7 +249,11 @@ def get(key: str, consistency: Consistency, pointer: str | None = None) -> Opera
 
 def _read(
     name: str,
-    request: kv_pb2.GetRequest | kv_pb2.BatchGetRequest | kv_pb2.RangeRequest | kv_pb2.CountRequest,
+    request: kv_pb2.GetRequest
+    | kv_pb2.BatchGetRequest
+    | kv_pb2.RangeRequest
+    | kv_pb2.CountRequest
+    | kv_pb2.QueryRequest,
     decode: Callable[[Any], T],
     key: str | None,
     *,
@@ -266,7 +270,9 @@ def _read(
     )
 
 
-def _lower_bound(request: kv_pb2.RangeRequest | kv_pb2.DeleteRangeRequest | kv_pb2.CountRequest) -> str:
+def _lower_bound(
+    request: kv_pb2.RangeRequest | kv_pb2.DeleteRangeRequest | kv_pb2.CountRequest | kv_pb2.QueryRequest,
+) -> str:
     """Returns the first possible key of a non-empty range."""
     return request.start_key if request.start_key.startswith(request.prefix) else request.prefix
 

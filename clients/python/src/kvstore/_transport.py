@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import grpc
 
+from kvstore._channels import Stub
 from kvstore._fork import FORKS
 from kvstore._locking import advertised_ttl
 from kvstore._operations import Entry, Operation, Pages, Walk
@@ -29,7 +30,8 @@ T = TypeVar("T")
 Interceptor = grpc.UnaryUnaryClientInterceptor | grpc.UnaryStreamClientInterceptor | grpc.StreamStreamClientInterceptor
 
 
-new_stub = KvServiceStub
+def new_stub(channel: grpc.Channel) -> KvServiceStub:
+    return Stub(channel)
 
 
 def retry(client: Client, operation: Operation[T], timeout: float | None, spread: bool) -> T:

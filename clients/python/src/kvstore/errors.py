@@ -93,7 +93,7 @@ class PatchFailed(KvError):
 
 
 class Unsupported(KvError):
-    """The request was not sent because the cluster version is too low. Upgrade the cluster."""
+    """The request was not applied because the cluster or the node is too old for it. Upgrade the cluster."""
 
 
 class Overloaded(KvError):

@@ -147,7 +147,7 @@ class Alarm(google.protobuf.message.Message):
     """A stable identifier: no_leader, at_risk, read_only, disk_full, disk_filling, slow_disk, behind,
     damaged, backup_failed, backup_late, mixed_versions, clocks_apart, certificate_ended,
     certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded,
-    many_leases or restore_point_late. Later releases may add more.
+    many_leases, restore_point_late or index_mismatch. Later releases may add more.
     """
     severity: builtins.str
     """"page" (act now) or "warn" (act within days)."""
@@ -1337,12 +1337,15 @@ class GroupCheck(google.protobuf.message.Message):
     result: builtins.str
     """consistent: all replicas are equal and intact. diverged: a replica differs from the majority.
     no_majority: replicas differ, and no state has a majority. corrupt: a replica has corrupt
-    files. inconclusive: a replica has no result. Treat other values as failures.
+    files. index_mismatch: a secondary index does not match the documents. inconclusive: a replica
+    has no result. Treat other values as failures.
     """
     index: builtins.int
     """The log index at which the replicas were compared. 0 if no replica has a hash."""
     detail: builtins.str
-    """A human-readable reason why the check of this group could not start. Empty if it started."""
+    """A human-readable reason why the check of this group could not start, or the faulty indexes with
+    the commands that rebuild them. Otherwise empty.
+    """
     @property
     def replicas(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ReplicaCheck]:
         """The replicas, ordered by node."""

@@ -1,0 +1,79 @@
+"""A lookup by email, a unique field and a leaderboard. Needs a server, by default at 127.0.0.1:9090."""
+
+from kvstore import Client, Entry, Transaction, field
+
+USERS, EMAILS, PLAYERS = "examples/users/", "examples/email/", "examples/players/"
+
+
+def find_by_email(kv: Client, email: str) -> Entry | None:
+    """Returns the user with this email. The filter uses the index of /email."""
+    return next(kv.range(prefix=USERS, filter=[field("/email", "==", email)], limit=1), None)
+
+
+def set_email(kv: Client, id: str, email: str) -> None:
+    """Creates a user or changes the user's email, unless another user has the address."""
+
+    def claim(t: Transaction) -> None:
+        owner = t.get(EMAILS + email)
+        if owner and owner.json() != id:
+            raise ValueError(f"{email} is taken")
+
+        found = t.get(USERS + id)
+        user = found.json() if found else {}
+        if user.get("email", email) != email:
+            t.delete(EMAILS + user["email"])
+        t.put(EMAILS + email, id)
+        t.put(USERS + id, {**user, "email": email})
+
+    kv.transact(claim)
+
+
+def top_players(kv: Client, count: int) -> list[Entry]:
+    """Returns the players with the highest scores, best first."""
+    return list(kv.query(prefix=PLAYERS, order_by="/score", reverse=True, limit=count))
+
+
+def rank(kv: Client, score: int) -> int:
+    """Returns the rank of a score, by counting the higher scores in the index."""
+    return 1 + kv.query_count(prefix=PLAYERS, order_by="/score", filter=[field("/score", ">", score)])
+
+
+def show_users(kv: Client) -> None:
+    kv.create_index("example-users-by-email", prefix=USERS, fields=["/email"])
+
+    set_email(kv, "1", "ada@example.com")
+    try:
+        set_email(kv, "2", "ada@example.com")
+    except ValueError as error:
+        print("rejected:", error)
+
+    set_email(kv, "1", "lovelace@example.com")
+    set_email(kv, "2", "ada@example.com")
+    if user := find_by_email(kv, "ada@example.com"):
+        print("found:", user.key)
+
+    kv.drop_index("example-users-by-email")
+
+
+def show_leaderboard(kv: Client) -> None:
+    kv.create_index("example-players-by-score", prefix=PLAYERS, fields=["/score"])
+
+    for name, score in {"ada": 120, "bob": 95, "eve": 310, "max": 40}.items():
+        kv.put(PLAYERS + name, {"score": score})
+    for player in top_players(kv, 2):
+        print(player.key, player.json()["score"])
+    print("rank of 95:", rank(kv, 95))
+
+    kv.drop_index("example-players-by-score")
+
+
+def main() -> None:
+    with Client(timeout=30) as kv:
+        show_users(kv)
+        show_leaderboard(kv)
+        for prefix in (USERS, EMAILS, PLAYERS):
+            kv.delete_range(prefix=prefix)
+
+
+if __name__ == "__main__":
+    main()

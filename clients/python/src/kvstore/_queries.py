@@ -1,0 +1,289 @@
+"""The operations and results of QueryService: queries and index management.
+
+This module does no I/O and does not sleep.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from kvstore import _arguments as arguments
+from kvstore._operations import PAGE_SIZE_USUAL, Consistency, Entry, Operation, _consistency, _lower_bound, _read, entry
+from kvstore._retry import may_be_retried
+from kvstore.errors import DeadlineExceeded, KvError, Unsupported
+from kvstore.v1 import kv_pb2
+from kvstore.v1.kv_pb2 import FieldTest, MembershipTest
+
+T = TypeVar("T")
+
+#: The delay between polls of an index build doubles, because each poll contacts every shard.
+POLL_FIRST_SECONDS = 0.02
+POLL_MAX_SECONDS = 1.0
+
+_UNIMPLEMENTED = "UNIMPLEMENTED"
+
+
+@dataclass(frozen=True, slots=True)
+class QueryPage:
+    """One page of a query."""
+
+    #: The matching entries. A page may be empty although another page follows.
+    entries: tuple[Entry, ...]
+    #: The `page_token` of the next page; `None` on the last page.
+    next_page_token: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class QueryPlan:
+    """How the first page of a query was read."""
+
+    #: The names of the indexes that were used.
+    indexes: tuple[str, ...]
+    #: The number of shards that were read.
+    shards_read: int
+    #: The number of those shards that scanned the key range instead of using an index.
+    shards_scanned: int
+    #: Why a shard used no index; empty if `shards_scanned` is 0.
+    scan_reason: str
+    #: The number of documents that were read to produce the page.
+    rows_examined: int
+    #: The number of entries in the page.
+    rows_returned: int
+
+
+@dataclass(frozen=True, slots=True)
+class IndexInfo:
+    """A secondary index and the progress of its build."""
+
+    name: str
+    #: The prefix of the keys that the index covers.
+    prefix: str
+    #: The indexed fields, as JSON Pointers.
+    fields: tuple[str, ...]
+    #: The number of leading key segments that name a partition, or 0 if the index has no partitions.
+    segments: int
+    #: The character that ends a segment; empty if `segments` is 0.
+    delimiter: str
+    #: True if every shard has reported that its build is complete.
+    ready: bool
+    shards: int
+    shards_ready: int
+    #: The number of shards that did not respond, and whose progress is therefore unknown.
+    shards_unavailable: int
+    #: The number of existing documents that the build has indexed.
+    documents_backfilled: int
+
+
+def request(
+    prefix: str | None,
+    start: str | None,
+    end: str | None,
+    filter: Iterable[FieldTest | MembershipTest],
+    consistency: Consistency,
+    *,
+    order_by: str | None = None,
+    reverse: bool = False,
+    keys_only: bool = False,
+    fields: Iterable[str] = (),
+    limit: int | None = None,
+    page_token: str | None = None,
+) -> kv_pb2.QueryRequest:
+    """Validates the arguments of a query, and returns the request for one page."""
+    built = kv_pb2.QueryRequest(
+        prefix=arguments.optional_text("prefix", prefix) or "",
+        start_key=arguments.optional_text("start", start) or "",
+        end_key=arguments.optional_text("end", end) or "",
+        consistency=_consistency(consistency),
+        order_by=arguments.optional_text("order_by", order_by),
+        reverse=arguments.flag("reverse", reverse),
+        keys_only=arguments.flag("keys_only", keys_only),
+        fields=arguments.texts("fields", fields),
+        limit=arguments.whole("limit", limit),
+        page_token=arguments.optional_text("page_token", page_token) or "",
+    )
+
+    if not isinstance(filter, Iterable):
+        raise arguments.wrong_type("filter", "an iterable of FieldTest or MembershipTest", filter)
+    for position, test in enumerate(filter):
+        if isinstance(test, FieldTest):
+            built.filter.append(test)
+        elif isinstance(test, MembershipTest):
+            built.membership.append(test)
+        else:
+            raise arguments.wrong_type(f"filter[{position}]", "FieldTest or MembershipTest", test)
+    return built
+
+
+def page(request: kv_pb2.QueryRequest) -> Operation[QueryPage]:
+    """Reads one page."""
+    return _query(
+        request, lambda response: QueryPage(tuple(map(entry, response.items)), response.next_page_token or None)
+    )
+
+
+class QueryPages:
+    """A cursor over the entries of a query."""
+
+    def __init__(self, request: kv_pb2.QueryRequest, limit: int | None, page_size: int | None) -> None:
+        self._request = request
+        self._left = arguments.whole("limit", limit, arguments.U64_MAX)
+        self._page_size = arguments.whole("page_size", page_size)
+        self.finished = False
+
+    def page(self) -> Operation[list[Entry]]:
+        """Reads the next page."""
+        return _query(self._next_request(), self._decode)
+
+    def explain(self) -> Operation[QueryPlan]:
+        """Reads the next page. The result is its plan."""
+        self._request.explain = True
+        return _query(self._next_request(), _plan)
+
+    def _next_request(self) -> kv_pb2.QueryRequest:
+        size = self._page_size
+        if self._left is not None and self._left < (PAGE_SIZE_USUAL if size is None else size):
+            size = self._left
+        if size is not None:
+            self._request.limit = size
+        return self._request
+
+    def _decode(self, response: kv_pb2.QueryResponse) -> list[Entry]:
+        entries = [entry(item) for item in response.items][: self._left]
+        if self._left is not None:
+            self._left -= len(entries)
+
+        self._request.page_token = response.next_page_token
+        self.finished = not response.next_page_token or self._left == 0
+        return entries
+
+
+class QueryCountPages:
+    """A cursor over the partial counts of a query."""
+
+    def __init__(self, request: kv_pb2.QueryRequest) -> None:
+        self._request = request
+        self._request.count_only = True
+        self.finished = False
+
+    def page(self) -> Operation[int]:
+        """Counts the next page."""
+        return _query(self._request, self._decode)
+
+    def _decode(self, response: kv_pb2.QueryResponse) -> int:
+        self._request.page_token = response.next_page_token
+        self.finished = not response.next_page_token
+        return response.count
+
+
+def create_index(
+    name: str, prefix: str, fields: Iterable[str], segments: int | None, delimiter: str | None
+) -> Operation[IndexInfo]:
+    """Creates an index without waiting for its build. It is idempotent, so it needs no request id."""
+    request = kv_pb2.CreateIndexRequest(
+        name=arguments.text("name", name),
+        prefix=arguments.text("prefix", prefix),
+        fields=arguments.texts("fields", fields),
+        segments=arguments.whole("segments", segments) or 0,
+        delimiter=arguments.optional_text("delimiter", delimiter) or "",
+    )
+    decode = _supported(lambda response: _index(response.index))
+    return Operation("create_index", request, decode, write=True, missing=_UNIMPLEMENTED)
+
+
+def list_indexes() -> Operation[list[IndexInfo]]:
+    """Lists the indexes."""
+    decode = _supported(lambda response: [_index(each) for each in response.indexes])
+    return Operation("list_indexes", kv_pb2.ListIndexesRequest(), decode, missing=_UNIMPLEMENTED)
+
+
+def drop_index(name: str) -> Operation[bool]:
+    """Drops an index. The result is whether it existed."""
+    request = kv_pb2.DropIndexRequest(name=arguments.text("name", name))
+    decode = _supported(lambda response: bool(response.dropped))
+    return Operation("drop_index", request, decode, write=True, missing=_UNIMPLEMENTED)
+
+
+class BuildWait:
+    """The wait for an index build. Without a timeout, it lasts until the index is ready or dropped."""
+
+    def __init__(self, name: str, timeout: float | None) -> None:
+        self._name = name
+        self._deadline = math.inf if timeout is None else time.monotonic() + arguments.timeout(timeout)
+        self._delay = POLL_FIRST_SECONDS
+
+    def delay(self) -> float:
+        """Returns the seconds until the next poll."""
+        delay = min(self._delay, self.time_left(math.inf))
+        self._delay = min(2 * self._delay, POLL_MAX_SECONDS)
+        return delay
+
+    def time_left(self, longest: float) -> float:
+        """Returns the seconds left, but at most `longest`. Raises if the deadline has passed."""
+        left = self._deadline - time.monotonic()
+        if left <= 0:
+            message = f"timed out waiting for index {self._name!r}; its build continues"
+            raise DeadlineExceeded(message, "DEADLINE_EXCEEDED", metadata={"index": self._name})
+        return min(left, longest)
+
+    def poll_failed(self, error: KvError) -> None:
+        """Raises `error` unless it is transient, so that the wait outlasts elections and restarts."""
+        if not (may_be_retried(error) or isinstance(error, DeadlineExceeded)):
+            raise error
+
+    def find(self, indexes: Iterable[IndexInfo]) -> IndexInfo:
+        """Returns the awaited index, or raises if it was dropped."""
+        for index in indexes:
+            if index.name == self._name:
+                return index
+        message = f"index {self._name!r} was dropped before its build was complete"
+        raise KvError(message, "FAILED_PRECONDITION", "FAILED_PRECONDITION", {"index": self._name})
+
+
+def _query(request: kv_pb2.QueryRequest, decode: Callable[[kv_pb2.QueryResponse], T]) -> Operation[T]:
+    return _read("query", request, _supported(decode), _lower_bound(request), missing=_UNIMPLEMENTED)
+
+
+def _supported(decode: Callable[[Any], T]) -> Callable[[Any], T]:
+    """Wraps a decoder so that it raises `Unsupported` after UNIMPLEMENTED, for which it receives `None`."""
+
+    def checked(response: Any) -> T:
+        if response is None:
+            message = (
+                "the node does not implement queries and indexes, which need cluster version 4;"
+                " upgrade all nodes and run `kvstore cluster upgrade`"
+            )
+            raise Unsupported(message, "FAILED_PRECONDITION", "FAILED_PRECONDITION")
+        return decode(response)
+
+    return checked
+
+
+def _plan(response: kv_pb2.QueryResponse) -> QueryPlan:
+    plan = response.plan
+    return QueryPlan(
+        indexes=tuple(plan.indexes),
+        shards_read=plan.shards_read,
+        shards_scanned=plan.shards_scanned,
+        scan_reason=plan.scan_reason,
+        rows_examined=plan.rows_examined,
+        rows_returned=len(response.items),
+    )
+
+
+def _index(index: kv_pb2.Index) -> IndexInfo:
+    return IndexInfo(
+        name=index.name,
+        prefix=index.prefix,
+        fields=tuple(index.fields),
+        segments=index.segments,
+        delimiter=index.delimiter,
+        ready=index.ready,
+        shards=index.shards,
+        shards_ready=index.shards_ready,
+        shards_unavailable=index.shards_unavailable,
+        documents_backfilled=index.documents_backfilled,
+    )
