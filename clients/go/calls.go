@@ -59,7 +59,7 @@ func (c *Client) BatchGet(ctx context.Context, keys []string, options ...Option)
 
 // Stats returns the storage and operation statistics of the responding node.
 func (c *Client) Stats(ctx context.Context) (*pb.StatsResponse, error) {
-	return invoke(ctx, c, read, &pb.StatsRequest{}, pb.KvServiceClient.Stats)
+	return invoke(ctx, c, read, &pb.StatsRequest{}, stubs.Stats)
 }
 
 // Put is the pipelined form of [Client.Put].

@@ -52,7 +52,7 @@ func (c *Client) checkVersion(ctx context.Context, request any) error {
 func (c *Client) fetchRing(ctx context.Context) (*pb.GetRingResponse, error) {
 	stalls := c.stallDetector(c.timeoutOf(ctx))
 	return invoke(ctx, c, read, &pb.GetRingRequest{}, func(
-		service pb.KvServiceClient, ctx context.Context, _ *pb.GetRingRequest, options ...grpc.CallOption,
+		service stubs, ctx context.Context, _ *pb.GetRingRequest, options ...grpc.CallOption,
 	) (ring *pb.GetRingResponse, err error) {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()

@@ -111,6 +111,13 @@ func (r *caseRun) step(number int, step map[string]any) {
 		if !errors.As(err, &failure) {
 			r.t.Fatalf("%s: got %s, %v; want the error %v", where, shown(got), err, want)
 		}
+		names, _ := want["has_metadata"].([]any)
+		for _, name := range names {
+			if failure.Metadata[name.(string)] == "" {
+				r.t.Fatalf("%s: failed with %v and the metadata %v; want %s", where, err, failure.Metadata, name)
+			}
+		}
+		delete(want, "has_metadata")
 		if have := (map[string]any{"code": code.Code(failure.Code).String(), "reason": failure.Reason}); !reflect.DeepEqual(have, want) {
 			r.t.Fatalf("%s: failed with %v; want %v", where, err, want)
 		}
@@ -167,6 +174,9 @@ func (r *caseRun) expand(value any) any {
 // do runs one operation. The result uses the suite's field names.
 func (r *caseRun) do(step map[string]any) (map[string]any, error) {
 	r.t.Helper()
+	if name, given := step["name"].(string); given {
+		return r.index(context.Background(), name, step)
+	}
 	ctx, options := context.Background(), r.options(step)
 	key, _ := step["key"].(string)
 	switch step["op"] {
@@ -222,6 +232,13 @@ func (r *caseRun) do(step map[string]any) (map[string]any, error) {
 		return taken(r.client.Range(ctx, options...))
 	case "scan":
 		return taken(r.client.Scan(ctx, options...))
+	case "query":
+		return taken(r.client.Query(ctx, options...))
+	case "query_count":
+		count, err := r.client.QueryCount(ctx, options...)
+		return map[string]any{"count": number(count)}, err
+	case "explain":
+		return shapeOfPlan(r.client.Explain(ctx, options...))
 	case "txn":
 		return r.txn(step, options)
 	case "transact":
@@ -523,8 +540,10 @@ func (r *caseRun) options(step map[string]any) (options []kvstore.Option) {
 			options = append(options, kvstore.WithPointer(value.(string)))
 		case "filter":
 			for _, test := range listOf(value) {
-				options = append(options, kvstore.WithFilter(fieldTestOf(test)))
+				options = append(options, filterOf(test))
 			}
+		case "order_by":
+			options = append(options, kvstore.WithOrderBy(value.(string)))
 		case "fields":
 			for _, pointer := range value.([]any) {
 				options = append(options, kvstore.WithFields(pointer.(string)))

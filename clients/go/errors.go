@@ -28,7 +28,7 @@ var (
 	ErrLeaseNotFound = errors.New("kvstore: lease not found")
 	// ErrPatchFailed means that a patch does not apply to the document. Nothing was written.
 	ErrPatchFailed = errors.New("kvstore: patch failed")
-	// ErrUnsupported means that the cluster version is too low for the call. The request was not sent.
+	// ErrUnsupported means that the cluster or the node is too old for the call. The request was not applied.
 	ErrUnsupported = errors.New("kvstore: unsupported")
 	// ErrOverloaded means that a server limit was reached. Nothing was written.
 	ErrOverloaded = errors.New("kvstore: overloaded")
@@ -55,9 +55,12 @@ const (
 	reasonInvalidEndpoint    = "INVALID_ENDPOINT"
 	reasonInvalidJSON        = "INVALID_JSON"
 	reasonInvalidKey         = "INVALID_KEY"
+	reasonInvalidLimit       = "INVALID_LIMIT"
 	reasonInvalidOption      = "INVALID_OPTION"
+	reasonInvalidPageToken   = "INVALID_PAGE_TOKEN"
 	reasonInvalidPatch       = "INVALID_PATCH"
 	reasonInvalidPointer     = "INVALID_POINTER"
+	reasonInvalidRequest     = "INVALID_REQUEST"
 	reasonInvalidRequestID   = "INVALID_REQUEST_ID"
 	reasonInvalidSecurity    = "INVALID_SECURITY"
 	reasonInvalidTTL         = "INVALID_TTL"

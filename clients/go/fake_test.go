@@ -35,6 +35,7 @@ type fake struct {
 	onRing    func(context.Context) (*pb.GetRingResponse, error)     // nil: UNIMPLEMENTED, as an older server
 	onRenew   func(context.Context) (*pb.RenewLeasesResponse, error) // nil: success
 	onCount   func(*pb.CountRequest) *pb.CountResponse
+	queries   pb.QueryServiceServer // nil: UNIMPLEMENTED, as an older server
 
 	calls   atomic.Int32  // excludes GetRing calls
 	rings   atomic.Int32  // GetRing calls
@@ -128,6 +129,9 @@ func (f *fake) serve(t *testing.T, listener net.Listener) *fake {
 	f.server = grpc.NewServer(f.options...)
 	f.health = health.NewServer()
 	pb.RegisterKvServiceServer(f.server, f)
+	if f.queries != nil {
+		pb.RegisterQueryServiceServer(f.server, f.queries)
+	}
 	healthpb.RegisterHealthServer(f.server, f.health)
 	server := f.server // A test may start another one.
 	go func() { _ = server.Serve(listener) }()

@@ -85,7 +85,7 @@ func Matches(key string, test FieldTest) Condition {
 // WithFilter selects the documents that pass all tests, and may be repeated. A watch reports other puts as
 // [ChangeUnmatched]. For Range, Scan, ListFolder, Count, Watch and Cache.
 func WithFilter(tests ...FieldTest) Option {
-	return Option{"WithFilter", ranges | callCount | callWatch | callCache, func(o *options) error {
+	return Option{"WithFilter", ranges | counts | callWatch | callCache, func(o *options) error {
 		for _, test := range tests {
 			if test.err != nil {
 				return test.err

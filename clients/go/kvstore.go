@@ -91,7 +91,17 @@ type Client struct {
 
 type endpoint struct {
 	connections *connectionPool
-	service     pb.KvServiceClient
+	service     stubs
+}
+
+// stubs are the generated clients of one node's services.
+type stubs struct {
+	pb.KvServiceClient
+	pb.QueryServiceClient
+}
+
+func newStubs(connection grpc.ClientConnInterface) stubs {
+	return stubs{pb.NewKvServiceClient(connection), pb.NewQueryServiceClient(connection)}
 }
 
 // New creates a client. It does not connect until the first call, so it fails only if config is invalid.
@@ -126,7 +136,7 @@ func New(config Config) (*Client, error) {
 			idle := []grpc.DialOption{grpc.WithIdleTimeout(client.streamIdleTimeout)}
 			return dial(address, client.security, append(idle, config.DialOptions...))
 		}}
-		client.endpoints = append(client.endpoints, endpoint{pool, pb.NewKvServiceClient(pool)})
+		client.endpoints = append(client.endpoints, endpoint{pool, newStubs(pool)})
 	}
 	client.router = newRouter(client, config, addresses)
 	return client, nil

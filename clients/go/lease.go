@@ -100,7 +100,7 @@ func (c *Client) ListLeases(ctx context.Context, given ...Option) iter.Seq2[*Lea
 			return
 		}
 		for request := (&pb.ListLeasesRequest{Limit: o.pageSize}); ; {
-			page, err := invoke(ctx, c, read, request, pb.KvServiceClient.ListLeases)
+			page, err := invoke(ctx, c, read, request, stubs.ListLeases)
 			if err != nil {
 				yield(nil, err)
 				return
@@ -138,7 +138,7 @@ func convertIDs[To, From ~uint64](ids []From) (converted []To) {
 
 var grantLeaseMethod = method[*pb.GrantLeaseRequest, *pb.GrantLeaseResponse, LeaseID]{
 	kind:  write,
-	unary: pb.KvServiceClient.GrantLease,
+	unary: stubs.GrantLease,
 	wrap: func(request *pb.GrantLeaseRequest) *pb.SessionRequest {
 		return &pb.SessionRequest{Operation: &pb.SessionRequest_GrantLease{GrantLease: request}}
 	},
@@ -148,7 +148,7 @@ var grantLeaseMethod = method[*pb.GrantLeaseRequest, *pb.GrantLeaseResponse, Lea
 
 var renewLeasesMethod = method[*pb.RenewLeasesRequest, *pb.RenewLeasesResponse, []LeaseID]{
 	kind:  write,
-	unary: pb.KvServiceClient.RenewLeases,
+	unary: stubs.RenewLeases,
 	wrap: func(request *pb.RenewLeasesRequest) *pb.SessionRequest {
 		return &pb.SessionRequest{Operation: &pb.SessionRequest_RenewLeases{RenewLeases: request}}
 	},
@@ -160,7 +160,7 @@ var renewLeasesMethod = method[*pb.RenewLeasesRequest, *pb.RenewLeasesResponse, 
 
 var revokeLeaseMethod = method[*pb.RevokeLeaseRequest, *pb.RevokeLeaseResponse, bool]{
 	kind:  write,
-	unary: pb.KvServiceClient.RevokeLease,
+	unary: stubs.RevokeLease,
 	wrap: func(request *pb.RevokeLeaseRequest) *pb.SessionRequest {
 		return &pb.SessionRequest{Operation: &pb.SessionRequest_RevokeLease{RevokeLease: request}}
 	},
@@ -172,7 +172,7 @@ var revokeLeaseMethod = method[*pb.RevokeLeaseRequest, *pb.RevokeLeaseResponse, 
 func getLeaseMethod(id LeaseID) *method[*pb.GetLeaseRequest, *pb.GetLeaseResponse, *LeaseInfo] {
 	return &method[*pb.GetLeaseRequest, *pb.GetLeaseResponse, *LeaseInfo]{
 		kind:  read,
-		unary: pb.KvServiceClient.GetLease,
+		unary: stubs.GetLease,
 		wrap: func(request *pb.GetLeaseRequest) *pb.SessionRequest {
 			return &pb.SessionRequest{Operation: &pb.SessionRequest_GetLease{GetLease: request}}
 		},

@@ -13,7 +13,7 @@ import (
 // A the response type and R the result type.
 type method[Q, A, R any] struct {
 	kind   kind
-	unary  func(pb.KvServiceClient, context.Context, Q, ...grpc.CallOption) (A, error)
+	unary  func(stubs, context.Context, Q, ...grpc.CallOption) (A, error)
 	wrap   func(Q) *pb.SessionRequest
 	unwrap func(*pb.SessionResponse) A
 	result func(A, error) (R, error)
@@ -42,7 +42,7 @@ func (m *method[Q, A, R]) start(ctx context.Context, s *Session, request Q, err 
 var (
 	getMethod = method[*pb.GetRequest, *pb.GetResponse, *Entry]{
 		kind:  read,
-		unary: pb.KvServiceClient.Get,
+		unary: stubs.Get,
 		wrap: func(request *pb.GetRequest) *pb.SessionRequest {
 			return &pb.SessionRequest{Operation: &pb.SessionRequest_Get{Get: request}}
 		},
@@ -60,7 +60,7 @@ var (
 	}
 	putMethod = method[*pb.PutRequest, *pb.PutResponse, uint64]{
 		kind:  write,
-		unary: pb.KvServiceClient.Put,
+		unary: stubs.Put,
 		wrap: func(request *pb.PutRequest) *pb.SessionRequest {
 			return &pb.SessionRequest{Operation: &pb.SessionRequest_Put{Put: request}}
 		},
@@ -69,7 +69,7 @@ var (
 	}
 	deleteMethod = method[*pb.DeleteRequest, *pb.DeleteResponse, bool]{
 		kind:  write,
-		unary: pb.KvServiceClient.Delete,
+		unary: stubs.Delete,
 		wrap: func(request *pb.DeleteRequest) *pb.SessionRequest {
 			return &pb.SessionRequest{Operation: &pb.SessionRequest_Delete{Delete: request}}
 		},
@@ -78,7 +78,7 @@ var (
 	}
 	batchPutMethod = method[*pb.BatchPutRequest, *pb.BatchPutResponse, int]{
 		kind:  write,
-		unary: pb.KvServiceClient.BatchPut,
+		unary: stubs.BatchPut,
 		wrap: func(request *pb.BatchPutRequest) *pb.SessionRequest {
 			return &pb.SessionRequest{Operation: &pb.SessionRequest_BatchPut{BatchPut: request}}
 		},
@@ -87,7 +87,7 @@ var (
 	}
 	batchGetMethod = method[*pb.BatchGetRequest, *pb.BatchGetResponse, []*Entry]{
 		kind:  read,
-		unary: pb.KvServiceClient.BatchGet,
+		unary: stubs.BatchGet,
 		wrap: func(request *pb.BatchGetRequest) *pb.SessionRequest {
 			return &pb.SessionRequest{Operation: &pb.SessionRequest_BatchGet{BatchGet: request}}
 		},

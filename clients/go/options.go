@@ -8,7 +8,8 @@ import (
 )
 
 // Option configures one call. Each option documents the methods that accept it. Other methods return an
-// error, so that no option is silently ignored.
+// error, so that no option is silently ignored. The query methods also accept the options of Range or Count, as each
+// method documents.
 type Option struct {
 	name  string
 	calls calls
@@ -43,11 +44,18 @@ const (
 	callLock
 	callCampaign
 	callCache
+	callQuery
+	callQueryPage
+	callQueryCount
+	callExplain
+	callCreateIndex
 
-	writes = callPut | callDelete | callBatchPut | callTxn | callTouch | callPatch | callGrantLease
-	reads  = callGet | callBatchGet | ranges | callCount
-	ranges = callRange | callScan | callListFolder
-	bounds = ranges | callWatch | callDeleteRange | callCount
+	writes  = callPut | callDelete | callBatchPut | callTxn | callTouch | callPatch | callGrantLease
+	reads   = callGet | callBatchGet | ranges | counts
+	ranges  = callRange | callScan | callListFolder | queries
+	queries = callQuery | callQueryPage | callExplain
+	counts  = callCount | callQueryCount
+	bounds  = ranges | callWatch | callDeleteRange | counts
 )
 
 var callNames = map[calls]string{
@@ -56,7 +64,8 @@ var callNames = map[calls]string{
 	callWatch: "Watch", callDeleteRange: "DeleteRange", callTouch: "Touch or Persist", callPatch: "Patch",
 	callOpPatch: "OpPatch", callOpAdd: "OpAddWith", callCount: "Count", callListFolder: "ListFolder",
 	callGrantLease: "GrantLease", callGetLease: "GetLease", callListLeases: "ListLeases", callLock: "Lock",
-	callCampaign: "Campaign", callCache: "Cache",
+	callCampaign: "Campaign", callCache: "Cache", callQuery: "Query", callQueryPage: "QueryPage",
+	callQueryCount: "QueryCount", callExplain: "Explain", callCreateIndex: "CreateIndex",
 }
 
 type options struct {
@@ -95,6 +104,10 @@ type options struct {
 	holder       any
 	maxKeys      int
 	maxBytes     int
+
+	membership []*pb.MembershipTest
+	orderBy    *string
+	noWait     bool
 }
 
 // WithTTL makes the written keys expire after ttl, which must be positive and is rounded up to whole seconds.
@@ -183,9 +196,9 @@ func WithLimit(entries uint64) Option {
 }
 
 // WithPageSize sets the number of entries per page, from 1 to the server's maximum (10,000 by default).
-// Without it, the server's default applies (1,000). For Range, ListFolder and ListLeases.
+// Without it, the server's default applies (1,000). For Range, ListFolder, Query, Explain and ListLeases.
 func WithPageSize(entries uint32) Option {
-	return option("WithPageSize", callRange|callListFolder|callListLeases, func(o *options) { o.pageSize = &entries })
+	return option("WithPageSize", callRange|callListFolder|callQuery|callExplain|callListLeases, func(o *options) { o.pageSize = &entries })
 }
 
 // WithReverse returns keys in descending order. For Range, Scan and ListFolder.

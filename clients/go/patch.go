@@ -93,7 +93,7 @@ func (p Patch) check() error {
 
 var patchMethod = method[*pb.PatchRequest, *pb.PatchResponse, uint64]{
 	kind:  write,
-	unary: pb.KvServiceClient.Patch,
+	unary: stubs.Patch,
 	wrap: func(request *pb.PatchRequest) *pb.SessionRequest {
 		return &pb.SessionRequest{Operation: &pb.SessionRequest_Patch{Patch: request}}
 	},

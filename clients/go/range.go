@@ -68,21 +68,31 @@ func folderItemsOf(page *pb.RangeResponse, reverse bool) (items []*FolderItem) {
 	return items
 }
 
-// readPages yields the items of a range up to its limit. An empty page does not end the range, because a filter may
-// have rejected all of its keys.
+// readPages yields the items of a range up to its limit.
 func readPages[T any](ctx context.Context, c *Client, o options, itemsOf func(*pb.RangeResponse) []*T, yield func(*T, error) bool) {
 	request := &pb.RangeRequest{
 		StartKey: o.start, EndKey: o.end, Prefix: o.prefix, Reverse: o.reverse, KeysOnly: o.keysOnly, Consistency: o.consistency,
 		Filter: o.filter, Fields: o.fields, Delimiter: o.delimiter,
 	}
-	for left := o.limit; ; {
-		request.Limit = pageLimit(left, o.pageSize)
-		page, err := invoke(ctx, c, read, request, pb.KvServiceClient.Range)
+	yieldPages(ctx, c, o, yield, func(limit *uint32, token string) ([]*T, string, error) {
+		request.Limit, request.PageToken = limit, token
+		page, err := invoke(ctx, c, read, request, stubs.Range)
+		return itemsOf(page), page.GetNextPageToken(), err
+	})
+}
+
+// yieldPages yields the items that fetch returns, up to the limit. An empty page does not end the loop, because a
+// filter may have rejected all of its keys.
+func yieldPages[T any](
+	ctx context.Context, c *Client, o options, yield func(*T, error) bool,
+	fetch func(limit *uint32, token string) (items []*T, next string, err error),
+) {
+	for left, token := o.limit, ""; ; {
+		items, next, err := fetch(pageLimit(left, o.pageSize), token)
 		if err != nil {
 			yield(nil, err)
 			return
 		}
-		items := itemsOf(page)
 		if left != nil {
 			items = items[:min(*left, uint64(len(items)))]
 		}
@@ -95,8 +105,8 @@ func readPages[T any](ctx context.Context, c *Client, o options, itemsOf func(*p
 				return
 			}
 		}
-		request.PageToken = page.GetNextPageToken()
-		if left = leftAfter(left, len(items)); request.PageToken == "" || left != nil && *left == 0 {
+		token = next
+		if left = leftAfter(left, len(items)); token == "" || left != nil && *left == 0 {
 			return
 		}
 	}
@@ -111,7 +121,7 @@ func (c *Client) Count(ctx context.Context, given ...Option) (int, error) {
 	}
 	request := &pb.CountRequest{StartKey: o.start, EndKey: o.end, Prefix: o.prefix, Filter: o.filter, Consistency: o.consistency}
 	for total := 0; ; {
-		page, err := invoke(ctx, c, read, request, pb.KvServiceClient.Count)
+		page, err := invoke(ctx, c, read, request, stubs.Count)
 		if err != nil {
 			return 0, err
 		}
@@ -144,7 +154,7 @@ func (c *Client) DeleteRange(ctx context.Context, given ...Option) (int, error) 
 	}
 
 	request := &pb.DeleteRangeRequest{StartKey: o.start, EndKey: o.end, Prefix: o.prefix, All: o.all}
-	answer, err := invoke(ctx, c, write, request, pb.KvServiceClient.DeleteRange)
+	answer, err := invoke(ctx, c, write, request, stubs.DeleteRange)
 	return int(answer.GetDeleted()), err
 }
 

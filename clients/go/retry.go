@@ -7,8 +7,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
-
-	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
 const (
@@ -31,7 +29,7 @@ const (
 // invoke makes one unary call, with its deadline and retries.
 func invoke[Q, A any](
 	ctx context.Context, c *Client, kind kind, request Q,
-	method func(pb.KvServiceClient, context.Context, Q, ...grpc.CallOption) (A, error),
+	method func(stubs, context.Context, Q, ...grpc.CallOption) (A, error),
 ) (A, error) {
 	ctx, cancel := deadline(ctx, c.timeout)
 	defer cancel()
@@ -46,7 +44,7 @@ func invoke[Q, A any](
 		defer c.router.writes.Add(-1)
 	}
 	route := c.router.route(request, policy)
-	err := c.retry(ctx, until, kind, route, func(ctx context.Context, service pb.KvServiceClient, sent *sent) (err error) {
+	err := c.retry(ctx, until, kind, route, func(ctx context.Context, service stubs, sent *sent) (err error) {
 		var head, trailer metadata.MD
 		answer, err = method(service, sent.note(c.router.outgoing(ctx)), request, grpc.Header(&head), grpc.Trailer(&trailer))
 		c.router.heard(head, trailer)
@@ -71,7 +69,7 @@ func deadline(ctx context.Context, timeout time.Duration) (context.Context, cont
 type place struct {
 	member   *member
 	endpoint uint32
-	service  pb.KvServiceClient
+	service  stubs
 }
 
 // endpoint returns the currently preferred endpoint.
@@ -83,7 +81,7 @@ func (c *Client) endpoint() place {
 // retry makes attempts until one succeeds, the error is not retryable, or time runs out. The first attempts
 // follow the route, and later attempts go to the endpoints. The error is an *Error.
 func (c *Client) retry(
-	ctx context.Context, until time.Time, kind kind, route route, attempt func(context.Context, pb.KvServiceClient, *sent) error,
+	ctx context.Context, until time.Time, kind kind, route route, attempt func(context.Context, stubs, *sent) error,
 ) error {
 	if err := c.mayBegin(ctx); err != nil {
 		return err

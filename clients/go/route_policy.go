@@ -68,6 +68,8 @@ func routingKey(request any) (string, bool) {
 		return lowerBound(request.GetPrefix(), request.GetStartKey()), true
 	case *pb.DeleteRangeRequest:
 		return lowerBound(request.GetPrefix(), request.GetStartKey()), true
+	case *pb.QueryRequest:
+		return lowerBound(request.GetPrefix(), request.GetStartKey()), true
 	case *pb.CountRequest:
 		return lowerBound(request.GetPrefix(), request.GetStartKey()), true
 	case interface{ GetKey() string }:

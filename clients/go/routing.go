@@ -71,7 +71,7 @@ type router struct {
 // member is a connected node that has, or had, a replica.
 type member struct {
 	connection *grpc.ClientConn
-	service    pb.KvServiceClient
+	service    stubs
 	shared     bool        // the connection is shared with an endpoint
 	ready      atomic.Bool // connected, and the last health check passed
 	unused     time.Time   // when it was last in use; zero while the ring lists it as a replica
@@ -281,7 +281,7 @@ func (r *router) open(address string) *member {
 		}
 		opened.connection = connection
 	}
-	opened.service = pb.NewKvServiceClient(opened.connection)
+	opened.service = newStubs(opened.connection)
 	r.members[address] = opened
 	return opened
 }

@@ -72,7 +72,7 @@ func (c *Client) Session(ctx context.Context, given ...Option) (*Session, error)
 	var stream sessionStream
 	var at place
 	stalls := c.stallDetector(time.Until(until))
-	err = c.retry(ctx, until, read, route{}, func(ctx context.Context, service pb.KvServiceClient, sent *sent) error {
+	err = c.retry(ctx, until, read, route{}, func(ctx context.Context, service stubs, sent *sent) error {
 		index := slices.IndexFunc(c.endpoints, func(e endpoint) bool { return e.service == service })
 		at = place{endpoint: uint32(index), service: service}
 
@@ -95,7 +95,7 @@ func (c *Client) Session(ctx context.Context, given ...Option) (*Session, error)
 }
 
 // openStream opens a stream and waits for the response headers, which confirm that the server has accepted it.
-func openStream(ctx context.Context, service pb.KvServiceClient, sent *sent) (sessionStream, error) {
+func openStream(ctx context.Context, service stubs, sent *sent) (sessionStream, error) {
 	stream, err := service.Session(ctx, sent.option())
 	if err != nil {
 		return nil, err

@@ -67,7 +67,7 @@ func persist(key string, given []Option) (*pb.TouchRequest, error) {
 
 var touchMethod = method[*pb.TouchRequest, *pb.TouchResponse, uint64]{
 	kind:  write,
-	unary: pb.KvServiceClient.Touch,
+	unary: stubs.Touch,
 	wrap: func(request *pb.TouchRequest) *pb.SessionRequest {
 		return &pb.SessionRequest{Operation: &pb.SessionRequest_Touch{Touch: request}}
 	},

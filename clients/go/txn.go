@@ -179,7 +179,7 @@ func (c *Client) Txn(ctx context.Context, options ...Option) (*TxnResult, error)
 		return nil, err
 	}
 	request := &pb.TxnRequest{Conditions: o.conditions, Operations: o.operations, Otherwise: o.otherwise, RequestId: o.requestID}
-	answer, err := invoke(ctx, c, write, request, pb.KvServiceClient.Txn)
+	answer, err := invoke(ctx, c, write, request, stubs.Txn)
 	if err != nil {
 		return nil, err
 	}

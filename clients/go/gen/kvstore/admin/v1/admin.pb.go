@@ -252,7 +252,7 @@ type Alarm struct {
 	// A stable identifier: no_leader, at_risk, read_only, disk_full, disk_filling, slow_disk, behind,
 	// damaged, backup_failed, backup_late, mixed_versions, clocks_apart, certificate_ended,
 	// certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded,
-	// many_leases or restore_point_late. Later releases may add more.
+	// many_leases, restore_point_late or index_mismatch. Later releases may add more.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// "page" (act now) or "warn" (act within days).
 	Severity string `protobuf:"bytes,2,opt,name=severity,proto3" json:"severity,omitempty"`
@@ -2912,11 +2912,13 @@ type GroupCheck struct {
 	Shard *uint32 `protobuf:"varint,1,opt,name=shard,proto3,oneof" json:"shard,omitempty"`
 	// consistent: all replicas are equal and intact. diverged: a replica differs from the majority.
 	// no_majority: replicas differ, and no state has a majority. corrupt: a replica has corrupt
-	// files. inconclusive: a replica has no result. Treat other values as failures.
+	// files. index_mismatch: a secondary index does not match the documents. inconclusive: a replica
+	// has no result. Treat other values as failures.
 	Result string `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"`
 	// The log index at which the replicas were compared. 0 if no replica has a hash.
 	Index uint64 `protobuf:"varint,3,opt,name=index,proto3" json:"index,omitempty"`
-	// A human-readable reason why the check of this group could not start. Empty if it started.
+	// A human-readable reason why the check of this group could not start, or the faulty indexes with
+	// the commands that rebuild them. Otherwise empty.
 	Detail string `protobuf:"bytes,4,opt,name=detail,proto3" json:"detail,omitempty"`
 	// The replicas, ordered by node.
 	Replicas      []*ReplicaCheck `protobuf:"bytes,5,rep,name=replicas,proto3" json:"replicas,omitempty"`

@@ -1,0 +1,78 @@
+package kvstore_test
+
+import (
+	"context"
+	"encoding/json"
+
+	kvstore "github.com/kvstore/kvstore/clients/go"
+)
+
+// index runs a step that manages the index with this name.
+func (r *caseRun) index(ctx context.Context, name string, step map[string]any) (map[string]any, error) {
+	r.t.Helper()
+	switch step["op"] {
+	case "create_index":
+		definition := kvstore.IndexDefinition{Name: name}
+		definition.Prefix, _ = step["prefix"].(string)
+		definition.Delimiter, _ = step["delimiter"].(string)
+		for _, pointer := range step["fields"].([]any) {
+			definition.Fields = append(definition.Fields, pointer.(string))
+		}
+		if segments, given := step["segments"]; given {
+			definition.Segments = uint32(r.unsigned(segments))
+		}
+		index, err := r.client.CreateIndex(ctx, definition)
+		return shapeOfIndex(index), err
+	case "list_indexes":
+		indexes, err := r.client.ListIndexes(ctx)
+		for _, index := range indexes {
+			if index.Name == name {
+				return shapeOfIndex(index), nil
+			}
+		}
+		return shapeOfIndex(nil), err
+	case "drop_index":
+		dropped, err := r.client.DropIndex(ctx, name)
+		return map[string]any{"dropped": dropped}, err
+	}
+	r.t.Fatalf("unknown op %v", step["op"])
+	return nil, nil
+}
+
+func filterOf(test map[string]any) kvstore.Option {
+	field := kvstore.Field(test["pointer"].(string))
+	if text, given := test["contains"].(string); given {
+		return kvstore.WithMembership(field.Contains(json.RawMessage(text)))
+	}
+	if text, given := test["one_of"].(string); given {
+		return kvstore.WithMembership(field.OneOf(json.RawMessage(text)))
+	}
+	return kvstore.WithFilter(fieldTestOf(test))
+}
+
+func shapeOfIndex(index *kvstore.IndexInfo) map[string]any {
+	if index == nil {
+		return map[string]any{"missing": true}
+	}
+	return map[string]any{
+		"name": index.Name, "prefix": index.Prefix, "fields": untyped(index.Fields), "segments": number(int(index.Segments)),
+		"delimiter": index.Delimiter, "ready": index.Ready, "documents_backfilled": number(index.DocumentsBackfilled),
+	}
+}
+
+func shapeOfPlan(plan *kvstore.QueryPlan, err error) (map[string]any, error) {
+	if err != nil {
+		return nil, err
+	}
+	return map[string]any{
+		"indexes": untyped(plan.Indexes), "shards_read": number(plan.ShardsRead), "shards_scanned": number(plan.ShardsScanned),
+		"scan_reason": plan.ScanReason, "rows_examined": number(plan.RowsExamined),
+	}, nil
+}
+
+func untyped(texts []string) (values []any) {
+	for _, text := range texts {
+		values = append(values, text)
+	}
+	return values
+}

@@ -1,0 +1,155 @@
+package kvstore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
+)
+
+// The delay between polls of an index build doubles, because each poll contacts every shard.
+const (
+	buildPollFirst = 20 * time.Millisecond
+	buildPollMax   = time.Second
+)
+
+// IndexDefinition defines a secondary index.
+type IndexDefinition struct {
+	// Name has 1 to 64 ASCII letters, digits, "-" or "_", and does not start with "-".
+	Name string
+	// Prefix selects the keys that the index covers. If it is empty, the index covers all keys.
+	Prefix string
+	// Fields are one to four JSON Pointers.
+	Fields []string
+	// Segments, if not 0, partitions the index by this many leading key segments. The index then serves only ranges
+	// within one partition.
+	Segments uint32
+	// Delimiter is the character that ends a segment, "/" by default. It needs Segments.
+	Delimiter string
+}
+
+// IndexInfo is a secondary index and the progress of its build.
+type IndexInfo struct {
+	IndexDefinition
+	// Ready is true if every shard has reported that its build is complete.
+	Ready bool
+	// Shards is the number of shards, of which ShardsReady have completed the build, and ShardsUnavailable did not
+	// respond.
+	Shards, ShardsReady, ShardsUnavailable int
+	// DocumentsBackfilled is the number of existing documents that the build has indexed.
+	DocumentsBackfilled uint64
+}
+
+// WithoutWait returns while the index is still building. For CreateIndex.
+func WithoutWait() Option {
+	return option("WithoutWait", callCreateIndex, func(o *options) { o.noWait = true })
+}
+
+// CreateIndex creates a secondary index and waits until it is ready. Only ctx limits the wait, and the build continues
+// after ctx ends. It needs the admin permission. Options: [WithoutWait].
+//
+// Repeating the call is not an error, but a different definition with the same name is.
+func (c *Client) CreateIndex(ctx context.Context, definition IndexDefinition, given ...Option) (*IndexInfo, error) {
+	o, err := collect(callCreateIndex, given)
+	err = cmp.Or(
+		err,
+		checkText(reasonInvalidRequest, "the index definition", definition.Name, definition.Prefix, definition.Delimiter),
+		checkText(reasonInvalidPointer, "the pointer", definition.Fields...),
+	)
+	if err != nil {
+		return nil, err
+	}
+
+	request := &pb.CreateIndexRequest{
+		Name: definition.Name, Prefix: definition.Prefix, Fields: definition.Fields,
+		Segments: definition.Segments, Delimiter: definition.Delimiter,
+	}
+	response, err := invokeQueryService(ctx, c, write, request, stubs.CreateIndex)
+	if err != nil {
+		return nil, err
+	}
+
+	if index := response.GetIndex(); o.noWait || index.GetReady() {
+		return indexInfoOf(index), nil
+	}
+	return c.awaitBuild(ctx, definition.Name)
+}
+
+// awaitBuild polls until the index is ready or dropped, or ctx ends. It ignores transient errors, so that the wait
+// outlasts elections and restarts.
+func (c *Client) awaitBuild(ctx context.Context, name string) (*IndexInfo, error) {
+	for delay := buildPollFirst; ; delay = min(2*delay, buildPollMax) {
+		c.pause(ctx, delay)
+		if ended := endOf(ctx); ended != nil {
+			failure := &Error{
+				Message:  fmt.Sprintf("stopped waiting for index %q, whose build continues: %v", name, ended),
+				Metadata: map[string]string{"index": name},
+			}
+			failure.endedBy(ended)
+			return nil, failure
+		}
+
+		poll, cancel := context.WithTimeout(ctx, c.timeout)
+		indexes, err := c.ListIndexes(poll)
+		cancel()
+		var failure *Error
+		if errors.As(err, &failure) && (failure.retryable() || failure.Code == codes.DeadlineExceeded) {
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+
+		position := slices.IndexFunc(indexes, func(index *IndexInfo) bool { return index.Name == name })
+		if position < 0 {
+			return nil, &Error{
+				Code: codes.FailedPrecondition, Reason: reasonFailedPrecondition, Metadata: map[string]string{"index": name},
+				Message: fmt.Sprintf("index %q was dropped before its build was complete", name),
+			}
+		}
+		if indexes[position].Ready {
+			return indexes[position], nil
+		}
+	}
+}
+
+// ListIndexes returns the indexes that the user can query, in name order.
+func (c *Client) ListIndexes(ctx context.Context) ([]*IndexInfo, error) {
+	response, err := invokeQueryService(ctx, c, read, &pb.ListIndexesRequest{}, stubs.ListIndexes)
+	if err != nil {
+		return nil, err
+	}
+
+	indexes := make([]*IndexInfo, len(response.GetIndexes()))
+	for i, index := range response.GetIndexes() {
+		indexes[i] = indexInfoOf(index)
+	}
+	return indexes, nil
+}
+
+// DropIndex drops an index or cancels its build, and reports whether the index existed. It needs the admin permission.
+func (c *Client) DropIndex(ctx context.Context, name string) (bool, error) {
+	if err := checkText(reasonInvalidRequest, "the index name", name); err != nil {
+		return false, err
+	}
+
+	response, err := invokeQueryService(ctx, c, write, &pb.DropIndexRequest{Name: name}, stubs.DropIndex)
+	return response.GetDropped(), err
+}
+
+func indexInfoOf(index *pb.Index) *IndexInfo {
+	return &IndexInfo{
+		IndexDefinition: IndexDefinition{
+			Name: index.GetName(), Prefix: index.GetPrefix(), Fields: index.GetFields(),
+			Segments: index.GetSegments(), Delimiter: index.GetDelimiter(),
+		},
+		Ready: index.GetReady(), Shards: int(index.GetShards()), ShardsReady: int(index.GetShardsReady()),
+		ShardsUnavailable: int(index.GetShardsUnavailable()), DocumentsBackfilled: index.GetDocumentsBackfilled(),
+	}
+}

@@ -1,0 +1,216 @@
+package kvstore
+
+import (
+	"cmp"
+	"context"
+	"iter"
+	"math"
+	"reflect"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
+)
+
+// MembershipTest is a test for membership in an array, for [WithMembership]. A missing part and a raw value fail it.
+type MembershipTest struct {
+	message *pb.MembershipTest
+	err     error // why it cannot be sent
+}
+
+// Contains holds if the part is an array with an element that equals value.
+func (f Field) Contains(value any) MembershipTest {
+	text, err := operand(value)
+	return f.membership(&pb.MembershipTest{Test: &pb.MembershipTest_Contains{Contains: text}}, err)
+}
+
+// OneOf holds if the part equals an element of values, which must encode as a JSON array, such as
+// []string{"open", "paid"}. A nil slice is an empty array.
+func (f Field) OneOf(values any) MembershipTest {
+	if list := reflect.ValueOf(values); list.Kind() == reflect.Slice && list.IsNil() {
+		values = []any{}
+	}
+
+	text, err := operand(values)
+	return f.membership(&pb.MembershipTest{Test: &pb.MembershipTest_OneOf{OneOf: text}}, err)
+}
+
+func (f Field) membership(message *pb.MembershipTest, err error) MembershipTest {
+	message.Pointer = string(f)
+	return MembershipTest{message, cmp.Or(err, checkText(reasonInvalidPointer, "the pointer", message.Pointer))}
+}
+
+// WithMembership selects the documents that pass all tests, in addition to those of [WithFilter]. It may be repeated.
+// For Query, QueryPage, QueryCount and Explain.
+func WithMembership(tests ...MembershipTest) Option {
+	return Option{"WithMembership", queries | callQueryCount, func(o *options) error {
+		for _, test := range tests {
+			if test.err != nil {
+				return test.err
+			}
+			o.membership = append(o.membership, test.message)
+		}
+		return nil
+	}}
+}
+
+// WithOrderBy orders the documents by the part at this JSON Pointer, and then by key. For Query, QueryPage,
+// QueryCount and Explain.
+//
+// It needs an index whose last field is this one, and whose other fields have an Equal test. Otherwise the call fails
+// with FailedPrecondition, and [Error.Metadata] has the "command" that creates the index, or the name of the "index"
+// that is still building.
+func WithOrderBy(pointer string) Option {
+	return Option{"WithOrderBy", queries | callQueryCount, func(o *options) error {
+		o.orderBy = &pointer
+		return checkText(reasonInvalidPointer, "the pointer", pointer)
+	}}
+}
+
+// WithPageToken continues after an earlier page of the same query. An empty token selects the first page. For
+// QueryPage.
+func WithPageToken(token string) Option {
+	return Option{"WithPageToken", callQueryPage, func(o *options) error {
+		o.token = token
+		return checkText(reasonInvalidPageToken, "the page token", token)
+	}}
+}
+
+// Page is the result of [Client.QueryPage].
+type Page struct {
+	// Entries may be empty although another page follows.
+	Entries []*Entry
+	// NextPageToken is the argument of [WithPageToken] for the next page. It is empty on the last page.
+	NextPageToken string
+}
+
+// QueryPlan describes how the first page of a query was read.
+type QueryPlan struct {
+	// Indexes are the names of the indexes that were used.
+	Indexes []string
+	// ShardsRead is the number of shards that were read.
+	ShardsRead int
+	// ShardsScanned is the number of those shards that scanned the key range instead of using an index.
+	ShardsScanned int
+	// ScanReason explains why a shard used no index. It is empty if ShardsScanned is 0.
+	ScanReason string
+	// RowsExamined is the number of documents that were read to produce the page.
+	RowsExamined int
+	// RowsReturned is the number of entries in the page.
+	RowsReturned int
+}
+
+// Query is like Range, but can also order by a field and test membership. It needs cluster version 4.
+// Options: those of Range, [WithOrderBy] and [WithMembership].
+func (c *Client) Query(ctx context.Context, given ...Option) iter.Seq2[*Entry, error] {
+	return func(yield func(*Entry, error) bool) {
+		o, err := rangeOptions(callQuery, given)
+		if err != nil {
+			yield(nil, err)
+			return
+		}
+
+		request := queryRequest(o)
+		yieldPages(ctx, c, o, yield, func(limit *uint32, token string) ([]*Entry, string, error) {
+			request.Limit, request.PageToken = limit, token
+			page, err := invokeQueryService(ctx, c, read, request, stubs.Query)
+			return entriesOf(page.GetItems()), page.GetNextPageToken(), err
+		})
+	}
+}
+
+// QueryPage reads one page of a query, of at most [WithLimit] entries. Options: [WithPageToken], and those of Query
+// except [WithPageSize].
+func (c *Client) QueryPage(ctx context.Context, given ...Option) (*Page, error) {
+	o, err := rangeOptions(callQueryPage, given)
+	if err != nil {
+		return nil, err
+	}
+
+	request := queryRequest(o)
+	if o.limit != nil {
+		if *o.limit > math.MaxUint32 {
+			return nil, invalid(reasonInvalidLimit, "the limit is %d, which exceeds every page size; use Query to read all pages", *o.limit)
+		}
+		limit := uint32(*o.limit)
+		request.Limit = &limit
+	}
+
+	page, err := invokeQueryService(ctx, c, read, request, stubs.Query)
+	if err != nil {
+		return nil, err
+	}
+	return &Page{Entries: entriesOf(page.GetItems()), NextPageToken: page.GetNextPageToken()}, nil
+}
+
+// Explain reads the first page of a query, and returns how the page was read. Options: those of Query.
+func (c *Client) Explain(ctx context.Context, given ...Option) (*QueryPlan, error) {
+	o, err := rangeOptions(callExplain, given)
+	if err != nil {
+		return nil, err
+	}
+
+	request := queryRequest(o)
+	request.Limit, request.Explain = pageLimit(o.limit, o.pageSize), true
+	page, err := invokeQueryService(ctx, c, read, request, stubs.Query)
+	if err != nil {
+		return nil, err
+	}
+
+	plan := page.GetPlan()
+	return &QueryPlan{
+		Indexes: plan.GetIndexes(), ShardsRead: int(plan.GetShardsRead()), ShardsScanned: int(plan.GetShardsScanned()),
+		ScanReason: plan.GetScanReason(), RowsExamined: int(plan.GetRowsExamined()), RowsReturned: len(page.GetItems()),
+	}, nil
+}
+
+// QueryCount returns the number of entries that Query would return. With [WithOrderBy], comparisons of that field
+// limit the part of its index that is read. Options: those of Count, [WithOrderBy] and [WithMembership].
+func (c *Client) QueryCount(ctx context.Context, given ...Option) (int, error) {
+	o, err := rangeOptions(callQueryCount, given)
+	if err != nil {
+		return 0, err
+	}
+
+	request := queryRequest(o)
+	request.CountOnly = true
+	for total := 0; ; {
+		page, err := invokeQueryService(ctx, c, read, request, stubs.Query)
+		if err != nil {
+			return 0, err
+		}
+		total += int(page.GetCount())
+		if request.PageToken = page.GetNextPageToken(); request.PageToken == "" {
+			return total, nil
+		}
+	}
+}
+
+func queryRequest(o options) *pb.QueryRequest {
+	request := &pb.QueryRequest{
+		StartKey: o.start, EndKey: o.end, Filter: o.filter, Membership: o.membership, OrderBy: o.orderBy, Reverse: o.reverse,
+		PageToken: o.token, Consistency: o.consistency, KeysOnly: o.keysOnly, Fields: o.fields,
+	}
+	if o.prefix != nil {
+		request.Prefix = *o.prefix
+	}
+	return request
+}
+
+// invokeQueryService is invoke for the methods of QueryService. They need no version check, because a node that lacks
+// the service rejects them.
+func invokeQueryService[Q, A any](
+	ctx context.Context, c *Client, kind kind, request Q, method func(stubs, context.Context, Q, ...grpc.CallOption) (A, error),
+) (A, error) {
+	response, err := invoke(ctx, c, kind, request, method)
+	if status.Code(err) == codes.Unimplemented {
+		return response, &Error{
+			Code: codes.FailedPrecondition, Reason: reasonFailedPrecondition, unsupported: true,
+			Message: "the node does not implement queries and indexes, which need cluster version 4; " +
+				"upgrade all nodes and run `kvstore cluster upgrade`",
+		}
+	}
+	return response, err
+}
