@@ -1,9 +1,9 @@
 package io.github.kvstore.client;
 
-import io.github.kvstore.v1.CountResponse;
 import io.github.kvstore.v1.GetRingResponse;
 import io.github.kvstore.v1.StatsResponse;
 import java.time.Duration;
+import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
@@ -66,29 +66,70 @@ public final class AsyncKvClient extends AsyncKvCommands {
 
   /** Like {@link #count(KeyRange)}, with options. */
   public CompletableFuture<Long> count(KeyRange range, CountOptions options) {
+    return sum(token -> calls.count(range, options, token));
+  }
+
+  private CompletableFuture<Long> sum(Function<String, Call<?, ?, PartialCount>> pageAt) {
     var result = new CompletableFuture<Long>();
-    countFrom(range, options, "", 0, result);
+    sumFrom(pageAt, "", 0, result);
     return result;
   }
 
-  private void countFrom(
-      KeyRange range,
-      CountOptions options,
+  private void sumFrom(
+      Function<String, Call<?, ?, PartialCount>> pageAt,
       String token,
       long counted,
       CompletableFuture<Long> result) {
-    this.<CountResponse>submit(() -> calls.count(range, options, token))
+    this.<PartialCount>submit(() -> pageAt.apply(token))
         .whenComplete(
             (page, error) -> {
               if (error != null) {
                 result.completeExceptionally(error);
-              } else if (page.getNextPageToken().isEmpty()) {
-                result.complete(counted + page.getCount());
+              } else if (page.nextPageToken().isEmpty()) {
+                result.complete(counted + page.count());
               } else if (!result.isDone()) {
-                countFrom(
-                    range, options, page.getNextPageToken(), counted + page.getCount(), result);
+                sumFrom(pageAt, page.nextPageToken(), counted + page.count(), result);
               }
             });
+  }
+
+  /** Reads the first page of {@link KvClient#query}. */
+  public CompletableFuture<Page<Entry>> query(KeyRange range, QueryOptions options) {
+    return submit(() -> QueryCursor.of(range, options, transport.json()).page(this));
+  }
+
+  /** Reads the page with this token; see {@link KvClient#queryPage}. */
+  public CompletableFuture<QueryPage> queryPage(
+      KeyRange range, QueryOptions options, String pageToken) {
+    return submit(() -> QueryCursor.of(range, options, transport.json()).pageAt(pageToken));
+  }
+
+  /** Counts the entries of a query; see {@link KvClient#queryCount}. */
+  public CompletableFuture<Long> queryCount(KeyRange range, QueryOptions options) {
+    return sum(token -> QueryCursor.of(range, options, transport.json()).count(token));
+  }
+
+  /** Reads the first page of a query, and returns how the page was read. */
+  public CompletableFuture<QueryPlan> explain(KeyRange range, QueryOptions options) {
+    return submit(() -> QueryCursor.of(range, options, transport.json()).explain());
+  }
+
+  /**
+   * Creates a secondary index; see {@link KvClient#createIndex}. Cancelling the future ends the
+   * wait, but not the build.
+   */
+  public CompletableFuture<IndexInfo> createIndex(String name, IndexOptions options) {
+    return new IndexCreation(this, name).start(options);
+  }
+
+  /** Lists the indexes that the user can query, in name order. */
+  public CompletableFuture<List<IndexInfo>> listIndexes() {
+    return submit(() -> IndexCalls.list());
+  }
+
+  /** Drops an index; see {@link KvClient#dropIndex}. */
+  public CompletableFuture<Boolean> dropIndex(String name) {
+    return submit(() -> IndexCalls.drop(name));
   }
 
   /**

@@ -1,9 +1,14 @@
 package io.github.kvstore.client;
 
+import io.github.kvstore.v1.CreateIndexRequest;
 import io.github.kvstore.v1.DeleteRangeRequest;
+import io.github.kvstore.v1.DropIndexRequest;
 import io.github.kvstore.v1.GrantLeaseRequest;
+import io.github.kvstore.v1.QueryServiceGrpc;
 import io.github.kvstore.v1.RevokeLeaseRequest;
 import io.grpc.MethodDescriptor;
+import io.grpc.Status.Code;
+import java.util.Map;
 import java.util.Optional;
 import java.util.function.Function;
 
@@ -29,7 +34,23 @@ record Call<Q, R, T>(
     return RoutingHint.isKeyWrite(request)
         || request instanceof DeleteRangeRequest
         || request instanceof GrantLeaseRequest
-        || request instanceof RevokeLeaseRequest;
+        || request instanceof RevokeLeaseRequest
+        || request instanceof CreateIndexRequest
+        || request instanceof DropIndexRequest;
+  }
+
+  /** Replaces the UNIMPLEMENTED of a node that lacks QueryService, and keeps other errors. */
+  KvException translate(KvException error) {
+    if (error.code() != Code.UNIMPLEMENTED
+        || !QueryServiceGrpc.SERVICE_NAME.equals(method.getServiceName())) {
+      return error;
+    }
+
+    String message =
+        "the node does not implement queries and indexes, which need cluster version 4;"
+            + " upgrade all nodes and run `kvstore cluster upgrade`";
+    return new UnsupportedException(
+        Code.FAILED_PRECONDITION, "FAILED_PRECONDITION", message, Map.of());
   }
 
   boolean isFailure(KvException error) {

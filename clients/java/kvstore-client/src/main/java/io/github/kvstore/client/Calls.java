@@ -5,7 +5,6 @@ import io.github.kvstore.v1.BatchGetRequest;
 import io.github.kvstore.v1.BatchPutRequest;
 import io.github.kvstore.v1.BatchPutResponse;
 import io.github.kvstore.v1.CountRequest;
-import io.github.kvstore.v1.CountResponse;
 import io.github.kvstore.v1.DeleteRangeRequest;
 import io.github.kvstore.v1.DeleteRangeResponse;
 import io.github.kvstore.v1.DeleteRequest;
@@ -190,7 +189,7 @@ final class Calls {
         KvServiceGrpc.getDeleteRangeMethod(), request.build(), DeleteRangeResponse::getDeleted);
   }
 
-  Call<?, ?, CountResponse> count(KeyRange range, CountOptions options, String pageToken) {
+  Call<?, ?, PartialCount> count(KeyRange range, CountOptions options, String pageToken) {
     var request =
         CountRequest.newBuilder()
             .setPrefix(range.prefix)
@@ -199,7 +198,10 @@ final class Calls {
             .setConsistency(options.consistency.toProto())
             .addAllFilter(FieldTest.toProto(options.filter, json))
             .setPageToken(pageToken);
-    return Call.of(KvServiceGrpc.getCountMethod(), request.build(), page -> page);
+    return Call.of(
+        KvServiceGrpc.getCountMethod(),
+        request.build(),
+        page -> new PartialCount(page.getCount(), page.getNextPageToken()));
   }
 
   Call<?, ?, StatsResponse> stats() {

@@ -1,6 +1,5 @@
 package io.github.kvstore.client;
 
-import io.github.kvstore.v1.CountResponse;
 import io.github.kvstore.v1.GetRingResponse;
 import io.github.kvstore.v1.StatsResponse;
 import java.time.Duration;
@@ -252,14 +251,71 @@ public final class KvClient implements AutoCloseable {
 
   /** Like {@link #count(KeyRange)}, with options. */
   public long count(KeyRange range, CountOptions options) {
+    return sum(token -> calls.count(range, options, token));
+  }
+
+  private long sum(Function<String, Call<?, ?, PartialCount>> pageAt) {
     long total = 0;
     String token = "";
     do {
-      CountResponse page = execute(calls.count(range, options, token));
-      total += page.getCount();
-      token = page.getNextPageToken();
+      PartialCount page = execute(pageAt.apply(token));
+      total += page.count();
+      token = page.nextPageToken();
     } while (!token.isEmpty());
     return total;
+  }
+
+  /**
+   * Like {@link #range(KeyRange)}, but can also order by a field and test membership. Needs cluster
+   * version 4.
+   */
+  public Stream<Entry> query(KeyRange range, QueryOptions options) {
+    return QueryCursor.of(range, options, transport.json()).stream(this);
+  }
+
+  /**
+   * Reads one page of a query, of at most the limit or the page size of the options. The token is
+   * empty for the first page, and otherwise the {@link QueryPage#nextPageToken} of the previous
+   * page.
+   */
+  public QueryPage queryPage(KeyRange range, QueryOptions options, String pageToken) {
+    return execute(QueryCursor.of(range, options, transport.json()).pageAt(pageToken));
+  }
+
+  /**
+   * Counts the entries that {@link #query} would return. With an order, comparisons of that field
+   * limit the part of its index that is read. The options must not set a limit, a page size or a
+   * projection.
+   */
+  public long queryCount(KeyRange range, QueryOptions options) {
+    return sum(QueryCursor.of(range, options, transport.json())::count);
+  }
+
+  /** Reads the first page of a query, and returns how the page was read. */
+  public QueryPlan explain(KeyRange range, QueryOptions options) {
+    return execute(QueryCursor.of(range, options, transport.json()).explain());
+  }
+
+  /**
+   * Creates a secondary index, and waits until it is ready. Only {@link #withTimeout} limits the
+   * wait, and the build continues after a timeout. Repeating the call is not an error, but a
+   * different definition with the same name is. Needs the admin permission.
+   */
+  public IndexInfo createIndex(String name, IndexOptions options) {
+    return new IndexCreation(async, name).run(options);
+  }
+
+  /** Lists the indexes that the user can query, in name order. */
+  public List<IndexInfo> listIndexes() {
+    return execute(IndexCalls.list());
+  }
+
+  /**
+   * Drops an index or cancels its build, and returns whether the index existed. Needs the admin
+   * permission.
+   */
+  public boolean dropIndex(String name) {
+    return execute(IndexCalls.drop(name));
   }
 
   /**

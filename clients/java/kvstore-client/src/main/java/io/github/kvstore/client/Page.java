@@ -3,13 +3,13 @@ package io.github.kvstore.client;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 
-/** One page of an asynchronous range read. */
+/** One page of an asynchronous range read or query. */
 public final class Page<T> {
   private final List<T> items;
   private final AsyncKvClient client;
-  final RangeQuery<T> rest; // null on the last page
+  final PageCursor<T> rest; // null on the last page
 
-  Page(List<T> items, AsyncKvClient client, RangeQuery<T> rest) {
+  Page(List<T> items, AsyncKvClient client, PageCursor<T> rest) {
     this.items = items;
     this.client = client;
     this.rest = rest;

@@ -6,23 +6,16 @@ import io.github.kvstore.v1.KvServiceGrpc;
 import io.github.kvstore.v1.RangeRequest;
 import io.github.kvstore.v1.RangeResponse;
 import java.util.Arrays;
-import java.util.Collections;
 import java.util.Comparator;
-import java.util.Iterator;
 import java.util.List;
 import java.util.Optional;
-import java.util.Spliterator;
-import java.util.Spliterators;
-import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.stream.Stream;
-import java.util.stream.StreamSupport;
 
 /** The unread part of a paged range, which has at most {@code remaining} items. */
 record RangeQuery<T>(
-    RangeRequest request, long remaining, Function<RangeResponse, Stream<T>> itemsOf) {
-  private static final int USUAL_PAGE_SIZE = 1000;
-
+    RangeRequest request, long remaining, Function<RangeResponse, Stream<T>> itemsOf)
+    implements PageCursor<T> {
   // String.compareTo differs from the server's order for supplementary characters.
   private static final Comparator<FolderItem> KEY_ORDER =
       Comparator.comparing(item -> item.name().getBytes(UTF_8), Arrays::compareUnsigned);
@@ -63,8 +56,8 @@ record RangeQuery<T>(
         request.build(), options.limit == 0 ? Long.MAX_VALUE : options.limit, itemsOf);
   }
 
-  /** Returns the call that reads the next page. */
-  Call<?, ?, Page<T>> page(AsyncKvClient client) {
+  @Override
+  public Call<?, ?, Page<T>> page(AsyncKvClient client) {
     var limited = request.toBuilder();
     if (remaining < (request.hasLimit() ? request.getLimit() : USUAL_PAGE_SIZE)) {
       limited.setLimit((int) remaining);
@@ -83,29 +76,5 @@ record RangeQuery<T>(
         ? null
         : new RangeQuery<>(
             request.toBuilder().setPageToken(token).build(), remaining - count, itemsOf);
-  }
-
-  Stream<T> stream(KvClient client) {
-    var pages =
-        new Spliterators.AbstractSpliterator<T>(
-            Long.MAX_VALUE, Spliterator.ORDERED | Spliterator.NONNULL) {
-          private RangeQuery<T> rest = RangeQuery.this;
-          private Iterator<T> items = Collections.emptyIterator();
-
-          @Override
-          public boolean tryAdvance(Consumer<? super T> action) {
-            while (!items.hasNext()) {
-              if (rest == null) {
-                return false;
-              }
-              Page<T> page = client.execute(rest.page(client.async()));
-              items = page.items().iterator();
-              rest = page.rest;
-            }
-            action.accept(items.next());
-            return true;
-          }
-        };
-    return StreamSupport.stream(pages, false);
   }
 }

@@ -9,6 +9,7 @@ import io.github.kvstore.v1.GetRequest;
 import io.github.kvstore.v1.Operation;
 import io.github.kvstore.v1.PatchRequest;
 import io.github.kvstore.v1.PutRequest;
+import io.github.kvstore.v1.QueryRequest;
 import io.github.kvstore.v1.RangeRequest;
 import io.github.kvstore.v1.TouchRequest;
 import io.github.kvstore.v1.TxnRequest;
@@ -34,6 +35,9 @@ record RoutingHint(Target target, String key) {
     }
     if (request instanceof RangeRequest range) {
       return read(range.getConsistency(), lowerBound(range.getPrefix(), range.getStartKey()));
+    }
+    if (request instanceof QueryRequest query) {
+      return read(query.getConsistency(), lowerBound(query.getPrefix(), query.getStartKey()));
     }
     if (request instanceof CountRequest count) {
       return read(count.getConsistency(), lowerBound(count.getPrefix(), count.getStartKey()));

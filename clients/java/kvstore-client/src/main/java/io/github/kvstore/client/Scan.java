@@ -38,7 +38,7 @@ final class Scan implements AutoCloseable {
   private final ScanRequest request;
   private final OptionalLong deadline; // for the whole scan
   private final boolean paged;
-  private RangeQuery<Entry> unreadPages;
+  private PageCursor<Entry> unreadPages;
   private Iterator<Entry> page = Collections.emptyIterator();
   private long remaining;
   private String lastKey = "";

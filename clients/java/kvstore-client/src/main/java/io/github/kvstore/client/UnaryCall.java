@@ -211,7 +211,8 @@ final class UnaryCall<Q, R> {
         result.complete(response);
       } else if (!result.isDone()) {
         transport.router().observeEpoch(trailers);
-        retry(this, transport.errorOf(explain(status), trailers, call.isWrite(), sent));
+        KvException error = transport.errorOf(explain(status), trailers, call.isWrite(), sent);
+        retry(this, call.translate(error));
       }
     }
 

@@ -3,7 +3,7 @@ package io.github.kvstore.client;
 import io.grpc.Status.Code;
 import java.util.Map;
 
-/** The cluster version is too low for the call. The request was not sent. */
+/** The cluster or the node is too old for the call. The request was not applied. */
 public final class UnsupportedException extends KvException {
   private static final long serialVersionUID = 1L;
 

@@ -8,11 +8,14 @@ import io.github.kvstore.client.Consistency;
 import io.github.kvstore.client.CountOptions;
 import io.github.kvstore.client.FieldTest;
 import io.github.kvstore.client.GetOptions;
+import io.github.kvstore.client.IndexOptions;
 import io.github.kvstore.client.JsonText;
 import io.github.kvstore.client.KeyRange;
+import io.github.kvstore.client.MembershipTest;
 import io.github.kvstore.client.Op;
 import io.github.kvstore.client.PatchOptions;
 import io.github.kvstore.client.PutOptions;
+import io.github.kvstore.client.QueryOptions;
 import io.github.kvstore.client.RangeOptions;
 import io.github.kvstore.client.Txn;
 import io.github.kvstore.client.WriteOptions;
@@ -106,6 +109,32 @@ final class Arguments {
         options, "consistency", Arguments::consistency, CountOptions::withConsistency);
   }
 
+  static QueryOptions queryOptions(Fields step) {
+    var options = QueryOptions.defaults();
+    for (JsonNode test : step.list("filter", each -> each)) {
+      options =
+          test.has("contains") || test.has("one_of")
+              ? options.withMembership(Fields.read(test, Arguments::membershipTest))
+              : options.withFilter(Fields.read(test, Arguments::fieldTest));
+    }
+
+    options = options.withFields(step.list("fields", JsonNode::textValue).toArray(String[]::new));
+    options = step.flag("reverse") ? options.withReverse() : options;
+    options = step.flag("keys_only") ? options.withKeysOnly() : options;
+    options = step.apply(options, "order_by", JsonNode::textValue, QueryOptions::withOrderBy);
+    options = step.apply(options, "limit", JsonNode::longValue, QueryOptions::withLimit);
+    options = step.apply(options, "page_size", JsonNode::intValue, QueryOptions::withPageSize);
+    return step.apply(
+        options, "consistency", Arguments::consistency, QueryOptions::withConsistency);
+  }
+
+  static IndexOptions indexOptions(Fields step) {
+    String[] fields = step.list("fields", JsonNode::textValue).toArray(String[]::new);
+    var options = IndexOptions.of(step.text("prefix"), fields);
+    options = step.apply(options, "segments", JsonNode::intValue, IndexOptions::withSegments);
+    return step.apply(options, "delimiter", JsonNode::textValue, IndexOptions::withDelimiter);
+  }
+
   static Txn txn(Fields step) {
     var conditions = step.list("when", each -> Fields.read(each, Arguments::condition));
     Txn txn =
@@ -131,6 +160,13 @@ final class Arguments {
     return test.take("exists").booleanValue()
         ? FieldTest.exists(pointer)
         : FieldTest.absent(pointer);
+  }
+
+  private static MembershipTest membershipTest(Fields test) {
+    String pointer = test.text("pointer");
+    return test.has("contains")
+        ? MembershipTest.contains(pointer, new JsonText(test.text("contains")))
+        : MembershipTest.oneOfText(pointer, test.text("one_of"));
   }
 
   private static Condition condition(Fields condition) {

@@ -46,7 +46,7 @@ final class CaseRun {
     try {
       result = JSON.valueToTree(Fields.read(step, perform));
     } catch (KvException e) {
-      if (JSON.valueToTree(Map.of("code", e.code(), "reason", e.reason())).equals(error)) {
+      if (error != null && isExpected(e, error)) {
         return;
       }
       throw e;
@@ -55,6 +55,16 @@ final class CaseRun {
     if (expected != null) {
       compare("result", expected, result);
     }
+  }
+
+  private static boolean isExpected(KvException actual, JsonNode expected) {
+    for (JsonNode name : expected.path("has_metadata")) {
+      if (actual.metadata().getOrDefault(name.textValue(), "").isEmpty()) {
+        return false;
+      }
+    }
+    return actual.code().name().equals(expected.path("code").textValue())
+        && actual.reason().equals(expected.path("reason").textValue());
   }
 
   private JsonNode expand(JsonNode node) {

@@ -2,8 +2,10 @@ package io.github.kvstore.conformance;
 
 import io.github.kvstore.client.Entry;
 import io.github.kvstore.client.FolderItem;
+import io.github.kvstore.client.IndexInfo;
 import io.github.kvstore.client.LeaseInfo;
 import io.github.kvstore.client.OpResult;
+import io.github.kvstore.client.QueryPlan;
 import io.github.kvstore.client.TxnResult;
 import io.github.kvstore.v1.StatsResponse;
 import java.util.Base64;
@@ -43,6 +45,30 @@ final class Results {
         "ttl", lease.ttl().toSeconds(),
         "keys", lease.keys(),
         "more_keys", lease.moreKeys());
+  }
+
+  static Map<String, Object> index(Optional<IndexInfo> found) {
+    if (found.isEmpty()) {
+      return MISSING;
+    }
+    IndexInfo index = found.get();
+    return Map.of(
+        "name", index.name(),
+        "prefix", index.prefix(),
+        "fields", index.fields(),
+        "segments", index.segments(),
+        "delimiter", index.delimiter(),
+        "ready", index.ready(),
+        "documents_backfilled", index.documentsBackfilled());
+  }
+
+  static Map<String, Object> plan(QueryPlan plan) {
+    return Map.of(
+        "indexes", plan.indexes(),
+        "shards_read", plan.shardsRead(),
+        "shards_scanned", plan.shardsScanned(),
+        "scan_reason", plan.scanReason(),
+        "rows_examined", plan.rowsExamined());
   }
 
   static Map<String, Object> txn(TxnResult result) {

@@ -4,12 +4,14 @@ import com.fasterxml.jackson.databind.JsonNode;
 import io.github.kvstore.client.AsyncKvClient;
 import io.github.kvstore.client.AsyncKvCommands;
 import io.github.kvstore.client.Entry;
+import io.github.kvstore.client.IndexInfo;
 import io.github.kvstore.client.KeyRange;
 import io.github.kvstore.client.KvClient;
 import io.github.kvstore.client.KvException;
 import io.github.kvstore.client.KvSession;
 import io.github.kvstore.client.LeaseInfo;
 import io.github.kvstore.client.Page;
+import io.github.kvstore.client.QueryPlan;
 import io.github.kvstore.client.Transaction;
 import io.github.kvstore.client.Txn;
 import io.github.kvstore.client.TxnResult;
@@ -61,6 +63,12 @@ final class Steps implements AutoCloseable {
       case "range" -> range(step);
       case "scan" -> Results.entries(scan(step));
       case "count" -> Map.of("count", count(step));
+      case "query" -> Results.entries(query(step));
+      case "query_count" -> Map.of("count", queryCount(step));
+      case "explain" -> Results.plan(explain(step));
+      case "create_index" -> Results.index(Optional.of(createIndex(step)));
+      case "list_indexes" -> Results.index(findIndex(step.text("name")));
+      case "drop_index" -> Map.of("dropped", dropIndex(step.text("name")));
       case "grant_lease" -> Map.of("id", grantLease(step));
       case "renew_leases" -> Map.of("ended", renewLeases(step));
       case "revoke_lease" -> Map.of("revoked", revokeLease(step.number("id")));
@@ -183,6 +191,39 @@ final class Steps implements AutoCloseable {
     KeyRange range = Arguments.keyRange(step);
     var options = Arguments.countOptions(step);
     return blocking ? client.count(range, options) : await(async.count(range, options));
+  }
+
+  private List<Entry> query(Fields step) {
+    KeyRange range = Arguments.keyRange(step);
+    var options = Arguments.queryOptions(step);
+    return blocking ? drain(client.query(range, options)) : pages(async.query(range, options));
+  }
+
+  private long queryCount(Fields step) {
+    KeyRange range = Arguments.keyRange(step);
+    var options = Arguments.queryOptions(step);
+    return blocking ? client.queryCount(range, options) : await(async.queryCount(range, options));
+  }
+
+  private QueryPlan explain(Fields step) {
+    KeyRange range = Arguments.keyRange(step);
+    var options = Arguments.queryOptions(step);
+    return blocking ? client.explain(range, options) : await(async.explain(range, options));
+  }
+
+  private IndexInfo createIndex(Fields step) {
+    String name = step.text("name");
+    var options = Arguments.indexOptions(step);
+    return blocking ? client.createIndex(name, options) : await(async.createIndex(name, options));
+  }
+
+  private Optional<IndexInfo> findIndex(String name) {
+    List<IndexInfo> indexes = blocking ? client.listIndexes() : await(async.listIndexes());
+    return indexes.stream().filter(index -> index.name().equals(name)).findFirst();
+  }
+
+  private boolean dropIndex(String name) {
+    return blocking ? client.dropIndex(name) : await(async.dropIndex(name));
   }
 
   private long grantLease(Fields step) {

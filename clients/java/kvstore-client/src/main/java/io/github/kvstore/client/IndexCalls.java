@@ -1,0 +1,52 @@
+package io.github.kvstore.client;
+
+import io.github.kvstore.v1.DropIndexRequest;
+import io.github.kvstore.v1.DropIndexResponse;
+import io.github.kvstore.v1.Index;
+import io.github.kvstore.v1.ListIndexesRequest;
+import io.github.kvstore.v1.QueryServiceGrpc;
+import java.util.List;
+
+/** Builds the calls that manage indexes. They are idempotent, so they need no request id. */
+final class IndexCalls {
+  private IndexCalls() {}
+
+  static Call<?, ?, IndexInfo> create(String name, IndexOptions options) {
+    return Call.of(
+        QueryServiceGrpc.getCreateIndexMethod(),
+        options.definition.toBuilder().setName(checkedName(name)).build(),
+        response -> infoOf(response.getIndex()));
+  }
+
+  static Call<?, ?, List<IndexInfo>> list() {
+    return Call.of(
+        QueryServiceGrpc.getListIndexesMethod(),
+        ListIndexesRequest.getDefaultInstance(),
+        response -> response.getIndexesList().stream().map(IndexCalls::infoOf).toList());
+  }
+
+  static Call<?, ?, Boolean> drop(String name) {
+    return Call.of(
+        QueryServiceGrpc.getDropIndexMethod(),
+        DropIndexRequest.newBuilder().setName(checkedName(name)).build(),
+        DropIndexResponse::getDropped);
+  }
+
+  private static String checkedName(String name) {
+    return Checks.text("INVALID_REQUEST", "the index name", name);
+  }
+
+  private static IndexInfo infoOf(Index index) {
+    return new IndexInfo(
+        index.getName(),
+        index.getPrefix(),
+        index.getFieldsList(),
+        index.getSegments(),
+        index.getDelimiter(),
+        index.getReady(),
+        index.getShards(),
+        index.getShardsReady(),
+        index.getShardsUnavailable(),
+        index.getDocumentsBackfilled());
+  }
+}

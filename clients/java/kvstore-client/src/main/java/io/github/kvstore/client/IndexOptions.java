@@ -1,0 +1,47 @@
+package io.github.kvstore.client;
+
+import io.github.kvstore.v1.CreateIndexRequest;
+
+/** The immutable definition of a secondary index, and whether to wait for its build. */
+public final class IndexOptions {
+  final CreateIndexRequest definition; // has no name
+  final boolean waits;
+
+  private IndexOptions(CreateIndexRequest.Builder definition, boolean waits) {
+    this.definition = definition.build();
+    this.waits = waits;
+  }
+
+  /** Defines an index of one to four JSON Pointers, over the keys with a prefix. */
+  public static IndexOptions of(String prefix, String... fields) {
+    var definition =
+        CreateIndexRequest.newBuilder().setPrefix(Checks.text("INVALID_KEY", "the prefix", prefix));
+    for (String pointer : fields) {
+      definition.addFields(Checks.pointer(pointer));
+    }
+    return new IndexOptions(definition, true);
+  }
+
+  /**
+   * Partitions the index by this many leading key segments. The index then serves only ranges
+   * within one partition.
+   */
+  public IndexOptions withSegments(int segments) {
+    if (segments < 0) {
+      throw Errors.invalid(
+          "INVALID_OPTION", "the number of segments is " + segments + "; it must be at least 0");
+    }
+    return new IndexOptions(definition.toBuilder().setSegments(segments), waits);
+  }
+
+  /** Sets the character that ends a segment, a slash by default. Needs {@link #withSegments}. */
+  public IndexOptions withDelimiter(String delimiter) {
+    String checked = Checks.text("INVALID_REQUEST", "the delimiter", delimiter);
+    return new IndexOptions(definition.toBuilder().setDelimiter(checked), waits);
+  }
+
+  /** Returns while the index is still building. */
+  public IndexOptions withoutWait() {
+    return new IndexOptions(definition.toBuilder(), false);
+  }
+}

@@ -1,0 +1,100 @@
+package io.github.kvstore.client;
+
+import io.github.kvstore.v1.QueryRequest;
+import io.github.kvstore.v1.QueryResponse;
+import io.github.kvstore.v1.QueryServiceGrpc;
+import java.util.List;
+import java.util.Optional;
+import java.util.function.Function;
+
+/** The unread part of a query, which has at most {@code remaining} entries. */
+record QueryCursor(QueryRequest request, long remaining, Json json) implements PageCursor<Entry> {
+  static QueryCursor of(KeyRange range, QueryOptions options, Json json) {
+    long limit = options.range.limit;
+    return new QueryCursor(
+        options.toRequest(range, json).build(), limit == 0 ? Long.MAX_VALUE : limit, json);
+  }
+
+  @Override
+  public Call<?, ?, Page<Entry>> page(AsyncKvClient client) {
+    return call(
+        limitedRequest(),
+        response -> {
+          List<Entry> entries = entriesOf(response);
+          return new Page<>(entries, client, after(entries.size(), response.getNextPageToken()));
+        });
+  }
+
+  /** Returns the call that reads the single page with this token, whose size is the limit. */
+  Call<?, ?, QueryPage> pageAt(String token) {
+    var page = limitedRequest();
+    page.setPageToken(Checks.text("INVALID_PAGE_TOKEN", "the page token", token));
+    if (!request.hasLimit() && remaining != Long.MAX_VALUE) {
+      page.setLimit((int) Math.min(remaining, Integer.MAX_VALUE));
+    }
+
+    return call(
+        page,
+        response ->
+            new QueryPage(
+                entriesOf(response),
+                Optional.of(response.getNextPageToken()).filter(next -> !next.isEmpty())));
+  }
+
+  Call<?, ?, QueryPlan> explain() {
+    return call(limitedRequest().setExplain(true), QueryCursor::planOf);
+  }
+
+  /** Returns the call that counts the page with this token. */
+  Call<?, ?, PartialCount> count(String token) {
+    if (remaining != Long.MAX_VALUE
+        || request.hasLimit()
+        || request.getKeysOnly()
+        || request.getFieldsCount() > 0) {
+      throw Errors.invalid(
+          "INVALID_OPTION",
+          "withLimit, withPageSize, withKeysOnly and withFields do not apply to queryCount");
+    }
+
+    return call(
+        request.toBuilder().setCountOnly(true).setPageToken(token),
+        response -> new PartialCount(response.getCount(), response.getNextPageToken()));
+  }
+
+  private QueryRequest.Builder limitedRequest() {
+    var limited = request.toBuilder();
+    if (remaining < (request.hasLimit() ? request.getLimit() : USUAL_PAGE_SIZE)) {
+      limited.setLimit((int) remaining);
+    }
+    return limited;
+  }
+
+  private QueryCursor after(int count, String token) {
+    return token.isEmpty() || count == remaining
+        ? null
+        : new QueryCursor(request.toBuilder().setPageToken(token).build(), remaining - count, json);
+  }
+
+  private List<Entry> entriesOf(QueryResponse response) {
+    return response.getItemsList().stream()
+        .limit(remaining)
+        .map(item -> new Entry(item, json))
+        .toList();
+  }
+
+  private static QueryPlan planOf(QueryResponse response) {
+    var plan = response.getPlan();
+    return new QueryPlan(
+        plan.getIndexesList(),
+        plan.getShardsRead(),
+        plan.getShardsScanned(),
+        plan.getScanReason(),
+        plan.getRowsExamined(),
+        response.getItemsCount());
+  }
+
+  private static <T> Call<?, ?, T> call(
+      QueryRequest.Builder request, Function<QueryResponse, T> decoder) {
+    return Call.of(QueryServiceGrpc.getQueryMethod(), request.build(), decoder);
+  }
+}
