@@ -35,7 +35,7 @@ const RANKS: [(&str, u32); 29] = [
     ("injected_bugs", 1),
     ("storage", 2),
     ("fuzzing", 3),
-    ("command", 2),
+    ("command", 3),
     ("cluster", 2),
     ("error", 3),
     ("config", 3),

@@ -40,6 +40,7 @@ use tokio::time::Instant;
 
 use crate::raft::queued::QueuedCommands;
 use crate::raft::replica::{PendingEntry, StandaloneState, StandaloneWriter};
+use crate::state_machine::indexes::cost::BATCHED_BYTES_MAX;
 
 /// Maximum number of committers (group commit threads) per node. More committers would mean more
 /// syncs with fewer commands each.
@@ -270,12 +271,16 @@ impl Queue {
 impl QueueState {
     fn round(&mut self) -> Vec<Item> {
         let mut bytes = 0;
+        let mut index_bytes = 0;
         let mut count = 0;
         for item in &self.items {
-            if let Item::Commands(_, queued) = item {
+            let mut has_many_keys = false;
+            if let Item::Commands(replica, queued) = item {
                 bytes += queued.size_bytes();
+                index_bytes += queued.index_bytes_max();
+                has_many_keys = index_bytes > BATCHED_BYTES_MAX && replica.may_have_indexes();
             }
-            if count > 0 && bytes > ROUND_BYTES_MAX {
+            if count > 0 && (bytes > ROUND_BYTES_MAX || has_many_keys) {
                 break;
             }
             count += 1;

@@ -17,6 +17,7 @@ use super::disk_space::DiskSpace;
 use super::message::{Rejection, Reply, rejection_for};
 use crate::command::{Change, Command, Commit, Outcome, Prepare, TxnStep};
 use crate::error::{Error, Reason, Result};
+use crate::state_machine::indexes::{self, ShardCatalog};
 use crate::state_machine::{disk_cost, write_too_large};
 use crate::telemetry::traces::{TraceContext, current};
 use crate::telemetry::{EntryTimings, StageTimings};
@@ -129,8 +130,13 @@ impl QueuedCommands {
     }
 
     /// Returns the disk space that the commands need, excluding rewrites of stored documents.
-    pub(crate) fn disk_bytes(&self) -> u64 {
-        self.commands().iter().map(disk_bytes).sum()
+    pub(crate) fn disk_bytes(&self, indexes: Option<&ShardCatalog>) -> u64 {
+        self.commands().iter().map(|command| disk_bytes(command, indexes)).sum()
+    }
+
+    /// Bounds the index rows that the commands write, whichever indexes their shard has.
+    pub(crate) fn index_bytes_max(&self) -> usize {
+        self.commands().iter().map(indexes::cost::worst_case).sum()
     }
 
     /// Removes one of several forwarded commands, which gets the outcome [`Outcome::Deferred`]. The
@@ -281,9 +287,10 @@ pub(crate) fn count_stages(
 /// are always accepted, because they free space.
 pub(crate) fn reject_if_disk_full(
     room: &DiskSpace,
+    indexes: Option<&ShardCatalog>,
     commands: Vec<QueuedCommands>,
 ) -> Vec<QueuedCommands> {
-    match room.check(commands.iter().map(QueuedCommands::disk_bytes).sum()) {
+    match room.check(commands.iter().map(|queued| queued.disk_bytes(indexes)).sum()) {
         Ok(()) => commands,
         Err(full) => keep_deletes(commands, &full),
     }
@@ -304,8 +311,9 @@ pub(crate) fn size_bytes(command: &Command) -> usize {
 }
 
 /// Returns the estimated size of `command` in the Raft log and in the engine.
-pub(crate) fn disk_bytes(command: &Command) -> u64 {
-    (size_bytes(command) + disk_cost::estimate(command)) as u64
+pub(crate) fn disk_bytes(command: &Command, indexes: Option<&ShardCatalog>) -> u64 {
+    let index_bytes = indexes.map_or(0, |catalog| indexes::cost::estimate(command, catalog));
+    (size_bytes(command) + disk_cost::estimate(command) + index_bytes) as u64
 }
 
 pub(crate) fn unknown(why: &str) -> Error {

@@ -275,7 +275,12 @@ impl ScatterGather<'_> {
         // The timeout grows with each round, in case the read is slow on every node.
         let left = self.deadline.saturating_duration_since(Instant::now());
         let mut limit = left.min(route.ask_timeout()? * self.round);
-        if self.round == 1 && matches!(*self.request, ReadRequest::Figures | ReadRequest::Counts) {
+        if self.round == 1
+            && matches!(
+                *self.request,
+                ReadRequest::Figures | ReadRequest::Counts | ReadRequest::Indexes
+            )
+        {
             // Statistics have a short deadline, so leave time for a second replica.
             limit = limit.min(left / 2);
         }

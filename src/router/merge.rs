@@ -10,9 +10,10 @@ use std::collections::binary_heap::PeekMut;
 
 use smallvec::SmallVec;
 
+use super::ordered::{self, SortKeys, encode_position};
 use super::query::{PageLimits, Query};
 use super::reads::SHORT_MAX;
-use super::select;
+use super::select::{self, ScanReport};
 use crate::command::FoundValue;
 use crate::error::{Error, Reason, Result};
 use crate::shard::{DocumentScan, ReadDocument, ScannedDocument, ShardReader, key_text};
@@ -70,13 +71,27 @@ pub(crate) struct ReadPage {
     /// The last key or common prefix that was examined, or `None` at the end of the range. For a
     /// plain query, this is the key of the last item.
     pub(crate) resume_after: Option<Key>,
+    /// The sort keys, if the query is ordered by a field.
+    pub(crate) sort_keys: Option<SortKeys>,
+    /// How the page was read, if the query asks for that.
+    pub(crate) report: Option<ScanReport>,
 }
 
 impl ReadPage {
     /// Builds the page of a plain query. `more` is true if more items follow.
     pub(super) fn plain(items: Vec<ReadItem>, more: bool) -> Self {
         let resume_after = items.last().filter(|_| more).map(|item| item.key.clone());
-        Self { items, prefixes: Vec::new(), resume_after }
+        Self { items, resume_after, ..Self::default() }
+    }
+
+    /// Removes the position after which the next page resumes, and returns it in the form that
+    /// [`Query::after`] and [`Query::token`] take. Returns `None` for the last page.
+    pub(crate) fn take_position(&mut self) -> Option<Vec<u8>> {
+        let key = self.resume_after.take()?;
+        Some(match &self.sort_keys {
+            Some(sort_keys) => encode_position(&sort_keys.resume_after, &key),
+            None => key.into_string().into_bytes(),
+        })
     }
 
     /// True if [`Self::plain`] can build this page.
@@ -108,7 +123,7 @@ pub(super) fn is_short(query: &Query, limits: PageLimits) -> bool {
     limits.items <= SHORT_MAX && query.selection().is_none()
 }
 
-/// The first page of `query`.
+/// The first page of `query`. The page of a selection always has a report.
 pub(super) fn page(readers: &[ShardReader], query: &Query, limits: PageLimits) -> Result<ReadPage> {
     if query.range().is_empty() {
         return Ok(ReadPage::default());
@@ -165,6 +180,14 @@ pub(super) fn join(mut pages: Vec<ReadPage>, direction: Direction, limits: PageL
         return page;
     }
 
+    let report = pages.iter_mut().filter_map(|page| page.report.take()).reduce(|mut all, other| {
+        all.add(other);
+        all
+    });
+    if pages.iter().any(|page| page.sort_keys.is_some()) {
+        return ReadPage { report, ..ordered::join(pages, direction, limits) };
+    }
+
     let order = |a: &Key, b: &Key| scan_order(direction, a, b);
     let resume_after = pages.iter_mut().filter_map(|page| page.resume_after.take()).min_by(order);
     let mut prefixes: Vec<_> = pages.iter_mut().flat_map(|page| page.prefixes.drain(..)).collect();
@@ -174,7 +197,7 @@ pub(super) fn join(mut pages: Vec<ReadPage>, direction: Direction, limits: PageL
 
     let available: usize = pages.iter().map(|page| page.items.len()).sum();
     let items = Vec::with_capacity(available.min(limits.items));
-    let mut joined = ReadPage { items, prefixes: Vec::new(), resume_after };
+    let mut joined = ReadPage { items, resume_after, report, ..ReadPage::default() };
     let mut inputs: Vec<_> = pages.into_iter().map(|page| page.items.into_iter()).collect();
     let mut bytes = 0;
 

@@ -7,7 +7,7 @@
 //! | version | 1 | `1`, or `2` for a snapshot read |
 //! | query | 8 | xxh64 of the query's fields, little-endian |
 //! | snapshot | 16 | the snapshot id; only in version 2 |
-//! | last | 1 to 4096 | the last key or common prefix that was examined |
+//! | last | 1 to 4354 | the last key or common prefix that was examined; in an ordered query, its position (`ordered.rs`) |
 //! | check | 4 | crc32c of the preceding bytes, little-endian |
 //!
 //! A token is valid only for the query that produced it. Because it holds only a position, it
@@ -17,8 +17,10 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kvstore_json::SORT_KEY_BYTES_MAX;
 use uuid::Uuid;
 
+use super::ordered::decode_position;
 use super::selection::Selection;
 use crate::error::{Error, Reason, Result};
 use crate::storage::{Direction, KeyRange};
@@ -28,8 +30,11 @@ use crate::util::coding::Cursor;
 const TOKEN_VERSION: u8 = 1;
 const TOKEN_OF_SNAPSHOT: u8 = 2;
 
+/// Maximum length of an encoded position in an ordered query.
+const POSITION_BYTES_MAX: usize = 2 + SORT_KEY_BYTES_MAX + KEY_BYTES_MAX;
+
 /// Maximum length of a valid token. Longer input is rejected without decoding.
-const TOKEN_TEXT_MAX: usize = (1 + 8 + 16 + KEY_BYTES_MAX + 4).div_ceil(3) * 4;
+const TOKEN_TEXT_MAX: usize = (1 + 8 + 16 + POSITION_BYTES_MAX + 4).div_ceil(3) * 4;
 
 /// Bounds of one page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +55,8 @@ pub struct Query {
     fingerprint: u64,
     snapshot: Option<Uuid>,
     selection: Option<Arc<Selection>>,
+    /// The encoded position after which an ordered query resumes. Empty for the first page.
+    position: Vec<u8>,
 }
 
 impl Query {
@@ -94,6 +101,7 @@ impl Query {
             fingerprint: hash.digest(),
             snapshot: None,
             selection: None,
+            position: Vec::new(),
         })
     }
 
@@ -105,7 +113,16 @@ impl Query {
         direction: Direction,
         keys_only: bool,
     ) -> Self {
-        Self { start, end, direction, keys_only, fingerprint: 0, snapshot: None, selection: None }
+        Self {
+            start,
+            end,
+            direction,
+            keys_only,
+            fingerprint: 0,
+            snapshot: None,
+            selection: None,
+            position: Vec::new(),
+        }
     }
 
     /// Adds a selection to a plain query, and ties the query's page tokens to that selection.
@@ -113,7 +130,7 @@ impl Query {
     pub(crate) fn selecting(mut self, selection: Option<Arc<Selection>>) -> Self {
         if let Some(selection) = &selection {
             let mut terms = Vec::new();
-            selection.encode_terms(&mut terms);
+            selection.encode_fingerprint(&mut terms);
             self.fingerprint = xxhash_rust::xxh64::xxh64(&terms, self.fingerprint);
         }
         Self { selection, ..self }
@@ -126,7 +143,23 @@ impl Query {
 
     /// True if the query tests or projects documents.
     pub(super) fn parses_documents(&self) -> bool {
-        self.selection().is_some_and(|it| !it.tests.is_empty() || !it.fields.is_empty())
+        self.selection().is_some_and(|it| it.has_tests() || !it.fields.is_empty())
+    }
+
+    /// True if the query is ordered by a field.
+    pub(super) fn is_ordered(&self) -> bool {
+        self.selection().is_some_and(|selection| selection.order.is_some())
+    }
+
+    /// Returns the sort key and the key after which an ordered query resumes, unless this is its
+    /// first page.
+    pub(super) fn ordered_after(&self) -> Option<(&[u8], &[u8])> {
+        decode_position(&self.position)
+    }
+
+    /// Returns the encoded form of [`Self::ordered_after`].
+    pub(super) fn position(&self) -> &[u8] {
+        &self.position
     }
 
     /// Returns the common prefix that the query reports in place of `key`, if any.
@@ -134,7 +167,7 @@ impl Query {
         self.selection()?.common_prefix(key)
     }
 
-    /// The range that remains to be returned.
+    /// The range that remains to be returned. The range of an ordered query never narrows.
     pub fn range(&self) -> KeyRange<'_> {
         KeyRange::new(&self.start, self.end.as_deref())
     }
@@ -198,13 +231,22 @@ impl Query {
                 "belongs to a query with other bounds or another order, filter, projection or delimiter",
             ));
         }
+
+        let key = if self.is_ordered() { decode_position(last).map(|it| it.1) } else { Some(last) };
+        if key.is_none_or(|key| key.len() > KEY_BYTES_MAX) {
+            return Err(invalid("is malformed"));
+        }
         Ok(Self { snapshot, ..self.after(last) })
     }
 
     /// Narrows the query to the keys after `last` in scan order. If `last` is a common prefix, all
-    /// keys with that prefix are skipped.
+    /// keys with that prefix are skipped. For an ordered query, `last` is an encoded position.
     #[must_use]
     pub fn after(mut self, last: &[u8]) -> Self {
+        if self.is_ordered() {
+            return Self { position: last.to_vec(), ..self };
+        }
+
         match self.direction {
             Direction::Forward => {
                 let beyond = self.common_prefix(last).and_then(beyond_prefix);
@@ -241,7 +283,7 @@ fn decode(bytes: &[u8]) -> Option<TokenFields<'_>> {
         _ => return None,
     };
     let last = cursor.rest();
-    (1..=KEY_BYTES_MAX).contains(&last.len()).then_some(TokenFields { fingerprint, snapshot, last })
+    (!last.is_empty()).then_some(TokenFields { fingerprint, snapshot, last })
 }
 
 #[cfg(test)]

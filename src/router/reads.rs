@@ -16,13 +16,14 @@ use super::remote::{
     EncounteredLock, KeyBatch, ReadRequest, ReadResponse, ReadResult, ShardChanges, Step,
     UnservedShard,
 };
+use super::select;
 use super::shard_map::ShardMap;
 use super::txn::decisions_of;
 use super::typed_read::Read;
 use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::{compute, offload};
 use crate::shard::leases::{LeaseQuery, LeaseReport};
-use crate::shard::{Freshness, ReadDocument, ReadHandle, Shard, key_text};
+use crate::shard::{Freshness, ReadDocument, ReadHandle, Shard, ShardReader, key_text};
 use crate::storage::KeyRange;
 use crate::types::{Key, ShardId};
 
@@ -293,7 +294,7 @@ impl Router {
         }
 
         // Statistics are served even without a quorum.
-        if !matches!(**request, ReadRequest::Figures | ReadRequest::Counts) {
+        if !matches!(**request, ReadRequest::Figures | ReadRequest::Counts | ReadRequest::Indexes) {
             for id in self.prepare_local(&handles, freshness, deadline).await? {
                 handles.retain(|(other, _)| *other != id);
                 missing.push(self.missing(id));
@@ -413,6 +414,9 @@ impl Router {
         if request.is_short(handles.iter().map(|(_, handle)| handle.next_change())) {
             return self.read_now(request, handles);
         }
+        if let Some(result) = self.read_short_indexed(request, handles)? {
+            return Ok(result);
+        }
 
         let parses =
             matches!(&**request, ReadRequest::Page { query, .. } if query.parses_documents());
@@ -435,14 +439,8 @@ impl Router {
                 self.read_documents(wanted, handles, &mut locks).map(ReadResult::Documents)
             }
             ReadRequest::Page { query, limits } => {
-                let mut readers = Vec::with_capacity(handles.len());
-                for (id, handle) in handles {
-                    let (reader, found) =
-                        self.shard_of_id(*id)?.range_reader(handle, query.range())?;
-                    readers.push(reader);
-                    locks.extend(EncounteredLock::all(*id, found));
-                }
-                merge::page(&readers, query, *limits).map(ReadResult::Page)
+                let readers = self.range_readers(query, handles, &mut locks)?;
+                merge::page(&readers, query, *limits).map(|page| self.page_result(page, query))
             }
             ReadRequest::Figures => {
                 let figures =
@@ -479,6 +477,10 @@ impl Router {
                     .map(|(id, handle)| self.shard_of_id(*id)?.read_etcd(handle, read));
                 outcomes.collect::<Result<_>>().map(ReadResult::Etcd)
             }
+            ReadRequest::Indexes => {
+                let catalogs = handles.iter().map(|(_, it)| it.indexes().unwrap_or_default());
+                Ok(ReadResult::Indexes(catalogs.map(Arc::unwrap_or_clone).collect()))
+            }
             ReadRequest::Decisions(ids) => {
                 let told = handles.iter().map(|(id, handle)| decisions_of(*id, handle, ids));
                 told.collect::<Result<_>>().map(ReadResult::Decisions)
@@ -490,6 +492,55 @@ impl Router {
         };
 
         Ok((result?, locks))
+    }
+
+    /// Tries to read a page from indexes on this thread, because a typical lookup costs less than
+    /// handing it to another thread. Returns `None` if the read takes more work.
+    fn read_short_indexed(
+        &self,
+        request: &ReadRequest,
+        handles: &[(ShardId, ReadHandle)],
+    ) -> Result<Option<(ReadResult, Vec<EncounteredLock>)>> {
+        let ReadRequest::Page { query, limits } = request else { return Ok(None) };
+        let Some(selection) = query.selection() else { return Ok(None) };
+        let has_indexes = || handles.iter().all(|(_, handle)| handle.indexes().is_some());
+        if !selection.may_use_index() || query.range().is_empty() || !has_indexes() {
+            return Ok(None);
+        }
+
+        let mut locks = Vec::new();
+        let readers = self.range_readers(query, handles, &mut locks)?;
+        let page = select::short_page(&readers, query, selection, *limits)?;
+        Ok(page.map(|page| (self.page_result(page, query), locks)))
+    }
+
+    /// Returns a reader for each shard, and adds the locks in the query's range to `locks`. For an
+    /// ordered query that is the original range, because a write can move any key into the page.
+    fn range_readers(
+        &self,
+        query: &Query,
+        handles: &[(ShardId, ReadHandle)],
+        locks: &mut Vec<EncounteredLock>,
+    ) -> Result<Vec<ShardReader>> {
+        let mut readers = Vec::with_capacity(handles.len());
+        for (id, handle) in handles {
+            let (reader, found) = self.shard_of_id(*id)?.range_reader(handle, query.range())?;
+            readers.push(reader);
+            locks.extend(EncounteredLock::all(*id, found));
+        }
+        Ok(readers)
+    }
+
+    /// Counts the report of a local page in the metrics, and removes it unless `query` asks for it.
+    pub(super) fn page_result(&self, mut page: ReadPage, query: &Query) -> ReadResult {
+        if let Some(report) = &page.report
+            && let Some(settings) = self.all[0].route().node_settings()
+        {
+            settings.metrics.indexes.count_page(report.scanned_shards == 0, report.rows_examined);
+        }
+
+        page.report.take_if(|_| query.selection().is_none_or(|selection| !selection.explain));
+        ReadResult::Page(page)
     }
 
     fn read_documents(
@@ -543,9 +594,11 @@ impl ReadRequest {
             Self::Changes { from: Some(from), .. } => {
                 next_changes.all(|next| next.saturating_sub(*from) <= SHORT_MAX as u64)
             }
-            // These requests are cheap: commit decisions are recent and therefore in memory, and
+            // These requests are cheap: catalogs and recent commit decisions are in memory, and
             // the other requests read no data.
-            Self::Changes { .. } | Self::Decisions(_) | Self::Snapshot { .. } => true,
+            Self::Changes { .. } | Self::Decisions(_) | Self::Indexes | Self::Snapshot { .. } => {
+                true
+            }
         }
     }
 
@@ -559,6 +612,7 @@ impl ReadRequest {
             Self::Changes { .. } => ReadResult::Changes(Vec::new()),
             Self::Leases(_) => ReadResult::Leases(LeaseReport::default()),
             Self::Etcd(_) => ReadResult::Etcd(Vec::new()),
+            Self::Indexes => ReadResult::Indexes(Vec::new()),
             Self::Decisions(_) => ReadResult::Decisions(Vec::new()),
             Self::Snapshot { .. } => ReadResult::Taken(Vec::new()),
         }

@@ -6,14 +6,13 @@
 //! | bytes | contents |
 //! |---|---|
 //! | 0 | version, `1` |
-//! | 1 | kind: `1` documents, `2` page, `3` statistics, `4` changes, `5` decisions, `6` snapshot step, `7` counts |
+//! | 1 | kind: `1` documents, `2` page, `3` statistics, `4` changes, `5` decisions, `6` snapshot step, `7` counts, `11` index catalogs |
 //! | 2 | freshness: `0` linearizable, `1` lease, `2` stale |
 //! | varint | timeout in milliseconds |
 //! | varint | number of shards |
 //! | each shard | shard id (varint); for documents also the number of its keys (varint), each a slice |
 //! | documents | maximum key and value bytes (varint) |
-//! | page | flags (1): bit 0 reverse, bit 1 keys only, bit 2 has an end, bit 3 has a selection; start (slice), end (slice), the selection if any, maximum items (varint), maximum bytes (varint) |
-//! | selection | number of tests (varint), each: pointer (slice), comparison (1), operand (slice); number of fields (varint), each a slice; delimiter (slice), its search offset (varint), is a count (1), maximum rows to examine (varint) |
+//! | page | the query (`pages.rs`), maximum items, maximum bytes (varints) |
 //! | changes | first sequence number (varint, 0: only return the next sequence number), maximum bytes (varint) |
 //! | decisions | number of transactions (varint), each an id (16) |
 //! | etcd mode (kind `10`) | see `command/etcd/encoding.rs` |
@@ -28,7 +27,8 @@
 //! | error | reason, message (slices), retry delay in milliseconds (varint, 0: none), number of metadata entries (varint), each name and value (slices) |
 //! | other kinds | number of unserved shards (varint), each: shard id (varint), its leader (slice, empty: unknown); the encountered locks, if any (`locks.rs`); number of results (varint), each as below |
 //! | document | position of its key in the request (varint), version (varint), ttl in seconds (varint, 0: none), value |
-//! | page | form (1): `0` last page, `1` resume after the last item, `2` extended; number of items (varint), each: key (slice), version (varint), ttl (varint), value; if extended: number of common prefixes (varint), each a slice, and the key to resume after (slice, empty: last page) |
+//! | page | see `pages.rs` |
+//! | index catalog (kind `11`) | its row (slice), see `state_machine/indexes/rows.rs` |
 //! | statistics | shard, last version, writes, reads, keys, bytes (varints), leader (slice, empty: none), number of replicas (varint), each a node (slice) |
 //! | counts | as statistics, then whether keys and bytes are exact (1) |
 //! | changes | shard, next sequence number (varint, 0: no change log), first sequence number returned (varint, 0: not retained), number of rows (varint), each a slice |
@@ -44,9 +44,9 @@
 mod leases;
 mod locks;
 mod messages;
+mod pages;
 mod snapshots;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -58,11 +58,10 @@ pub use self::messages::ShardStatistics;
 pub(super) use self::messages::{
     KeyBatch, ReadRequest, ReadResponse, ReadResult, RemoteRead, ShardChanges, UnservedShard,
 };
+use self::pages::{put_page, put_query, read_page, read_query};
 pub(super) use self::snapshots::Step;
 use self::snapshots::{put_exported, put_step, put_taken, read_exported, read_step, read_taken};
-use super::merge::{ReadItem, ReadPage};
-use super::query::{PageLimits, Query};
-use super::selection::Selection;
+use super::query::PageLimits;
 use crate::cluster::NodeName;
 use crate::command::etcd::{EtcdOutcome, EtcdRead};
 use crate::command::fields::{read_bool, read_count, read_key, read_many, read_text};
@@ -70,8 +69,8 @@ use crate::error::{Error, Reason, Result};
 use crate::raft::ask::AskKind;
 use crate::shard::{Freshness, ReadDocument};
 use crate::state_machine::Changes;
-use crate::storage::Direction;
-use crate::types::{Key, LeaseId, ShardId, Value, Version};
+use crate::state_machine::indexes::ShardCatalog;
+use crate::types::{LeaseId, ShardId, Value, Version};
 use crate::util::coding::{Cursor, put_slice, put_varint};
 
 const VERSION: u8 = AskKind::Read as u8;
@@ -87,20 +86,10 @@ const COUNTS: u8 = 7;
 const LEASES: u8 = 8;
 const EXPORTED: u8 = 9;
 const ETCD: u8 = 10;
+const INDEXES: u8 = 11;
 
 /// Flag in the kind byte of a response that lists locks.
 const WITH_LOCKS: u8 = 0x80;
-
-const REVERSE: u8 = 1;
-const KEYS_ONLY: u8 = 2;
-const BOUNDED: u8 = 4;
-/// Needs `Feature::Documents`. Earlier releases reject a request with this flag.
-const SELECTED: u8 = 8;
-
-const LAST_PAGE: u8 = 0;
-const MORE_ITEMS: u8 = 1;
-/// Only a query with a selection can produce this form.
-const EXTENDED_PAGE: u8 = 2;
 
 const NO_VALUE: u8 = 0;
 const JSON: u8 = 1;
@@ -110,7 +99,7 @@ const RAW: u8 = 2;
 const LEASED: u8 = 0x80;
 
 /// The error metadata keys that are forwarded. Other keys are dropped.
-const METADATA_KEYS: [&str; 4] = ["limit", "max", "got", "unit"];
+const METADATA_KEYS: [&str; 6] = ["limit", "max", "got", "unit", "command", "index"];
 
 impl RemoteRead<&ReadRequest> {
     /// Encodes the request.
@@ -125,6 +114,7 @@ impl RemoteRead<&ReadRequest> {
             ReadRequest::Decisions(_) => DECISIONS,
             ReadRequest::Leases(_) => LEASES,
             ReadRequest::Etcd(_) => ETCD,
+            ReadRequest::Indexes => INDEXES,
             ReadRequest::Snapshot { .. } => SNAPSHOT,
         };
         let freshness = match self.freshness {
@@ -154,7 +144,9 @@ impl RemoteRead<&ReadRequest> {
                 put_count(&mut buffer, limits.items);
                 put_count(&mut buffer, limits.bytes);
             }
-            ReadRequest::Figures | ReadRequest::Counts => put_shards(&mut buffer, &self.shards),
+            ReadRequest::Figures | ReadRequest::Counts | ReadRequest::Indexes => {
+                put_shards(&mut buffer, &self.shards);
+            }
             ReadRequest::Changes { from, bytes_max } => {
                 put_shards(&mut buffer, &self.shards);
                 put_varint(&mut buffer, from.unwrap_or(0));
@@ -214,6 +206,7 @@ impl RemoteRead<ReadRequest> {
             }
             STATISTICS => (ReadRequest::Figures, read_shards(&mut cursor)?),
             COUNTS => (ReadRequest::Counts, read_shards(&mut cursor)?),
+            INDEXES => (ReadRequest::Indexes, read_shards(&mut cursor)?),
             CHANGES => {
                 let shards = read_shards(&mut cursor)?;
                 let from = Some(cursor.varint()?).filter(|from| *from > 0);
@@ -263,6 +256,7 @@ pub(super) fn encode_response(answer: &Result<ReadResponse>) -> Bytes {
                 ReadResult::Decisions(_) => DECISIONS,
                 ReadResult::Leases(_) => LEASES,
                 ReadResult::Etcd(_) => ETCD,
+                ReadResult::Indexes(_) => INDEXES,
                 ReadResult::Taken(_) => SNAPSHOT,
                 ReadResult::Exported(_) => EXPORTED,
             };
@@ -364,6 +358,12 @@ fn put_result(buffer: &mut Vec<u8>, result: &ReadResult) {
                 outcome.put(buffer);
             }
         }
+        ReadResult::Indexes(catalogs) => {
+            put_count(buffer, catalogs.len());
+            for catalog in catalogs {
+                put_slice(buffer, &catalog.encode());
+            }
+        }
         ReadResult::Decisions(decisions) => put_decisions(buffer, decisions),
         ReadResult::Taken(taken) => put_taken(buffer, taken),
         ReadResult::Exported(pages) => put_exported(buffer, pages),
@@ -405,60 +405,12 @@ fn read_result(kind: u8, bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadR
         ETCD => {
             ReadResult::Etcd(read_many(cursor, |cursor| EtcdOutcome::read(Some(bytes), cursor))?)
         }
+        INDEXES => ReadResult::Indexes(read_many(cursor, |it| ShardCatalog::decode(it.slice()?))?),
         DECISIONS => ReadResult::Decisions(read_decisions(cursor)?),
         SNAPSHOT => ReadResult::Taken(read_taken(cursor)?),
         EXPORTED => ReadResult::Exported(read_exported(bytes, cursor)?),
         _ => return None,
     })
-}
-
-fn put_page(buffer: &mut Vec<u8>, page: &ReadPage) {
-    let form = match page.resume_after {
-        _ if !page.is_plain() => EXTENDED_PAGE,
-        Some(_) => MORE_ITEMS,
-        None => LAST_PAGE,
-    };
-    buffer.push(form);
-
-    put_count(buffer, page.items.len());
-    for ReadItem { key, value, version, ttl_seconds, lease } in &page.items {
-        put_slice(buffer, key.as_bytes());
-        put_varint(buffer, version.0);
-        put_varint(buffer, ttl_seconds.unwrap_or(0).into());
-        put_value(buffer, value.as_ref(), *lease);
-    }
-
-    if form == EXTENDED_PAGE {
-        put_count(buffer, page.prefixes.len());
-        for prefix in &page.prefixes {
-            put_slice(buffer, prefix.as_bytes());
-        }
-        put_slice(buffer, page.resume_after.as_ref().map_or("", Key::as_str).as_bytes());
-    }
-}
-
-fn read_page(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadPage> {
-    let form = cursor.u8()?;
-    let items = read_many(cursor, |cursor| {
-        let key = read_key(cursor)?;
-        let (version, seconds) = read_version(cursor)?;
-        let (value, lease) = read_value(bytes, cursor)?;
-        Some(ReadItem { key, value, version, ttl_seconds: ttl(seconds), lease })
-    })?;
-
-    match form {
-        LAST_PAGE => Some(ReadPage::plain(items, false)),
-        MORE_ITEMS if !items.is_empty() => Some(ReadPage::plain(items, true)),
-        EXTENDED_PAGE => {
-            let prefixes = read_many(cursor, read_key)?;
-            let resume_after = match read_text(cursor)? {
-                "" => None,
-                key => Some(Key::new(key.to_owned()).ok()?),
-            };
-            Some(ReadPage { items, prefixes, resume_after })
-        }
-        _ => None,
-    }
 }
 
 fn put_statistics(buffer: &mut Vec<u8>, statistics: &ShardStatistics) {
@@ -518,37 +470,6 @@ fn read_error(cursor: &mut Cursor<'_>) -> Option<Error> {
         }
     }
     Some(error)
-}
-
-fn put_query(buffer: &mut Vec<u8>, query: &Query) {
-    let flag = |set: bool, flag: u8| if set { flag } else { 0 };
-    let range = query.range();
-    buffer.push(
-        flag(query.direction() == Direction::Reverse, REVERSE)
-            | flag(query.keys_only(), KEYS_ONLY)
-            | flag(range.end.is_some(), BOUNDED)
-            | flag(query.selection().is_some(), SELECTED),
-    );
-    put_slice(buffer, range.start);
-    put_slice(buffer, range.end.unwrap_or_default());
-    if let Some(selection) = query.selection() {
-        selection.encode(buffer);
-    }
-}
-
-fn read_query(cursor: &mut Cursor<'_>) -> Option<Query> {
-    let flags = cursor.u8()?;
-    if flags > (REVERSE | KEYS_ONLY | BOUNDED | SELECTED) {
-        return None;
-    }
-
-    let has = |flag: u8| flags & flag != 0;
-    let direction = if has(REVERSE) { Direction::Reverse } else { Direction::Forward };
-    let start = cursor.slice()?.to_vec();
-    let end = cursor.slice()?.to_vec();
-    let end = if has(BOUNDED) { Some(end) } else { end.is_empty().then_some(None)? };
-    let selection = if has(SELECTED) { Some(Arc::new(Selection::decode(cursor)?)) } else { None };
-    Some(Query::of_bounds(start, end, direction, has(KEYS_ONLY)).selecting(selection))
 }
 
 fn read_wanted(cursor: &mut Cursor<'_>) -> Option<KeyBatch> {

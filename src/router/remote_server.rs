@@ -131,6 +131,7 @@ fn size_bytes(request: &ReadRequest, shards: usize) -> usize {
         ReadRequest::Page { limits, .. }
         | ReadRequest::Snapshot { step: Step::Page { limits, .. }, .. } => limits.bytes,
         ReadRequest::Snapshot { step: Step::Export(_), .. } => export::PAGE_BYTES + DOCUMENT_BYTES,
+        ReadRequest::Indexes => shards.saturating_mul(DOCUMENT_BYTES),
         ReadRequest::Figures | ReadRequest::Counts => shards.saturating_mul(STATISTICS_BYTES),
         ReadRequest::Leases(query) => match query {
             LeaseQuery::Find(ids) | LeaseQuery::Unreleased(ids) => ids.len() * LISTED_BYTES,

@@ -499,17 +499,17 @@ impl Router {
                     .into_iter()
                     .map(|(shard, view)| Ok(self.shard_of_id(shard)?.reader_of(view)));
                 let readers = readers.collect::<Result<Vec<_>>>()?;
-                let query = query.clone();
                 let limits = *limits;
-                let page = if merge::is_short(&query, limits) {
-                    merge::page(&readers, &query, limits)
+                let page = if merge::is_short(query, limits) {
+                    merge::page(&readers, query, limits)
                 } else {
+                    let query = query.clone();
                     blocking(query.parses_documents(), move || {
                         merge::page(&readers, &query, limits)
                     })
                     .await
                 };
-                answer.result = ReadResult::Page(page?);
+                answer.result = self.page_result(page?, query);
             }
             Step::Export(request) => answer.result = export::read_local(views, request).await?,
             Step::Hold | Step::Take { .. } | Step::End { .. } => {}

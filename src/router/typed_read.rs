@@ -18,6 +18,7 @@ use crate::error::{Error, Reason, Result};
 use crate::shard::export::{ExportPage, ExportRequest};
 use crate::shard::leases::{LeaseQuery, LeaseReport};
 use crate::shard::{ReadDocument, ViewInfo};
+use crate::state_machine::indexes::ShardCatalog;
 use crate::types::{Key, ShardId};
 
 /// A read request with a typed response: each node that serves a part of the read returns a `T`.
@@ -107,6 +108,12 @@ impl Read<LeaseReport> {
 impl Read<Vec<EtcdOutcome>> {
     pub(super) fn etcd(read: EtcdRead) -> Self {
         read!(ReadRequest::Etcd(read) => Etcd)
+    }
+}
+
+impl Read<Vec<ShardCatalog>> {
+    pub(super) fn index_catalogs() -> Self {
+        read!(ReadRequest::Indexes => Indexes)
     }
 }
 

@@ -19,6 +19,7 @@
 use std::collections::BTreeSet;
 
 use super::merge::{ReadItem, ReadPage, scan_order};
+use super::ordered::SortKeys;
 use super::query::{PageLimits, Query};
 use super::remote::{ReadRequest, ReadResponse, ReadResult, Step};
 use super::shard_map::ShardMap;
@@ -128,6 +129,7 @@ pub(super) fn validate_response(
         (ReadResult::Exported(pages), ReadRequest::Snapshot { step: Step::Export(_), .. })
             if pages.len() == served.len() => {}
         (ReadResult::Etcd(outcomes), ReadRequest::Etcd(_)) if outcomes.len() == served.len() => {}
+        (ReadResult::Indexes(all), ReadRequest::Indexes) if all.len() == served.len() => {}
         _ => return Err("the result type or count does not match the request"),
     }
 
@@ -138,7 +140,42 @@ fn is_one_per_shard(ids: impl ExactSizeIterator<Item = ShardId>, all: &BTreeSet<
     ids.len() == all.len() && ids.collect::<BTreeSet<_>>() == *all
 }
 
-fn check_page(page: &ReadPage, query: &Query, limits: PageLimits) -> Result<(), &'static str> {
+fn check_ordered(page: &ReadPage, query: &Query) -> Result<(), &'static str> {
+    let no_sort_keys = SortKeys::default();
+    let sort_keys = page.sort_keys.as_ref().unwrap_or(&no_sort_keys);
+    if sort_keys.items.len() != page.items.len()
+        || sort_keys.resume_after.is_empty() != page.resume_after.is_none()
+        || !page.prefixes.is_empty()
+    {
+        return Err("an ordered page lacks sort keys, or has common prefixes");
+    }
+    if !page.items.iter().all(|item| query.range().contains(item.key.as_bytes())) {
+        return Err("a page item is outside the requested key range");
+    }
+
+    let order = |a: &(&[u8], &[u8]), b: &(&[u8], &[u8])| scan_order(query.direction(), a, b);
+    let items = sort_keys.items.iter().zip(&page.items);
+    let items = items.map(|(sort_key, item)| (&sort_key[..], item.key.as_bytes()));
+    if !query
+        .ordered_after()
+        .into_iter()
+        .chain(items.clone())
+        .is_sorted_by(|a, b| order(a, b).is_lt())
+    {
+        return Err("the page items are not in the requested order");
+    }
+
+    let Some(end) = &page.resume_after else { return Ok(()) };
+    let end = (&sort_keys.resume_after[..], end.as_bytes());
+    let has_advanced = query.ordered_after().is_none_or(|start| order(&start, &end).is_lt());
+    let skips_nothing = items.clone().next_back().is_none_or(|last| order(&last, &end).is_le());
+    if !(has_advanced && skips_nothing) {
+        return Err("the next page would repeat or skip keys");
+    }
+    Ok(())
+}
+
+fn check_key_order(page: &ReadPage, query: &Query) -> Result<(), &'static str> {
     let range = query.range();
     let keys = || page.items.iter().map(|item| &item.key);
     let precedes = |a: &&Key, b: &&Key| scan_order(query.direction(), a, b).is_lt();
@@ -160,8 +197,8 @@ fn check_page(page: &ReadPage, query: &Query, limits: PageLimits) -> Result<(), 
     if !keys().is_sorted_by(precedes) || !page.prefixes.iter().is_sorted_by(precedes) {
         return Err("the page items are not in the requested key order");
     }
-    if page.items.iter().any(|item| item.value.is_some() == query.keys_only()) {
-        return Err("a page item lacks its value, or has a value in a keys-only read");
+    if page.sort_keys.is_some() {
+        return Err("a page in key order has sort keys");
     }
 
     if let Some(end) = &page.resume_after {
@@ -172,6 +209,16 @@ fn check_page(page: &ReadPage, query: &Query, limits: PageLimits) -> Result<(), 
         if !is_valid {
             return Err("the next page would repeat or skip keys");
         }
+    }
+    Ok(())
+}
+
+fn check_page(page: &ReadPage, query: &Query, limits: PageLimits) -> Result<(), &'static str> {
+    let check_order = if query.is_ordered() { check_ordered } else { check_key_order };
+    check_order(page, query)?;
+
+    if page.items.iter().any(|item| item.value.is_some() == query.keys_only()) {
+        return Err("a page item lacks its value, or has a value in a keys-only read");
     }
 
     let prefixes = page.prefixes.iter().map(|prefix| prefix.as_bytes().len());

@@ -16,7 +16,8 @@ use crate::config::{Config, Engine, LoadedConfig, SyncMode};
 use crate::error::Reason;
 use crate::router::Router;
 use crate::router::maintenance::{
-    advance_clocks, maintain_change_logs, maintain_leases, resolve_orphaned_transactions,
+    advance_clocks, maintain_change_logs, maintain_indexes, maintain_leases,
+    resolve_orphaned_transactions,
 };
 use crate::shard::ChangeLogLimits;
 use crate::storage::Environment;
@@ -52,8 +53,8 @@ impl Storage {
     }
 
     /// Starts the background tasks. They advance the shard clocks used for TTL expiry, maintain the
-    /// change logs, resolve orphaned transactions, run scheduled backups and, if configured, sync
-    /// the Raft log periodically.
+    /// change logs and indexes, resolve orphaned transactions, run scheduled backups and, if
+    /// configured, sync the Raft log periodically.
     pub(super) fn start_tasks(
         &self,
         loaded: &LoadedConfig,
@@ -85,6 +86,10 @@ impl Storage {
         let allows = move |feature| cluster.allows(feature);
         let history = maintain_change_logs(router, allows, limits, stopping.clone());
 
+        let cluster = Arc::clone(&self.cluster);
+        let node = move || cluster.node().cloned();
+        let indexes = maintain_indexes(self.router.clone(), node, stopping.clone());
+
         let scheduler = Scheduler {
             agent: self.cluster.agent(),
             engine: config.storage.engine.as_str().to_owned(),
@@ -100,6 +105,7 @@ impl Storage {
             tokio::spawn(archiver.run(stopping.clone())),
             tokio::spawn(advance_clocks(self.router.clone(), stopping.clone())),
             tokio::spawn(history),
+            tokio::spawn(indexes),
             tokio::spawn(maintain_leases(self.router.clone(), stopping.clone())),
             tokio::spawn(resolve_orphaned_transactions(self.router.clone(), stopping.clone())),
             tokio::spawn(scheduler.run(stopping.clone())),

@@ -16,6 +16,8 @@
 
 mod change_log;
 pub(crate) mod export;
+mod index_build;
+mod index_scan;
 pub(crate) mod lease_census;
 pub(crate) mod leases;
 mod locks;
@@ -29,6 +31,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 pub use self::change_log::ChangeLogLimits;
+pub(crate) use self::index_scan::{IndexRange, IndexScan};
 pub(crate) use self::views::{ViewInfo, decide};
 use crate::command::etcd::{EtcdOutcome, EtcdRead};
 use crate::command::{Change, Command};
@@ -481,21 +484,31 @@ impl DocumentScan<'_> {
     #[expect(clippy::should_implement_trait, reason = "items borrow from the scan")]
     pub fn next(&mut self) -> Result<Option<ScannedDocument<'_>>> {
         let Some(entry) = self.rows.next()? else { return Ok(None) };
-        let stored = decode(entry)?;
-        let key = entry.key.get(1..).unwrap_or_default();
-        let fate = self.fates.and_then(|fates| fates.get(std::str::from_utf8(key).ok()?));
-        let (expires_at, is_gone) = match fate {
-            None => (entry.expires_at, false),
-            // Return the document even if its TTL has elapsed, because expiry is suspended while a
-            // key is locked, so later reads may still find it.
-            Some(ResolvedIntent::Expires(at)) => {
-                (Some(*at), *at <= self.now && injected_bugs::is(Bug::LockedKeyExpiresInSnapshot))
-            }
-            Some(ResolvedIntent::Stored { .. } | ResolvedIntent::Removed) => (None, true),
-        };
-        let ttl_seconds = expires_at.map(|expires_at| seconds_left(expires_at, self.now));
-        Ok(Some(ScannedDocument { key, ttl_seconds, is_gone, stored }))
+        scanned(entry, self.fates, self.now).map(Some)
     }
+}
+
+/// Decodes a document's row, as of the resolved write intents `fates` and the time `now`.
+#[inline]
+fn scanned<'a>(
+    entry: EntryRef<'a>,
+    fates: Option<&BTreeMap<String, ResolvedIntent>>,
+    now: Timestamp,
+) -> Result<ScannedDocument<'a>> {
+    let stored = decode(entry)?;
+    let key = entry.key.get(1..).unwrap_or_default();
+    let fate = fates.and_then(|fates| fates.get(std::str::from_utf8(key).ok()?));
+    let (expires_at, is_gone) = match fate {
+        None => (entry.expires_at, false),
+        // Return the document even if its TTL has elapsed, because expiry is suspended while a
+        // key is locked, so later reads may still find it.
+        Some(ResolvedIntent::Expires(at)) => {
+            (Some(*at), *at <= now && injected_bugs::is(Bug::LockedKeyExpiresInSnapshot))
+        }
+        Some(ResolvedIntent::Stored { .. } | ResolvedIntent::Removed) => (None, true),
+    };
+    let ttl_seconds = expires_at.map(|expires_at| seconds_left(expires_at, now));
+    Ok(ScannedDocument { key, ttl_seconds, is_gone, stored })
 }
 
 fn decode(entry: EntryRef<'_>) -> Result<StoredDocument<'_>> {

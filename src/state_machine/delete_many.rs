@@ -9,8 +9,8 @@ use crate::error::Result;
 use crate::injected_bugs;
 use crate::types::{Key, Version};
 
-/// A command stops after reading this many bytes of values. All replicas must stop at the same key,
-/// so changing this needs a new cluster version.
+/// A command stops after reading this many bytes of values, or writing as many of index rows. All
+/// replicas must stop at the same key, so changing this needs a new cluster version.
 const READ_BYTES_MAX: usize = 4 << 20;
 
 impl CommandBatch<'_> {
@@ -19,6 +19,7 @@ impl CommandBatch<'_> {
     pub(super) fn delete_many(&mut self, keys: &[Key], upto: Option<Version>) -> Result<Outcome> {
         let upto = upto.unwrap_or(self.head.last_version);
 
+        let index_bytes = self.index_work.written_bytes;
         let mut done = 0;
         let mut deleted = 0;
         let mut read = 0;
@@ -32,7 +33,7 @@ impl CommandBatch<'_> {
             }
 
             done += 1;
-            if read >= READ_BYTES_MAX {
+            if read + (self.index_work.written_bytes - index_bytes) >= READ_BYTES_MAX {
                 break;
             }
         }

@@ -3,6 +3,7 @@
 //! | commands | charge |
 //! |---|---|
 //! | all | [`estimate`], which depends only on the command |
+//! | those that write indexed keys | also `indexes::cost::estimate` |
 //! | those that rewrite stored documents ([`may_rewrite`]) | also [`rewrite_cost`], from executing the command without writing its batch |
 //!
 //! Work that must not be rejected is paid in advance. A Prepare pays for its Finish, a Commit for
@@ -67,6 +68,7 @@ pub(crate) fn estimate(command: &Command) -> usize {
         }
         // A key is also in the revision index, and in the rows that attach it to a lease.
         Change::Lease(LeaseCommand::Etcd(_)) => size + OPERATION_BYTES,
+        Change::Lease(LeaseCommand::Index(_)) => size,
         Change::Lease(_) => size * LEASE_BYTES_PER_BYTE,
         Change::Delete { .. } | Change::Tick | Change::Check { .. } | Change::Split(_) => 0,
     };

@@ -5,9 +5,11 @@
 //! it once the shard's clock reaches its expiry time, and [`CommandBatch::forget_documents`] empties
 //! a shard before it receives a copy.
 
+use super::indexes::IndexedContent;
 use super::record::{self, StoredDocument};
 use super::{CommandBatch, Lifetime, PendingRow, RowOverlay};
 use crate::command::etcd::Record;
+use crate::error::Result;
 use crate::types::{Value, Version};
 use crate::util::time::Timestamp;
 
@@ -29,9 +31,10 @@ pub(super) enum DocumentWrite<'a> {
 }
 
 impl CommandBatch<'_> {
-    /// Changes the row of the document `key` without reading it. Later commands of the entry see
-    /// the change. The caller records the watch event and attaches the key to its lease.
-    pub(super) fn write_document(&mut self, key: &[u8], write: DocumentWrite<'_>) {
+    /// Changes the row of the document `key` without reading it, and updates its secondary indexes.
+    /// Later commands of the entry see the change. The caller records the watch event and attaches
+    /// the key to its lease.
+    pub(super) fn write_document(&mut self, key: &[u8], write: DocumentWrite<'_>) -> Result<()> {
         let row_key = record::document_key(key);
 
         let row = match write {
@@ -77,7 +80,17 @@ impl CommandBatch<'_> {
             }
         };
 
+        let content = row.as_ref().map(|row| IndexedContent {
+            json: match &row.value {
+                Some(Value::Json(text)) => Some(text),
+                Some(Value::Raw(_)) | None => None,
+            },
+            expires_at: row.expires_at,
+        });
+        self.update_indexes(key, content)?;
+
         self.pending.insert(row_key, RowOverlay { row });
+        Ok(())
     }
 
     /// Deletes all documents. The caller also clears the batch's overlay.

@@ -13,7 +13,9 @@
 //! | is the first | [`Outcome::TooLarge`] |
 //! | is the first, and ends a prepared transaction | it is applied, because a decided transaction must not fail; the limit on its prepare step bounds its size |
 //!
-//! In etcd mode, a command whose events do not fit into one change row is treated in the same way.
+//! Index rows count like any other rows, except that the rows of a split or restore are always
+//! indexed. A command that parses too much for indexes is treated like one that writes too much. So
+//! is a command of etcd mode whose events do not fit into one change row.
 //!
 //! All later commands of the entry are deferred too. The limit is compatible with replicas of
 //! cluster version 2, which stop with an error on a batch above the same size: every entry that
@@ -25,10 +27,11 @@
 
 use super::change_log::ROW_BYTES_MAX;
 use super::disk_cost::{RewriteCost, rewrite_cost};
+use super::indexes::ENTRY_PARSED_BYTES_MAX;
 use super::work::{ENTRY_READ_BYTES_MAX, ENTRY_WORK_BYTES_MAX};
 use super::{CommandBatch, ShardHeader};
 use crate::command::etcd::EtcdCommand;
-use crate::command::{Change, Command, EntryRules, Outcome, TxnStep};
+use crate::command::{Change, Command, EntryRules, Outcome, Split, TxnStep};
 use crate::error::{Error, Reason};
 use crate::injected_bugs::{self, Bug};
 use crate::storage::{BATCH_BYTES_MAX, Operation, Reader, VALUE_BYTES_MAX, WriteBatch};
@@ -74,7 +77,7 @@ impl EntryEffect {
 /// commands. `head` is the shard metadata that `engine` currently stores.
 pub(crate) fn apply_entry<'c>(
     engine: &dyn Reader,
-    head: ShardHeader,
+    head: &ShardHeader,
     stamp: Timestamp,
     rules: EntryRules,
     commands: impl Iterator<Item = &'c Command> + Clone,
@@ -85,7 +88,7 @@ pub(crate) fn apply_entry<'c>(
     // The position and the outcome of the command that exceeds the work budget.
     let mut over_budget: Option<(usize, Outcome)> = None;
     'pass: loop {
-        let mut applying = CommandBatch::new(engine, head);
+        let mut applying = CommandBatch::new(engine, head.clone());
         applying.rules = rules;
         applying.begin(stamp).map_err(|error| ReadFailure { command: None, error })?;
 
@@ -108,6 +111,7 @@ pub(crate) fn apply_entry<'c>(
 
             applying.work.meters_reads =
                 (rules >= EntryRules::Version4 && command.txn().is_some()) || is_etcd_txn(command);
+            applying.index_work.is_mandatory = position == 0 && is_mandatory(command, head);
             let had_full_budget = applying.work.is_unused();
             let bytes_before = applying.batch.size_bytes();
             let failed = |error| ReadFailure { command: Some(position), error };
@@ -121,7 +125,7 @@ pub(crate) fn apply_entry<'c>(
             }
 
             if applying.is_full() || applying.has_oversized_row(bytes_before) {
-                if position > 0 || !is_finish(command) {
+                if !applying.index_work.is_mandatory {
                     fitting = position;
                     continue 'pass;
                 }
@@ -144,7 +148,7 @@ pub(crate) fn apply_entry<'c>(
 /// The error for [`Outcome::TooLarge`].
 pub(crate) fn write_too_large() -> Error {
     let message = format!(
-        "the request would write more than {ENTRY_WRITE_BYTES_MAX} bytes to one shard, or more than {VALUE_BYTES_MAX} bytes to one record, or would update or test more than {ENTRY_WORK_BYTES_MAX} bytes of stored documents in one shard, or read more than {ENTRY_READ_BYTES_MAX} bytes there; a cross-shard transaction also rewrites the values of its keys that have a ttl, and in etcd mode the new and previous values may total {ROW_BYTES_MAX} bytes; nothing was changed; use fewer keys or smaller values"
+        "the request would write more than {ENTRY_WRITE_BYTES_MAX} bytes to one shard, or more than {VALUE_BYTES_MAX} bytes to one record, or would update or test more than {ENTRY_WORK_BYTES_MAX} bytes of stored documents in one shard, or read more than {ENTRY_READ_BYTES_MAX} bytes there; index rows count as written, and indexes may parse {ENTRY_PARSED_BYTES_MAX} bytes, counting a document once for each indexed field; a cross-shard transaction also rewrites the values of its keys that have a ttl, and in etcd mode the new and previous values may total {ROW_BYTES_MAX} bytes; nothing was changed; use fewer keys or smaller values"
     );
     Error::new(Reason::LimitExceeded, message)
         .with("limit", "bytes written to one shard")
@@ -161,8 +165,13 @@ fn is_etcd_txn(command: &Command) -> bool {
     matches!(command.change.etcd(), Some(EtcdCommand::Txn { .. }))
 }
 
-fn is_finish(command: &Command) -> bool {
-    matches!(&command.change, Change::TxnStep(step) if matches!(**step, TxnStep::Finish { .. }))
+/// True if the command must succeed even if it exceeds the limits of an entry.
+fn is_mandatory(command: &Command, head: &ShardHeader) -> bool {
+    match &command.change {
+        Change::TxnStep(step) => matches!(**step, TxnStep::Finish { .. }),
+        Change::Split(Split::Rows { .. }) => head.indexes.is_some(),
+        _ => false,
+    }
 }
 
 impl CommandBatch<'_> {
@@ -171,7 +180,8 @@ impl CommandBatch<'_> {
     pub(super) fn is_full(&self) -> bool {
         self.work.is_exceeded()
             || self.etcd.is_oversized
-            || (self.batch.size_bytes() > ENTRY_WRITE_BYTES_MAX
+            || self.index_work.parsed_bytes > ENTRY_PARSED_BYTES_MAX
+            || (self.batch.size_bytes() + self.index_work.reserved_bytes > ENTRY_WRITE_BYTES_MAX
                 && !injected_bugs::is(Bug::UnboundedEntry))
     }
 

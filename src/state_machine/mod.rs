@@ -16,6 +16,7 @@ mod entry;
 pub(crate) mod etcd;
 mod events;
 mod fingerprint;
+pub(crate) mod indexes;
 pub(crate) mod leases;
 pub(crate) mod locks;
 pub(crate) mod record;
@@ -44,11 +45,14 @@ use bytes::Bytes;
 use self::change_log::ChangeLogWriter;
 use self::documents::DocumentWrite;
 use self::etcd::RevisionWriter;
+use self::indexes::IndexWork;
 use self::locks::UnresolvedCounts;
 use self::record::{RecordedOutcome, RowKey, StoredDocument};
 use self::split::SplitState;
 use self::work::WorkBudget;
-use crate::command::{Change, Command, CopiedRow, EntryRules, Outcome, Split, TtlSeconds};
+use crate::command::{
+    Change, Command, CopiedRow, EntryRules, LeaseCommand, Outcome, Split, TtlSeconds,
+};
 pub use crate::compat::state_machine::*;
 use crate::error::{Error, Reason, Result};
 use crate::storage::{Reader, WriteBatch};
@@ -137,7 +141,7 @@ struct CommandBatch<'a> {
     engine: &'a dyn Reader,
     batch: WriteBatch,
     pending: HashMap<RowKey, RowOverlay>,
-    /// Two-phase commit and lease rows that the batch has changed, with their expiry times.
+    /// Two-phase commit, lease and index rows that the batch has changed, with their expiry times.
     rows: HashMap<RowKey, Option<(Bytes, Option<Timestamp>)>>,
     clock: Timestamp,
     /// The current entry's timestamp, or the shard's clock if that is later.
@@ -146,6 +150,7 @@ struct CommandBatch<'a> {
     writing: ChangeLogWriter,
     etcd: RevisionWriter,
     work: WorkBudget,
+    index_work: IndexWork,
     rules: EntryRules,
     /// The large documents that were read from `engine`, which returns even a version only by
     /// reading the whole row.
@@ -166,10 +171,11 @@ impl<'a> CommandBatch<'a> {
             rows: HashMap::new(),
             clock: engine.clock(),
             now: engine.clock(),
-            head,
             writing: ChangeLogWriter::new(head.history),
+            head,
             etcd: RevisionWriter::default(),
             work: WorkBudget::default(),
+            index_work: IndexWork::default(),
             rules: EntryRules::Version3,
             large_documents: RefCell::default(),
             forgets: false,
@@ -207,6 +213,9 @@ impl<'a> CommandBatch<'a> {
             Change::Split(step) => return Ok(Outcome::Split { done: self.split(step)? }),
             Change::Tick | Change::Check { .. } => return Ok(Outcome::Tick),
             Change::History(step) => return self.update_change_log(step).map(|()| Outcome::Tick),
+            Change::Lease(LeaseCommand::Index(command)) => {
+                return self.index_command(command).map(|()| Outcome::Tick);
+            }
             _ if !self.head.is_open() => return Ok(Outcome::Closed),
             _ if self.etcd.has_copied => return Ok(Outcome::Deferred),
             _ => {}
@@ -265,10 +274,10 @@ impl<'a> CommandBatch<'a> {
 
     /// Returns the engine batch and the updated shard metadata. `before` is the metadata that was
     /// passed to [`Self::new`].
-    fn finish(mut self, before: ShardHeader) -> (WriteBatch, ShardHeader) {
+    fn finish(mut self, before: &ShardHeader) -> (WriteBatch, ShardHeader) {
         debug_assert!(self.clock <= self.now, "the clock does not pass the entry's timestamp");
         debug_assert_eq!(self.batch.clock(), self.clock, "the batch stores the shard's clock");
-        debug_assert!(self.head.follows(&before), "{before:?} regressed to {:?}", self.head);
+        debug_assert!(self.head.follows(before), "{before:?} regressed to {:?}", self.head);
 
         let ShardHeader { last_version, mark, history, .. } = self.head;
         if last_version > before.last_version {
@@ -279,6 +288,11 @@ impl<'a> CommandBatch<'a> {
         }
         if let Some(marks) = history.filter(|_| history != before.history) {
             change_log::put_bounds(&mut self.batch, &marks);
+        }
+        if let Some(catalog) = &self.head.indexes
+            && self.head.indexes != before.indexes
+        {
+            self.batch.put(&[&indexes::rows::CATALOG], &[&catalog.encode()], None);
         }
 
         (self.batch, self.head)
@@ -313,6 +327,7 @@ impl<'a> CommandBatch<'a> {
                 self.forgets = true;
                 self.forget_expiries();
                 self.forget_leases();
+                self.forget_index_rows();
                 if is_etcd {
                     self.forget_history();
                 } else {
@@ -370,11 +385,8 @@ impl<'a> CommandBatch<'a> {
             self.index_copied(key, row)?;
         }
 
-        let Some(row) = row else {
-            self.write_document(key, DocumentWrite::Delete);
-            return Ok(());
-        };
-        self.write_document(key, DocumentWrite::Copy { row, expires_at });
+        let Some(row) = row else { return self.write_document(key, DocumentWrite::Delete) };
+        self.write_document(key, DocumentWrite::Copy { row, expires_at })?;
 
         let stored = StoredDocument::decode(row);
         if let Some(at) = expires_at {
@@ -435,16 +447,23 @@ impl<'a> CommandBatch<'a> {
         }
 
         let version = self.next_version();
-        self.store_as(key, value, lifetime, version);
+        self.store_as(key, value, lifetime, version)?;
         Ok(version)
     }
 
     /// Stores a value with an already assigned `version`.
-    fn store_as(&mut self, key: &Key, value: &Value, lifetime: Lifetime, version: Version) {
+    fn store_as(
+        &mut self,
+        key: &Key,
+        value: &Value,
+        lifetime: Lifetime,
+        version: Version,
+    ) -> Result<()> {
         debug_assert!(version <= self.head.last_version, "a put has an assigned version");
 
-        self.write_document(key.as_bytes(), DocumentWrite::Put { value, version, lifetime });
+        self.write_document(key.as_bytes(), DocumentWrite::Put { value, version, lifetime })?;
         self.note_stored(key, value, version, lifetime);
+        Ok(())
     }
 
     fn next_version(&mut self) -> Version {
@@ -470,14 +489,14 @@ impl<'a> CommandBatch<'a> {
 
         // A delete consumes a version too, so a key's versions keep increasing across deletes.
         let version = self.next_version();
-        self.remove(key, version, Removal::Deleted);
-        Ok(())
+        self.remove(key, version, Removal::Deleted)
     }
 
     /// Removes a key. `version` is that of the delete, or of the value that has expired.
-    fn remove(&mut self, key: &Key, version: Version, removal: Removal) {
-        self.write_document(key.as_bytes(), DocumentWrite::Delete);
+    fn remove(&mut self, key: &Key, version: Version, removal: Removal) -> Result<()> {
+        self.write_document(key.as_bytes(), DocumentWrite::Delete)?;
         self.note_removed(key, version, removal);
+        Ok(())
     }
 
     fn mismatch(&self, key: &Key, if_version: Option<Version>) -> Result<Option<Outcome>> {

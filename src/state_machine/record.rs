@@ -12,6 +12,7 @@
 //! | cross-shard transactions | `00 64`, `00 6b`, `00 6c` | see `locks.rs` |
 //! | leases | `00 4c` to `00 50` | see `leases/rows.rs` |
 //! | revision index | `00 70` | see `etcd/index.rs` |
+//! | secondary indexes | `00 77` to `00 79` | see `indexes/rows.rs` |
 //! | applied log id, membership | `00 61`, `00 6d` | Raft state, see `raft/state/rows.rs` |
 //!
 //! Kinds: `1` JSON text, `2` raw bytes. Outcome tags: `1` put, version (8); `2` delete, deleted

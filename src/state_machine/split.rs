@@ -4,9 +4,12 @@
 //! optionally the clock origin (8). Stages: `1` open, `2` closed, `3` receiving. A shard without
 //! this row was never part of a split, and is open.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::change_log::ChangeLogBounds;
+use super::indexes::ShardCatalog;
 use super::leases::rows::{self as lease_rows, LeaseRow};
 use super::locks::UnresolvedCounts;
 use super::record::{DOCUMENT, REQUEST, RecordedOutcome, SPLIT, StoredDocument};
@@ -23,7 +26,7 @@ const CLOSED: u8 = 2;
 const RECEIVING: u8 = 3;
 
 /// The shard metadata that every command depends on.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ShardHeader {
     /// The last assigned version.
     pub(crate) last_version: Version,
@@ -33,6 +36,8 @@ pub(crate) struct ShardHeader {
     pub(crate) history: Option<ChangeLogBounds>,
     /// Counts of the shard's unresolved cross-shard transactions.
     pub(crate) unfinished: UnresolvedCounts,
+    /// The secondary indexes; `None` if the shard never had one.
+    pub(crate) indexes: Option<Arc<ShardCatalog>>,
 }
 
 /// A shard's state after the last split step that it applied.
@@ -70,10 +75,11 @@ impl ShardHeader {
         let last_version = super::last_version(engine)?;
         let history = ChangeLogBounds::read(engine)?;
         let unfinished = UnresolvedCounts::read(engine)?;
+        let indexes = ShardCatalog::read(engine)?.map(Arc::new);
         let row = engine.get(&SPLIT)?;
         let mark =
             row.map(|row| SplitState::decode(&row.value).ok_or_else(malformed)).transpose()?;
-        Ok(Self { last_version, mark, history, unfinished })
+        Ok(Self { last_version, mark, history, unfinished, indexes })
     }
 
     /// If a split has closed the shard to writes, returns the sequence number of that split
@@ -94,6 +100,11 @@ impl ShardHeader {
             && self.mark.map(|mark| mark.attempt) >= earlier.mark.map(|mark| mark.attempt)
             && self.history.map(|log| log.first) >= earlier.history.map(|log| log.first)
             && self.history.map(|log| log.next) >= earlier.history.map(|log| log.next)
+    }
+
+    /// Returns the catalog if the shard has at least one index.
+    pub(crate) fn indexes(&self) -> Option<&Arc<ShardCatalog>> {
+        self.indexes.as_ref().filter(|catalog| !catalog.indexes.is_empty())
     }
 
     /// Returns true if the shard serves reads and writes.

@@ -221,7 +221,7 @@ impl CommandBatch<'_> {
                 kind.result(self.store(key, &value, lifetime)?)
             }
             ValidatedOperation::Touch { key, value, version, expires_at } => {
-                self.set_expiry(key, &value, version, expires_at);
+                self.set_expiry(key, &value, version, expires_at)?;
                 self.note_touched(key, version);
                 OperationResult::Touch(version)
             }

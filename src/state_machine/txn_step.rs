@@ -105,6 +105,8 @@ impl CommandBatch<'_> {
             }
         }
 
+        self.reserve_index_work(writes.iter().flatten());
+
         let written: BTreeSet<&Key> = writes.iter().flatten().map(|write| &write.key).collect();
         let keys: BTreeSet<&Key> = part.keys().collect();
         debug_assert!(written.is_subset(&keys), "each write intent has a lock");
@@ -209,20 +211,19 @@ impl CommandBatch<'_> {
             if let Some(value) = value.as_ref().filter(|_| !is_touch) {
                 self.note_stored(key, value, version, Lifetime::until(expires_at));
             }
-            self.remove(key, version, Removal::Expired);
-            return Ok(());
+            return self.remove(key, version, Removal::Expired);
         }
 
         // Earlier cluster versions keep such a value until the shard's clock advances.
         let soon = self.clock.saturating_add(Duration::from_millis(1));
         let expires_at = expires_at.map(|at| at.max(soon));
         match value {
-            None => self.remove(key, version, Removal::Deleted),
+            None => self.remove(key, version, Removal::Deleted)?,
             Some(value) if is_touch => {
-                self.set_expiry(key, value, version, expires_at);
+                self.set_expiry(key, value, version, expires_at)?;
                 self.note_touched(key, version);
             }
-            Some(value) => self.store_as(key, value, Lifetime { expires_at, lease }, version),
+            Some(value) => self.store_as(key, value, Lifetime { expires_at, lease }, version)?,
         }
 
         // A decided write cannot fail. If the lease has ended meanwhile, attaching the key makes
@@ -409,7 +410,7 @@ impl CommandBatch<'_> {
         if let Some(LiveDocument { value, .. }) = self.current(key)?
             && !injected_bugs::is(Bug::CheckedKeyExpires)
         {
-            self.set_expiry(key, &value, version, None);
+            self.set_expiry(key, &value, version, None)?;
         }
         Ok(Some(expires_at))
     }
@@ -419,19 +420,21 @@ impl CommandBatch<'_> {
     fn resume_expiry(&mut self, key: &Key, at: Timestamp) -> Result<()> {
         let Some(LiveDocument { value, version, .. }) = self.current(key)? else { return Ok(()) };
         if at > self.clock {
-            self.set_expiry(key, &value, version, Some(at));
+            self.set_expiry(key, &value, version, Some(at))
         } else {
-            self.remove(key, version, Removal::Expired);
+            self.remove(key, version, Removal::Expired)
         }
-        Ok(())
     }
 
-    /// Reads a two-phase commit or lease row, including the effects of earlier commands in the batch.
+    /// Reads a row other than a document, including the effects of earlier commands in the batch.
     pub(super) fn row(&self, key: &RowKey) -> Result<Option<Bytes>> {
         Ok(self.row_with_expiry(key)?.map(|(row, _)| row))
     }
 
-    fn row_with_expiry(&self, key: &RowKey) -> Result<Option<(Bytes, Option<Timestamp>)>> {
+    pub(super) fn row_with_expiry(
+        &self,
+        key: &RowKey,
+    ) -> Result<Option<(Bytes, Option<Timestamp>)>> {
         let row = match self.rows.get(key) {
             Some(row) => row.clone(),
             None if self.forgets => None,

@@ -123,13 +123,14 @@ impl CommandBatch<'_> {
         value: &Value,
         version: Version,
         expires_at: Option<Timestamp>,
-    ) {
+    ) -> Result<()> {
         let lifetime = Lifetime::until(expires_at);
-        self.write_document(key.as_bytes(), DocumentWrite::Put { value, version, lifetime });
+        self.write_document(key.as_bytes(), DocumentWrite::Put { value, version, lifetime })?;
 
         if let Some(at) = expires_at {
             self.note_expiry(key.as_bytes(), version, at);
         }
+        Ok(())
     }
 }
 

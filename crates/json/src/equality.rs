@@ -26,6 +26,23 @@ pub(crate) fn equal(left: &[u8], right: &[u8]) -> bool {
     matcher.value(&mut 0, 0).is_some()
 }
 
+/// Returns true if `array` is an array with an element that equals `value`. Neither has leading white
+/// space.
+pub(crate) fn contains(array: &[u8], value: &[u8]) -> bool {
+    let Some(mut cursor) = Cursor::enter(array, 0).filter(|it| !it.is_object) else { return false };
+
+    let mut pattern = Pattern::default();
+    pattern.push_value(value, 0, DEPTH_MAX);
+
+    let mut matcher = Matcher { pattern: &pattern, text: array, scalar: Vec::new() };
+    while cursor.next_item().is_some() {
+        if matcher.value(&mut cursor.at, 0).is_some() {
+            return true;
+        }
+    }
+    false
+}
+
 #[derive(Default)]
 struct Pattern<'a> {
     /// All values in source order. A scalar has its canonical encoding, and a container is its

@@ -32,6 +32,7 @@ mod editor;
 mod equality;
 mod error;
 mod field_test;
+mod membership;
 mod merge;
 mod operation;
 mod patch;
@@ -39,14 +40,17 @@ mod pointer;
 mod scan;
 #[cfg(test)]
 mod scan_count;
+mod sort_key;
 mod string;
 mod syntax;
 mod tree;
 
 pub use error::{Cause, ParseError, PatchError};
 pub use field_test::{FieldTest, Test};
+pub use membership::MembershipTest;
 pub use patch::{Limits, Patch, add};
 pub use pointer::{Pointer, project, select};
+pub use sort_key::{SORT_KEY_BYTES_MAX, SORT_KEY_END, push_sort_key};
 
 /// Maximum nesting depth of arrays and objects in a document. It also bounds all recursion.
 pub const DEPTH_MAX: usize = 128;

@@ -8,7 +8,8 @@
 //! # Steps of an attempt
 //!
 //! 1. The meta group assigns an attempt number, which fences off all earlier attempts.
-//! 2. The source reopens if an earlier attempt closed it, and the children discard their rows.
+//! 2. The source reopens if an earlier attempt closed it. The children receive the index catalog,
+//!    and discard their rows. They index the rows that they receive, so index rows are not copied.
 //! 3. All rows are copied. The source tracks the keys that change meanwhile, and these are copied
 //!    again until few remain.
 //! 4. The source **closes**: it rejects writes, and linearizable reads wait. The remaining rows are
@@ -45,7 +46,7 @@ use futures::future::try_join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::{Capability, ClusterState, Feature, KeyGroups, TransitionError, slice_of};
-use crate::command::{CopiedRow, Split};
+use crate::command::{Command, CopiedRow, IndexCommand, Split};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::{Node, ShardRoute};
@@ -53,6 +54,7 @@ use crate::raft::blocking::blocking;
 use crate::raft::replica::{RETRY_PAUSE, Replica};
 use crate::raft::state::changes::TrackingGuard;
 use crate::state_machine::copied_leases;
+use crate::state_machine::indexes::rows as index_rows;
 use crate::state_machine::split::{RowDestination, copied, needed_by_key};
 use crate::storage::{Direction, KeyRange, StorageEngine};
 use crate::util::time::Timestamp;
@@ -66,6 +68,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// Bytes of rows that are read at a time.
 const CHUNK_BYTES: usize = 1 << 20;
+
+/// Maximum number of rows in a chunk, which bounds the index rows that a child writes for it.
+const CHUNK_ROWS: usize = 10_000;
 
 /// If the set of keys that changed during the copy exceeds this many bytes, writes pause until the
 /// copy has caught up.
@@ -281,6 +286,14 @@ impl<'a> Attempt<'a> {
     /// Reopens the source, and discards the rows of the child shards.
     async fn reset(&self) -> Result<()> {
         self.step(self.source, Split::Begin { attempt: self.number }).await?;
+
+        if let Some(catalog) = self.replica.state().indexes() {
+            let command = Command::from(IndexCommand::SetCatalog(catalog.definitions()));
+            let sent = self.shards.iter();
+            try_join_all(sent.map(|it| it.commit_idempotent(command.clone(), self.step_timeout)))
+                .await?;
+        }
+
         self.step_all(|| Split::Receive { attempt: self.number }).await
     }
 
@@ -370,6 +383,7 @@ impl<'a> Attempt<'a> {
                 let mut rows = Vec::new();
                 let mut bytes = 0;
                 while bytes < CHUNK_BYTES
+                    && rows.len() < CHUNK_ROWS
                     && let Some(key) = keys.next()
                 {
                     let row = self.look_up(&key)?;
@@ -399,9 +413,13 @@ impl<'a> Attempt<'a> {
             let mut bytes = 0;
             let mut scan = engine.scan(KeyRange::new(start, None), Direction::Forward)?;
             while let Some(entry) = scan.next()? {
-                if bytes >= CHUNK_BYTES {
+                if bytes >= CHUNK_BYTES || rows.len() >= CHUNK_ROWS {
                     return Ok((rows, Some(Bytes::copy_from_slice(entry.key))));
                 }
+                if entry.key == index_rows::CATALOG {
+                    return Ok((rows, Some(Bytes::from_static(&index_rows::END))));
+                }
+
                 let row = self.row(entry.key, entry.value, entry.expires_at)?;
                 bytes += row.as_ref().map_or(0, |(_, row)| row.size_bytes());
                 rows.extend(row);

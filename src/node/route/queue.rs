@@ -18,8 +18,8 @@
 //!
 //! * At most [`IN_FLIGHT_MAX`] entries per group are in flight. Further commands accumulate
 //!   meanwhile. A forwarded batch counts until the first reply to one of its messages.
-//! * An entry holds at most [`ENTRY_BYTES_MAX`]. A larger command or forwarded batch gets its own
-//!   entry.
+//! * An entry holds at most [`ENTRY_BYTES_MAX`], and about 4,000 keys ([`BATCHED_BYTES_MAX`]). A
+//!   larger command or forwarded batch gets its own entry.
 //! * All commands on a node share one memory [`Budget`].
 //!
 //! While the local replica is standalone, commands bypass the queue and go directly to its
@@ -41,6 +41,7 @@ use crate::peers::transport::IN_FLIGHT_BYTES_MAX;
 use crate::raft::message::Reply;
 use crate::raft::queued::{Budget, Origin, QueuedCommands, size_bytes, unknown};
 use crate::raft::replica::{Replica, StandaloneWriter};
+use crate::state_machine::indexes::cost::BATCHED_BYTES_MAX;
 use crate::ticket::{Ticket, ticket};
 use crate::util::time::Timestamp;
 
@@ -205,9 +206,11 @@ impl CommandQueue {
         let mut waiting = self.waiting.lock();
         let mut taken = Vec::new();
         let mut bytes = 0;
+        let mut index_bytes = 0;
         while let Some(next) = waiting.queue.front() {
             bytes += next.size_bytes();
-            if !taken.is_empty() && bytes > ENTRY_BYTES_MAX {
+            index_bytes += next.index_bytes_max();
+            if !taken.is_empty() && (bytes > ENTRY_BYTES_MAX || index_bytes > BATCHED_BYTES_MAX) {
                 break;
             }
 

@@ -21,11 +21,27 @@ impl ShardRoute {
     /// FAILED_PRECONDITION if a later attempt to copy rows has begun; the errors of
     /// [`Self::propose`].
     pub async fn take_step(&self, step: Split, patience: Duration) -> Result<()> {
+        if self.commit_idempotent(Change::Split(step).into(), patience).await?
+            == (Outcome::Split { done: true })
+        {
+            return Ok(());
+        }
+
+        let message =
+            "this attempt to copy records into the shard was superseded by a newer attempt";
+        Err(Error::new(Reason::FailedPrecondition, message))
+    }
+
+    /// Proposes an idempotent command until it is committed, or until the timeout `patience` expires.
+    pub(crate) async fn commit_idempotent(
+        &self,
+        command: Command,
+        patience: Duration,
+    ) -> Result<Outcome> {
         let deadline = Instant::now() + patience;
         let mut disk_full = None;
         loop {
-            let command = Command { change: Change::Split(step.clone()), request_id: None };
-            let answer = match self.propose(command) {
+            let answer = match self.propose(command.clone()) {
                 Ok(ticket) => timeout_at(deadline, ticket).await.unwrap_or_else(|_| {
                     Err(Error::new(Reason::NoLeader, "a shard did not answer in time"))
                 }),
@@ -33,11 +49,7 @@ impl ShardRoute {
             };
 
             match answer {
-                Ok(Outcome::Split { done: true }) => return Ok(()),
-                Ok(_) => {
-                    let message = "this attempt to copy records into the shard was superseded by a newer attempt";
-                    return Err(Error::new(Reason::FailedPrecondition, message));
-                }
+                Ok(outcome) => return Ok(outcome),
                 // The last try usually times out, which must not hide a full disk.
                 Err(error) if Instant::now() >= deadline => return Err(disk_full.unwrap_or(error)),
                 Err(error) if error.reason() == Reason::DiskFull => {

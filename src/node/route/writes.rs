@@ -285,7 +285,7 @@ impl ActiveRoute {
         }
 
         match leader.check_peer_space() {
-            Ok(()) => reject_if_disk_full(disk, commands),
+            Ok(()) => reject_if_disk_full(disk, leader.state().indexes().as_deref(), commands),
             Err(full) => keep_deletes(commands, &full),
         }
     }

@@ -286,6 +286,11 @@ impl StandaloneWriter {
         self.replica.group
     }
 
+    /// True if the shard has ever had a secondary index.
+    pub(crate) fn may_have_indexes(&self) -> bool {
+        self.replica.state.indexes().is_some()
+    }
+
     /// True once the replica was stopped. It then rejects all commands.
     pub(crate) fn is_stopped(&self) -> bool {
         self.mode.stopped.load(Ordering::Acquire)
@@ -309,8 +314,12 @@ impl StandaloneWriter {
         let disk = &self.replica.settings.room;
         // The meta group may use the reserve, so that operators can still change users and settings.
         let uses_reserve = self.group() == GroupId::META && disk.has_log_space();
-        let mut commands =
-            if uses_reserve { commands } else { reject_if_disk_full(disk, commands) };
+        let indexes = self.replica.state.indexes();
+        let mut commands = if uses_reserve {
+            commands
+        } else {
+            reject_if_disk_full(disk, indexes.as_deref(), commands)
+        };
         if commands.is_empty() {
             return None;
         }
@@ -357,7 +366,8 @@ impl StandaloneWriter {
             return Err(commands);
         };
 
-        let bytes = commands.iter().map(QueuedCommands::disk_bytes).sum();
+        let indexes = self.replica.state.indexes();
+        let bytes = commands.iter().map(|queued| queued.disk_bytes(indexes.as_deref())).sum();
         if self.replica.settings.room.check(bytes).is_err() {
             return Err(commands);
         }

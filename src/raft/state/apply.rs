@@ -185,7 +185,7 @@ impl ReplicaState {
                 rules = proposal.rules();
                 long_entries::apply(
                     &*generation.engine,
-                    self.head(),
+                    &self.head(),
                     stamp,
                     rules,
                     commands.iter(),
@@ -229,7 +229,7 @@ impl ReplicaState {
         while !groups.is_empty() {
             let all = groups.iter().flat_map(&commands);
             let (position, error) =
-                match apply_entry(&*generation.engine, before, stamp, rules, all) {
+                match apply_entry(&*generation.engine, &before, stamp, rules, all) {
                     // Reject an oversized command before it is appended, because it may not even fit
                     // into the Raft log.
                     Ok(effect) if effect.outcomes.first() == Some(&Outcome::TooLarge) => {
@@ -278,7 +278,7 @@ impl ReplicaState {
         let generation = self.current.load();
         let reader = Lookahead::new(&*generation.engine, &previous.batch);
         let rules = self.rules();
-        let effect = apply_entry(&reader, previous.head, stamp, rules, commands.clone()).ok()?;
+        let effect = apply_entry(&reader, &previous.head, stamp, rules, commands.clone()).ok()?;
 
         let fits = effect.outcomes.first() != Some(&Outcome::TooLarge);
         fits.then(|| StagedBatch::with_outcomes(effect, check_ids(commands), rules))
@@ -292,7 +292,7 @@ impl ReplicaState {
         commands: impl Iterator<Item = &'c Command> + Clone,
     ) -> Vec<RewriteCost> {
         let effect =
-            long_entries::apply(&*self.engine(), self.head(), stamp, self.rules(), commands);
+            long_entries::apply(&*self.engine(), &self.head(), stamp, self.rules(), commands);
         effect.map(|effect| effect.rewrites).unwrap_or_default()
     }
 
@@ -350,11 +350,11 @@ impl ReplicaState {
         let mut progress = generation.progress.lock();
         debug_assert!(staged.head.follows(&progress.head), "a batch builds on the applied state");
         progress.applied.last_log_id = Some(last);
-        progress.head = staged.head;
+        progress.head = staged.head.clone();
         progress.applied_bytes += bytes as u64;
         drop(progress);
 
-        self.notify_watchers(staged.head);
+        self.notify_watchers(&staged.head);
         self.writes.fetch_add(staged.commands, Ordering::Relaxed);
         Ok(())
     }

@@ -150,7 +150,7 @@ pub(super) fn batch_of(id: GroupId, engine: &dyn Reader, entry: &Entry) -> Resul
             let malformed = |error| damaged(id, &format!("log entry {}: {error}", entry.log_id));
             let (stamp, commands) = proposal.decode().map_err(malformed)?;
             let head = ShardHeader::read(engine)?;
-            batch = apply_entry(engine, head, stamp, proposal.rules(), commands.iter())?.batch;
+            batch = apply_entry(engine, &head, stamp, proposal.rules(), commands.iter())?.batch;
         }
         EntryPayload::Membership(members) => {
             let membership = StoredMembership::new(Some(entry.log_id), members.clone());

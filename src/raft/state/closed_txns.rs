@@ -38,7 +38,7 @@ pub(crate) fn finish_committed(
 
         let head = ShardHeader::read(engine)?;
         let effect =
-            apply_entry(engine, head, engine.clock(), EntryRules::Version4, finish.iter())?;
+            apply_entry(engine, &head, engine.clock(), EntryRules::Version4, finish.iter())?;
         engine.write(&effect.batch);
     }
     Ok(undecided)
@@ -75,7 +75,7 @@ mod tests {
     fn step(engine: &mut ClosedEngine, step: TxnStep) -> TxnStepResult {
         let commands = [Command::from(Change::TxnStep(Box::new(step)))];
         let head = ShardHeader::read(engine).expect("readable");
-        let applied = apply_entry(engine, head, NOW, EntryRules::Version4, commands.iter());
+        let applied = apply_entry(engine, &head, NOW, EntryRules::Version4, commands.iter());
         let Ok(mut effect) = applied else { panic!("the engine is readable") };
         engine.write(&effect.batch);
 

@@ -12,6 +12,8 @@
 //!
 //! Replicas with different hash functions would appear to have diverged and would be replaced, so
 //! any change to the input of [`StateHasher`] needs a new cluster version.
+//!
+//! [`StateHasher`] also passes each row to an [`IndexAudit`], which has no effect on the hash.
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -20,11 +22,13 @@ use xxhash_rust::xxh3::Xxh3;
 use super::{ReplicaState, rows};
 use crate::command::{Change, Command};
 use crate::error::Result;
+use crate::state_machine::indexes::audit::{IndexAudit, IndexFault};
 use crate::state_machine::record::{DOCUMENT, REQUEST, RecordedOutcome};
 use crate::storage::{self, Direction, EntryRef, KeyRange, Reader, StorageEngine};
 use crate::util::time::Timestamp;
 
-/// One step of a [`StateHasher`] ends after hashing this many bytes of rows.
+/// One step of a [`StateHasher`] ends after this many bytes of rows were hashed, or parsed for the
+/// index audit.
 const STEP_BYTES: u64 = 1 << 20;
 
 /// Bytes that a row adds to the hash input besides its key and value.
@@ -66,6 +70,7 @@ pub(crate) struct StateHasher {
     index: u64,
     hash: Box<Xxh3>,
     keys: u64,
+    audit: IndexAudit,
     /// The key at which hashing resumes; `None` once all rows are hashed.
     next_key: Option<Vec<u8>>,
 }
@@ -74,24 +79,27 @@ impl StateHasher {
     fn new(view: Box<dyn Reader>, index: u64) -> Self {
         let mut hash = Box::new(Xxh3::new());
         hash.update(&view.clock().as_millis().to_le_bytes());
-        Self { view, index, hash, keys: 0, next_key: Some(Vec::new()) }
+        let audit = IndexAudit::default();
+        Self { view, index, hash, keys: 0, audit, next_key: Some(Vec::new()) }
     }
 
-    /// Hashes about 1 MiB of rows. Returns their size, or `None` if all rows were already hashed.
-    /// Blocks on disk reads. After an error the hash is meaningless.
+    /// Hashes about 1 MiB of rows, or less if indexes cover them. Returns their size, or `None` if
+    /// all rows were already hashed. Blocks on disk reads. After an error the hash is meaningless.
     pub(crate) fn step(&mut self) -> storage::Result<Option<u64>> {
         let Some(start) = self.next_key.take() else { return Ok(None) };
         let mut scan = self.view.scan(KeyRange::new(&start, None), Direction::Forward)?;
         let mut bytes = 0;
+        let mut audited_bytes = 0;
 
         while let Some(row) = scan.next()? {
-            if bytes >= STEP_BYTES {
+            if bytes + audited_bytes >= STEP_BYTES {
                 self.next_key = Some(row.key.to_vec());
                 break;
             }
 
             bytes += (row.key.len() + row.value.len()) as u64 + ROW_OVERHEAD_BYTES;
             self.keys += u64::from(row.key.first() == Some(&DOCUMENT));
+            audited_bytes += self.audit.visit(row);
 
             if row.key.starts_with(&REQUEST) {
                 let outcome = RecordedOutcome::decode(row.value).and_then(|mut answered| {
@@ -116,6 +124,12 @@ impl StateHasher {
     /// Returns the number of documents hashed so far.
     pub(crate) const fn keys(&self) -> u64 {
         self.keys
+    }
+
+    /// Returns the indexes that do not match the documents. All rows must have been hashed.
+    pub(crate) fn index_faults(&self) -> Vec<IndexFault> {
+        assert!(self.next_key.is_none(), "the audit has not seen all rows");
+        self.audit.faults()
     }
 
     /// Returns the hash, and releases the view.
@@ -173,8 +187,12 @@ impl ReplicaState {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::IndexDefinition;
+    use crate::state_machine::indexes::rows::{CATALOG, ShardCatalog, ShardIndex};
+    use crate::state_machine::record::document_row;
     use crate::storage::memory::MemoryEnvironment;
     use crate::storage::{Durability, Environment as _, WriteBatch};
+    use crate::types::{Value, Version};
 
     type Row<'a> = (&'a [u8], &'a [u8], Option<u64>);
 
@@ -235,6 +253,26 @@ mod tests {
         assert_eq!((steps.len(), hasher.keys()), (3, 10));
         let in_one_step = view_hash(&*hasher.view).expect("reads");
         assert_eq!(hasher.finish(), in_one_step);
+    }
+
+    #[test]
+    fn index_audit_shortens_steps_and_does_not_change_the_hash() {
+        let definition = IndexDefinition::new("by-age", "", &["/age".to_owned()], None);
+        let definition = definition.expect("it is valid").into();
+        let index = ShardIndex { id: 1, definition, cursor: None, documents: 0 };
+        let catalog = ShardCatalog { generation: 1, indexes: vec![index] }.encode();
+
+        let json = Value::Json(format!("\"{}\"", "x".repeat(300 << 10)).into());
+        let value = document_row(&json, Version(1), None);
+        let keys: Vec<_> = (0..10).map(|number| [DOCUMENT, number]).collect();
+        let mut rows: Vec<Row<'_>> = keys.iter().map(|key| (&key[..], &value[..], None)).collect();
+        rows.push((&CATALOG, &catalog, None));
+
+        let mut hasher = hasher(5, &rows);
+        assert_eq!(std::iter::from_fn(|| hasher.step().expect("reads")).count(), 5);
+        assert!(hasher.index_faults()[0].description.contains("expected 20 rows, found 0"));
+        let without_audit = view_hash(&*hasher.view).expect("reads");
+        assert_eq!(hasher.finish(), without_audit);
     }
 
     #[test]

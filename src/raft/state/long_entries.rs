@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::command::etcd::EtcdCommand;
 use crate::command::{Change, Command, DecodeError, EntryRules, Proposal, Txn};
 use crate::raft::blocking::{blocking, has_threads};
-use crate::state_machine::{EntryEffect, ReadFailure, ShardHeader, apply_entry};
+use crate::state_machine::{EntryEffect, ReadFailure, ShardHeader, apply_entry, indexes};
 use crate::storage::{self, Direction, EntryRef, KeyRange, Reader, Scan};
 use crate::util::time::Timestamp;
 
@@ -31,12 +31,12 @@ pub(crate) fn decode(proposal: &Proposal) -> Result<(Timestamp, Vec<Command>), D
 /// As [`apply_entry`], for callers on an async runtime.
 pub(crate) fn apply<'c>(
     engine: &dyn Reader,
-    head: ShardHeader,
+    head: &ShardHeader,
     stamp: Timestamp,
     rules: EntryRules,
     commands: impl Iterator<Item = &'c Command> + Clone,
 ) -> Result<EntryEffect, ReadFailure> {
-    if has_threads() && looks_short(commands.clone(), rules) {
+    if has_threads() && looks_short(commands.clone(), rules, head) {
         let reader = LimitedReader::new(engine, INLINE_BYTES_MAX);
         let effect = apply_entry(&reader, head, stamp, rules, commands.clone());
         if !reader.is_exhausted() {
@@ -49,10 +49,15 @@ pub(crate) fn apply<'c>(
 
 /// True if the commands are small, scan no range and parse no documents. A patch can do much work
 /// without reading anything, for example by copying a value repeatedly.
-fn looks_short<'c>(mut commands: impl Iterator<Item = &'c Command>, rules: EntryRules) -> bool {
+fn looks_short<'c>(
+    mut commands: impl Iterator<Item = &'c Command>,
+    rules: EntryRules,
+    head: &ShardHeader,
+) -> bool {
     let mut bytes = 0;
     commands.all(|command| {
         bytes += command.change.size_bytes();
+        bytes += head.indexes().map_or(0, |catalog| indexes::cost::estimate(command, catalog));
         let may_scan = matches!(command.change.etcd(), Some(EtcdCommand::Txn { txn, .. }) if txn.may_scan())
             || (rules == EntryRules::Etcd && matches!(command.change, Change::History(_)));
         bytes <= INLINE_BYTES_MAX && !may_scan && !command.txn().is_some_and(Txn::needs_version_3)

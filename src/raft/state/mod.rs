@@ -84,6 +84,7 @@ use super::clock::GroupClock;
 use super::types::{GroupId, LeaderId, LogId, Membership, ReplicaId, StoredMembership};
 pub use crate::compat::raft_state::*;
 use crate::error::{Error, Reason, Result};
+use crate::state_machine::indexes::ShardCatalog;
 use crate::state_machine::locks::UnresolvedCounts;
 use crate::state_machine::{self, ChangeLogBounds, CopyProgress, ShardHeader};
 use crate::storage::{Durability, Environment, StorageEngine, WriteBatch};
@@ -170,7 +171,7 @@ impl ReplicaState {
         }
 
         let generation = Generation::open(&*environment, number, name)?;
-        let head = generation.progress.lock().head;
+        let head = generation.progress.lock().head.clone();
 
         Ok(Arc::new(Self {
             group,
@@ -188,7 +189,7 @@ impl ReplicaState {
             views: Views::default(),
             clock: GroupClock::default(),
             checks: PendingChecks::default(),
-            next_change: watch::Sender::new(next_change(head)),
+            next_change: watch::Sender::new(next_change(&head)),
             change_logged: Notify::new(),
             retired: Mutex::default(),
         }))
@@ -360,7 +361,7 @@ impl ReplicaState {
         }
     }
 
-    fn notify_watchers(&self, head: ShardHeader) {
+    fn notify_watchers(&self, head: &ShardHeader) {
         let next = next_change(head);
         if self.next_change.send_if_modified(|known| std::mem::replace(known, next) != next) {
             self.change_logged.notify_waiters();
@@ -368,7 +369,13 @@ impl ReplicaState {
     }
 
     fn head(&self) -> ShardHeader {
-        self.current.load().progress.lock().head
+        self.current.load().progress.lock().head.clone()
+    }
+
+    /// Returns the catalog of secondary indexes as of the last applied entry, or `None` if the shard
+    /// never had an index.
+    pub(crate) fn indexes(&self) -> Option<Arc<ShardCatalog>> {
+        self.head().indexes
     }
 
     /// If a split has closed the shard to writes, returns the sequence number of that split
@@ -461,7 +468,7 @@ impl ReplicaState {
 /// Returns the sequence number of the next change in the change log, for watchers. Returns 0 until
 /// all existing keys with a TTL have been added to the expiry index, because a key that is not yet
 /// indexed could expire without a watch event.
-fn next_change(head: ShardHeader) -> u64 {
+fn next_change(head: &ShardHeader) -> u64 {
     head.history.filter(|marks| marks.is_whole).map_or(0, |marks| marks.next)
 }
 

@@ -209,7 +209,7 @@ impl ReplicaState {
         let Some(generation) = received.generation.take() else { return Ok(()) };
         self.log.set_generation(generation.number).await?;
 
-        let head = generation.progress.lock().head;
+        let head = generation.progress.lock().head.clone();
         let is_open = head.is_open();
         // Set the `closed` and `locked` flags before swapping the engine, so that a reader never
         // sees the new engine without its flags.
@@ -221,7 +221,7 @@ impl ReplicaState {
         self.locked.after_write(is_locked);
 
         self.changes.mark_incomplete();
-        self.notify_watchers(head);
+        self.notify_watchers(&head);
 
         let name = old.name.clone();
         drop(old);

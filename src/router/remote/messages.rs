@@ -14,6 +14,7 @@ use crate::shard::export::ExportPage;
 use crate::shard::leases::{LeaseQuery, LeaseReport};
 use crate::shard::{Freshness, ReadDocument, ViewInfo};
 use crate::state_machine::Changes;
+use crate::state_machine::indexes::ShardCatalog;
 use crate::types::{Key, ShardId, Version};
 
 /// A read of some shards, in the form that is sent to other nodes.
@@ -46,6 +47,8 @@ pub(in crate::router) enum ReadRequest {
     Leases(LeaseQuery),
     /// A read of a shard in etcd mode.
     Etcd(EtcdRead),
+    /// The catalog of secondary indexes. Needs `Capability::Indexes`.
+    Indexes,
     /// One step of the protocol that takes, reads and releases a snapshot.
     Snapshot {
         /// The snapshot id.
@@ -121,6 +124,8 @@ pub(in crate::router) enum ReadResult {
     Leases(LeaseReport),
     /// One outcome per shard.
     Etcd(Vec<EtcdOutcome>),
+    /// One index catalog per shard.
+    Indexes(Vec<ShardCatalog>),
     /// Metadata of each shard's new point-in-time view. Empty if the snapshot step creates no
     /// views.
     Taken(Vec<(ShardId, ViewInfo)>),

@@ -1,6 +1,8 @@
 //! Wire format tests: messages round-trip, and arbitrary bytes never cause a panic.
 
-use kvstore_json::{FieldTest, Pointer, Test};
+use std::sync::Arc;
+
+use kvstore_json::{FieldTest, MembershipTest, Pointer, Test};
 use kvstore_storage::fuzzing::seeds::run_sample;
 use proptest::prelude::*;
 use uuid::Uuid;
@@ -8,8 +10,12 @@ use uuid::Uuid;
 use super::*;
 use crate::command::TxnId;
 use crate::router::fuzzing::{read_request, read_response};
+use crate::router::ordered::SortKeys;
+use crate::router::{Order, Query, ReadItem, ReadPage, ScanReport, Selection};
 use crate::shard::ViewInfo;
 use crate::shard::export::ExportRequest;
+use crate::storage::Direction;
+use crate::types::Key;
 use crate::util::time::Timestamp;
 
 fn keys() -> impl Strategy<Value = Key> {
@@ -30,7 +36,39 @@ fn selection() -> Arc<Selection> {
     let pointer = Pointer::parse("/a~1b").expect("a pointer");
     let tests = vec![FieldTest::new(pointer.clone(), Test::Less, "7").expect("a test")];
     let (fields, delimiter) = (vec![pointer], "/".to_owned());
-    Arc::new(Selection { tests, fields, delimiter, delimiter_from: 2, is_count: true, rows_max: 9 })
+    Arc::new(Selection {
+        tests,
+        fields,
+        delimiter,
+        delimiter_from: 2,
+        is_count: true,
+        rows_max: 9,
+        ..Selection::default()
+    })
+}
+
+fn ordered_query() -> Query {
+    let field = || Pointer::parse("/a").expect("a pointer");
+    let memberships =
+        [MembershipTest::contains(field(), "1"), MembershipTest::one_of(field(), "[1]")];
+    let selection = Selection {
+        memberships: memberships.map(|test| test.expect("a test")).into(),
+        order: Some(Order { field: field(), readable_from: 3 }),
+        explain: true,
+        ..Selection::default()
+    };
+
+    let query = Query::of_bounds(b"a".into(), None, Direction::Reverse, false);
+    query.selecting(Some(Arc::new(selection))).after(b"\x01\x02key")
+}
+
+fn ordered_page(items: Vec<Vec<u8>>, resume_after: Vec<u8>, rows_examined: u64) -> ReadResult {
+    let indexes = ["by-a".to_owned()].into();
+    let scan_reason = "why".to_owned();
+    let report = ScanReport { indexes, shards: 2, scanned_shards: 1, scan_reason, rows_examined };
+
+    let sort_keys = Some(SortKeys { items, resume_after });
+    ReadResult::Page(ReadPage { sort_keys, report: Some(report), ..ReadPage::default() })
 }
 
 #[test]
@@ -84,9 +122,13 @@ fn result() -> impl Strategy<Value = ReadResult> {
             |(prefixes, resume_after)| ReadResult::Page(ReadPage {
                 items: Vec::new(),
                 prefixes,
-                resume_after
+                resume_after,
+                ..ReadPage::default()
             })
         ),
+        (proptest::collection::vec(vec![any::<u8>(); 3], 0..3), vec![any::<u8>()], any::<u64>())
+            .prop_map(|(items, resume_after, rows)| ordered_page(items, resume_after, rows)),
+        Just(ReadResult::Indexes(vec![ShardCatalog { generation: 7, indexes: Vec::new() }])),
         proptest::collection::vec(figures, 0..4).prop_map(ReadResult::Figures),
         proptest::collection::vec(counts, 0..4).prop_map(ReadResult::Counts),
         proptest::collection::vec(changes, 0..4).prop_map(ReadResult::Changes),
@@ -179,7 +221,9 @@ proptest! {
         ];
         let id = Uuid::from_u128(limits.1 as u128);
         let steps = steps.map(|step| (ReadRequest::Snapshot { id, step }, shards.clone()));
-        let questions = questions.into_iter().chain(steps);
+        let ordered = ReadRequest::Page { query: ordered_query(), limits: PageLimits { items: 1, bytes: 1 } };
+        let indexed = [ordered, ReadRequest::Indexes].map(|request| (request, shards.clone()));
+        let questions = questions.into_iter().chain(steps).chain(indexed);
         for (number, (request, shards)) in (1..).zip(questions) {
             let left = Duration::from_millis(millis);
             let bytes = RemoteRead { request: &request, shards: shards.clone(), freshness, left }.encode();

@@ -79,6 +79,7 @@ fn random_query(random: &mut StdRng, model: &BTreeMap<String, Option<u32>>) -> (
         delimiter,
         delimiter_from: prefix.len(),
         rows_max: 1 << random.random_range(0..8),
+        ..Selection::default()
     };
     let query = Query::new(&start, &end, &prefix, direction, keys_only).expect("a range");
     (query.selecting(Some(Arc::new(selection))), expected)
@@ -150,7 +151,7 @@ fn invalid_prefixes_and_resume_keys_are_rejected() {
     let request = ReadRequest::Page { query: query.after(b"b/"), limits: ONE_PAGE };
     let is_valid = |prefixes: &[&str], last: &str| {
         let prefixes = prefixes.iter().copied().map(key).collect();
-        let page = ReadPage { items: Vec::new(), prefixes, resume_after: Some(key(last)) };
+        let page = ReadPage { prefixes, resume_after: Some(key(last)), ..ReadPage::default() };
         let response = ReadResponse { result: ReadResult::Page(page), ..ReadResponse::empty() };
         validate_response(response, &request, &[ShardId(0)], ShardMap::ungrouped(0, 1)).is_ok()
     };

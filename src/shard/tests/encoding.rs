@@ -24,7 +24,7 @@ fn batch(engine: &dyn StorageEngine) -> WriteBatch {
     let stamp = Timestamp::from_millis(1000);
     apply_entry(
         engine,
-        ShardHeader::default(),
+        &ShardHeader::default(),
         stamp,
         crate::command::EntryRules::Version4,
         [&command].into_iter(),

@@ -252,7 +252,7 @@ fn retried_transaction_does_not_read_a_locked_key_from_version_4() {
         let engine = bench.shard().engine().expect("a replica");
         for rules in [EntryRules::Version3, EntryRules::Version4] {
             let head = ShardHeader::read(&*engine).expect("reads");
-            let effect = apply_entry(&*engine, head, NOON, rules, entry.iter()).expect("applies");
+            let effect = apply_entry(&*engine, &head, NOON, rules, entry.iter()).expect("applies");
             assert_eq!(effect.outcomes[2] == Outcome::Locked, rules == EntryRules::Version4);
         }
     }

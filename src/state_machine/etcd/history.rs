@@ -141,7 +141,7 @@ impl CommandBatch<'_> {
 pub(crate) fn raise_revision(engine: &dyn StorageEngine, floor: Revision) -> Result<()> {
     loop {
         let head = ShardHeader::read(engine)?;
-        let mut batch = CommandBatch::new(engine, head);
+        let mut batch = CommandBatch::new(engine, head.clone());
         batch.begin(engine.clock())?;
 
         let ChangeLogBounds { first, next, .. } = *batch.bounds();
@@ -153,7 +153,7 @@ pub(crate) fn raise_revision(engine: &dyn StorageEngine, floor: Revision) -> Res
             return Err(malformed(first));
         }
 
-        engine.write(&batch.finish(head).0, Durability::None)?;
+        engine.write(&batch.finish(&head).0, Durability::None)?;
         if is_empty {
             return Ok(());
         }

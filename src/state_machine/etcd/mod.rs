@@ -204,7 +204,7 @@ impl CommandBatch<'_> {
         self.write_document(
             key.as_bytes(),
             current.as_ref().map_or(DocumentWrite::Delete, DocumentWrite::Revised),
-        );
+        )?;
 
         let has_expired = removal == Removal::Expired;
         put_revised(

@@ -15,7 +15,8 @@ use crate::error::Result;
 use crate::types::{Key, LeaseId};
 use crate::util::time::Timestamp;
 
-/// One step examines at most this many members of a lease, and stops after this many bytes of values.
+/// One step examines at most this many members of a lease, and stops after this many bytes of values
+/// and index rows.
 const STEP_KEYS_MAX: usize = 2_000;
 const STEP_BYTES_MAX: usize = 8 << 20;
 
@@ -157,6 +158,7 @@ impl CommandBatch<'_> {
                 continue;
             }
 
+            let index_bytes = self.index_work.written_bytes;
             let document = self.current(&key)?;
             step.bytes += document.as_ref().map_or(0, |document| document.value.bytes().len());
             match (document.filter(|document| document.lease == Some(id)), removal) {
@@ -167,9 +169,10 @@ impl CommandBatch<'_> {
                     self.remove_revision(&key, Removal::Expired)?;
                 }
                 (Some(document), Some(Removal::Expired)) => {
-                    self.remove(&key, document.version, Removal::Expired);
+                    self.remove(&key, document.version, Removal::Expired)?;
                 }
             }
+            step.bytes += self.index_work.written_bytes - index_bytes;
 
             debug_assert!(reference.members > 0, "a lease's reference counts each member row");
             self.delete_row(member);

@@ -37,7 +37,7 @@ impl Shard {
         let head = ShardHeader::read(&*self.engine).expect("reads");
         let effect = apply_entry(
             &*self.engine,
-            head,
+            &head,
             self.now,
             EntryRules::Version4,
             [command.into()].iter(),

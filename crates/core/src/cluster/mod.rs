@@ -26,6 +26,7 @@
 //! identity of a data directory).
 
 mod features;
+mod indexes;
 mod key_groups;
 mod layout;
 mod members;
@@ -43,6 +44,10 @@ use uuid::Uuid;
 #[doc(hidden)]
 pub use self::features::Capability;
 pub use self::features::{Feature, Release};
+#[doc(hidden)]
+pub use self::indexes::{
+    INDEX_FIELDS_MAX, INDEXES_MAX, INDEXES_PER_KEY_MAX, IndexCatalog, IndexDefinition,
+};
 pub use self::key_groups::{KeyGroups, placement_hash};
 #[doc(hidden)]
 pub use self::layout::{ShardLayout, describe_key_groups};

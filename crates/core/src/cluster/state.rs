@@ -45,7 +45,7 @@ use serde::{Deserialize, Serialize};
 
 use super::members::{Member, Weight, Zone};
 use super::placement::{Epoch, Placement, Topology};
-use super::{Incarnation, KeyGroups, NodeName, Release};
+use super::{Incarnation, IndexCatalog, KeyGroups, NodeName, Release};
 use crate::types::ShardId;
 
 mod backup_jobs;
@@ -54,6 +54,7 @@ mod checks;
 mod continuous_backup;
 mod cordons;
 mod etcd_mode;
+mod indexes;
 mod meta_voters;
 mod moves;
 mod renewed;
@@ -166,6 +167,9 @@ pub struct ClusterState {
     /// Set if the cluster was created in etcd mode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     etcd: Option<EtcdMode>,
+    /// The secondary indexes. Unused below cluster version 4.
+    #[serde(default, skip_serializing_if = "IndexCatalog::is_unused")]
+    indexes: IndexCatalog,
     last_replica: ReplicaNumber,
     /// See [`UnknownFields`].
     #[serde(flatten)]
@@ -358,6 +362,7 @@ impl ClusterState {
             split_cancellation: None,
             split_postponement: None,
             etcd: None,
+            indexes: IndexCatalog::default(),
             last_replica: 0,
             unknown: UnknownFields::new(),
         };

@@ -11,6 +11,7 @@
 //! | release | `5`, ids, revoked (1) |
 //! | postpone | `6`, count, each: id, time, milliseconds to wait |
 //! | command of etcd mode | `7`, see `etcd/encoding.rs` |
+//! | index command | `8`, see `index.rs` |
 //!
 //! | outcome | tag (1), then |
 //! |---|---|
@@ -26,9 +27,9 @@
 
 use bytes::Bytes;
 
-use super::TtlSeconds;
 use super::etcd::{EtcdCommand, EtcdOutcome};
 use super::fields::read_bool;
+use super::{IndexCommand, TtlSeconds};
 use crate::types::LeaseId;
 use crate::util::coding::{Cursor, put_slice, put_varint};
 use crate::util::time::Timestamp;
@@ -128,6 +129,8 @@ pub enum LeaseCommand {
     /// Runs a command of etcd mode. It is nested in this hidden enum because `Change` was released
     /// as exhaustive and cannot gain a variant.
     Etcd(Box<EtcdCommand>),
+    /// Changes the secondary indexes. It is nested here for the same reason.
+    Index(Box<IndexCommand>),
 }
 
 /// A new time for the timer of a lease.
@@ -248,6 +251,7 @@ impl LeaseCommand {
             Self::Expire { ids, .. } | Self::Release { ids, .. } => size_of_val(&ids[..]),
             Self::Postpone(timers) => size_of_val(&timers[..]),
             Self::Etcd(command) => command.size_bytes(),
+            Self::Index(command) => command.size_bytes(),
         }
     }
 
@@ -294,6 +298,10 @@ impl LeaseCommand {
                 buffer.push(7);
                 command.put(buffer);
             }
+            Self::Index(command) => {
+                buffer.push(8);
+                command.put(buffer);
+            }
         }
     }
 
@@ -322,6 +330,7 @@ impl LeaseCommand {
                 Self::Postpone(timers)
             }
             7 => Self::Etcd(Box::new(EtcdCommand::read(bytes, cursor)?)),
+            8 => Self::Index(Box::new(IndexCommand::read(cursor)?)),
             _ => return None,
         })
     }

@@ -9,6 +9,7 @@ mod encoding;
 pub mod etcd;
 #[doc(hidden)]
 pub mod fields;
+mod index;
 mod lease;
 mod split;
 mod txn;
@@ -21,6 +22,7 @@ pub use self::change_log::ChangeLogUpdate;
 pub use self::encoding::EntryRules;
 pub use self::encoding::{DecodeError, Proposal, decode_outcomes, encode_outcomes};
 #[doc(hidden)]
+pub use self::index::{Backfill, IndexCommand};
 #[doc(hidden)]
 pub use self::lease::MIGRATED_OWNER;
 pub use self::lease::{
@@ -71,6 +73,10 @@ impl Command {
             Change::Split(step) => matches!(step, Split::Begin { .. } | Split::Receive { .. }),
             Change::Txn(txn) => txn.is_delete(),
             Change::Lease(LeaseCommand::Etcd(command)) => command.is_delete(),
+            // A full disk pauses a build, but an index can always be dropped.
+            Change::Lease(LeaseCommand::Index(command)) => {
+                matches!(**command, IndexCommand::SetCatalog(_))
+            }
             // A renewal only replaces a row, and rejecting it would expire the lease.
             Change::Lease(command) => !command.is_grant(),
             Change::TxnStep(step) => match &**step {
@@ -171,7 +177,7 @@ pub enum Change {
         /// Identifies the check.
         id: u64,
     },
-    /// Changes leases, which needs cluster version 3, or runs a command of etcd mode.
+    /// Changes leases, which needs cluster version 3, or runs a command of version 4.
     #[doc(hidden)]
     Lease(LeaseCommand),
 }

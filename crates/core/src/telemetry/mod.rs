@@ -15,6 +15,7 @@ pub mod traces;
 
 mod checks;
 mod external;
+mod indexes;
 mod observation;
 mod open_resources;
 mod process;

@@ -7,6 +7,7 @@ use prometheus::{
 };
 
 use super::checks::CheckMetrics;
+use super::indexes::IndexMetrics;
 use super::metrics::Metrics;
 use super::stages::StageTimings;
 
@@ -31,6 +32,8 @@ pub struct ReplicaMetrics {
     pub txn_retries: IntCounter,
     #[doc(hidden)]
     pub checks: CheckMetrics,
+    #[doc(hidden)]
+    pub indexes: IndexMetrics,
     /// Leases in the shards that this node leads.
     #[doc(hidden)]
     pub leases: IntGauge,
@@ -76,6 +79,7 @@ impl Default for ReplicaMetrics {
                 "Retries of cross-shard transactions, mostly because of lock conflicts",
             ),
             checks: CheckMetrics::default(),
+            indexes: IndexMetrics::default(),
             leases: IntGauge::new("kvstore_leases", "Leases in the shards that this node leads")
                 .expect(valid),
             lease_expirations: counter(
@@ -101,7 +105,8 @@ impl ReplicaMetrics {
             Box::new(self.leases.clone()),
             Box::new(self.lease_expirations.clone()),
         ];
-        let mut collectors = collectors.into_iter().chain(self.checks.collectors());
+        let mut collectors =
+            collectors.into_iter().chain(self.checks.collectors()).chain(self.indexes.collectors());
         collectors.try_for_each(|collector| metrics.register(collector))
     }
 }

@@ -18,7 +18,8 @@ use crate::node::sim::{Cluster, NodeIndex, Shape};
 use crate::node::{Node, ShardRoute, SplitPolicy};
 use crate::raft::types::{GroupId, spawn};
 use crate::router::maintenance::{
-    advance_clocks, maintain_change_logs, maintain_leases, resolve_orphaned_transactions,
+    advance_clocks, maintain_change_logs, maintain_indexes, maintain_leases,
+    resolve_orphaned_transactions,
 };
 use crate::router::{RemoteReadServer, Router};
 use crate::shard::{ChangeLogLimits, Shard};
@@ -119,6 +120,12 @@ impl Deployment {
         let allows = move |feature| of_task.allows(feature);
         let history = self.history;
         spawn(maintain_change_logs(router.clone(), allows, move || history, stopping.clone()));
+        let of_task = Arc::clone(node);
+        spawn(maintain_indexes(
+            router.clone(),
+            move || Some(Arc::clone(&of_task)),
+            stopping.clone(),
+        ));
         spawn(maintain_leases(router.clone(), stopping.clone()));
         spawn(advance_clocks(router.clone(), stopping.clone()));
         spawn(resolve_orphaned_transactions(router.clone(), stopping.clone()));

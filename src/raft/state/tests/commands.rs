@@ -10,12 +10,14 @@ use rand::{Rng as _, RngCore as _, SeedableRng as _};
 
 use super::updates;
 use super::*;
+use crate::cluster::{IndexCatalog, IndexDefinition};
 use crate::command::{
-    self, Commit, CommitDecision, Condition, CopiedRow, LeaseCommand, LeaseRef, LeaseUser,
-    Operation, ParticipantResults, Postponement, Predicate, Prepare, PrepareNumber, Split, Txn,
-    TxnId, TxnStep, TxnStepResult, Update,
+    self, Backfill, Commit, CommitDecision, Condition, CopiedRow, IndexCommand, LeaseCommand,
+    LeaseRef, LeaseUser, Operation, ParticipantResults, Postponement, Predicate, Prepare,
+    PrepareNumber, Split, Txn, TxnId, TxnStep, TxnStepResult, Update,
 };
 use crate::state_machine::etcd::tests::EtcdGenerator;
+use crate::state_machine::indexes::ShardCatalog;
 use crate::state_machine::leases::rows::scan_timers;
 use crate::state_machine::record::{document_key, document_row};
 use crate::types::{LeaseId, RequestLimits, ShardId};
@@ -36,6 +38,7 @@ command_kinds! {
     Prepare: 6, Commit: 6, Finish: 12, Settle: 2, Forget: 2,
     Begin: 1, Close: 1, Receive: 1, AlignClock: 1, Rows: 1, Serve: 1,
     Update: 20, Grant: 5, Renew: 2, Revoke: 2, Expire: 3, Release: 2, Postpone: 2,
+    SetCatalog: 2, Backfill: 6,
 }
 
 impl CommandKind {
@@ -55,6 +58,10 @@ impl CommandKind {
                 LeaseCommand::Release { .. } => Self::Release,
                 LeaseCommand::Postpone(_) => Self::Postpone,
                 LeaseCommand::Etcd(_) => Self::Etcd,
+                LeaseCommand::Index(command) => match **command {
+                    IndexCommand::SetCatalog(_) => Self::SetCatalog,
+                    IndexCommand::Backfill(_) => Self::Backfill,
+                },
             },
             Change::Tick => Self::Tick,
             Change::Check { .. } => Self::Check,
@@ -107,6 +114,7 @@ pub(super) struct Generator {
     last_version: Version,
     copying: Option<CopyProgress>,
     is_closed: bool,
+    indexes: Arc<ShardCatalog>,
 }
 
 impl Generator {
@@ -126,6 +134,7 @@ impl Generator {
             last_version: Version::ABSENT,
             copying: None,
             is_closed: false,
+            indexes: Arc::default(),
         }
     }
 
@@ -160,6 +169,7 @@ impl Generator {
         });
         scanned.expect("reads");
         self.last_version = state.last_version();
+        self.indexes = state.indexes().unwrap_or_default();
         (self.copying, self.is_closed) = (state.copying(), state.is_closed());
         self.now = self.now.max(state.engine().clock());
     }
@@ -230,6 +240,10 @@ impl Generator {
                 let revision = self.last_version.0;
                 Command::from(EtcdGenerator { random: &mut self.random, revision }.command()).change
             }
+            CommandKind::SetCatalog => {
+                Command::from(IndexCommand::SetCatalog(self.catalog())).change
+            }
+            CommandKind::Backfill => Command::from(IndexCommand::Backfill(self.backfill())).change,
             CommandKind::Tick => Change::Tick,
             CommandKind::Check => Change::Check { id: self.random.random() },
             CommandKind::History => Change::History(command::ChangeLogUpdate {
@@ -268,6 +282,41 @@ impl Generator {
                 Change::Split(Split::Serve { attempt, last_version: self.last_version.next() })
             }
         }
+    }
+
+    /// Returns a catalog with some of three indexes. It may be outdated, or redefine an id.
+    fn catalog(&mut self) -> IndexCatalog {
+        let mut indexes = BTreeMap::new();
+        for id in 1..=3 {
+            let fields =
+                [&[""][..], &["/n", ""]][usize::from(self.random.random_ratio(1, 8) != (id == 2))];
+            let fields: Vec<_> = fields.iter().map(ToString::to_string).collect();
+            let prefix = if id == 3 { key(1).into_string() } else { String::new() };
+            let definition = IndexDefinition::new("index", &prefix, &fields, None).expect("valid");
+            if self.random.random_ratio(3, 4) {
+                indexes.insert(id, Arc::new(definition));
+            }
+        }
+
+        let generation =
+            (self.indexes.generation + self.random.random_range(0..4)).saturating_sub(1);
+        IndexCatalog { generation, indexes }
+    }
+
+    /// Returns the next step of a build. It lists all possible keys, and not only existing ones.
+    fn backfill(&mut self) -> Backfill {
+        let building = self.indexes.indexes.iter().find(|index| !index.is_ready());
+        let id = building.map_or(1, |index| index.id);
+        let cursor = building.and_then(|index| index.cursor.clone()).unwrap_or_default();
+
+        let mut keys: Vec<_> = (0..self.workload.keys).map(key).collect();
+        keys.retain(|key| key.as_bytes() >= &cursor[..]);
+        keys.sort();
+
+        let count = self.random.random_range(1..=self.workload.keys);
+        let is_last = count >= keys.len();
+        keys.truncate(count);
+        Backfill { id, cursor, keys, is_last }
     }
 
     fn lease_command(&mut self, kind: CommandKind) -> LeaseCommand {

@@ -2,7 +2,8 @@
 //!
 //! A reference replica applies a random log one entry at a time. Other replicas apply it in other
 //! groupings, on other engines, with restarts, and by the standalone and offline paths. All must
-//! return the same outcomes and reach the same state hash, and none may fail.
+//! return the same outcomes and reach the same state hash, and none may fail. After each entry, the
+//! secondary indexes must also match the documents.
 //!
 //! `KVSTORE_SIM_SEED=7` runs one seed, and `KVSTORE_SIM_SEEDS=100` runs that many.
 
@@ -18,6 +19,7 @@ use super::*;
 use crate::command::EntryRules;
 use crate::injected_bugs::{self, Bug};
 use crate::raft::encoding::entry_bytes;
+use crate::state_machine::indexes::audit::IndexAudit;
 
 /// A workload with few keys and short TTLs, so that commands often affect each other.
 const SMALL: Workload = Workload { keys: 8, large_values: 0.0, ttl_max: 4, is_etcd: false };
@@ -82,6 +84,9 @@ impl Log {
             kinds.extend(commands.iter().map(|command| CommandKind::of(&command.change)));
             if index >= filled {
                 hashes.insert(index, hash(&state));
+                if let Some(fault) = IndexAudit::of(&*state.engine()).pop() {
+                    return Err(format!("after entry {index}: {}", fault.description));
+                }
             }
             entries.push(entry);
             outcomes.push(applied);

@@ -37,10 +37,10 @@ impl Ledger {
         let state = &self.state;
         let commands = || std::iter::once(command);
         let rewrites: u64 = state.dry_run(now, commands()).iter().map(|cost| cost.bytes).sum();
-        let charged = disk_bytes(command) + rewrites;
+        let charged = disk_bytes(command, state.indexes().as_deref()) + rewrites;
 
         let proposal = Proposal::encode(now, commands());
-        let effect = apply_entry(&*state.engine(), state.head(), now, state.rules(), commands())
+        let effect = apply_entry(&*state.engine(), &state.head(), now, state.rules(), commands())
             .expect("reads");
         let written = (proposal.bytes().len() + effect.batch.size_bytes()) as u64;
 

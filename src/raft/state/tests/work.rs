@@ -35,7 +35,7 @@ fn check(state: &ReplicaState, now: Timestamp, command: &Command, allowance: usi
 
     CHARGED.set(0);
     let (effect, allocated) =
-        allocations(|| apply_entry(&reader, state.head(), now, EntryRules::Version4, commands));
+        allocations(|| apply_entry(&reader, &state.head(), now, EntryRules::Version4, commands));
     let written = effect.expect("applies").batch.size_bytes();
 
     let kind = CommandKind::of(&command.change);
@@ -257,7 +257,7 @@ async fn other_tasks_run_while_a_long_entry_is_applied() {
             let commands = [command(txn)];
             let head = shard.state.head();
             let effect =
-                long_entries::apply(&reader, head, NOW, EntryRules::Version4, commands.iter());
+                long_entries::apply(&reader, &head, NOW, EntryRules::Version4, commands.iter());
 
             assert!(reader.reads.into_inner() > 1);
             assert!(effect.expect("applies").outcomes == shard.apply(&commands));

@@ -49,7 +49,7 @@ impl Store {
         let (stamp, commands) = proposal.decode().expect("decodes");
 
         let head = ShardHeader::read(&*self.engine).expect("reads");
-        let effect = apply_entry(&*self.engine, head, stamp, proposal.rules(), commands.iter())
+        let effect = apply_entry(&*self.engine, &head, stamp, proposal.rules(), commands.iter())
             .expect("applies");
         self.engine.write(&effect.batch, Durability::None).expect("writes");
         decode_outcomes(&encode_outcomes(&effect.outcomes)).expect("decodes")
@@ -286,7 +286,7 @@ fn shard_with_data_never_enters_the_mode() {
     });
     let effect = apply_entry(
         &*store.engine,
-        ShardHeader::default(),
+        &ShardHeader::default(),
         store.now,
         EntryRules::Version4,
         [native].iter(),

@@ -41,6 +41,10 @@ pub(super) struct CheckRecord {
     /// on one state. A mismatch sets this field, and the next successful check clears it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     diverged: Option<Vec<NodeName>>,
+    /// The secondary indexes that did not match the documents. The next successful check clears
+    /// this field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    faulty_indexes: Vec<String>,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -102,6 +106,7 @@ impl ClusterState {
             }
             CheckOutcome::Passed { index } => {
                 (record.passed_ms, record.index, record.diverged) = (started_ms, *index, None);
+                record.faulty_indexes.clear();
             }
             CheckOutcome::Mismatch { index, diverged } => {
                 (record.index, record.diverged) = (*index, Some(diverged.clone()));
@@ -109,6 +114,26 @@ impl ClusterState {
             CheckOutcome::Incomplete => {}
         }
         record.started_ms = started_ms;
+    }
+
+    /// Records that the secondary indexes `names` did not match the documents at `log_index`, unless
+    /// the group has a newer result.
+    #[doc(hidden)]
+    pub fn record_faulty_indexes(&mut self, group: u32, log_index: u64, names: &[String]) {
+        let record = self.checks.entry(group).or_default();
+        if log_index >= record.index && !names.is_empty() {
+            record.index = log_index;
+            record.faulty_indexes = names.to_vec();
+        }
+    }
+
+    /// Returns each faulty secondary index, with the shard number that clients see.
+    #[doc(hidden)]
+    pub fn faulty_indexes(&self) -> impl Iterator<Item = (ShardId, &str)> {
+        (0..).zip(self.serving()).flat_map(|(number, (id, _))| {
+            let names = self.checks.get(&id.0).into_iter().flat_map(|it| &it.faulty_indexes);
+            names.map(move |name| (ShardId(number), name.as_str()))
+        })
     }
 
     /// Returns the groups with an unresolved mismatch. Each item has the shard number that clients
@@ -186,5 +211,24 @@ mod tests {
         assert_eq!(state.due_check(START + 2 + INTERVAL / RETRY_DIVISOR, INTERVAL), Some(3));
         state.finish_check(3, START + 3, &CheckOutcome::Passed { index: 21 });
         assert_eq!(state.mismatches().count(), 0);
+    }
+
+    #[test]
+    fn only_a_later_pass_clears_a_faulty_index() {
+        let mut state = checked();
+        let names = ["by-status".to_owned()];
+        state.record_faulty_indexes(3, 9, &names);
+        assert_eq!(state.faulty_indexes().count(), 0, "a newer check has passed");
+
+        state.record_faulty_indexes(3, 20, &names);
+        state.record_faulty_indexes(3, 21, &[]);
+        for outcome in [CheckOutcome::Incomplete, CheckOutcome::Passed { index: 19 }] {
+            state.finish_check(3, START + 1, &outcome);
+            assert_eq!(state.faulty_indexes().collect::<Vec<_>>(), [(ShardId(3), "by-status")]);
+        }
+        assert_eq!(ClusterState::from_json(&state.to_json()).as_ref(), Ok(&state));
+
+        state.finish_check(3, START + 2, &CheckOutcome::Passed { index: 22 });
+        assert_eq!(state.faulty_indexes().count(), 0);
     }
 }

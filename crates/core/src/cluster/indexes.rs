@@ -1,0 +1,337 @@
+//! The definitions of secondary indexes, and the catalog that lists them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kvstore_json::Pointer;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::KeyGroups;
+use crate::util::coding::{Cursor, put_slice, put_varint};
+
+/// Maximum number of indexes in a cluster.
+pub const INDEXES_MAX: usize = 64;
+
+/// Maximum number of indexes that cover one key, which bounds the cost of a write.
+pub const INDEXES_PER_KEY_MAX: usize = 8;
+
+/// Maximum number of fields in an index.
+pub const INDEX_FIELDS_MAX: usize = 4;
+
+const NAME_BYTES_MAX: usize = 64;
+const PREFIX_BYTES_MAX: usize = 1024;
+const POINTER_BYTES_MAX: usize = 256;
+
+/// A validated index definition.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "DefinitionJson", into = "DefinitionJson")]
+pub struct IndexDefinition {
+    name: String,
+    prefix: String,
+    fields: Vec<Pointer>,
+    partition: Option<KeyGroups>,
+}
+
+/// The form of a definition in the cluster state and in backups.
+#[derive(Serialize, Deserialize)]
+struct DefinitionJson {
+    name: String,
+    prefix: String,
+    fields: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    partition: Option<KeyGroups>,
+}
+
+/// All indexes of a cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IndexCatalog {
+    /// Increases with every change. It is 0 if no index was ever created.
+    pub generation: u64,
+    /// The indexes by id. An id is the generation that created the index, so it is never reused.
+    #[serde(serialize_with = "serialize_shared", deserialize_with = "deserialize_shared")]
+    pub indexes: SharedDefinitions,
+}
+
+type SharedDefinitions = BTreeMap<u64, Arc<IndexDefinition>>;
+
+fn serialize_shared<S: Serializer>(indexes: &SharedDefinitions, to: S) -> Result<S::Ok, S::Error> {
+    to.collect_seq(indexes.iter().map(|(id, definition)| (id, &**definition)))
+}
+
+fn deserialize_shared<'de, D: Deserializer<'de>>(from: D) -> Result<SharedDefinitions, D::Error> {
+    let indexes = Vec::<(u64, IndexDefinition)>::deserialize(from)?;
+    Ok(indexes.into_iter().map(|(id, definition)| (id, Arc::new(definition))).collect())
+}
+
+impl IndexDefinition {
+    /// Validates a definition. `fields` are JSON Pointers.
+    ///
+    /// # Errors
+    ///
+    /// Returns a message with the allowed values if an argument is invalid.
+    pub fn new(
+        name: &str,
+        prefix: &str,
+        fields: &[String],
+        partition: Option<KeyGroups>,
+    ) -> Result<Self, String> {
+        check_name(name)?;
+        if prefix.len() > PREFIX_BYTES_MAX {
+            let bytes = prefix.len();
+            return Err(format!(
+                "the prefix of an index has at most {PREFIX_BYTES_MAX} bytes, not {bytes}"
+            ));
+        }
+
+        if let Some(rule) = partition {
+            KeyGroups::new(&rule.delimiter.to_string(), rule.segments.into())?;
+            if rule.group_of_prefix(prefix.as_bytes()).is_some() {
+                return Err(format!(
+                    "the prefix {prefix:?} already has {rule}, so the index would have one partition; use more segments, or none"
+                ));
+            }
+        }
+
+        let fields = parse_fields(fields)?;
+        Ok(Self { name: name.to_owned(), prefix: prefix.to_owned(), fields, partition })
+    }
+
+    /// Returns the name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns the prefix of the indexed keys.
+    pub fn prefix(&self) -> &str {
+        &self.prefix
+    }
+
+    /// Returns the indexed fields, in sort order.
+    pub fn fields(&self) -> &[Pointer] {
+        &self.fields
+    }
+
+    /// Returns the rule that assigns keys to partitions, if the index has partitions.
+    pub const fn partition(&self) -> Option<KeyGroups> {
+        self.partition
+    }
+
+    /// Returns the **scope** of `key`, or `None` if the index does not cover the key. The scope is
+    /// the prefix that all keys of its partition share, or else the prefix of the index.
+    pub fn scope<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
+        if !key.starts_with(self.prefix.as_bytes()) {
+            return None;
+        }
+        let bytes = match self.partition {
+            Some(rule) => rule.group_of_prefix(key)?.len() + 1,
+            None => self.prefix.len(),
+        };
+        Some(&key[..bytes])
+    }
+
+    /// Returns the command that creates this index, quoted for a POSIX shell.
+    pub fn create_command(&self) -> String {
+        let mut words = vec![format!("kvstore index create {}", self.name)];
+        if !self.prefix.is_empty() {
+            words.push(shell_option("prefix", &self.prefix));
+        }
+
+        let pointers = self.fields.iter().map(Pointer::as_str);
+        // In a list of fields, these characters end a pointer.
+        let ends_field = |it: char| it.is_whitespace() || "=!<>,)".contains(it);
+        if pointers.clone().any(|pointer| pointer.is_empty() || pointer.contains(ends_field)) {
+            words.extend(pointers.map(|pointer| shell_option("field", pointer)));
+        } else {
+            let names: Vec<_> = pointers.map(field_name).collect();
+            words.push(shell_option("fields", &names.join(",")));
+        }
+
+        if let Some(KeyGroups { delimiter, segments }) = self.partition {
+            words.push(format!("--segments {segments}"));
+            words.push(shell_option("delimiter", &delimiter.to_string()));
+        }
+        words.join(" ")
+    }
+
+    /// Appends the binary encoding: name and prefix (slices), number of fields (varint), each a
+    /// slice, segments (1), and the delimiter (1) unless there are no segments.
+    pub fn put(&self, buffer: &mut Vec<u8>) {
+        put_slice(buffer, self.name.as_bytes());
+        put_slice(buffer, self.prefix.as_bytes());
+        put_varint(buffer, self.fields.len() as u64);
+        for field in &self.fields {
+            put_slice(buffer, field.as_str().as_bytes());
+        }
+
+        match self.partition {
+            Some(rule) => buffer.extend_from_slice(&[rule.segments, rule.delimiter as u8]),
+            None => buffer.push(0),
+        }
+    }
+
+    /// Reads what [`Self::put`] wrote. Returns `None` if it is malformed.
+    pub fn read(cursor: &mut Cursor<'_>) -> Option<Self> {
+        let name = std::str::from_utf8(cursor.slice()?).ok()?;
+        let prefix = std::str::from_utf8(cursor.slice()?).ok()?;
+        let fields = (0..cursor.varint()?).map(|_| String::from_utf8(cursor.slice()?.into()).ok());
+        let fields: Vec<_> = fields.collect::<Option<_>>()?;
+
+        let partition = match cursor.u8()? {
+            0 => None,
+            segments => Some(KeyGroups { delimiter: cursor.u8()?.into(), segments }),
+        };
+        Self::new(name, prefix, &fields, partition).ok()
+    }
+}
+
+impl IndexCatalog {
+    /// True if no index was ever created.
+    pub const fn is_unused(&self) -> bool {
+        self.generation == 0
+    }
+
+    /// Returns the id and the definition of the index with this name.
+    pub fn find(&self, name: &str) -> Option<(u64, &IndexDefinition)> {
+        let (id, definition) = self.indexes.iter().find(|(_, it)| it.name == name)?;
+        Some((*id, definition))
+    }
+}
+
+impl TryFrom<DefinitionJson> for IndexDefinition {
+    type Error = String;
+
+    fn try_from(json: DefinitionJson) -> Result<Self, String> {
+        Self::new(&json.name, &json.prefix, &json.fields, json.partition)
+    }
+}
+
+impl From<IndexDefinition> for DefinitionJson {
+    fn from(IndexDefinition { name, prefix, fields, partition }: IndexDefinition) -> Self {
+        Self { name, prefix, fields: fields.iter().map(Pointer::to_string).collect(), partition }
+    }
+}
+
+fn check_name(name: &str) -> Result<(), String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    if (1..=NAME_BYTES_MAX).contains(&name.len())
+        && name.bytes().all(is_allowed)
+        && !name.starts_with('-')
+    {
+        return Ok(());
+    }
+
+    let shown: String = name.chars().take(2 * NAME_BYTES_MAX).collect();
+    Err(format!(
+        "an index name has 1 to {NAME_BYTES_MAX} ASCII letters, digits, \"-\" or \"_\", and does not start with \"-\"; {shown:?} is not allowed"
+    ))
+}
+
+fn parse_fields(fields: &[String]) -> Result<Vec<Pointer>, String> {
+    if !(1..=INDEX_FIELDS_MAX).contains(&fields.len()) {
+        return Err(format!("an index has 1 to {INDEX_FIELDS_MAX} fields, not {}", fields.len()));
+    }
+
+    let parse = |(position, field): (usize, &String)| {
+        if field.len() > POINTER_BYTES_MAX {
+            let bytes = field.len();
+            return Err(format!(
+                "the pointer of an indexed field has at most {POINTER_BYTES_MAX} bytes, not {bytes}"
+            ));
+        }
+        if fields[..position].contains(field) {
+            return Err(format!("the field {field:?} is listed twice"));
+        }
+        Pointer::parse(field).map_err(|error| format!("the field {field:?} is invalid: {error}"))
+    };
+    fields.iter().enumerate().map(parse).collect()
+}
+
+/// Returns the plain name of a simple top-level member, or else the pointer.
+fn field_name(pointer: &str) -> &str {
+    let name = &pointer[1..];
+    let is_simple = name.starts_with(|first: char| first.is_ascii_alphabetic())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    if is_simple { name } else { pointer }
+}
+
+fn shell_option(name: &str, value: &str) -> String {
+    let separator = if value.starts_with('-') { '=' } else { ' ' };
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/,._-:".contains(&byte);
+
+    if !value.is_empty() && value.bytes().all(is_plain) {
+        format!("--{name}{separator}{value}")
+    } else {
+        format!("--{name}{separator}'{}'", value.replace('\'', r"'\''"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn define(prefix: &str, fields: &[&str], segments: u8) -> Result<IndexDefinition, String> {
+        let fields: Vec<_> = fields.iter().map(ToString::to_string).collect();
+        let partition = (segments > 0).then_some(KeyGroups { delimiter: '/', segments });
+        IndexDefinition::new("i", prefix, &fields, partition)
+    }
+
+    #[test]
+    fn invalid_definitions_name_the_cause() {
+        let long = format!("/{}", "x".repeat(1024));
+        for (result, cause) in [
+            (define("", &[], 0), "1 to 4 fields"),
+            (define("", &["/a", "/b", "/c", "/d", "/e"], 0), "not 5"),
+            (define("", &["/a", "/a"], 0), "twice"),
+            (define("", &["a"], 0), "start with"),
+            (define("", &[&long], 0), "at most 256"),
+            (define(&long, &["/a"], 0), "at most 1024"),
+            (define("a/b/", &["/a"], 2), "one partition"),
+            (define("", &["/a"], 17), "1 to 16"),
+            (IndexDefinition::new("-a", "", &["/a".into()], None), "index name"),
+        ] {
+            let error = result.expect_err("rejected");
+            assert!(error.contains(cause), "{error}");
+        }
+    }
+
+    #[test]
+    fn scope_is_the_prefix_or_the_partition() {
+        let plain = define("t/", &["/a"], 0).expect("valid");
+        assert_eq!(plain.scope(b"t/acme/7"), Some(&b"t/"[..]));
+        assert_eq!(plain.scope(b"u/acme/7"), None);
+
+        let partitioned = define("t/", &["/a"], 2).expect("valid");
+        assert_eq!(partitioned.scope(b"t/acme/7/8"), Some(&b"t/acme/"[..]));
+        assert_eq!(partitioned.scope(b"t/acme"), None);
+    }
+
+    #[test]
+    fn command_is_quoted() {
+        let command = |prefix, fields, segments| {
+            define(prefix, fields, segments).expect("valid").create_command()
+        };
+        assert_eq!(
+            command("order/", &["/status", "/a/b"], 0),
+            "kvstore index create i --prefix order/ --fields status,/a/b"
+        );
+        assert_eq!(
+            command("-it's $x", &["", "/a,b"], 1),
+            r"kvstore index create i --prefix='-it'\''s $x' --field '' --field /a,b --segments 1 --delimiter /"
+        );
+    }
+
+    #[test]
+    fn stored_encodings_are_pinned() {
+        let definition = define("t/", &["/a", ""], 2).expect("valid");
+        let binary = b"\x01i\x02t/\x02\x02/a\x00\x02/";
+        let json = r#"{"name":"i","prefix":"t/","fields":["/a",""],"partition":{"delimiter":"/","segments":2}}"#;
+
+        let mut encoded = Vec::new();
+        definition.put(&mut encoded);
+        assert_eq!(encoded, binary);
+        assert_eq!(serde_json::to_string(&definition).expect("valid"), json);
+
+        assert_eq!(IndexDefinition::read(&mut Cursor::new(binary)).as_ref(), Some(&definition));
+        assert_eq!(serde_json::from_str::<IndexDefinition>(json).expect("valid"), definition);
+    }
+}
