@@ -14,6 +14,7 @@ import re
 import secrets
 import ssl
 import sys
+import time
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
@@ -36,6 +37,7 @@ class Refused(Exception):
         error = json.loads(body)
         info = next(d for d in error["details"] if d["@type"] == "type.googleapis.com/google.rpc.ErrorInfo")
         self.code, self.reason = CODES[error["code"]], info["reason"]
+        self.metadata = info.get("metadata", {})
         super().__init__(f"{self.code} {self.reason}: {error['message']}")
         expected = 412 if conditional and self.reason == "VERSION_MISMATCH" else HTTP_STATUS[self.code]
         if status != expected or info["domain"] != "kvstore":
@@ -145,19 +147,19 @@ class Rest:
         results = [operation_result(*each.popitem()) for each in answer["results"]]
         return {"succeeded": answer["succeeded"], "failed_conditions": answer["failedConditions"], "results": results}
 
-    def query(self, name: str, request: dict[str, Any]) -> Any:
-        """Sends a range, scan or count: as a POST if the request has lists, and otherwise as a GET."""
-        if "filter" in request or "fields" in request:
+    def read(self, name: str, request: dict[str, Any]) -> Any:
+        """Sends a range, scan, count or query: as a POST if the request has lists, and otherwise as a GET."""
+        if request.keys() & {"filter", "membership", "fields"}:
             level = request["consistency"]
             return self.post(name, request | {"consistency": level and f"CONSISTENCY_{level}"})
-        return self.json("GET", "/api/v1/count" if name == "count" else f"/api/v1/kv/{name}", request)
+        return self.json("GET", f"/api/v1/{name}" if name in ("count", "query") else f"/api/v1/kv/{name}", request)
 
-    def range(self, limit=None, page_size=None, **query):
+    def range(self, limit=None, page_size=None, method="range", **query):
         items, prefixes, token = [], [], None
         while limit is None or len(items) + len(prefixes) < max(limit, 1):
             left = None if limit is None else limit - len(items) - len(prefixes)
             sizes = [size for size in (left, page_size) if size is not None]
-            page = self.query("range", {**bounds(**query), "limit": min(sizes, default=None), "pageToken": token})
+            page = self.read(method, {**bounds(**query), "limit": min(sizes, default=None), "pageToken": token})
             items += page["items"]
             prefixes += page.get("prefixes", [])
             token = page["nextPageToken"]
@@ -166,14 +168,41 @@ class Rest:
         return listed(items) | {"prefixes": prefixes}
 
     def scan(self, limit=None, **query):
-        return listed(self.query("scan", {**bounds(**query), "limit": limit}))
+        return listed(self.read("scan", {**bounds(**query), "limit": limit}))
 
-    def count(self, **query: Any) -> dict[str, Any]:
+    def count(self, method: str = "count", **query: Any) -> dict[str, Any]:
         total, token = 0, None
         while token != "":
-            page = self.query("count", {**bounds(**query), "pageToken": token})
+            page = self.read(method, {**bounds(**query), "pageToken": token})
             total, token = total + int(page["count"]), page["nextPageToken"]
         return {"count": total}
+
+    def query(self, **query: Any) -> Any:
+        return self.range(method="query", **split_tests(**query))
+
+    def query_count(self, **query: Any) -> dict[str, Any]:
+        return self.count(method="query", countOnly=True, **split_tests(**query))
+
+    def explain(self, **query: Any) -> dict[str, Any]:
+        plan = snake_case(self.read("query", bounds(explain=True, **split_tests(**query)))["plan"])
+        return plan | {"rows_examined": int(plan["rows_examined"])}
+
+    def create_index(self, **request: Any) -> dict[str, Any]:
+        self.post("indexes", request)
+        deadline = time.monotonic() + 60
+        while not (index := self.list_indexes(request["name"]))["ready"]:
+            assert time.monotonic() < deadline, f"the build does not finish: {index}"
+            time.sleep(0.02)
+        return index
+
+    def list_indexes(self, name: str) -> dict[str, Any]:
+        for index in self.json("GET", "/api/v1/indexes")["indexes"]:
+            if index["name"] == name:
+                return snake_case(index) | {"documents_backfilled": int(index["documentsBackfilled"])}
+        return {"missing": True}
+
+    def drop_index(self, name: str) -> Any:
+        return self.json("DELETE", f"/api/v1/indexes/{name}")
 
     def grant_lease(self, **request: Any) -> dict[str, Any]:
         return integers(self.post("leases", request))
@@ -211,6 +240,13 @@ def snake_case(message: dict[str, Any]) -> dict[str, Any]:
 def bounds(start=None, end=None, keys_only=None, consistency=None, **others) -> dict:
     fresh = consistency and consistency.upper()
     return {"startKey": start, "endKey": end, "keysOnly": keys_only, "consistency": fresh, **others}
+
+
+def split_tests(order_by: str | None = None, **query: Any) -> dict[str, Any]:
+    """Returns the fields of a Query, which has separate lists for field tests and membership tests."""
+    for test in query.pop("filter", []):
+        query.setdefault("membership" if test.keys() & {"contains", "one_of"} else "filter", []).append(test)
+    return query | {"orderBy": order_by}
 
 
 def renamed(step: dict) -> dict:
@@ -310,6 +346,8 @@ def run(case: dict, rest: Rest) -> str | None:
         except Refused as refused:
             if error is None or (refused.code, refused.reason) != (error["code"], error["reason"]):
                 return f"step {number}, {shown(step)}: expected {error or want}, got {refused}"
+            if not all(refused.metadata.get(name) for name in error.get("has_metadata", [])):
+                return f"step {number}, {shown(step)}: expected {error}, got the metadata {refused.metadata}"
         except Exception as failure:
             return f"step {number}, {shown(step)}: {type(failure).__name__}: {failure}"
     return None

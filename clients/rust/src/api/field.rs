@@ -6,6 +6,7 @@ use super::Result;
 use super::request::encode;
 use crate::proto::v1 as pb;
 use crate::proto::v1::field_test::Test;
+use crate::proto::v1::membership_test::Test as Membership;
 
 /// A part of a document.
 ///
@@ -30,6 +31,24 @@ pub struct FieldTest(pub(super) Result<pb::FieldTest>);
 impl From<pb::FieldTest> for FieldTest {
     fn from(test: pb::FieldTest) -> Self {
         Self(Ok(test))
+    }
+}
+
+/// A test for [`Client::query`](crate::Client::query): a [`FieldTest`] or a membership test. It is a
+/// separate type because other calls cannot test membership.
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct QueryTest(pub(super) Result<AnyTest>);
+
+#[derive(Debug, Clone)]
+pub(super) enum AnyTest {
+    Field(pb::FieldTest),
+    Membership(pb::MembershipTest),
+}
+
+impl From<FieldTest> for QueryTest {
+    fn from(test: FieldTest) -> Self {
+        Self(test.0.map(AnyTest::Field))
     }
 }
 
@@ -77,6 +96,22 @@ impl Field {
     /// Tests that the part is at least `value`.
     pub fn greater_or_equal(self, value: &(impl Serialize + ?Sized)) -> FieldTest {
         self.test(encode(value).map(Test::GreaterOrEqual))
+    }
+
+    /// Tests that the part is an array with an element that equals `value`.
+    pub fn contains(self, value: &(impl Serialize + ?Sized)) -> QueryTest {
+        self.membership(encode(value).map(Membership::Contains))
+    }
+
+    /// Tests that the part equals one of `values`.
+    pub fn one_of(self, values: impl IntoIterator<Item = impl Serialize>) -> QueryTest {
+        let values: Vec<_> = values.into_iter().collect();
+        self.membership(encode(&values).map(Membership::OneOf))
+    }
+
+    fn membership(self, test: Result<Membership>) -> QueryTest {
+        let test = test.map(|test| pb::MembershipTest { pointer: self.0, test: Some(test) });
+        QueryTest(test.map(AnyTest::Membership))
     }
 
     fn test(self, test: Result<Test>) -> FieldTest {

@@ -9,12 +9,14 @@ mod election;
 mod entry;
 mod error;
 mod field;
+mod index;
 mod keys;
 mod lease;
 mod lease_calls;
 mod lock;
 mod operation;
 mod patch;
+mod query;
 mod range;
 mod request;
 mod session;
@@ -29,28 +31,32 @@ pub use self::client::{Client, ClientBuilder};
 pub use self::election::Election;
 pub use self::entry::Entry;
 pub use self::error::{Error, ErrorKind, Result};
-pub use self::field::{Field, FieldTest};
+pub use self::field::{Field, FieldTest, QueryTest};
 pub use self::lease::Lease;
 pub use self::lease_calls::LeaseInfo;
 pub use self::lock::Lock;
 pub use self::operation::{Condition, Op};
+pub use self::query::{QueryPage, QueryPlan};
 pub use self::range::FolderItem;
 pub use self::request::Consistency;
 pub use self::session::{Pending, Session, SessionRequest};
 pub use self::stream::ResultStream;
 pub use self::transact::Transaction;
 pub use self::txn::{OpResult, TxnResult};
+pub use crate::proto::v1::Index;
 
 /// The builders that the methods of [`Client`] and [`Op`] return. Each has only the options that
 /// apply to its call.
 pub mod builders {
     pub use super::batch::{BatchGet, BatchPut};
     pub use super::cache::OpenCache;
+    pub use super::index::CreateIndex;
     pub use super::keys::{Delete, Get, Put, Touch};
     pub use super::lease_calls::{GetLease, GrantLease, ListLeases};
     pub use super::lock::{AcquireLock, TryLock};
     pub use super::operation::{AddOp, PatchOp, PutOp};
     pub use super::patch::Patch;
+    pub use super::query::{Query, QueryCount};
     pub use super::range::{Count, DeleteRange, ListFolder, Range, Scan};
     pub use super::session::OpenSession;
     pub use super::txn::Txn;

@@ -84,9 +84,7 @@ impl Range {
     ) -> ResultStream<T> {
         ResultStream::paged(self, move |mut range| async move {
             let mut request = range.message.clone();
-            let left = range.limit.map(|left| u32::try_from(left).unwrap_or(u32::MAX));
-            let page_size = request.limit.unwrap_or(PAGE_SIZE_DEFAULT);
-            request.limit = left.filter(|left| *left < page_size).or(request.limit);
+            request.limit = page_limit(range.limit, request.limit);
 
             let mut page = range.call.clone().client()?.range(request).await?;
             range.message.page_token = std::mem::take(&mut page.next_page_token);
@@ -99,6 +97,12 @@ impl Range {
             Ok((items, has_more.then_some(range)))
         })
     }
+}
+
+/// Returns the limit of the next page, given the number of results that are still wanted.
+pub(super) fn page_limit(left: Option<u64>, page_size: Option<u32>) -> Option<u32> {
+    let left = left.and_then(|left| u32::try_from(left).ok());
+    left.filter(|left| *left < page_size.unwrap_or(PAGE_SIZE_DEFAULT)).or(page_size)
 }
 
 /// The builder of [`Client::scan`].

@@ -27,6 +27,7 @@ mod lock;
 mod lock_ttl;
 mod peer;
 mod policy;
+mod query;
 mod ring;
 mod route;
 mod router;

@@ -2,7 +2,7 @@
 
 use crate::proto::v1::{
     BatchGetRequest, BatchPutRequest, Consistency, CountRequest, DeleteRangeRequest, DeleteRequest,
-    GetRequest, PatchRequest, PutRequest, RangeRequest, TouchRequest, TxnRequest,
+    GetRequest, PatchRequest, PutRequest, QueryRequest, RangeRequest, TouchRequest, TxnRequest,
 };
 
 /// The replicas that may receive the first attempt of a call.
@@ -49,6 +49,7 @@ routes! {
     BatchGetRequest: |batch| read(batch.keys.first()?, batch.consistency());
     RangeRequest: |range| read(lower_bound(range.prefix(), &range.start_key), range.consistency());
     CountRequest: |count| read(lower_bound(count.prefix(), &count.start_key), count.consistency());
+    QueryRequest: |query| read(lower_bound(&query.prefix, &query.start_key), query.consistency());
     // The call may need its whole deadline, of which a follower would get only half.
     DeleteRangeRequest: |range| {
         let key = lower_bound(range.prefix(), &range.start_key);

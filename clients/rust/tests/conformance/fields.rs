@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base64::prelude::*;
 use kvstore_client::proto::v1 as pb;
-use kvstore_client::{Consistency, Field, FieldTest};
+use kvstore_client::{Consistency, Field, FieldTest, QueryTest};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
@@ -54,6 +54,18 @@ impl Fields {
         })
     }
 
+    pub(crate) fn into_query_test(mut self) -> QueryTest {
+        if let Some(text) = self.optional::<String>("contains") {
+            let element = RawValue::from_string(text).expect("JSON");
+            return Field::at(self.text("pointer")).contains(&element);
+        }
+        if let Some(text) = self.optional::<String>("one_of") {
+            let values: Vec<&RawValue> = serde_json::from_str(&text).expect("an array");
+            return Field::at(self.text("pointer")).one_of(values);
+        }
+        self.into_test().into()
+    }
+
     pub(crate) fn into_test(mut self) -> FieldTest {
         let pointer = self.text("pointer");
         let field = Field::at(&pointer);
@@ -91,6 +103,9 @@ macro_rules! with {
     (@ $s:ident $b:ident consistency) => { with!(@each $b consistency $s.consistency()) };
     (@ $s:ident $b:ident filter) => {
         with!(@each $b filter $s.list("filter").into_iter().map(Fields::into_test))
+    };
+    (@ $s:ident $b:ident query_filter) => {
+        with!(@each $b filter $s.list("filter").into_iter().map(Fields::into_query_test))
     };
     (@ $s:ident $b:ident fields) => { with!(@each $b fields $s.optional::<Vec<String>>("fields")) };
     (@ $s:ident $b:ident $name:ident bool) => {

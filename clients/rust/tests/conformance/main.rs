@@ -62,6 +62,10 @@ async fn run(client: Client, case: Value) {
                 let code = error["code"].as_str().expect("a code").replace('_', "");
                 assert_eq!(format!("{:?}", actual.code()).to_uppercase(), code, "{path}: {actual}");
                 assert_eq!(actual.reason(), error["reason"], "{path}: {actual}");
+                for name in error["has_metadata"].as_array().into_iter().flatten() {
+                    let value = actual.metadata().get(name.as_str().expect("a name"));
+                    assert!(value.is_some_and(|value| !value.is_empty()), "{path}: no {name}");
+                }
             }
             (result, error) => panic!("{path}: expected the error {error:?}, got {result:?}"),
         }

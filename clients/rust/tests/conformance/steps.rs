@@ -5,7 +5,10 @@ use std::collections::HashMap;
 use base64::prelude::*;
 use futures::TryStreamExt as _;
 use futures::future::try_join_all;
-use kvstore_client::{Client, Condition, Entry, FolderItem, LeaseInfo, Op, OpResult, Result};
+use kvstore_client::builders::Query;
+use kvstore_client::{
+    Client, Condition, Entry, FolderItem, Index, LeaseInfo, Op, OpResult, Result,
+};
 use serde_json::{Value, json};
 
 use crate::fields::{Fields, with};
@@ -91,7 +94,57 @@ pub(crate) async fn run(client: &Client, step: &mut Fields) -> Result<Value> {
             try_join_all(callers.map(|_| increment(client, &key, times))).await?;
             json!({})
         }
+        other => query_service(client, other, step).await?,
+    })
+}
+
+async fn query_service(client: &Client, op: &str, step: &mut Fields) -> Result<Value> {
+    Ok(match op {
+        "query" => items(query(client, step).stream().try_collect().await?, &[]),
+        "query_count" => {
+            let count = with!(step, client.query_count(); start: String, end: String,
+                prefix: String, order_by: String, query_filter, consistency);
+            json!({"count": count.await?})
+        }
+        "explain" => {
+            let plan = query(client, step).explain().await?;
+            json!({
+                "indexes": plan.indexes,
+                "shards_read": plan.shards_read,
+                "shards_scanned": plan.shards_scanned,
+                "scan_reason": plan.scan_reason,
+                "rows_examined": plan.rows_examined,
+            })
+        }
+        "create_index" => {
+            let fields: Vec<String> = step.required("fields");
+            let create = client.create_index(step.text("name"), fields);
+            index(&with!(step, create; prefix: String, segments: u32, delimiter: char).await?)
+        }
+        "list_indexes" => {
+            let name = step.text("name");
+            let indexes = client.list_indexes().await?;
+            indexes.iter().find(|index| index.name == name).map_or_else(missing, index)
+        }
+        "drop_index" => json!({"dropped": client.drop_index(step.text("name")).await?}),
         unknown => panic!("unknown step {unknown}"),
+    })
+}
+
+fn query(client: &Client, step: &mut Fields) -> Query {
+    with!(step, client.query(); prefix: String, start: String, end: String, order_by: String,
+        limit: u64, reverse: bool, keys_only: bool, consistency, query_filter, fields, page_size: u32)
+}
+
+fn index(index: &Index) -> Value {
+    json!({
+        "name": index.name,
+        "prefix": index.prefix,
+        "fields": index.fields,
+        "segments": index.segments,
+        "delimiter": index.delimiter,
+        "ready": index.ready,
+        "documents_backfilled": index.documents_backfilled,
     })
 }
 

@@ -1,6 +1,7 @@
 //! Tests the transport against fake nodes that fail, freeze and limit their connections.
 
 mod fake;
+mod indexes;
 mod locks;
 mod retries;
 mod routing;

@@ -1,0 +1,98 @@
+//! Creates, lists and drops secondary indexes.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::request::{Call, awaitable};
+use super::{Client, Error, Index, Result};
+use crate::proto::v1 as pb;
+
+impl Client {
+    /// Creates an index on one to four fields, given as JSON Pointers, and waits for its build.
+    /// Repeating a definition is not an error. Needs the admin permission and cluster version 4.
+    ///
+    /// Equality filters use the index automatically, and [`Self::query`] can order by its last field.
+    pub fn create_index(
+        &self,
+        name: impl Into<String>,
+        fields: impl IntoIterator<Item = impl Into<String>>,
+    ) -> CreateIndex {
+        let fields = fields.into_iter().map(Into::into).collect();
+        let message = pb::CreateIndexRequest { name: name.into(), fields, ..Default::default() };
+        CreateIndex { call: self.call(), message, waits: true }
+    }
+
+    /// Returns the indexes with the progress of their builds, in name order.
+    pub async fn list_indexes(&self) -> Result<Vec<Index>> {
+        Ok(self.raw.list_indexes(pb::ListIndexesRequest::default()).await?.indexes)
+    }
+
+    /// Drops an index, or cancels its build. Returns false if the index did not exist, possibly
+    /// because of an earlier attempt of this call.
+    pub async fn drop_index(&self, name: impl Into<String>) -> Result<bool> {
+        Ok(self.raw.drop_index(pb::DropIndexRequest { name: name.into() }).await?.dropped)
+    }
+}
+
+/// The builder of [`Client::create_index`].
+#[derive(Debug, Clone)]
+#[must_use = "a request does nothing until it is awaited"]
+pub struct CreateIndex {
+    call: Call,
+    message: pb::CreateIndexRequest,
+    waits: bool,
+}
+
+awaitable!(CreateIndex => Index);
+
+impl CreateIndex {
+    /// Indexes only the keys with this prefix.
+    pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
+        self.message.prefix = prefix.into();
+        self
+    }
+
+    /// Partitions the index by this many leading segments of the key. The index then serves only
+    /// ranges within one partition.
+    pub fn segments(mut self, segments: u32) -> Self {
+        self.message.segments = segments;
+        self
+    }
+
+    /// Sets the punctuation character that ends a segment. The default is `/`.
+    pub fn delimiter(mut self, delimiter: char) -> Self {
+        self.message.delimiter = delimiter.to_string();
+        self
+    }
+
+    /// Returns as soon as the index exists, while its build continues.
+    pub fn no_wait(mut self) -> Self {
+        self.waits = false;
+        self
+    }
+
+    /// Limits the whole call, including the wait, which is otherwise unlimited. The build continues
+    /// after a timeout.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.call.set_timeout(timeout);
+        self
+    }
+
+    async fn send(self) -> Result<Index> {
+        // Each request keeps the client's timeout, so that a frozen node cannot use up the wait.
+        let mut call = self.call;
+        let timeout = call.timeout.take();
+        let mut client = call.client()?;
+        if let Some(timeout) = timeout {
+            client = client.with_deadline(Instant::now() + timeout);
+        }
+
+        let response = client.create_index(self.message).await?;
+        let index = response.index.ok_or_else(|| Error::unexpected("response without an index"))?;
+        if !self.waits {
+            return Ok(index);
+        }
+        Ok(client.wait_for_index(index, |_| {}).await?)
+    }
+}

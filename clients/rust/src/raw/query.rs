@@ -1,0 +1,142 @@
+//! The calls of `QueryService`: queries and index management.
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use tokio::time::{Instant, sleep_until};
+use tonic::Code;
+
+use super::call::CallPolicy;
+use super::failure::Origin;
+use super::{Channel, Client, Failure, RESPONSE_BYTES_MAX};
+use crate::proto::v1::query_service_client::QueryServiceClient;
+use crate::proto::v1::{
+    CreateIndexRequest, CreateIndexResponse, DropIndexRequest, DropIndexResponse, Index,
+    ListIndexesRequest, ListIndexesResponse, QueryRequest, QueryResponse,
+};
+
+/// The first delay between polls of a build. It is short, because small builds finish at once.
+const POLL_INTERVAL_FIRST: Duration = Duration::from_millis(20);
+
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+impl Client {
+    /// Reads or counts one page of a query.
+    pub fn query(&self, request: QueryRequest) -> BoxFuture<'_, Result<QueryResponse, Failure>> {
+        Box::pin(async move {
+            self.routed(CallPolicy::read(self.timeout), &request, |channel, request| async move {
+                queries(channel).query(request).await
+            })
+            .await
+            .map_err(explain_unimplemented)
+        })
+    }
+
+    /// Creates an index without waiting for its build. Idempotent, but `created` may be false after
+    /// a retry.
+    pub async fn create_index(
+        &self,
+        request: CreateIndexRequest,
+    ) -> Result<CreateIndexResponse, Failure> {
+        self.call(CallPolicy::write(self.timeout), &request, |channel, request| async move {
+            queries(channel).create_index(request).await
+        })
+        .await
+        .map_err(explain_unimplemented)
+    }
+
+    /// Returns the indexes and the progress of their builds.
+    pub async fn list_indexes(
+        &self,
+        request: ListIndexesRequest,
+    ) -> Result<ListIndexesResponse, Failure> {
+        self.call(CallPolicy::read(self.timeout), &request, |channel, request| async move {
+            queries(channel).list_indexes(request).await
+        })
+        .await
+        .map_err(explain_unimplemented)
+    }
+
+    /// Drops an index. Idempotent, but `dropped` may be false after a retry.
+    pub async fn drop_index(
+        &self,
+        request: DropIndexRequest,
+    ) -> Result<DropIndexResponse, Failure> {
+        self.call(CallPolicy::write(self.timeout), &request, |channel, request| async move {
+            queries(channel).drop_index(request).await
+        })
+        .await
+        .map_err(explain_unimplemented)
+    }
+
+    /// Polls until `index` is ready, and returns its final state. `report` receives the progress or
+    /// the transient failure of each earlier poll.
+    ///
+    /// The wait outlasts elections and restarts. It ends early only after a final error, if the
+    /// index is dropped, or at the deadline of [`Self::with_deadline`].
+    pub async fn wait_for_index(
+        &self,
+        mut index: Index,
+        mut report: impl FnMut(Result<&Index, &Failure>),
+    ) -> Result<Index, Failure> {
+        let mut interval = POLL_INTERVAL_FIRST;
+        while !index.ready {
+            let next_poll = Instant::now() + interval;
+            if let Some(deadline) = self.deadline.filter(|deadline| *deadline <= next_poll) {
+                self.shared.closed.run_until_cancelled(sleep_until(deadline)).await;
+                return Err(still_building(&index));
+            }
+            self.shared.closed.run_until_cancelled(sleep_until(next_poll)).await;
+            interval = POLL_INTERVAL_MAX.min(interval * 2);
+
+            match self.list_indexes(ListIndexesRequest::default()).await {
+                Ok(list) => {
+                    let found = list.indexes.into_iter().find(|other| is_same(other, &index));
+                    index = found.ok_or_else(|| dropped(&index))?;
+                    if !index.ready {
+                        report(Ok(&index));
+                    }
+                }
+                Err(failure) if failure.is_transient() || failure.is_timeout() => {
+                    report(Err(&failure));
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(index)
+    }
+}
+
+fn queries(channel: Channel) -> QueryServiceClient<Channel> {
+    QueryServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
+}
+
+/// Compares the whole definition, because a name can be reused after its index is dropped.
+fn is_same(a: &Index, b: &Index) -> bool {
+    (&a.name, &a.prefix, &a.fields) == (&b.name, &b.prefix, &b.fields)
+        && (a.segments, &a.delimiter) == (b.segments, &b.delimiter)
+}
+
+/// Converts the response of a node that has no `QueryService` to an unsupported-version failure.
+fn explain_unimplemented(failure: Failure) -> Failure {
+    if !failure.is_unimplemented() {
+        return failure;
+    }
+
+    let message = "this request needs cluster version 4, but a node runs release 0.3.0 or earlier; \
+                   upgrade all nodes, then run `kvstore cluster upgrade`";
+    Failure { origin: Origin::VersionCheck, ..failed_precondition(message.to_owned()) }
+}
+
+fn still_building(index: &Index) -> Failure {
+    let message = format!("the index {:?} is not ready yet; its build continues", index.name);
+    Failure::new(Code::DeadlineExceeded, "DEADLINE_EXCEEDED", message, false)
+}
+
+fn dropped(index: &Index) -> Failure {
+    failed_precondition(format!("the index {:?} was dropped during its build", index.name))
+}
+
+fn failed_precondition(message: String) -> Failure {
+    Failure::new(Code::FailedPrecondition, "FAILED_PRECONDITION", message, false)
+}
