@@ -1,7 +1,7 @@
 //! Command errors. Each has an exit code and a message, which
 //! [`print_message`](super::output::print_message) prints.
 
-use std::fmt;
+use std::fmt::{self, Write as _};
 use std::process::ExitCode;
 
 use crate::config::ConfigError;
@@ -100,7 +100,7 @@ impl fmt::Display for Error {
             Self::Call(failure) if failure.is_unconnected() => {
                 write!(f, "{failure}; {}", Endpoint::NOBODY_THERE)
             }
-            Self::Call(failure) => write!(f, "{failure}"),
+            Self::Call(failure) => write_failure(f, failure),
             Self::KeyNotFound(key) => write!(f, "KEY_NOT_FOUND: there is no key {key:?}"),
             Self::Config(error) => {
                 let lines: Vec<_> = error.problems.iter().map(ToString::to_string).collect();
@@ -111,6 +111,29 @@ impl fmt::Display for Error {
             Self::AlreadyReported | Self::ClosedPipe => Ok(()),
         }
     }
+}
+
+/// Writes a failure whose message may end with a suggested command. The client has replaced the
+/// message's control characters with spaces, which would change the command's meaning, so they are
+/// taken from the metadata and written as `$'\x0a'`. They occur only inside single quotes.
+fn write_failure(f: &mut fmt::Formatter<'_>, failure: &Failure) -> fmt::Result {
+    let text = failure.to_string();
+    let command = failure.metadata.get("command").map_or("", String::as_str);
+    let Some(start) = text.strip_suffix(&command.replace(char::is_control, " ")) else {
+        return f.write_str(&text);
+    };
+
+    f.write_str(start)?;
+    for character in command.chars() {
+        if character.is_control() {
+            f.write_str("'$'")?;
+            character.to_string().bytes().try_for_each(|byte| write!(f, "\\x{byte:02x}"))?;
+            f.write_str("''")?;
+        } else {
+            f.write_char(character)?;
+        }
+    }
+    Ok(())
 }
 
 impl From<Failure> for Error {

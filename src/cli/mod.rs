@@ -27,12 +27,14 @@ mod events;
 mod filter;
 mod findings;
 mod help;
+mod index;
 mod kv;
 mod lease;
 mod lock;
 mod man;
 mod output;
 mod pending_split;
+mod query;
 mod range;
 mod recover;
 mod reference;
@@ -130,6 +132,9 @@ enum Command {
     Count(range::Count),
     /// Stream changes to keys
     Watch(watch::Watch),
+    /// Create, list and drop secondary indexes
+    #[command(subcommand)]
+    Index(index::Command),
     /// Grant, renew, revoke and inspect leases
     #[command(subcommand)]
     Lease(lease::Command),
@@ -284,6 +289,7 @@ fn execute(command: Command, output: &mut Output) -> Result<()> {
         Command::Ls(ls) => block_on(ls.run(output)),
         Command::Watch(watch) => block_on(watch.run(output)),
         Command::Count(count) => block_on(count.run(output)),
+        Command::Index(index) => block_on(index.run(output)),
         Command::Lease(lease) => block_on(lease.run(output)),
         Command::Lock(lock) => block_on(lock.run()),
         Command::Supervise(supervisor) => block_on(supervisor.run()),

@@ -3,10 +3,14 @@
 use serde_json::{Value, json};
 
 use super::args::{Connection, ConsistencyArgs, OutputArgs, OutputFormat};
-use super::error::Result;
-use super::filter::{FilterArgs, ProjectionArgs, warn_of_other_types};
+use super::error::{Error, Result};
+use super::filter::{DocumentTest, ProjectionArgs, document_test, field, warn_of_other_types};
 use super::output::{Item, Output, print_message, visible};
-use crate::proto::v1::{CountRequest, RangeRequest, ScanRequest};
+use super::query::Pages;
+use crate::net::Client;
+use crate::proto::v1::{
+    CountRequest, FieldTest, MembershipTest, QueryRequest, RangeRequest, RangeResponse, ScanRequest,
+};
 
 /// Options that select keys.
 #[derive(clap::Args)]
@@ -23,8 +27,16 @@ struct SelectionArgs {
     /// End of the range (exclusive); unbounded by default
     #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
     end: String,
-    #[command(flatten)]
-    filter: FilterArgs,
+    /// Select documents that pass this test, such as 'age>=18', 'exists(email)', 'tags contains new'
+    /// or 'size in [1,2]'; may be repeated, and all tests must hold
+    #[arg(long = "where", value_name = "TEST", value_parser = document_test)]
+    tests: Vec<DocumentTest>,
+    /// Read in the order of this field instead of the key; needs an index (see `kvstore index`)
+    #[arg(long, value_name = "FIELD", value_parser = field)]
+    order_by: Option<String>,
+    /// Also print on standard error which index was used, and how many documents were examined
+    #[arg(long)]
+    explain: bool,
 }
 
 impl SelectionArgs {
@@ -34,8 +46,71 @@ impl SelectionArgs {
             start_key: self.start.clone(),
             end_key: self.end.clone(),
             prefix: self.prefix.clone().or_else(|| self.start_of_keys.clone()),
-            filter: self.filter.tests.clone(),
+            filter: self.split_tests().0,
             ..RangeRequest::default()
+        }
+    }
+
+    fn split_tests(&self) -> (Vec<FieldTest>, Vec<MembershipTest>) {
+        let mut fields = Vec::new();
+        let mut memberships = Vec::new();
+        for test in self.tests.iter().cloned() {
+            match test {
+                DocumentTest::Field(test) => fields.push(test),
+                DocumentTest::Membership(test) => memberships.push(test),
+            }
+        }
+        (fields, memberships)
+    }
+
+    fn tests_membership(&self) -> bool {
+        self.tests.iter().any(|test| matches!(test, DocumentTest::Membership(_)))
+    }
+
+    /// True if an option exists only in the Query call.
+    fn needs_query(&self) -> bool {
+        self.order_by.is_some() || self.explain || self.tests_membership()
+    }
+
+    /// Fails if the options cannot be used with a delimiter, which the Query call does not have.
+    fn check_for_delimiter(&self) -> Result<()> {
+        if self.needs_query() {
+            let message = "--delimiter cannot be combined with --order-by, --explain, or the tests `contains` and `in`";
+            return Err(Error::Usage(message.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Converts `range` to a Query if an option needs that call.
+    fn extend(&self, range: &RangeRequest) -> Option<QueryRequest> {
+        if !self.needs_query() {
+            return None;
+        }
+        assert!(range.delimiter.is_empty(), "`check_for_delimiter` rejects the combination");
+
+        let range = range.clone();
+        let mut request = QueryRequest::default();
+        request.start_key = range.start_key;
+        request.end_key = range.end_key;
+        request.prefix = range.prefix.unwrap_or_default();
+        request.filter = range.filter;
+        request.membership = self.split_tests().1;
+        request.order_by.clone_from(&self.order_by);
+        request.reverse = range.reverse;
+        request.limit = range.limit;
+        request.page_token = range.page_token;
+        request.consistency = range.consistency;
+        request.keys_only = range.keys_only;
+        request.fields = range.fields;
+        request.explain = self.explain;
+        Some(request)
+    }
+
+    /// After an empty result, warns if operands of another type would match. The probe cannot test
+    /// membership, so it is skipped if there are such tests.
+    async fn warn_of_other_types(&self, client: &Client) {
+        if !self.tests_membership() {
+            warn_of_other_types(client, self.query()).await;
         }
     }
 }
@@ -43,7 +118,7 @@ impl SelectionArgs {
 /// Options for the order and the content of a listing.
 #[derive(clap::Args)]
 struct ListingArgs {
-    /// List keys in descending order
+    /// List in descending order
     #[arg(long)]
     reverse: bool,
     /// Omit values
@@ -84,6 +159,10 @@ pub(super) struct Range {
 
 impl Range {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
+        if self.delimiter.is_some() {
+            self.which.check_for_delimiter()?;
+        }
+
         let is_first_page = self.page_token.is_empty();
         let mut request = RangeRequest {
             limit: self.limit,
@@ -96,9 +175,17 @@ impl Range {
             ..self.which.query()
         };
         let client = self.connection.client();
+        let mut query = self.which.extend(&request).map(|query| Pages::new(&client, query, None));
         // Skip the empty pages that a filter can produce, because they look like "no match".
         let page = loop {
-            let page = client.range(request.clone()).await?;
+            let page = match &mut query {
+                Some(pages) => {
+                    let page = pages.next().await?.expect("the previous page had a token");
+                    let next_page_token = page.next_page_token;
+                    RangeResponse { items: page.items, next_page_token, ..RangeResponse::default() }
+                }
+                None => client.range(request.clone()).await?,
+            };
             if !page.items.is_empty()
                 || !page.prefixes.is_empty()
                 || page.next_page_token.is_empty()
@@ -108,40 +195,51 @@ impl Range {
             request.page_token = page.next_page_token;
         };
         if is_first_page && page.items.is_empty() && page.prefixes.is_empty() {
-            warn_of_other_types(&client, self.which.query()).await;
+            self.which.warn_of_other_types(&client).await;
         }
 
-        let items = page.items.into_iter().map(Item::from);
-        if self.form.is_json() {
-            let items = items.map(|item| item.to_json()).collect::<Vec<_>>().join(",");
-            let prefixes = if request.delimiter.is_empty() {
-                String::new()
-            } else {
-                format!(",\"prefixes\":{}", Value::from(page.prefixes))
-            };
-            let next = Value::from(page.next_page_token);
-            return output
-                .line(&format!("{{\"items\":[{items}]{prefixes},\"nextPageToken\":{next}}}"));
-        }
-        for line in page_lines(items, page.prefixes, request.reverse, false) {
-            output.line(&line)?;
-        }
-        output.finish()?;
-        if !page.next_page_token.is_empty() {
-            let token = page.next_page_token;
-            print_message(&format!("more follow: --page-token {token}"));
-        }
-        Ok(())
+        print_page(&request, page, self.form.is_json(), output)?;
+        query.map_or(Ok(()), |pages| pages.explain(output))
     }
 }
 
-/// Formats the items and folders of a page as one line each, in key order.
+fn print_page(
+    request: &RangeRequest,
+    page: RangeResponse,
+    is_json: bool,
+    output: &mut Output,
+) -> Result<()> {
+    let items = page.items.into_iter().map(Item::from);
+    if is_json {
+        let items = items.map(|item| item.to_json()).collect::<Vec<_>>().join(",");
+        let prefixes = if request.delimiter.is_empty() {
+            String::new()
+        } else {
+            format!(",\"prefixes\":{}", Value::from(page.prefixes))
+        };
+        let next = Value::from(page.next_page_token);
+        return output.line(&format!("{{\"items\":[{items}]{prefixes},\"nextPageToken\":{next}}}"));
+    }
+
+    for line in page_lines(items, page.prefixes, request.reverse, false) {
+        output.line(&line)?;
+    }
+    output.finish()?;
+    if !page.next_page_token.is_empty() {
+        let token = page.next_page_token;
+        print_message(&format!("more follow: --page-token {token}"));
+    }
+    Ok(())
+}
+
+/// Formats the items and folders of a page as one line each. Folders are merged in key order.
 fn page_lines(
     items: impl Iterator<Item = Item>,
     folders: Vec<String>,
     reverse: bool,
     is_json: bool,
 ) -> Vec<String> {
+    let has_folders = !folders.is_empty();
     let items = items.map(|item| (if is_json { item.to_json() } else { item.to_text() }, item.key));
     let folders = folders.into_iter().map(|key| {
         let line = if is_json {
@@ -153,7 +251,10 @@ fn page_lines(
     });
 
     let mut lines: Vec<_> = items.chain(folders).collect();
-    lines.sort_by(|(_, a), (_, b)| if reverse { b.cmp(a) } else { a.cmp(b) });
+    // Without folders, the items are already in order, which may be the order of a field.
+    if has_folders {
+        lines.sort_by(|(_, a), (_, b)| if reverse { b.cmp(a) } else { a.cmp(b) });
+    }
     lines.into_iter().map(|(line, _)| line).collect()
 }
 
@@ -187,37 +288,72 @@ pub(super) struct Scan {
 
 impl Scan {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
-        let query = self.which.query();
-        let request = ScanRequest {
-            start_key: self.which.start,
-            end_key: self.which.end,
-            prefix: self.which.prefix.or(self.which.start_of_keys),
-            limit: self.limit,
+        let range = RangeRequest {
             reverse: self.listing.reverse,
             keys_only: self.listing.keys_only,
-            filter: self.which.filter.tests,
             fields: self.listing.projection.pointers(),
             consistency: self.reading.consistency(),
+            ..self.which.query()
         };
         let client = self.connection.client();
+        if let Some(query) = self.which.extend(&range) {
+            return self.run_query(&client, query, output).await;
+        }
+
+        let request = ScanRequest {
+            start_key: range.start_key,
+            end_key: range.end_key,
+            prefix: range.prefix,
+            limit: self.limit,
+            reverse: range.reverse,
+            keys_only: range.keys_only,
+            filter: range.filter,
+            fields: range.fields,
+            consistency: range.consistency,
+        };
         // The next match may be far away, so show each match at once.
         let flushes = !request.filter.is_empty() && Output::is_terminal();
         let mut items = client.scan(request);
         let mut is_empty = true;
         while let Some(item) = items.next().await? {
             is_empty = false;
-            let item = Item::from(item);
-            let text = self.form.form == Some(OutputFormat::Text);
-            output.line(&if text { item.to_text() } else { item.to_json() })?;
+            self.print(&item.into(), output)?;
             if flushes {
                 output.finish()?;
             }
         }
 
         if is_empty {
-            warn_of_other_types(&client, query).await;
+            self.which.warn_of_other_types(&client).await;
         }
         Ok(())
+    }
+
+    async fn run_query(
+        &self,
+        client: &Client,
+        query: QueryRequest,
+        output: &mut Output,
+    ) -> Result<()> {
+        let mut pages = Pages::new(client, query, self.limit);
+        let mut is_empty = true;
+        while let Some(page) = pages.next().await? {
+            is_empty &= page.items.is_empty();
+            for item in page.items {
+                self.print(&item.into(), output)?;
+            }
+            output.finish()?;
+        }
+
+        if is_empty {
+            self.which.warn_of_other_types(client).await;
+        }
+        pages.explain(output)
+    }
+
+    fn print(&self, item: &Item, output: &mut Output) -> Result<()> {
+        let is_text = self.form.form == Some(OutputFormat::Text);
+        output.line(&if is_text { item.to_text() } else { item.to_json() })
     }
 }
 
@@ -249,6 +385,8 @@ impl Ls {
             limit: (scan.limit == Some(0)).then_some(0),
             ..scan.which.query()
         };
+        scan.which.check_for_delimiter()?;
+
         let mut printed = 0;
         loop {
             let page = client.range(request.clone()).await?;
@@ -268,7 +406,7 @@ impl Ls {
         }
 
         if printed == 0 {
-            warn_of_other_types(&client, scan.which.query()).await;
+            scan.which.warn_of_other_types(&client).await;
         }
         Ok(())
     }
@@ -289,21 +427,59 @@ pub(super) struct Count {
 
 impl Count {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
-        let query = self.which.query();
-        let request = CountRequest {
-            start_key: self.which.start,
-            end_key: self.which.end,
-            prefix: self.which.prefix.or(self.which.start_of_keys),
-            filter: self.which.filter.tests,
-            page_token: String::new(),
-            consistency: self.reading.consistency(),
-        };
+        let range = RangeRequest { consistency: self.reading.consistency(), ..self.which.query() };
         let client = self.connection.client();
-        let count = client.count(request).await?;
-        if count == 0 {
-            warn_of_other_types(&client, query).await;
+        if let Some(mut query) = self.which.extend(&range) {
+            query.count_only = true;
+            let mut pages = Pages::new(&client, query, None);
+            let mut count = 0;
+            while let Some(page) = pages.next().await? {
+                count += page.count;
+            }
+            self.print(&client, count, output).await?;
+            return pages.explain(output);
         }
 
+        let request = CountRequest {
+            start_key: range.start_key,
+            end_key: range.end_key,
+            prefix: range.prefix,
+            filter: range.filter,
+            page_token: String::new(),
+            consistency: range.consistency,
+        };
+        let count = client.count(request).await?;
+        self.print(&client, count, output).await
+    }
+
+    async fn print(&self, client: &Client, count: u64, output: &mut Output) -> Result<()> {
+        if count == 0 {
+            self.which.warn_of_other_types(client).await;
+        }
         self.form.done(output, &count.to_string(), &json!({ "count": count }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args as _, FromArgMatches as _};
+
+    use super::*;
+
+    /// Clusters of release 0.3.0 have no Query call.
+    #[test]
+    fn only_the_options_of_query_select_that_call() {
+        for (argument, uses_query) in [
+            ("user/", false),
+            ("--where=age>=18", false),
+            ("--where=tags contains new", true),
+            ("--order-by=age", true),
+            ("--explain", true),
+        ] {
+            let command = SelectionArgs::augment_args(clap::Command::new("scan"));
+            let matches = command.try_get_matches_from(["scan", argument]).expect("valid syntax");
+            let selection = SelectionArgs::from_arg_matches(&matches).expect("valid arguments");
+            assert_eq!(selection.extend(&selection.query()).is_some(), uses_query, "{argument}");
+        }
     }
 }

@@ -80,6 +80,9 @@ pub(super) fn with_tip(mut error: clap::Error, command: &str) -> clap::Error {
         (ErrorKind::UnknownArgument, "lock", _) if !option.starts_with('-') => {
             "put `--` before the command, as in `kvstore lock NAME -- COMMAND`"
         }
+        (ErrorKind::UnknownArgument, "watch", "--order-by" | "--explain") => {
+            "a watch streams changes as they happen; this option works in range, scan, ls and count"
+        }
         (ErrorKind::InvalidValue, _, "--prefix") => {
             "write the prefix after the option, as in `--prefix user/`"
         }

@@ -2,7 +2,8 @@
 
 use serde::de::IgnoredAny;
 
-use super::{Test, field, field_list, field_test};
+use super::{DocumentTest, Test, comparison_test, document_test, field, field_list, field_test};
+use crate::proto::v1::membership_test::Test as Membership;
 
 /// No input may cause a panic, or produce an invalid pointer or operand.
 pub fn field_syntax(data: &[u8]) {
@@ -22,6 +23,16 @@ pub fn field_syntax(data: &[u8]) {
                 assert!(serde_json::from_str::<IgnoredAny>(&json).is_ok(), "{json}");
             }
         }
+    }
+    if let Ok(DocumentTest::Membership(parsed)) = document_test(&text) {
+        assert!(comparison_test(&text).is_err(), "a comparison keeps its meaning");
+        pointers.push(parsed.pointer);
+        let is_valid = match parsed.test {
+            Some(Membership::Contains(json)) => serde_json::from_str::<IgnoredAny>(&json).is_ok(),
+            Some(Membership::OneOf(json)) => serde_json::from_str::<Vec<IgnoredAny>>(&json).is_ok(),
+            _ => false,
+        };
+        assert!(is_valid, "{text}");
     }
     for pointer in pointers {
         assert_eq!(field(&pointer).as_ref(), Ok(&pointer));

@@ -1,7 +1,8 @@
 //! Parses the field tests of `--where` and the field lists of `--fields`.
 //!
 //! ```text
-//! test    = field operator operand | ["!"] "exists(" field ")"
+//! test    = field operator operand | ["!"] "exists(" field ")" | member
+//! member  = field "contains" operand | field "in" JSON array
 //! fields  = field {"," field}
 //! field   = "." | ["."] name {"." name} | JSON Pointer
 //! name    = word | JSON string
@@ -13,17 +14,19 @@
 
 #[cfg(any(test, feature = "testing"))]
 pub(super) mod fuzzing;
+mod membership;
 mod mismatch;
 #[cfg(test)]
 mod tests;
 
 use serde::de::IgnoredAny;
 
+use self::membership::membership_test;
 pub(super) use self::mismatch::warn_of_other_types;
-use crate::proto::v1::FieldTest;
 use crate::proto::v1::field_test::Test;
+use crate::proto::v1::{FieldTest, MembershipTest};
 
-/// `--where`.
+/// `--where` of a watch, which cannot test membership.
 #[derive(clap::Args)]
 pub(super) struct FilterArgs {
     /// Select documents that pass this test, such as 'age>=18', 'address.city=Paris' or
@@ -47,13 +50,41 @@ impl ProjectionArgs {
 }
 
 /// The value of one `--fields`. Without the alias, clap would expect one pointer per argument.
-type Pointers = Vec<String>;
+pub(super) type Pointers = Vec<String>;
 
 /// The characters that end a field, apart from white space.
 const FIELD_ENDS: [char; 6] = ['=', '!', '<', '>', ',', ')'];
 
-/// Parses a test such as `age>=18`.
+/// Any test of `--where`.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum DocumentTest {
+    Field(FieldTest),
+    Membership(MembershipTest),
+}
+
+/// Parses a field test or a membership test.
+///
+/// Field tests take precedence, because their JSON Pointers may contain spaces: `/a in b=1` compares
+/// the member `a in b`.
+pub(super) fn document_test(text: &str) -> Result<DocumentTest, String> {
+    match comparison_test(text) {
+        Ok(test) => Ok(DocumentTest::Field(test)),
+        Err(error) => membership_test(text).ok_or(error)?.map(DocumentTest::Membership),
+    }
+}
+
+/// Parses a test for a command that cannot test membership.
 pub(super) fn field_test(text: &str) -> Result<FieldTest, String> {
+    match document_test(text)? {
+        DocumentTest::Field(test) => Ok(test),
+        DocumentTest::Membership(_) => {
+            Err("`contains` and `in` work only in range, scan, ls and count".to_owned())
+        }
+    }
+}
+
+/// Parses a test such as `age>=18` or `exists(email)`.
+fn comparison_test(text: &str) -> Result<FieldTest, String> {
     let text = text.trim();
     for (opening, exists) in [("exists(", true), ("!exists(", false)] {
         if let Some(inner) = text.strip_prefix(opening) {
@@ -75,7 +106,7 @@ pub(super) fn field_test(text: &str) -> Result<FieldTest, String> {
         ">" => Test::Greater,
         ">=" => Test::GreaterOrEqual,
         _ => {
-            let message = "expected =, !=, <, <=, > or >= after the field, or exists(FIELD); quote the test for the shell, as in 'age>=18'";
+            let message = "expected =, !=, <, <=, >, >=, contains or in after the field, or exists(FIELD); quote the test for the shell, as in 'age>=18'";
             return Err(message.to_owned());
         }
     };
@@ -93,7 +124,7 @@ pub(super) fn field(text: &str) -> Result<String, String> {
     }
 }
 
-fn field_list(mut text: &str) -> Result<Pointers, String> {
+pub(super) fn field_list(mut text: &str) -> Result<Pointers, String> {
     let mut pointers = Vec::new();
     loop {
         let (pointer, rest) = leading_field(text)?;

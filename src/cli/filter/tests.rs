@@ -6,6 +6,7 @@ use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::proto::v1::membership_test::Test as Membership;
 
 #[test]
 fn tests_become_pointers_and_json_operands() {
@@ -22,6 +23,59 @@ fn tests_become_pointers_and_json_operands() {
     ] {
         let expected = FieldTest { pointer: pointer.to_owned(), test: Some(test) };
         assert_eq!(field_test(text), Ok(expected), "{text}");
+    }
+}
+
+#[test]
+fn membership_tests_become_pointers_and_json_operands() {
+    for (text, pointer, test) in [
+        (r#"tags contains "x""#, "/tags", Membership::Contains(r#""x""#.into())),
+        (" a.b  contains  Köln ", "/a/b", Membership::Contains(r#""Köln""#.into())),
+        (r#"/a/b contains "x=y""#, "/a/b", Membership::Contains(r#""x=y""#.into())),
+        (". contains .5", "", Membership::Contains("0.5".into())),
+        (r#""a in b" contains in"#, "/a in b", Membership::Contains(r#""in""#.into())),
+        (r#"status in ["a", 1.0]"#, "/status", Membership::OneOf(r#"["a", 1.0]"#.into())),
+        (r#"/in in["<",")"]"#, "/in", Membership::OneOf(r#"["<",")"]"#.into())),
+        ("contains in []", "/contains", Membership::OneOf("[]".into())),
+    ] {
+        let Ok(DocumentTest::Membership(parsed)) = document_test(text) else { panic!("{text}") };
+        assert_eq!((parsed.pointer.as_str(), parsed.test), (pointer, Some(test)), "{text}");
+        assert!(field_test(text).expect_err(text).contains("work only in"), "{text}");
+    }
+}
+
+#[test]
+fn keywords_do_not_change_the_meaning_of_comparisons() {
+    for (text, pointer, operand) in [
+        ("in=contains", "/in", r#""contains""#),
+        ("/a in b=1", "/a in b", "1"),
+        ("/tags contains x=y", "/tags contains x", r#""y""#),
+        (r#"a="b in [1]""#, "/a", r#""b in [1]""#),
+    ] {
+        let test = Some(Test::Equal(operand.to_owned()));
+        let expected = DocumentTest::Field(FieldTest { pointer: pointer.to_owned(), test });
+        assert_eq!(document_test(text), Ok(expected), "{text}");
+    }
+}
+
+#[test]
+fn malformed_membership_tests_are_rejected() {
+    for text in [
+        "a contains",
+        "a contains x y",
+        "a containsx",
+        "a CONTAINS x",
+        "a in",
+        "a in x",
+        "a in [x]",
+        "a in (1,2)",
+        "a in [1] and b=2",
+        "a not in [1]",
+        "/a not in [1]",
+        "/a=1 in [1]",
+        r#""x" in tags"#,
+    ] {
+        assert!(document_test(text).is_err(), "{text}");
     }
 }
 
@@ -104,6 +158,10 @@ proptest! {
         let parsed = field_test(&format!("{path}={leaf}")).expect("a valid test");
         assert_eq!(document.pointer(&parsed.pointer), Some(&leaf));
         assert_eq!(parsed.test, Some(Test::Equal(leaf.to_string())));
+        let membership = document_test(&format!("{path} contains {leaf}"));
+        let Ok(DocumentTest::Membership(membership)) = membership else { panic!("{membership:?}") };
+        assert_eq!(membership.pointer, parsed.pointer);
+        assert_eq!(membership.test, Some(Membership::Contains(leaf.to_string())));
         assert_eq!(field_list(&format!("{path}, {path}")), Ok(vec![parsed.pointer; 2]));
     }
 }

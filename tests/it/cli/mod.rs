@@ -6,6 +6,7 @@ mod commands;
 mod dev;
 pub(crate) mod documents;
 pub(crate) mod engine;
+mod indexes;
 pub(crate) mod lock;
 mod retries;
 mod terminal;

@@ -1,0 +1,46 @@
+//! Parses the membership tests `FIELD contains VALUE` and `FIELD in [VALUE,...]`.
+
+use serde::de::IgnoredAny;
+
+use super::{leading_field, operand};
+use crate::proto::v1::MembershipTest;
+use crate::proto::v1::membership_test::Test;
+
+/// Returns `None` unless `text` starts with a field and one of the two keywords.
+pub(super) fn membership_test(text: &str) -> Option<Result<MembershipTest, String>> {
+    let (pointer, rest) = field_before_keyword(text.trim())?;
+    let keyword_end = rest.find(|next: char| next.is_whitespace() || "[\"".contains(next));
+    let (keyword, value) = rest.split_at(keyword_end.unwrap_or(rest.len()));
+    let test = match keyword {
+        "contains" => operand(value.trim()).map(Test::Contains),
+        "in" => array(value.trim()).map(Test::OneOf),
+        _ => return None,
+    };
+
+    Some(test.map(|test| {
+        let mut membership = MembershipTest::default();
+        membership.pointer = pointer;
+        membership.test = Some(test);
+        membership
+    }))
+}
+
+/// Like [`leading_field`], but a JSON Pointer ends at the first white space.
+fn field_before_keyword(text: &str) -> Option<(String, &str)> {
+    if !text.starts_with('/') {
+        return leading_field(text).ok();
+    }
+
+    let (field, rest) = text.split_once(char::is_whitespace)?;
+    let (pointer, unparsed) = leading_field(field).ok()?;
+    unparsed.is_empty().then(|| (pointer, rest.trim_start()))
+}
+
+fn array(text: &str) -> Result<String, String> {
+    match serde_json::from_str::<Vec<IgnoredAny>>(text) {
+        Ok(_) => Ok(text.to_owned()),
+        Err(_) => {
+            Err(r#"expected a JSON array after `in`, as in 'status in ["open","paid"]'"#.into())
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Tests `kvstore index`, ordering, membership tests and `--explain` against a node.
+
+use std::fmt::Write as _;
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use crate::cli::documents::cli;
+use crate::harness::PROGRAM;
+use crate::support::cli::{kvstore, run};
+use crate::support::node::TestNode;
+
+async fn node_with_orders() -> TestNode {
+    let node = TestNode::start().await;
+    for line in [
+        r#"put o/a {"status":"open","n":30,"tags":["x"]}"#,
+        r#"put o/b {"status":"paid","n":10,"tags":["x","y"]}"#,
+        r#"put o/c {"status":"open","n":20}"#,
+        r#"put o/d {"status":"void","n":40}"#,
+    ] {
+        cli(&node, line).done();
+    }
+    node
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn indexes_are_created_listed_and_dropped() {
+    let node = node_with_orders().await;
+    let run = |line: &str| cli(&node, line);
+
+    let create = "index create by-status --prefix o/ --fields status,a.b";
+    assert_eq!(run(create).out, b"index by-status created: ready\n");
+    assert_eq!(run(create).done(), "index by-status already exists: ready\n");
+    assert!(run("index create by-status --fields n").failed(1).contains("FAILED_PRECONDITION"));
+
+    let listed = run("index list -o json").json();
+    assert_eq!(listed["fields"], json!(["/status", "/a/b"]));
+    assert_eq!((&listed["ready"], &listed["documentsBackfilled"]), (&json!(true), &json!(4)));
+    assert!(run("index list").done().contains("by-status  o/      /status,/a/b  -          ready"));
+
+    assert_eq!(run("index drop by-status").done(), "dropped\n");
+    assert_eq!(run("index drop by-status -o json").json(), json!({"dropped": false}));
+    assert_eq!(run("index list -o json").done(), "");
+
+    let started = run("index create t --field /a,b --segments 1 --delimiter : --no-wait -o json");
+    let started = started.json();
+    assert_eq!((&started["created"], &started["fields"]), (&json!(true), &json!(["/a,b"])));
+    assert_eq!((&started["segments"], &started["delimiter"]), (&json!(1), &json!(":")));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn listings_keep_the_order_of_the_field() {
+    let node = node_with_orders().await;
+    let run = |line: &str| cli(&node, line);
+    assert_eq!(run("index create by-n --prefix o/ --fields n").code, 0);
+
+    assert_eq!(run("ls o/ --order-by n").done(), "o/b\no/c\no/a\no/d\n");
+    assert_eq!(run("ls o/ --order-by n --reverse --where n<40 --limit 2").done(), "o/a\no/c\n");
+    assert_eq!(run("range o/ --order-by n --keys-only").done(), "o/b\no/c\no/a\no/d\n");
+    assert_eq!(run("count o/ --order-by n --where n>=20").done(), "3\n");
+    run("scan o/ --order-by n --limit 0").failed(1);
+
+    let first = run("range o/ --order-by n --fields n --limit 3 -o json").json();
+    let token = first["nextPageToken"].as_str().expect("a token");
+    let rest = run(&format!("range o/ --order-by n --fields n --page-token={token}"));
+    assert_eq!(rest.done(), "o/d\t{\"/n\":40}\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ordered_scan_reads_all_pages_up_to_its_limit() {
+    let node = TestNode::start().await;
+    let mut input = String::new();
+    for number in 0..1100 {
+        writeln!(input, "{}", json!({"key": format!("k{number}"), "value": -number}))
+            .expect("present");
+    }
+    assert_eq!(kvstore(&node, &["batch", "-"], input.as_bytes()).code, 0);
+    assert_eq!(cli(&node, "index create whole --fields .").code, 0);
+
+    let keys = cli(&node, "ls --order-by . --limit 1050").done();
+    let expected: Vec<_> = (50..1100).rev().map(|number| format!("k{number}")).collect();
+    assert_eq!(keys.lines().collect::<Vec<_>>(), expected);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn membership_tests_select_documents() {
+    let node = node_with_orders().await;
+    let select = |command: &str, test: &str| kvstore(&node, &[command, "o/", "--where", test], b"");
+
+    assert_eq!(select("ls", "tags contains x").done(), "o/a\no/b\n");
+    assert_eq!(select("scan", r#"/tags contains "y""#).json()["key"], "o/b");
+    assert_eq!(select("count", r#"status in ["open","void"]"#).done(), "3\n");
+    assert!(select("range", "n in [40.0]").done().starts_with("o/d\t"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn explain_keeps_standard_output_unchanged() {
+    let node = node_with_orders().await;
+    let explain = |command: &str| {
+        let line = format!("{command} o/ --where status=open");
+        let explained = cli(&node, &format!("{line} --explain"));
+        assert_eq!(explained.out, cli(&node, &line).done().as_bytes(), "{}", explained.err);
+        explained.err
+    };
+
+    let plan = explain("scan");
+    assert!(plan.starts_with("kvstore: plan: scan ("), "{plan}");
+    assert!(plan.ends_with("4 documents examined, 2 returned\n"), "{plan}");
+
+    assert_eq!(cli(&node, "index create by-status --prefix o/ --fields status").code, 0);
+    for command in ["scan", "range", "ls", "count"] {
+        let plan =
+            "kvstore: plan: index by-status; 1 shard read, 2 documents examined, 2 returned\n";
+        assert_eq!(explain(command), plan, "{command}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn options_are_rejected_where_they_cannot_work() {
+    let node = TestNode::start().await;
+    for (arguments, message) in [
+        (&["watch", "--where", "tags contains x"][..], "work only in range"),
+        (&["watch", "--order-by", "n"], "works in range"),
+        (&["txn", "--if-field", "k=n in [1]", "--delete", "k"], "work only in range"),
+        (&["range", "--delimiter", "/", "--order-by", "n"], "--delimiter cannot"),
+        (&["ls", "--delimiter", "/", "--where", "n in [1]"], "--delimiter cannot"),
+        (&["ls", "--delimiter", "/", "--explain"], "--delimiter cannot"),
+        (&["scan", "--where", "n in 1"], "a JSON array"),
+        (&["index", "create", "i"], "--fields"),
+        (&["index", "create", "i", "--fields", "a", "--field", "b"], "cannot be used with"),
+        (&["index", "create", "i", "--fields", "a", "--delimiter", ":"], "--segments"),
+    ] {
+        let ended = kvstore(&node, arguments, b"");
+        assert!(ended.code == 2 && ended.err.contains(message), "{arguments:?}: {}", ended.err);
+    }
+    assert_eq!(cli(&node, "index list -o json").done(), "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn command_of_a_missing_index_error_makes_the_query_work() {
+    let node = TestNode::start().await;
+    for (prefix, tested, ordered) in [
+        ("order/", "status", "created"),
+        ("it's $HOME \"x\" `y` \\ * ", "first name", "a.b"),
+        ("-dash/", "-a", "x=y"),
+        ("köln:", "a,b", "trailing "),
+        ("~/", "a/b~c", "(it's)!"),
+        ("line\nbreak\t/", "$", "tab\t"),
+        ("", "7", ""),
+    ] {
+        for (key, value) in [("a", 2), ("b", 1)] {
+            let document = json!({ tested: true, ordered: value }).to_string();
+            kvstore(&node, &["put", "--", &format!("{prefix}{key}"), &document], b"").done();
+        }
+        let query = [
+            "scan",
+            &format!("--prefix={prefix}"),
+            &format!("--where={}=true", json!(tested)),
+            &format!("--order-by={}", json!(ordered)),
+        ];
+
+        let error = kvstore(&node, &query, b"").failed(1);
+        let start = error.find("kvstore index create").unwrap_or_else(|| panic!("{error}"));
+        let mut shell = Command::new("/bin/bash");
+        shell.env_clear().env("KVSTORE_ENDPOINTS", node.grpc_url());
+        shell.env("PATH", Path::new(PROGRAM).parent().expect("a directory"));
+        let created = run(shell.args(["-c", &error[start..]]), b"");
+        assert_eq!(created.code, 0, "{error}{}", created.err);
+
+        let lines = kvstore(&node, &query, b"").done();
+        let items = lines.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
+        let keys: Vec<_> = items.map(|item| item["key"].clone()).collect();
+        assert_eq!(keys, [format!("{prefix}b"), format!("{prefix}a")], "{error}");
+    }
+}
