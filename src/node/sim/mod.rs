@@ -33,6 +33,7 @@ mod scenarios;
 pub(crate) mod seeds;
 mod split_space;
 mod tests;
+mod thread_timer;
 mod users;
 mod wiped;
 

@@ -8,16 +8,21 @@
 //! | `KVSTORE_SIM_LOG=openraft=debug` | prints what the nodes log, with virtual times |
 
 use std::collections::BTreeMap;
+use std::io::Write as _;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// Real-time limit for simulating one seed, which normally takes a few seconds. A run that reaches
-/// the limit is in a busy loop that stops virtual time. The watchdog counts its own ticks, so
-/// suspending the test process does not trigger it. The limit is generous because CI runs
-/// simulations at idle priority.
-const SEED_SECONDS_MAX: u32 = 600;
+use super::thread_timer::ThreadTimer;
+
+/// The time limit for simulating one seed, which normally takes a few seconds. A run that reaches
+/// the limit is in a busy loop or a deadlock that stops virtual time. Waiting for a core does not
+/// count, because CI runs simulations at idle priority, which a build can starve for many minutes.
+const SEED_TIME_MAX: Duration = Duration::from_mins(10);
+
+/// The interval at which the watchdog samples the threads.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 fn variable(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
@@ -66,29 +71,36 @@ pub(crate) fn run_all(test: &str, seeds: Vec<u64>, run: impl Fn(u64) + Sync) {
     let seeds = Mutex::new(seeds.into_iter());
     let running = Mutex::new(BTreeMap::new());
     let (over, all_over) = sync_channel::<()>(0);
-    let work = |_over| {
+    let work = |worker: usize, _over| {
         loop {
             let Some(seed) = seeds.lock().next() else { return };
-            running.lock().insert(seed, 0);
+            running.lock().insert(worker, (seed, ThreadTimer::start()));
             run(seed);
-            running.lock().remove(&seed);
+            running.lock().remove(&worker);
         }
     };
+
     std::thread::scope(|scope| {
-        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+        for worker in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             let over = over.clone();
-            scope.spawn(|| work(over));
+            scope.spawn(move || work(worker, over));
         }
         drop(over);
-        while all_over.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout) {
-            for (seed, seconds) in &mut *running.lock() {
-                *seconds += 1;
-                if *seconds > SEED_SECONDS_MAX {
-                    // End the whole process, because the hanging thread cannot be killed.
-                    eprintln!("seed {seed} hangs; replay with {}", replay_command(test, *seed));
-                    std::process::exit(1);
+
+        while all_over.recv_timeout(SAMPLE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            for (seed, timer) in running.lock().values_mut() {
+                if timer.sample(SAMPLE_INTERVAL) > SEED_TIME_MAX {
+                    exit_with_hang(test, *seed);
                 }
             }
         }
     });
+}
+
+/// Ends the whole process, because the hanging thread cannot be killed.
+fn exit_with_hang(test: &str, seed: u64) -> ! {
+    // The test harness captures `eprintln!`, and the captured text is lost when the process exits.
+    let command = replay_command(test, seed);
+    let _ = writeln!(std::io::stderr(), "seed {seed} hangs; replay with {command}");
+    std::process::exit(1);
 }
