@@ -33,10 +33,16 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
-/// Flips a bit in the middle of every SSTable with documents, while the node runs.
+/// Flips a bit in the middle of every SSTable with documents, while the node runs. Only a
+/// verification of the files finds the corruption.
 async fn corrupt_tables(cluster: &Cluster, node: usize) {
     use std::os::unix::fs::FileExt as _;
     cluster.client(node).flush(FlushRequest {}).await.expect("flushed");
+
+    // Load the intact blocks into the node's block cache. Otherwise the backup's key count reads
+    // the corrupt block, and the engine may report it before the backup has verified the file.
+    read(&cluster.client(node)).await;
+
     let files = entries(&cluster.nodes[node].path("data/lsm")).flat_map(|engine| entries(&engine));
     let mut flipped = 0;
     for path in files.filter(|path| path.extension().is_some_and(|it| it == "sst")) {
@@ -49,6 +55,13 @@ async fn corrupt_tables(cluster: &Cluster, node: usize) {
         }
     }
     assert!(flipped > 0, "no SSTable was found");
+}
+
+/// Returns the errors and warnings in a node's log, which may be too old to appear in its tail.
+fn logged_problems(cluster: &Cluster, node: usize) -> String {
+    let log = cluster.nodes[node].log_text();
+    let problems = log.lines().filter(|line| line.contains(" ERROR ") || line.contains(" WARN "));
+    format!("{} logged:\n{}", cluster.nodes[node].name, problems.collect::<Vec<_>>().join("\n"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -70,7 +83,11 @@ async fn backup_uses_another_replica_and_the_corrupt_one_is_replaced() {
             if cluster.nodes[node].has_logged("a backup found corruption") {
                 break;
             }
-            assert!(Instant::now() < deadline, "no backup reads the corrupt replica");
+            assert!(
+                Instant::now() < deadline,
+                "no backup reads the corrupt replica; {}",
+                logged_problems(&cluster, node)
+            );
             // The leadership moved before the backup.
             let _ =
                 cluster.kvstore(&["shard", "move-leader", "0", &cluster.nodes[node].name]).await;
@@ -78,7 +95,11 @@ async fn backup_uses_another_replica_and_the_corrupt_one_is_replaced() {
         let (data, deadline) =
             (cluster.nodes[node].path("data/lsm"), Instant::now() + WAIT_TIMEOUT);
         while !entries(&data).any(|path| path.extension().is_some_and(|it| it == "damaged")) {
-            assert!(Instant::now() < deadline, "the replica is not replaced");
+            assert!(
+                Instant::now() < deadline,
+                "the replica is not replaced; {}",
+                logged_problems(&cluster, node)
+            );
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         cluster.all_settle().await;
