@@ -51,6 +51,21 @@ const EXTENSIBLE: &[&str] = &[
     "EndMigrationResponse",
 ];
 
+/// Like [`EXTENSIBLE`], for the messages of `kvstore.v1`.
+const EXTENSIBLE_V1: &[&str] = &[
+    "MembershipTest",
+    "QueryRequest",
+    "QueryResponse",
+    "QueryPlan",
+    "CreateIndexRequest",
+    "CreateIndexResponse",
+    "Index",
+    "ListIndexesRequest",
+    "ListIndexesResponse",
+    "DropIndexRequest",
+    "DropIndexResponse",
+];
+
 /// The methods that release 0.3.0 added to `AdminService`.
 const ADDED_ADMIN_METHODS: &[&str] = &[
     "get_metrics_history",
@@ -77,9 +92,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let mut compiler = protox::Compiler::new([directory])?;
     compiler.include_imports(true).include_source_info(true).open_files(FILES)?;
-    let builder = EXTENSIBLE.iter().fold(tonic_prost_build::configure(), |builder, name| {
-        builder.message_attribute(format!(".kvstore.admin.v1.{name}"), "#[non_exhaustive]")
-    });
+    let builder = mark_extensible(tonic_prost_build::configure());
     let builder = if cfg!(feature = "server") { derive_range_json(builder) } else { builder };
     builder
         .build_server(cfg!(feature = "server"))
@@ -98,6 +111,16 @@ fn main() -> Result<(), Box<dyn Error>> {
     #[cfg(feature = "server")]
     generate_json(&compiler.encode_file_descriptor_set())?;
     Ok(())
+}
+
+/// Marks the messages and oneofs that may grow as `#[non_exhaustive]`.
+fn mark_extensible(builder: tonic_prost_build::Builder) -> tonic_prost_build::Builder {
+    let attribute = "#[non_exhaustive]";
+    let admin = EXTENSIBLE.iter().map(|name| format!(".kvstore.admin.v1.{name}"));
+    let v1 = EXTENSIBLE_V1.iter().map(|name| format!(".kvstore.v1.{name}"));
+
+    let builder = builder.enum_attribute(".kvstore.v1.MembershipTest.test", attribute);
+    admin.chain(v1).fold(builder, |builder, path| builder.message_attribute(path, attribute))
 }
 
 /// Generates proto3 JSON for the messages, which the REST API uses.

@@ -6,6 +6,8 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
+use rest_over_grpc::build::{DescriptorOptions, Generator, OpenApiInfo, ServiceDefinition};
+
 #[path = "../../clients/rust/build/default_methods.rs"]
 mod default_methods;
 #[path = "build/etcd_schema.rs"]
@@ -24,6 +26,10 @@ const PUBLIC: [&str; 3] =
 
 /// The packages that have REST routes.
 const PACKAGES: [&str; 2] = ["kvstore.v1", "kvstore.admin.v1"];
+
+/// The services of the generated REST router. Its constructor was released with one argument for
+/// each service, so later services cannot be added. A node's own REST transport serves all of them.
+const TRANSCODED: [&str; 2] = ["KvService", "AdminService"];
 
 /// Protocols used only between nodes and for exporting traces, each with its gRPC codec.
 const PRIVATE: [(&str, &str); 2] = [
@@ -61,16 +67,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     generate_etcd(&out_dir)?;
 
-    let options = rest_over_grpc::build::DescriptorOptions::new();
-    let info = rest_over_grpc::build::OpenApiInfo::new("kvstore", "v1");
-    let mut generator = rest_over_grpc::build::Generator::builder()
-        .emit_tonic_bridge(false)
-        .emit_openapi_spec(Some(info))
-        .build();
-    generator.add_all(rest_over_grpc::build::ServiceDefinition::from_fds(&descriptors, &options)?);
-    generator.write(&out_dir)?;
-    let rest_trait = out_dir.join("kvstore.v1.rest.rs");
-    default_methods::add(&rest_trait, default_methods::KV_SERVICE, UNIMPLEMENTED)?;
+    generate_rest(&descriptors, &out_dir)?;
 
     let generated =
         PACKAGES.map(|package| fs::read_to_string(out_dir.join(format!("{package}.openapi.json"))));
@@ -78,6 +75,22 @@ fn main() -> Result<(), Box<dyn Error>> {
     let document = openapi::complete(&generated, &compiler.file_descriptor_set())?;
     fs::write(out_dir.join("openapi.json"), document)?;
     Ok(())
+}
+
+/// Generates an OpenAPI document for each package, and the REST router of [`TRANSCODED`].
+fn generate_rest(descriptors: &[u8], out_dir: &Path) -> Result<(), Box<dyn Error>> {
+    let services = || ServiceDefinition::from_fds(descriptors, &DescriptorOptions::new());
+    let builder = || Generator::builder().emit_tonic_bridge(false);
+
+    let info = OpenApiInfo::new("kvstore", "v1");
+    builder().emit_openapi_spec(Some(info)).build().add_all(services()?).write(out_dir)?;
+
+    // The generator always writes Rust code too, which this second run replaces.
+    let transcoded = services()?.into_iter().filter(|it| TRANSCODED.contains(&it.trait_name()));
+    builder().emit_openapi_spec(None).build().add_all(transcoded).write(out_dir)?;
+
+    let rest_trait = out_dir.join("kvstore.v1.rest.rs");
+    default_methods::add(&rest_trait, default_methods::KV_SERVICE, UNIMPLEMENTED)
 }
 
 /// Generates the messages and services of the etcd API.

@@ -6,6 +6,7 @@ mod costs;
 mod delete_range;
 mod everything;
 mod queries;
+mod query_service;
 mod rights;
 mod updates;
 mod watch;

@@ -45,6 +45,15 @@ macro_rules! operation_table {
                     Session     session(Streaming<SessionRequest>) -> SessionResponse   [Known, Unmetered] SessionStream;
                 }
             }
+            service query_service_server::QueryService {
+                unary {
+                    Query       query(QueryRequest) -> QueryResponse                    [Known, Read];
+                    CreateIndex create_index(CreateIndexRequest) -> CreateIndexResponse [Admins, Monitoring];
+                    ListIndexes list_indexes(ListIndexesRequest) -> ListIndexesResponse [Known, Monitoring];
+                    DropIndex   drop_index(DropIndexRequest) -> DropIndexResponse       [Admins, Monitoring];
+                }
+                streaming {}
+            }
         }
     };
 }
@@ -56,6 +65,8 @@ pub enum Audience {
     Known,
     /// Callers with the `observe` permission.
     Observers,
+    /// Callers with the `admin` permission. The audit log records their calls.
+    Admins,
 }
 
 /// How metrics and admission control count an operation.

@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use crate::PACKAGES;
 
 /// The services whose methods have REST routes.
-const SERVICES: [&str; 2] = ["KvService", "AdminService"];
+const SERVICES: [&str; 3] = ["KvService", "QueryService", "AdminService"];
 
 /// Fields that are passed in the URL path instead of the body.
 const IN_PATH: [(&str, &str); 4] = [
@@ -47,8 +47,9 @@ const WRITTEN: &str = include_str!("openapi.json");
 const CONDITIONS: [&str; 2] = ["IfMatch", "IfNoneMatch"];
 
 /// The methods whose messages contain JSON text, and which therefore accept the `values` parameter.
-pub(crate) const WITH_DOCUMENTS: [&str; 11] = [
-    "Put", "Get", "Patch", "BatchPut", "BatchGet", "Txn", "Range", "Scan", "Count", "Watch", "Poll",
+pub(crate) const WITH_DOCUMENTS: [&str; 12] = [
+    "Put", "Get", "Patch", "BatchPut", "BatchGet", "Txn", "Range", "Scan", "Count", "Watch",
+    "Poll", "Query",
 ];
 
 /// Merges the `generated` documents, one per package, into a single document.

@@ -89,7 +89,8 @@ pub mod etcd {
         include_bytes!(concat!(env!("OUT_DIR"), "/etcd_descriptors.bin"));
 }
 
-/// A REST router over the annotated methods, for programs that implement the services themselves.
+/// A REST router over the annotated methods of `KvService` and `AdminService`, for programs that
+/// implement these services themselves.
 #[allow(
     missing_docs,
     unreachable_pub,

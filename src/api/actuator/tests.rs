@@ -217,9 +217,10 @@ async fn a_metric_is_summed_over_the_tags_that_match() {
         "baseUnit": "operations",
         "measurements": [{"statistic": "COUNT", "value": 3.0}],
         "availableTags": [{"tag": "op", "values": [
-            "batch_get", "batch_put", "count", "delete", "delete_range", "get", "get_lease",
-            "grant_lease", "list_leases", "patch", "poll", "put", "range", "renew_leases",
-            "revoke_lease", "scan", "stats", "touch", "txn", "watch",
+            "batch_get", "batch_put", "count", "create_index", "delete", "delete_range",
+            "drop_index", "get", "get_lease", "grant_lease", "list_indexes", "list_leases", "patch",
+            "poll", "put", "query", "range", "renew_leases", "revoke_lease", "scan",
+            "stats", "touch", "txn", "watch",
         ]}],
     });
     assert_eq!((got.status, got.header("content-type"), got.json()), (200, V3, expected));

@@ -27,6 +27,24 @@ impl Api {
         }
         allow(&caller, need)
     }
+
+    /// Authorizes a change of `target` that the meta group commits, and registers it for the audit
+    /// log. Waits for the meta group before authorizing, because a node that cannot reach the meta
+    /// group may have missed a revocation of the caller's permissions.
+    pub(super) async fn begin_cluster_change(
+        &self,
+        caller: &Caller,
+        target: &str,
+        changes: &str,
+    ) -> Result<Grant> {
+        begin_change(target, changes);
+        self.authorize(caller, Permission::Admin).map(drop)?;
+
+        if caller.name().is_some() {
+            self.0.cluster.confirm_users().await?;
+        }
+        self.authorize(caller, Permission::Admin)
+    }
 }
 
 impl AdminApi {
@@ -58,14 +76,8 @@ impl Handler<'_> {
         self.admin.api.authorize(&self.caller, Permission::Admin)
     }
 
-    /// Like [`Self::begin`], for a change that the meta group commits. Waits for the meta group
-    /// before authorizing, because a node that cannot reach the meta group may have missed a
-    /// revocation of the caller's permissions.
+    /// Like [`Self::begin`], for a change that the meta group commits.
     pub(super) async fn begin_cluster_change(&self, target: &str, changes: &str) -> Result<()> {
-        self.begin(target, changes).map(drop)?;
-        if self.caller.name().is_some() {
-            self.admin.cluster().confirm_users().await?;
-        }
-        self.admin.api.authorize(&self.caller, Permission::Admin).map(drop)
+        self.admin.api.begin_cluster_change(&self.caller, target, changes).await.map(drop)
     }
 }

@@ -12,6 +12,7 @@
 //! * `disk_reads`: keeps a hung disk from blocking status requests.
 //! * `etcd_restore`: restores and migrations in etcd mode.
 //! * `events`: the event list.
+//! * `indexes`: creates, lists and drops secondary indexes.
 //! * `inspect`: the metrics history, and the details of other nodes.
 //! * `maintenance`: the maintenance service.
 //! * `observe`: alarms and metrics collected from all nodes.
@@ -31,6 +32,7 @@ mod disk_reads;
 mod etcd_restore;
 mod events;
 mod handlers;
+mod indexes;
 pub(super) mod inspect;
 mod maintenance;
 pub(super) mod member;

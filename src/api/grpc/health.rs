@@ -24,12 +24,14 @@ use crate::api::{AdminApi, Api};
 use crate::proto::admin::admin_service_server::AdminServiceServer;
 use crate::proto::admin::maintenance_service_server::MaintenanceServiceServer;
 use crate::proto::v1::kv_service_server::KvServiceServer;
+use crate::proto::v1::query_service_server::QueryServiceServer;
 use crate::telemetry::{self, Health};
 
 /// The service names that can be checked.
-const NAMES: [&str; 5] = [
+const NAMES: [&str; 6] = [
     "",
     KvServiceServer::<Api>::NAME,
+    QueryServiceServer::<Api>::NAME,
     AdminServiceServer::<AdminApi>::NAME,
     MaintenanceServiceServer::<AdminApi>::NAME,
     HealthServer::<HealthService>::NAME,

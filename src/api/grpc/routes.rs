@@ -26,6 +26,7 @@ use crate::proto::DESCRIPTORS;
 use crate::proto::admin::admin_service_server::AdminServiceServer;
 use crate::proto::admin::maintenance_service_server::MaintenanceServiceServer;
 use crate::proto::v1::kv_service_server::KvServiceServer;
+use crate::proto::v1::query_service_server::QueryServiceServer;
 use crate::telemetry::Health;
 
 /// Allowance for a page's encoding overhead beyond its keys and values: tags, lengths and item
@@ -47,6 +48,11 @@ pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
         .max_encoding_message_size(response_bytes)
         .accept_compressed(CompressionEncoding::Gzip)
         .accept_compressed(CompressionEncoding::Zstd);
+    let query = QueryServiceServer::new(api.clone())
+        .max_decoding_message_size(max)
+        .max_encoding_message_size(response_bytes)
+        .accept_compressed(CompressionEncoding::Gzip)
+        .accept_compressed(CompressionEncoding::Zstd);
     let health = admin.health();
     let maintenance = MaintenanceServiceServer::new(admin.clone())
         .max_decoding_message_size(max)
@@ -60,6 +66,7 @@ pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
     let mut routes = Routes::builder();
     routes
         .add_service(EpochService { inner: bounds.around(kv), api: api.clone() })
+        .add_service(EpochService { inner: bounds.around(query), api: api.clone() })
         .add_service(bounds.around(admin))
         .add_service(bounds.around(maintenance));
     add_standard_services(&mut routes, api, health, DESCRIPTORS);

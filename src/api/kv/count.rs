@@ -7,13 +7,14 @@
 use kvstore_core::operations::Rpc;
 use tokio::time::Instant;
 
+use super::range::PagedRead;
 use super::selection;
 use crate::api::Api;
 use crate::api::call::Call;
 use crate::api::memory::ELEMENT_BYTES;
 use crate::error::Result;
 use crate::proto::v1::{CountRequest, CountResponse};
-use crate::router::{PageLimits, Selection};
+use crate::router::{PageLimits, ReadPage, Selection};
 use crate::telemetry::Subject;
 
 /// The keys that each node returns in one step.
@@ -33,24 +34,41 @@ impl Api {
         self.observed(Rpc::Count, Subject::of(subject), async {
             let CountRequest { start_key, end_key, prefix, filter, page_token, consistency } =
                 request;
-            let query = self.query(&start_key, &end_key, prefix.as_deref(), false, true)?;
+            let query = self.key_query(&start_key, &end_key, prefix.as_deref(), false, true)?;
             let selection = Selection { is_count: true, ..selection::parse(filter, &[], true)? };
             let query = query.selecting(self.supported(selection)?);
-            // End the page early on a slow disk, so that the client gets a token and not a timeout.
-            let now = Instant::now();
-            let until = now + call.deadline.saturating_duration_since(now) / 4;
+
             let mut read = self.paged_read(query, &page_token, consistency, &call).await?;
-            let most = STEP.bytes + STEP.items * ELEMENT_BYTES;
-            call.memory.reserve_response(most, call.deadline).await?;
-            let mut count = 0;
-            for _ in 0..STEPS_MAX {
-                count += read.next_page(STEP, &call).await?.items.len() as u64;
-                if !read.has_more() || Instant::now() >= until {
-                    break;
-                }
-            }
+            let count = read.count(&call, |_| {}).await?;
             Ok(call.memory.settle(CountResponse { count, next_page_token: read.finish() }))
         })
         .await
+    }
+}
+
+impl PagedRead<'_> {
+    /// Counts the keys of up to [`STEPS_MAX`] pages, and passes each page to `inspect`.
+    pub(super) async fn count(
+        &mut self,
+        call: &Call,
+        mut inspect: impl FnMut(&mut ReadPage),
+    ) -> Result<u64> {
+        // End the call early on a slow disk, so that the client gets a token and not a timeout.
+        let now = Instant::now();
+        let until = now + call.deadline.saturating_duration_since(now) / 4;
+
+        let most = STEP.bytes + STEP.items * ELEMENT_BYTES + self.sort_key_bytes(STEP);
+        call.memory.reserve_response(most, call.deadline).await?;
+
+        let mut count = 0;
+        for _ in 0..STEPS_MAX {
+            let mut page = self.next_page(STEP, call).await?;
+            count += page.items.len() as u64;
+            inspect(&mut page);
+            if !self.has_more() || Instant::now() >= until {
+                break;
+            }
+        }
+        Ok(count)
     }
 }

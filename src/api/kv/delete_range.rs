@@ -26,7 +26,7 @@ impl Api {
                 let message = "no bound is set, which would delete every key; set prefix, start_key or end_key, or set all to confirm";
                 return Err(Error::new(Reason::InvalidRequest, message).with("field", "all"));
             }
-            let query = self.query(&start_key, &end_key, Some(&prefix), false, true)?;
+            let query = self.key_query(&start_key, &end_key, Some(&prefix), false, true)?;
             self.0.cluster.check_feature(Feature::DeleteRange)?;
             let router = self.router(allow(&call.caller, Permission::WriteRange(query.range()))?);
             let commands = match self.0.cluster.check_feature(Feature::DeterministicDeletes) {

@@ -13,6 +13,7 @@ pub(super) mod delete_range;
 pub(super) mod delete_record;
 pub(super) mod leases;
 mod operation_errors;
+pub(super) mod query;
 mod range;
 pub(super) mod scan;
 pub(super) mod selection;
@@ -416,8 +417,8 @@ impl Api {
         items.saturating_mul(item).min(limits.page_bytes)
     }
 
-    /// Builds the query of a range or a scan.
-    pub(super) fn query(
+    /// Builds the plain query of a key range.
+    pub(super) fn key_query(
         &self,
         start: &str,
         end: &str,

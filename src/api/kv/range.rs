@@ -1,8 +1,9 @@
-//! The `Range` operation, and the pagination that it shares with `Count`.
+//! The `Range` operation, and the pagination that it shares with `Count` and `Query`.
 
 use std::time::Duration;
 
 use kvstore_core::operations::Rpc;
+use kvstore_json::SORT_KEY_BYTES_MAX;
 
 use super::{selection, snapshots, validate};
 use crate::access::{Permission, allow};
@@ -12,7 +13,7 @@ use crate::budget::Charge;
 use crate::cluster::Feature;
 use crate::error::{Error, Reason, Result};
 use crate::proto::v1::{self, RangeRequest, RangeResponse};
-use crate::router::{Filter, Freshness, PageLimits, Query, ReadPage, Router, Snapshot};
+use crate::router::{Filter, Freshness, PageLimits, Query, ReadPage, Router, Selection, Snapshot};
 use crate::telemetry::Subject;
 use crate::types::Key;
 
@@ -28,8 +29,8 @@ pub(super) struct PagedRead<'a> {
     freshness: Freshness,
     /// The snapshot, if this call took it.
     new_snapshot: Option<Snapshot>,
-    /// The last key that this call examined, unless the range has ended.
-    resume_after: Option<Key>,
+    /// The position of the last row that this call examined, unless the range has ended.
+    position: Option<Vec<u8>>,
     _selection: Option<Charge>,
 }
 
@@ -56,20 +57,17 @@ impl Api {
                 delimiter,
             } = request;
             let prefix = prefix.unwrap_or_default();
-            let query = self.query(&start_key, &end_key, Some(&prefix), reverse, keys_only)?;
+            let query = self.key_query(&start_key, &end_key, Some(&prefix), reverse, keys_only)?;
             let limits = validate::page_limits(limit, &self.0.limits)?;
             let mut selection = selection::parse(filter, &fields, keys_only)?;
             if !delimiter.is_empty() {
                 validate::bound(&delimiter, "delimiter", &self.0.limits)?;
                 (selection.delimiter, selection.delimiter_from) = (delimiter, prefix.len());
             }
-            let growth = limits.items.saturating_mul(selection.growth_bytes());
-            let most = (self.read_bytes(limits.items, keys_only) + growth).min(limits.bytes);
             let query = query.selecting(self.supported(selection)?);
             let mut read = self.paged_read(query, &page_token, consistency, &call).await?;
             let watch_token = read.watch_token(&start_key, &end_key, prefix)?;
-            call.memory.reserve_response(most, call.deadline).await?;
-            let page = read.next_page(limits, &call).await?;
+            let page = read.only_page(limits, &call).await?;
             Ok(call.memory.settle(RangeResponse {
                 items: page.items.into_iter().map(v1::Item::from).collect(),
                 prefixes: page.prefixes.into_iter().map(Key::into_string).collect(),
@@ -112,28 +110,44 @@ impl Api {
             query,
             freshness,
             new_snapshot,
-            resume_after: None,
+            position: None,
             _selection: charge,
         })
     }
 }
 
 impl PagedRead<'_> {
+    /// Reserves memory for the response, and reads the one page that the call returns.
+    pub(super) async fn only_page(&mut self, limits: PageLimits, call: &Call) -> Result<ReadPage> {
+        let growth = self.query.selection().map_or(0, Selection::growth_bytes);
+        let stored = self.api.read_bytes(limits.items, self.query.keys_only());
+        let most = (stored + limits.items.saturating_mul(growth)).min(limits.bytes);
+        call.memory.reserve_response(most + self.sort_key_bytes(limits), call.deadline).await?;
+
+        self.next_page(limits, call).await
+    }
+
+    /// Returns the most memory that the sort keys of a page can take.
+    pub(super) fn sort_key_bytes(&self, limits: PageLimits) -> usize {
+        let is_ordered = self.query.selection().is_some_and(|it| it.order.is_some());
+        if is_ordered { limits.items * SORT_KEY_BYTES_MAX } else { 0 }
+    }
+
     /// Reads the call's first page, or the next page if [`Self::has_more`] is true.
     pub(super) async fn next_page(&mut self, limits: PageLimits, call: &Call) -> Result<ReadPage> {
         let mut rest = self.query.clone();
-        if let Some(last) = &self.resume_after {
-            rest = rest.after(last.as_bytes());
+        if let Some(position) = &self.position {
+            rest = rest.after(position);
         }
         let page = self.router.read_page(rest, limits, self.freshness, call.deadline).await;
         let open = &self.api.0.snapshots;
         let mut page = page.map_err(|error| open.explain(self.query.snapshot(), error))?;
-        self.resume_after = page.resume_after.take();
+        self.position = page.take_position();
         Ok(page)
     }
 
     pub(super) const fn has_more(&self) -> bool {
-        self.resume_after.is_some()
+        self.position.is_some()
     }
 
     /// Extends or releases the snapshot, and returns the token of the next page.
@@ -145,7 +159,7 @@ impl PagedRead<'_> {
             Some(id) => open.end(self.router, id, LAST_PAGE_KEPT),
             None => {}
         }
-        self.resume_after.map(|last| self.query.token(last.as_bytes())).unwrap_or_default()
+        self.position.map(|position| self.query.token(&position)).unwrap_or_default()
     }
 
     /// Returns the token that starts a watch of the same keys at the new snapshot.

@@ -84,7 +84,7 @@ impl Api {
             filter,
             fields,
         } = request;
-        let query = self.query(&start_key, &end_key, prefix.as_deref(), reverse, keys_only)?;
+        let query = self.key_query(&start_key, &end_key, prefix.as_deref(), reverse, keys_only)?;
         let selection = self.supported(selection::parse(filter, &fields, keys_only)?)?;
         let query = query.selecting(selection);
         if limit == Some(0) {
@@ -157,7 +157,7 @@ impl State {
         self.memory.reserve_response(most, deadline).await?;
         self.page = self.memory.take_response();
         let page = router.read_page(query.clone(), limits, self.freshness, deadline).await;
-        let page = page.map_err(|error| open.explain(query.snapshot(), error))?;
+        let mut page = page.map_err(|error| open.explain(query.snapshot(), error))?;
         if let Some(charge) = &mut self.page {
             charge.set(page.items.iter().map(|item| item.bytes() + ELEMENT_BYTES).sum());
         }
@@ -165,8 +165,8 @@ impl State {
             open.expires(id, snapshots::IDLE_MAX);
         }
         self.left -= page.items.len() as u64;
-        if let Some(last) = page.resume_after.filter(|_| self.left > 0) {
-            self.query = Some(query.after(last.as_bytes()));
+        if let Some(last) = page.take_position().filter(|_| self.left > 0) {
+            self.query = Some(query.after(&last));
         } else if let Some(id) = query.snapshot() {
             open.end(router, id, Duration::ZERO);
         }

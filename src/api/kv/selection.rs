@@ -1,24 +1,26 @@
-//! Validates the `filter`, `fields` and `delimiter` of a read, and the `pointer` of a Get.
+//! Validates the `filter`, `membership`, `fields` and `delimiter` of a read, and the `pointer` of a
+//! Get.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvstore_json::{Pointer, select};
+use kvstore_json::{MembershipTest, Pointer, select};
 
 use super::validate;
 use crate::api::Api;
 use crate::api::memory::{CallMemory, ELEMENT_BYTES};
 use crate::budget::Charge;
-use crate::cluster::Feature;
+use crate::cluster::{Capability, Feature};
 use crate::error::{Error, Reason, Result};
-use crate::proto::v1::FieldTest;
+use crate::proto::v1::{self, FieldTest, membership_test};
 use crate::router::Selection;
 use crate::types::Value;
 
-/// Maximum number of tests in `filter`, and of pointers in `fields`. Each is a pass over a document.
+/// Maximum number of tests in `filter` and `membership` together, and of pointers in `fields`. Each
+/// is a pass over a document.
 const TERMS_MAX: usize = 32;
 
-/// Maximum total size of the pointers and operands in `filter` and `fields`.
+/// Maximum total size of the pointers and operands of a selection.
 const TEXT_BYTES_MAX: usize = 16 << 10;
 
 impl Api {
@@ -29,6 +31,26 @@ impl Api {
         }
         self.0.cluster.check_feature(Feature::Documents)?;
         Ok(Some(Arc::new(selection)))
+    }
+
+    /// Checks that all nodes support `capability`.
+    pub(in crate::api) fn check_capability(&self, capability: Capability) -> Result<()> {
+        // A node that does not know the cluster version yet must ask the client to retry.
+        if let Err(error) = self.0.cluster.check_feature(Feature::Documents)
+            && error.reason() == Reason::NotServing
+        {
+            return Err(error);
+        }
+        if self.0.cluster.ring().cluster_version >= capability.since() {
+            return Ok(());
+        }
+
+        let message = format!(
+            "{} need version {} of the cluster; run `kvstore cluster upgrade` to find nodes with an older release",
+            capability.name(),
+            capability.since()
+        );
+        Err(Error::new(Reason::FailedPrecondition, message))
     }
 
     /// Validates the pointer of a Get.
@@ -67,6 +89,58 @@ pub(super) fn parse(
     Ok(selection)
 }
 
+/// Checks that `membership` and `order_by` fit into the limits beside `basic`. Call this before
+/// parsing them, because a parsed operand is many times larger than its text.
+pub(super) fn check_extended_size(
+    basic: &Selection,
+    membership: &[v1::MembershipTest],
+    order_by: Option<&str>,
+) -> Result<()> {
+    let tests = basic.tests.len() + membership.len();
+    if tests > TERMS_MAX {
+        let what = "filter with membership";
+        return Err(Error::limit("terms of a query", what, TERMS_MAX, tests, "entries"));
+    }
+
+    let operand_bytes = |request: &v1::MembershipTest| match &request.test {
+        Some(membership_test::Test::Contains(text) | membership_test::Test::OneOf(text)) => {
+            text.len()
+        }
+        _ => 0,
+    };
+    let added: usize = membership.iter().map(|it| it.pointer.len() + operand_bytes(it)).sum();
+    let bytes = basic.text_bytes() + added + order_by.map_or(0, str::len);
+    if bytes > TEXT_BYTES_MAX {
+        let what = "the text of filter, membership, order_by and fields";
+        return Err(Error::limit("size of a query", what, TEXT_BYTES_MAX, bytes, "bytes"));
+    }
+    Ok(())
+}
+
+/// Validates one entry of `membership`.
+pub(super) fn membership_test(request: &v1::MembershipTest) -> Result<MembershipTest> {
+    let invalid = |reason, why: &str| {
+        let shown = validate::shown_pointer(&request.pointer);
+        Error::new(reason, format!("the membership test of {shown:?} {why}")).with("pointer", shown)
+    };
+
+    let pointer = validate::pointer(&request.pointer)?;
+    let (parsed, expected) = match &request.test {
+        Some(membership_test::Test::Contains(text)) => {
+            (MembershipTest::contains(pointer, text), "JSON text, so a string needs quotes")
+        }
+        Some(membership_test::Test::OneOf(text)) => {
+            (MembershipTest::one_of(pointer, text), r#"a JSON array, such as ["open","paid"]"#)
+        }
+        _ => return Err(invalid(Reason::InvalidRequest, "has no operand; set contains or one_of")),
+    };
+
+    parsed.map_err(|error| {
+        let why = format!("has an invalid operand: {error}; the operand must be {expected}");
+        invalid(Reason::InvalidJson, &why)
+    })
+}
+
 /// True if a request may select `fields` beside a filter of `filter_bytes`.
 pub(in crate::api) fn are_valid_fields(fields: &[String], filter_bytes: usize) -> bool {
     parse(Vec::new(), fields, false)
@@ -83,7 +157,12 @@ pub(super) fn pointer_bytes(pointer: &Pointer) -> usize {
 pub(super) fn memory_bytes(selection: &Selection) -> usize {
     let tests =
         selection.tests.iter().map(|it| pointer_bytes(it.pointer()) + 8 * it.operand().len());
-    tests.chain(selection.fields.iter().map(pointer_bytes)).sum()
+    // Each element of a `one_of` operand has its own allocation, for as little as two bytes of text.
+    let memberships = selection.memberships.iter();
+    let memberships = memberships.map(|it| pointer_bytes(it.pointer()) + 32 * it.operand().len());
+    let pointers = selection.fields.iter().chain(selection.order.as_ref().map(|it| &it.field));
+
+    tests.chain(memberships).chain(pointers.map(pointer_bytes)).sum()
 }
 
 /// Counts `selection` against the client's memory budget until the result is dropped.

@@ -3,7 +3,7 @@
 //! Each entry is an event of the `audit` logger, which is always enabled. `kvstore.audit.file`
 //! sends the log to a separate file, with one JSON object per line. Other reads and writes are not
 //! logged. Entries never contain a value or secret. Their only keys are the bounds of a range delete
-//! and the prefix of a live restore; a denied key is identified by its hash.
+//! and the prefix of a live restore or an index; a denied key is identified by its hash.
 //!
 //! Every denied admin call is logged. Other denials are rate-limited to one entry per minute for
 //! each caller and reason, and the next entry includes the number of suppressed denials.
@@ -69,7 +69,7 @@ pub(in crate::api) struct AuditedCall {
     uri: Uri,
     /// The RPC name of a call that only admins may make, on any transport. Otherwise `None`.
     action: Option<String>,
-    /// The user, role, token, node or shard that an admin call changes.
+    /// The user, role, token, index, node or shard that an admin call changes.
     /// Logged as `resource`, because the log format uses `target` for the name of the logger.
     target: String,
     forwarded_for: Option<HeaderValue>,
@@ -134,9 +134,20 @@ pub(super) fn admin_method(path: &str) -> Option<&str> {
     ADMIN_SERVICES.into_iter().find_map(|service| path.strip_prefix(service))
 }
 
+/// Returns the RPC name of a request that creates or drops an index, on any transport.
+pub(super) fn index_change(method: &Method, path: &str) -> Option<&'static str> {
+    match path {
+        "/kvstore.v1.QueryService/CreateIndex" => Some("CreateIndex"),
+        "/kvstore.v1.QueryService/DropIndex" => Some("DropIndex"),
+        _ if method == Method::POST && paths::is_of_indexes(path) => Some("CreateIndex"),
+        _ if method == Method::DELETE && paths::is_of_indexes(path) => Some("DropIndex"),
+        _ => None,
+    }
+}
+
 /// Returns the RPC name of an admin call, or `None` for a path outside the admin API.
 fn action(method: &Method, path: &str) -> Option<String> {
-    if let Some(name) = admin_method(path) {
+    if let Some(name) = admin_method(path).or_else(|| index_change(method, path)) {
         return Some(name.chars().take(TEXT_MAX).collect());
     }
     let kind = paths::is_for_admins(path).then(|| path.split('/').nth(4))?;

@@ -4,11 +4,12 @@
 //! |---|---|
 //! | `grpc.health.v1`, `/actuator/health` and its liveness and readiness probes | nothing |
 //! | GET and HEAD of the console's static files | nothing; a credential is ignored |
-//! | reflection, `/openapi.json`, GetRing, Echo, WhoAmI | a known caller |
+//! | reflection, `/openapi.json`, GetRing, ListIndexes, Echo, WhoAmI | a known caller |
 //! | key operations, over gRPC and REST | a known caller; each operation authorizes its keys |
 //! | etcd's Authenticate and AuthStatus | nothing; a token is ignored |
 //! | the rest of the etcd API | a known caller; each operation authorizes its keys |
 //! | Stats, Status and cluster listings; the rest of `/actuator` | `observe` |
+//! | CreateIndex and DropIndex, over gRPC and REST | `admin` |
 //! | everything else, including paths added later | `admin` |
 //!
 //! Paths are compared byte for byte without normalization, so an unusual spelling of a path can
@@ -43,7 +44,9 @@ use crate::api::admin::service::permission_of;
 use crate::api::etcd::{self, paths::is_etcd_path};
 use crate::api::middleware::admin_call::{AdminCall, AdminFuture};
 use crate::api::middleware::admission::{SESSION, refused};
-use crate::api::middleware::audit::{Audit, AuditedCall, admin_method, denial_of, refused_key};
+use crate::api::middleware::audit::{
+    Audit, AuditedCall, admin_method, denial_of, index_change, refused_key,
+};
 use crate::api::middleware::client::ClientConnection;
 use crate::api::rest::console;
 use crate::api::rest::paths;
@@ -70,11 +73,17 @@ enum RequiredRole {
 }
 
 impl RequiredRole {
+    fn of_request<B>(request: &Request<B>) -> Self {
+        let path = request.uri().path();
+        if index_change(request.method(), path).is_some() { Self::Admin } else { Self::of(path) }
+    }
+
     fn of(path: &str) -> Self {
         if let Some(rpc) = Rpc::from_path(path) {
             return match rpc.audience() {
                 Audience::Known => Self::Known,
                 Audience::Observers => Self::Observe,
+                Audience::Admins => Self::Admin,
             };
         }
         if let Some(method) = admin_method(path) {
@@ -222,8 +231,10 @@ where
 
         let Some(connection) = request.extensions().get::<Arc<Connection>>() else {
             let path = request.uri().path();
-            let is_of_admin_api = admin_method(path).is_some() || paths::is_for_admins(path);
-            if is_of_admin_api && RequiredRole::of(path) == RequiredRole::Admin {
+            let is_of_admin_api = admin_method(path).is_some()
+                || paths::is_for_admins(path)
+                || index_change(request.method(), path).is_some();
+            if is_of_admin_api && RequiredRole::of_request(&request) == RequiredRole::Admin {
                 let mut asked = AuditedCall::new(open_address(&request), &request);
                 asked.set_admin_only(request.method());
                 let audit = Arc::clone(&self.layer.audit);
@@ -242,7 +253,7 @@ where
             let inner = Some(self.inner.call(request));
             return Either::Left(AuthFuture { inner, refused: None, watched: None });
         }
-        let required = RequiredRole::of(request.uri().path());
+        let required = RequiredRole::of_request(&request);
         let mut asked = AuditedCall::new(Some(connection.address.ip()), &request);
         if required == RequiredRole::Admin {
             asked.set_admin_only(request.method());

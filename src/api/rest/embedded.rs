@@ -17,7 +17,7 @@ const PARAMETER: &str = "values";
 
 /// The fields that hold JSON text, in lowerCamelCase and snake_case. No message that has documents
 /// uses these names for anything else.
-pub(super) const FIELDS: [&str; 13] = [
+pub(super) const FIELDS: [&str; 16] = [
     "value",
     "merge",
     "jsonPatch",
@@ -31,6 +31,9 @@ pub(super) const FIELDS: [&str; 13] = [
     "greater",
     "greaterOrEqual",
     "greater_or_equal",
+    "contains",
+    "oneOf",
+    "one_of",
 ];
 
 /// The form of the documents in a call's messages.

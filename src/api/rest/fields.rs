@@ -119,8 +119,8 @@ pub(in crate::api) fn into_query<'a>(query: &'a str, content: &[u8]) -> Result<C
             continue;
         }
         if text.starts_with(['{', '[']) {
-            let advice = if name == "filter" || name == "fields" {
-                "; to send a list, use POST with /api/v1/range, scan, count, watch or poll"
+            let advice = if ["filter", "membership", "fields"].contains(&&*name) {
+                "; to send a list, use POST with /api/v1/range, scan, count, query, watch or poll"
             } else {
                 ""
             };

@@ -201,7 +201,9 @@ impl Rest {
 
         match request.method {
             _ if matches!(request.target, Target::WrongMethod) => Ok(not_allowed(request.path)),
-            Method::POST | Method::DELETE if paths::is_of_leases(request.path) => {
+            Method::POST | Method::DELETE
+                if paths::is_of_leases(request.path) || paths::is_of_indexes(request.path) =>
+            {
                 Err(names_no_key())
             }
             _ if paths::is_for_admins(request.path) => {

@@ -18,6 +18,9 @@ const DOCUMENTS: &str = "/api/v1/json";
 /// The endpoint that grants and lists leases. A further segment is a lease id.
 const LEASES: &str = "/api/v1/leases";
 
+/// The endpoint that creates and lists indexes. A further segment is the name of an index.
+const INDEXES: &str = "/api/v1/indexes";
+
 /// The root of the paths for users, roles and tokens.
 const ACCESS: &str = "/api/v1/access";
 
@@ -106,6 +109,11 @@ pub(super) fn is_of_leases(path: &str) -> bool {
     path == "/api/v1/renew-leases" || below(path, LEASES).is_some()
 }
 
+/// True if the path addresses one or more indexes.
+pub(in crate::api) fn is_of_indexes(path: &str) -> bool {
+    below(path, INDEXES).is_some()
+}
+
 /// True if a path is admin-only regardless of method. This covers all access control paths except
 /// `whoami`.
 pub(in crate::api) fn is_for_admins(path: &str) -> bool {
@@ -115,7 +123,7 @@ pub(in crate::api) fn is_for_admins(path: &str) -> bool {
 /// True if the path addresses one or more keys.
 pub(super) fn is_of_keys(path: &str) -> bool {
     let others = ["/api/v1/ring", "/api/v1/whoami", WATCH, POLL];
-    !others.contains(&path) && !is_of_leases(path) && !is_for_admins(path)
+    !others.contains(&path) && !is_of_leases(path) && !is_of_indexes(path) && !is_for_admins(path)
 }
 
 /// Returns the HTTP methods that `path` supports, as the value of an `Allow` header.

@@ -10,7 +10,7 @@
 //! | the rows in the meta group | `pages` |
 //! | writing and listing the rows | `replication` |
 //! | range deletes, which may take several requests | `range_deletes` |
-//! | membership changes and splits | `state_changes` |
+//! | membership changes, splits and indexes | `state_changes` |
 //! | elections | `elections` |
 //!
 //! Recording is best effort: a node that crashes loses its queue, and below cluster version 4
@@ -53,6 +53,7 @@ pub(crate) enum EventKind {
     RangeDelete,
     Restore,
     Split,
+    Index,
     Membership,
     Alarm,
     Election,
@@ -60,10 +61,11 @@ pub(crate) enum EventKind {
 
 impl EventKind {
     /// All kinds, in the order in which a node replicates them.
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::RangeDelete,
         Self::Restore,
         Self::Split,
+        Self::Index,
         Self::Membership,
         Self::Alarm,
         Self::Election,
@@ -75,6 +77,7 @@ impl EventKind {
             Self::RangeDelete => "range_delete",
             Self::Restore => "restore",
             Self::Split => "split",
+            Self::Index => "index",
             Self::Membership => "membership",
             Self::Alarm => "alarm",
             Self::Election => "election",

@@ -1,12 +1,12 @@
-//! Derives membership and split events from a change of the cluster state. The node that commits
-//! the change records them, so no transition has to know about events.
+//! Derives membership, split and index events from a change of the cluster state. The node that
+//! commits the change records them, so no transition has to know about events.
 
 use std::time::Duration;
 
 use jiff::SignedDuration;
 
 use super::{Event, EventKind};
-use crate::cluster::{ClusterState, NodeLifecycle, NodeName};
+use crate::cluster::{ClusterState, IndexCatalog, IndexDefinition, NodeLifecycle, NodeName};
 
 /// Returns the events that turn `before` into `after`.
 pub(in crate::node) fn events_between(before: &ClusterState, after: &ClusterState) -> Vec<Event> {
@@ -15,6 +15,8 @@ pub(in crate::node) fn events_between(before: &ClusterState, after: &ClusterStat
 
     let mut events: Vec<_> = names.filter_map(|name| member_change(name, before, after)).collect();
     events.extend(split_change(before, after));
+    events.extend(index_events(before.indexes(), after.indexes(), "dropped"));
+    events.extend(index_events(after.indexes(), before.indexes(), "created"));
     if before.has_version() && after.version > before.version {
         let text = format!("the cluster was upgraded to version {}", after.version);
         events.push(Event::new(EventKind::Membership, &text).with("change", "upgraded"));
@@ -67,6 +69,19 @@ fn split_change(before: &ClusterState, after: &ClusterState) -> Option<Event> {
     Some(Event::new(EventKind::Split, &text).with("change", change))
 }
 
+/// Returns an event with `change` for each index that is in `catalog` but not in `other`.
+fn index_events(catalog: &IndexCatalog, other: &IndexCatalog, change: &str) -> Vec<Event> {
+    let describe = |index: &IndexDefinition| {
+        Event::new(EventKind::Index, &format!("index {} was {change}", index.name()))
+            .with("index", index.name())
+            .with("change", change)
+            .with_restricted("prefix", index.prefix())
+    };
+
+    let changed = catalog.indexes.iter().filter(|(id, _)| !other.indexes.contains_key(*id));
+    changed.map(|(_, index)| describe(index)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -110,6 +125,10 @@ mod tests {
             &|state| state.cancel_split("a disk was full").is_ok(),
             &["the split was cancelled, because a disk was full"],
         );
+        let index = IndexDefinition::new("by-age", "", &["/age".to_owned()], None).expect("valid");
+        check(&|state| state.create_index(&index).is_ok(), &["index by-age was created"]);
+        check(&|state| state.create_index(&index).is_ok(), &[]);
+        check(&|state| state.drop_index("by-age"), &["index by-age was dropped"]);
         check(&|state| state.remove(&n4).is_ok(), &["node n4 is being removed"]);
         check(&|state| state.members.remove(&n4).is_some(), &["node n4 left the cluster"]);
     }

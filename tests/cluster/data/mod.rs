@@ -1,6 +1,7 @@
-//! Transactions, patches, locks and imports.
+//! Transactions, patches, locks, indexes and imports.
 
 mod import;
+mod indexes;
 pub(crate) mod large_writes;
 mod lists;
 mod locks;

@@ -57,6 +57,7 @@ pub(crate) async fn upgrade_to_newest(cluster: &mut Cluster, mixed: &MixedLoad, 
         assert_eq!(version(cluster).await, from);
         swap_binary(cluster, node, None).await;
         if node == 0 {
+            version_gates::assert_queries_rejected(cluster).await;
             if from < 3 {
                 version_gates::assert_rejected(cluster).await;
             } else {

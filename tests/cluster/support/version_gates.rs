@@ -1,9 +1,10 @@
-//! Sends every call and field that needs cluster version 3, and a call that needs version 4, for the
-//! rolling upgrade tests.
+//! Sends every call and field that needs cluster version 3, and some calls that need version 4, for
+//! the rolling upgrade tests.
 
 use kvstore::proto::v1::condition::Test;
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
 use kvstore::proto::v1::operation::Kind;
+use kvstore::proto::v1::query_service_client::QueryServiceClient;
 use kvstore::proto::v1::{
     self, field_test, patch_operation, patch_request, put_operation, put_request,
 };
@@ -11,6 +12,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::WAIT_TIMEOUT;
+use crate::harness::PROGRAM;
 use crate::operations::inspect;
 use crate::support::cluster::Cluster;
 
@@ -140,6 +142,43 @@ pub(crate) async fn assert_rejected(cluster: &Cluster) {
 pub(crate) async fn assert_accepted(cluster: &Cluster) {
     assert_all(cluster, Result::is_ok).await;
     inspect::assert_all_nodes(cluster).await;
+}
+
+/// Asserts that no node of a cluster below version 4 serves `QueryService`. A node of an earlier
+/// release must return UNIMPLEMENTED, so that it cannot ignore an ordering.
+pub(crate) async fn assert_queries_rejected(cluster: &Cluster) {
+    let mut create = v1::CreateIndexRequest::default();
+    create.name = "gated".into();
+    create.fields = vec!["/n".to_owned()];
+    let mut remove = v1::DropIndexRequest::default();
+    remove.name = "gated".into();
+
+    for node in &cluster.nodes {
+        let is_current = node.program == std::path::Path::new(PROGRAM);
+        let is_expected = |status: &Status| match status.code() {
+            Code::FailedPrecondition => is_current && status.message().contains("version 4"),
+            code => !is_current && code == Code::Unimplemented,
+        };
+        let address = format!("http://{}", node.grpc);
+        let mut client = QueryServiceClient::connect(address).await.expect("the node listens");
+
+        let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
+        loop {
+            let errors = [
+                client.query(v1::QueryRequest::default()).await.map(drop),
+                client.create_index(create.clone()).await.map(drop),
+                client.list_indexes(v1::ListIndexesRequest::default()).await.map(drop),
+                client.drop_index(remove.clone()).await.map(drop),
+            ];
+            let errors = errors.map(|result| result.expect_err("the cluster version is too low"));
+            if errors.iter().all(is_expected) {
+                break;
+            }
+
+            assert!(std::time::Instant::now() < deadline, "{}: {errors:#?}", node.name);
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+    }
 }
 
 /// Asserts that a cluster below version 4 rejects a cordon, which a rolled-back node would ignore.

@@ -4,6 +4,7 @@ mod bad_input;
 mod conditions;
 mod error_causes;
 mod expiry;
+mod indexes;
 mod interfaces;
 mod query_input;
 mod rest;

@@ -163,9 +163,18 @@ async fn queries_take_embedded_operands() {
 }
 
 async fn grpc_web<R: Message + Default>(node: &TestNode, method: &str, request: impl Message) -> R {
+    grpc_web_at(node, &format!("KvService/{method}"), request).await
+}
+
+/// Calls `method`, which has the form `SERVICE/METHOD`, over gRPC-Web.
+pub(super) async fn grpc_web_at<R: Message + Default>(
+    node: &TestNode,
+    method: &str,
+    request: impl Message,
+) -> R {
     let length = u32::try_from(request.encoded_len()).expect("short").to_be_bytes();
     let frame = [&[0], &length[..], &request.encode_to_vec()].concat();
-    let call = Client::new().post(node.url(&format!("/kvstore.v1.KvService/{method}"))).body(frame);
+    let call = Client::new().post(node.url(&format!("/kvstore.v1.{method}"))).body(frame);
     let response = call.header("content-type", "application/grpc-web+proto").send().await;
     let body = response.expect("a response").bytes().await.expect("a body");
     let (&[_, length @ ..], rest) = body.split_first_chunk::<5>().expect(method);

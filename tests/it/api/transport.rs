@@ -127,8 +127,12 @@ async fn reflection_lists_the_services_in_both_versions() {
         panic!("{answer:?}")
     };
     let names: Vec<String> = list.service.into_iter().map(|service| service.name).collect();
-    for wanted in ["kvstore.v1.KvService", "kvstore.admin.v1.AdminService", "grpc.health.v1.Health"]
-    {
+    for wanted in [
+        "kvstore.v1.KvService",
+        "kvstore.v1.QueryService",
+        "kvstore.admin.v1.AdminService",
+        "grpc.health.v1.Health",
+    ] {
         assert!(names.iter().any(|name| name == wanted), "{wanted} in {names:?}");
     }
 
@@ -151,7 +155,7 @@ async fn reflection_lists_the_services_in_both_versions() {
 async fn health_is_reported_per_service() {
     let node = TestNode::start().await;
     let mut client = HealthClient::new(node.channel().await);
-    for service in ["", "kvstore.v1.KvService"] {
+    for service in ["", "kvstore.v1.KvService", "kvstore.v1.QueryService"] {
         let request = HealthCheckRequest { service: service.to_owned() };
         let answer = client.check(request).await.expect("known").into_inner();
         assert_eq!(answer.status(), ServingStatus::Serving, "{service:?}");

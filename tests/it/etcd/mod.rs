@@ -3,6 +3,7 @@
 mod backup;
 mod bad_input;
 mod gateway;
+mod indexes;
 mod kv;
 mod lease;
 mod lock;

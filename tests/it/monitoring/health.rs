@@ -33,7 +33,9 @@ async fn health_watch_reports_shutdown_and_does_not_delay_it() {
     let node = Program::start(directory.path(), &[]);
     let mut client = connect(&node).await;
     let mut streams = Vec::new();
-    for service in ["", "kvstore.v1.KvService", "kvstore.admin.v1.AdminService"] {
+    for service in
+        ["", "kvstore.v1.KvService", "kvstore.v1.QueryService", "kvstore.admin.v1.AdminService"]
+    {
         let mut stream = client.watch(about(service)).await.expect("it is known").into_inner();
         let first = stream.message().await.expect("a message").expect("the present state");
         assert_eq!(first.status(), ServingStatus::Serving, "{service:?}");

@@ -92,7 +92,7 @@ impl SharedNode {
         node
     }
 
-    async fn administer(&self, method: Method, path: &str, body: Value) {
+    pub(crate) async fn administer(&self, method: Method, path: &str, body: Value) {
         let url = format!("{}/api/v1/access/{path}", self.program.http);
         let response = reqwest::Client::new().request(method, url).json(&body).send().await;
         let response = response.expect("a response");

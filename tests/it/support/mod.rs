@@ -3,5 +3,6 @@
 pub(crate) mod cli;
 pub(crate) mod frames;
 pub(crate) mod greedy;
+pub(crate) mod indexes;
 pub(crate) mod node;
 pub(crate) mod process;

@@ -62,14 +62,27 @@ pub(in crate::api::rest) fn undecodable(name: &str, value: &str) -> Error {
     Error::new(Reason::InvalidRequest, message)
 }
 
+/// If only a body can carry the field `name`, returns a description and an example of the field.
+pub(super) fn body_example(route: &Route, name: &str) -> Option<(&'static str, &'static str)> {
+    let example = match name {
+        "filter" => ("a filter", r#"{"pointer": "/age", "greater": "17"}"#),
+        "membership" => ("a membership test", r#"{"pointer": "/sizes", "contains": "42"}"#),
+        // In a query string, `/a,/b` means both two pointers and one, but an index needs one meaning.
+        "fields" if route.rpc == "CreateIndex" => ("the fields of an index", r#""/status""#),
+        _ => return None,
+    };
+    find(route.fields, name).map(|_| example)
+}
+
 pub(super) fn unknown_parameter(route: &Route, name: &str) -> Error {
-    if name.split(['.', '[']).next() == Some("filter") && find(route.fields, "filter").is_some() {
+    let outer = name.split(['.', '[']).next().unwrap_or_default();
+    if let Some((what, example)) = body_example(route, outer) {
         let posted = ROUTES.iter().find(|it| it.rpc == route.rpc && it.method == "POST");
         let message = format!(
-            r#"a query string cannot carry a filter; send POST {} with a body such as {{"filter": [{{"pointer": "/age", "greater": "17"}}]}}"#,
+            r#"a query string cannot carry {what}; send POST {} with a body such as {{"{outer}": [{example}]}}"#,
             posted.unwrap_or(route).prefix
         );
-        return Error::new(Reason::InvalidRequest, message).with("field", "filter");
+        return Error::new(Reason::InvalidRequest, message).with("field", outer);
     }
 
     let fields = route.fields.iter();

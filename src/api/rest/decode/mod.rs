@@ -114,7 +114,9 @@ impl Input<'_> {
                     wire.nested(field, |wire| wire.parameter(inner, &name, &value))?;
                 }
                 (Kind::Map, _) | (_, Some(_)) => return Err(unknown()),
-                _ if field.name == "filter" => return Err(unknown()),
+                _ if errors::body_example(self.route, field.name).is_some() => {
+                    return Err(unknown());
+                }
                 _ if field.name == "fields" => pointers.push(value.into_owned()),
                 _ if !field.is_list && has(&set, field.name) => {
                     return Err(errors::duplicate(&name));

@@ -19,7 +19,7 @@ const KNOWN: &str = "PROWA";
 const WRITERS: &str = "PWA";
 
 /// The callers allowed to use each gRPC method. Key operations use a key in the prefix.
-pub(super) const METHODS: [(&str, &str); 91] = [
+pub(super) const METHODS: [(&str, &str); 95] = [
     ("/kvstore.v1.KvService/Get", "RA"),
     ("/kvstore.v1.KvService/BatchGet", "RA"),
     ("/kvstore.v1.KvService/Range", "RA"),
@@ -42,6 +42,10 @@ pub(super) const METHODS: [(&str, &str); 91] = [
     ("/kvstore.v1.KvService/Session", KNOWN),
     ("/kvstore.v1.KvService/GetRing", KNOWN),
     ("/kvstore.v1.KvService/Stats", "OA"),
+    ("/kvstore.v1.QueryService/Query", "RA"),
+    ("/kvstore.v1.QueryService/CreateIndex", "A"),
+    ("/kvstore.v1.QueryService/ListIndexes", KNOWN),
+    ("/kvstore.v1.QueryService/DropIndex", "A"),
     ("/kvstore.admin.v1.AdminService/Status", "OA"),
     ("/kvstore.admin.v1.AdminService/Observe", "OA"),
     ("/kvstore.admin.v1.AdminService/GetMetricsHistory", "OA"),
@@ -117,7 +121,7 @@ pub(super) const METHODS: [(&str, &str); 91] = [
 const TXN: &str = r#"{"conditions": [{"key": "a/1", "version": "0"}], "operations": [{"delete": {"key": "a/1"}}]}"#;
 
 /// The callers allowed to use each HTTP path, with a sample request for a key in the prefix.
-pub(super) const PATHS: [(&str, &str, &str, &str, &str); 65] = [
+pub(super) const PATHS: [(&str, &str, &str, &str, &str); 70] = [
     ("GET", "/api/v1/kv/{key}", "/api/v1/kv/a/1", "", "RA"),
     ("PUT", "/api/v1/kv/{key}", "/api/v1/kv/a/1", r#"{"value": "1"}"#, "WA"),
     ("DELETE", "/api/v1/kv/{key}", "/api/v1/kv/a/2", "", "WA"),
@@ -143,6 +147,11 @@ pub(super) const PATHS: [(&str, &str, &str, &str, &str); 65] = [
     ("POST", "/api/v1/scan", "/api/v1/scan", r#"{"prefix": "a/"}"#, "RA"),
     ("POST", "/api/v1/count", "/api/v1/count", r#"{"prefix": "a/"}"#, "RA"),
     ("GET", "/api/v1/count", "/api/v1/count?prefix=a/", "", "RA"),
+    ("GET", "/api/v1/query", "/api/v1/query?prefix=a/", "", "RA"),
+    ("POST", "/api/v1/query", "/api/v1/query", r#"{"prefix": "a/"}"#, "RA"),
+    ("POST", "/api/v1/indexes", "/api/v1/indexes", r#"{"name": "x", "fields": ["/n"]}"#, "A"),
+    ("GET", "/api/v1/indexes", "/api/v1/indexes", "", KNOWN),
+    ("DELETE", "/api/v1/indexes/{name}", "/api/v1/indexes/x", "", "A"),
     ("POST", "/api/v1/watch", "/api/v1/watch", r#"{"prefixes": ["a/"], "token": "x"}"#, "RA"),
     ("POST", "/api/v1/leases", "/api/v1/leases", r#"{"ttl": 60}"#, WRITERS),
     ("GET", "/api/v1/leases", "/api/v1/leases", "", KNOWN),
@@ -249,6 +258,7 @@ fn message(method: &str) -> Vec<u8> {
         // An encoded Scan request is also a valid DeleteRange request, because the fields set here
         // have the same protobuf field numbers in both.
         "Scan" | "DeleteRange" => scan.encode_to_vec(),
+        "Query" => parse::<crate::proto::v1::QueryRequest>(r#"{"prefix": "a/"}"#).encode_to_vec(),
         "Watch" | "Poll" => watch.encode_to_vec(),
         _ => Vec::new(),
     })

@@ -103,8 +103,8 @@ async fn admin_call_is_rejected_if_its_body_arrives_after_the_revocation() {
         node.bench.cluster.access.follow(Some(&users));
     };
     let methods = METHODS.iter().map(|(method, _)| *method);
-    for method in methods.filter(|it| it.starts_with("/kvstore.admin.") && !it.ends_with("Stream"))
-    {
+    let is_for_admins = |it: &&str| it.starts_with("/kvstore.admin.") || it.ends_with("Index");
+    for method in methods.filter(is_for_admins).filter(|it| !it.ends_with("Stream")) {
         for content_type in ["application/grpc", "application/grpc-web+proto"] {
             reset();
             let refusal = node.finish_late(grpc(method, content_type, &[])).await;
@@ -118,8 +118,29 @@ async fn admin_call_is_rejected_if_its_body_arrives_after_the_revocation() {
 }
 
 #[tokio::test]
+async fn index_changes_and_their_denials_are_audited() {
+    let node = Guarded::new();
+    let (log, _guard) = capture();
+    let create = || rest("POST", "/api/v1/indexes", r#"{"name": "by-n", "fields": ["/n"]}"#);
+    let remove = || grpc("/kvstore.v1.QueryService/DropIndex", "application/grpc", b"\x0a\x01x");
+
+    node.send('A', create()).await;
+    log.expect_entry(&[r#"action="CreateIndex""#, r#"resource="by-n""#, "/n", "user-A"]);
+    node.send('A', remove()).await;
+    log.expect_entry(&[r#"action="DropIndex""#, r#"resource="x""#, "user-A"]);
+
+    for (request, action) in [(create(), "CreateIndex"), (remove(), "DropIndex")] {
+        node.send('W', request).await;
+        log.expect_entry(&[&format!("action={action:?}"), "NOT_ALLOWED", "user-W"]);
+    }
+
+    node.send('A', rest("GET", "/api/v1/indexes", "")).await;
+    assert_eq!(log.take_entries(), [""; 0], "a listing is an ordinary read");
+}
+
+#[tokio::test]
 async fn change_is_rejected_if_its_author_is_revoked_while_it_waits_for_the_meta_group() {
-    for request in [enable_admin(), drain()] {
+    for request in [enable_admin(), drain(), rest("DELETE", "/api/v1/indexes/x", "")] {
         let node = Guarded::new();
         let stalled = node.bench.cluster.meta_group.lock().await;
         let answer = node.begin(request.map(tonic::body::Body::new)).await;

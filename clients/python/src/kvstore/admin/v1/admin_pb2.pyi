@@ -3940,7 +3940,7 @@ class ClusterEvent(google.protobuf.message.Message):
     time just before its first key was deleted.
     """
     kind: builtins.str
-    """One of range_delete, election, membership, alarm, split and restore. Later releases may add more."""
+    """One of range_delete, election, membership, alarm, split, restore and index. Later releases may add more."""
     node: builtins.str
     """The node that recorded the event."""
     user: builtins.str

@@ -1,0 +1,123 @@
+//! An index must survive the failure of a leader during its build, and the split of its shard.
+
+use std::time::{Duration, Instant};
+
+use kvstore::proto::v1::query_service_client::QueryServiceClient;
+use kvstore::proto::v1::{BatchPutRequest, CreateIndexRequest, ListIndexesRequest, QueryRequest};
+use tonic::transport::Channel;
+
+use crate::WAIT_TIMEOUT;
+use crate::data::large_writes::answered;
+use crate::support::cluster::{Cluster, Setup};
+use crate::support::process::channel;
+use crate::support::scenario::TURN;
+
+/// A prime that divides no document count, so that ranks are a permutation of the keys.
+const STRIDE: usize = 7_919;
+
+async fn connect(cluster: &Cluster, node: usize) -> QueryServiceClient<Channel> {
+    QueryServiceClient::new(channel(cluster.nodes[node].grpc).await.expect("it listens"))
+}
+
+/// Stores `count` documents, and returns their keys in the order of the field `rank`.
+async fn store(cluster: &Cluster, count: usize) -> Vec<String> {
+    let keys: Vec<_> = (0..count).map(|rank| format!("d/{}", rank * STRIDE % count)).collect();
+    let documents = keys.iter().enumerate();
+    let entries = documents.map(|(rank, key)| (key.clone(), format!(r#"{{"rank":{rank}}}"#)));
+
+    let batch = BatchPutRequest { entries: entries.collect(), ..BatchPutRequest::default() };
+    cluster.client(0).batch_put(batch).await.expect("stored");
+    keys
+}
+
+async fn create(client: &QueryServiceClient<Channel>) {
+    let mut request = CreateIndexRequest::default();
+    request.name = "by-rank".into();
+    request.fields = vec!["/rank".to_owned()];
+
+    let created = answered(async || client.clone().create_index(request.clone()).await).await;
+    created.expect("the definition is valid");
+}
+
+/// Waits until the index is ready on `shards` shards, and returns the size of its backfill.
+async fn await_build(client: &QueryServiceClient<Channel>, shards: u32) -> u64 {
+    let deadline = Instant::now() + 2 * WAIT_TIMEOUT;
+    loop {
+        let list = async || client.clone().list_indexes(ListIndexesRequest::default()).await;
+        let index = answered(list).await.expect("a list").into_inner().indexes.remove(0);
+        if index.ready && index.shards == shards {
+            return index.documents_backfilled;
+        }
+
+        assert!(Instant::now() < deadline, "{index:?}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Reads the keys in rank order, from `token` to the end or up to `pages` pages of 200. Returns them
+/// with the next token.
+async fn read(
+    client: &QueryServiceClient<Channel>,
+    token: String,
+    pages: usize,
+) -> (Vec<String>, String) {
+    let mut request = QueryRequest::default();
+    request.order_by = Some("/rank".to_owned());
+    request.limit = Some(200);
+    request.page_token = token;
+
+    let mut keys = Vec::new();
+    for _ in 0..pages {
+        let page = answered(async || client.clone().query(request.clone()).await).await;
+        let page = page.expect("the query is valid").into_inner();
+        keys.extend(page.items.into_iter().map(|item| item.key));
+        request.page_token = page.next_page_token;
+        if request.page_token.is_empty() {
+            break;
+        }
+    }
+    (keys, request.page_token)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn build_survives_the_death_of_its_leader() {
+    let _turn = TURN.lock().await;
+    let mut cluster = Cluster::start(&Setup::of(3).shards(1)).await;
+    let expected = store(&cluster, 10_000).await;
+    let leader = cluster.leader_of(0).await.expect("the shard has a leader");
+    let survivor = connect(&cluster, (leader + 1) % 3).await;
+
+    create(&survivor).await;
+    cluster.kill_node(leader);
+
+    assert_eq!(await_build(&survivor, 1).await, 10_000, "each document is backfilled once");
+    assert_eq!(read(&survivor, String::new(), 100).await, (expected, String::new()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn ordered_query_continues_on_every_node_after_the_split() {
+    let _turn = TURN.lock().await;
+    let setup = Setup::of(4).whole().with(&[("KVSTORE_HASHRING_SPLIT", "manual")]);
+    let mut cluster = Cluster::start(&setup).await;
+    let expected = store(&cluster, 500).await;
+    let client = connect(&cluster, 0).await;
+
+    create(&client).await;
+    await_build(&client, 1).await;
+    let (first, token) = read(&client, String::new(), 1).await;
+    assert_eq!(first, expected[..200]);
+
+    cluster.all_settle().await;
+    cluster.kvstore_until_ok(&["cluster", "split", "--yes"]).await;
+    cluster.shards = 4;
+    cluster.all_settle().await;
+
+    // With three replicas on four nodes, each node must read some shard from a peer.
+    for node in 0..4 {
+        let client = connect(&cluster, node).await;
+        await_build(&client, 4).await;
+        assert_eq!(read(&client, token.clone(), 100).await.0, expected[200..], "node {node}");
+    }
+}
