@@ -325,6 +325,23 @@ def bad_memory(stage: Stage) -> None:
     first.clears("inconsistent", first.passes_check)
 
 
+def stale_index(stage: Stage) -> None:
+    """Changes an indexed document in the memtable, but not its index entry."""
+    node = stage.one()
+    create = ("index", "create", "by-name", "--prefix", "k", "--fields", "name")
+    node.run(*create)
+    name = os.urandom(16).hex().encode()
+    wait("the value is stored", lambda: "version" in node.ask("/api/v1/json/k", b'{"name":"%s"}' % name))
+
+    node.alter_memory(b'"name":"' + name, b'"name":"x' + name[1:])
+    assert not node.passes_check()
+    node.raises("index_mismatch")
+
+    node.run("index", "drop", "by-name")
+    node.run(*create)
+    node.clears("index_mismatch", node.passes_check)
+
+
 def blocked_backups(stage: Stage) -> None:
     """Puts a file where backups need a directory."""
     place = stage.home / "place" / "running"
@@ -461,7 +478,7 @@ def leaked_leases(stage: Stage) -> None:
 STORIES = [
     *(killed_nodes, slow_and_full_disks, stalled_follower, filling_disk, failed_disk, flipped_bit, bad_memory),
     *(blocked_backups, unfinished_upgrade, wrong_clock, old_certificate, few_files, open_address, large_key_group),
-    blocked_restore_points,
+    *(blocked_restore_points, stale_index),
 ]
 #: Stories that need minutes of CPU in a debug build, by their alarm. They run only when named.
 LONG_STORIES = {"many_leases": leaked_leases}

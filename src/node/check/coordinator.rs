@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::rpc::Reply;
 use super::{GroupReport, ReplicaReport, ReplicaStatus, Verdict, new_id};
 use crate::cluster::{CheckOutcome, ClusterState, Feature};
 use crate::command::{Change, Command};
@@ -152,12 +153,12 @@ impl Node {
         check: CheckId,
         to: &ReplicaReport,
         action: Action,
-    ) -> Result<Outcome, String> {
+    ) -> Result<Reply, String> {
         if matches!(action, Action::Prepare(_) | Action::Poll(_))
             && self.meta.route().avoids(&to.node)
         {
             // The replica may never finish, and reading all of its data would slow it down further.
-            return Ok(Outcome::Error("the node is degraded".to_owned()));
+            return Ok(Outcome::Error("the node is degraded".to_owned()).into());
         }
 
         let request = CheckRequest {
@@ -170,7 +171,7 @@ impl Node {
     }
 
     async fn prepare_replica(&self, check: CheckId, replica: &mut ReplicaReport) {
-        match self.send(check, replica, Action::Prepare(true)).await {
+        match self.send(check, replica, Action::Prepare(true)).await.map(|reply| reply.outcome) {
             Ok(Outcome::Progress(_)) => {}
             other => set_result(replica, other.and_then(into_result)),
         }
@@ -208,10 +209,11 @@ impl Node {
         let _ = self.send(check, replica, Action::Release(true)).await;
     }
 
+    /// Returns the replica's result, and stores its faulty indexes in `replica`.
     async fn poll_until_finished(
         &self,
         check: CheckId,
-        replica: &ReplicaReport,
+        replica: &mut ReplicaReport,
     ) -> Result<CheckResult, String> {
         let wait_max = self.settings.election_timeout * WAIT_TIMEOUTS;
         let mut responded = Instant::now();
@@ -221,7 +223,7 @@ impl Node {
 
         loop {
             match self.send(check, replica, Action::Poll(true)).await {
-                Ok(Outcome::Progress(progress)) => {
+                Ok(Reply { outcome: Outcome::Progress(progress), .. }) => {
                     responded = Instant::now();
                     if progress.steps > steps {
                         steps = progress.steps;
@@ -236,7 +238,10 @@ impl Node {
                         ));
                     }
                 }
-                Ok(outcome) => return into_result(outcome),
+                Ok(Reply { outcome, index_faults }) => {
+                    replica.index_faults = index_faults;
+                    return into_result(outcome);
+                }
                 Err(reason) if responded.elapsed() > wait_max => return Err(reason),
                 Err(_) => {}
             }
@@ -249,7 +254,8 @@ impl Node {
     async fn replace_faulty(&self, check: CheckId, report: &mut GroupReport) {
         for position in report.replacements() {
             let replica = &mut report.replicas[position];
-            match self.send(check, replica, Action::Replace(replica.detail.clone())).await {
+            let reply = self.send(check, replica, Action::Replace(replica.detail.clone())).await;
+            match reply.map(|reply| reply.outcome) {
                 Ok(Outcome::Accepted(_)) => replica.is_replacing = true,
                 Ok(Outcome::Error(reason)) | Err(reason) => {
                     replica.detail =
@@ -269,11 +275,15 @@ impl Node {
         let outcome = match report.verdict {
             Verdict::Consistent => CheckOutcome::Passed { index },
             Verdict::Diverged | Verdict::NoMajority => CheckOutcome::Mismatch { index, diverged },
-            Verdict::Inconclusive | Verdict::Corrupt => CheckOutcome::Incomplete,
+            Verdict::Inconclusive | Verdict::Corrupt | Verdict::IndexMismatch => {
+                CheckOutcome::Incomplete
+            }
         };
+        let faulty_indexes: Vec<_> = report.index_faults().into_keys().map(str::to_owned).collect();
 
         let recorded = self.meta.change(|state| {
             state.finish_check(report.group.0, started_ms, &outcome);
+            state.record_faulty_indexes(report.group.0, index, &faulty_indexes);
             Ok(())
         });
         if let Err(error) = recorded.await {
@@ -323,8 +333,9 @@ fn log(report: &GroupReport) {
         let detail = if replica.detail.is_empty() { "" } else { ": " };
         format!("{}{}{detail}{}", replica.node, hash.unwrap_or_default(), replica.detail)
     };
-    let replicas: Vec<_> = report.replicas.iter().map(describe).collect();
-    let details = if replicas.is_empty() { report.detail.clone() } else { replicas.join("; ") };
+    let mut details: Vec<_> = report.replicas.iter().map(describe).collect();
+    details.extend((!report.detail.is_empty()).then(|| report.detail.clone()));
+    let details = details.join("; ");
 
     let name = report.shard.map_or_else(|| report.group.to_string(), |shard| shard.to_string());
     let index = report.index;

@@ -7,7 +7,8 @@
 //! 2. It proposes `Change::Check` with that id. A prepared replica takes an engine view right after
 //!    it applies the entry. Other replicas ignore the entry, so replaying a log hashes nothing.
 //! 3. Each replica hashes its view and scrubs its files at a limited rate (`worker`), while the
-//!    coordinator polls for the result (`rpc`).
+//!    coordinator polls for the result (`rpc`). The same scan verifies the secondary indexes against
+//!    the documents (`state_machine/indexes/audit`).
 //! 4. The coordinator compares the results (`verdict`), and records the outcome in the cluster's
 //!    state, which drives the alarms and the schedule (`runs`).
 //! 5. It sends Replace to replicas that differ from the majority or are corrupt. Their nodes treat
@@ -18,6 +19,7 @@
 //! * Only hashes of the same log index are compared. A replica that is down, lags, or skips the
 //!   entry by installing a snapshot makes the check inconclusive. It never causes a mismatch.
 //! * A replica is replaced only if a majority of the voters, and at least two, have the same hash.
+//!   A faulty index alone replaces nothing, because a copy of an equal replica has the same fault.
 //! * The coordinator keeps nothing on disk. If it fails, the replicas drop their views when their
 //!   leases expire, and a later check finds the same faults again.
 

@@ -1,5 +1,9 @@
 //! The peer RPC of consistency checks. A request or response is the byte [`KIND`] followed by a
 //! protobuf message, and travels in a `Request::Ask`. Nodes send it only from cluster version 3 on.
+//!
+//! Released messages cannot gain fields, so a replica appends its faulty indexes to the encoded
+//! response as a second message. Release 0.3.0 skips them as an unknown field. Without faulty indexes,
+//! nothing is appended.
 
 use bytes::Bytes;
 use prost::Message;
@@ -11,12 +15,64 @@ use crate::proto::raft::check_response::Outcome;
 use crate::proto::raft::{CheckRequest, CheckResponse};
 use crate::raft::ask::AskKind;
 use crate::raft::types::GroupId;
+use crate::state_machine::indexes::audit::IndexFault;
 
 /// First byte of requests and responses.
 const KIND: u8 = AskKind::ConsistencyCheck as u8;
 
 /// Time to wait for a response, in election timeouts.
 const RESPONSE_TIMEOUTS: u32 = 2;
+
+/// A replica's response.
+#[derive(Debug, PartialEq)]
+pub(super) struct Reply {
+    pub(super) outcome: Outcome,
+    /// The replica's faulty indexes. Empty unless the outcome is `Finished`.
+    pub(super) index_faults: Vec<IndexFault>,
+}
+
+/// The message that follows a `CheckResponse`, which reserves its field number.
+#[derive(Message)]
+struct ResponseExtension {
+    #[prost(message, repeated, tag = "16")]
+    index_faults: Vec<IndexFaultMessage>,
+}
+
+/// The encoding of an [`IndexFault`].
+#[derive(Message)]
+struct IndexFaultMessage {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(string, tag = "2")]
+    description: String,
+}
+
+impl Reply {
+    fn encode(self) -> Bytes {
+        let message = |IndexFault { name, description }| IndexFaultMessage { name, description };
+        let index_faults = self.index_faults.into_iter().map(message).collect();
+
+        let response = encode(&CheckResponse { outcome: Some(self.outcome) });
+        [&response[..], &ResponseExtension { index_faults }.encode_to_vec()].concat().into()
+    }
+
+    fn decode(message: &[u8]) -> Option<Self> {
+        let outcome = decode::<CheckResponse>(message)?.outcome?;
+        let extension = decode::<ResponseExtension>(message)?;
+
+        let fault = |IndexFaultMessage { name, description }| IndexFault { name, description };
+        Some(Self {
+            outcome,
+            index_faults: extension.index_faults.into_iter().map(fault).collect(),
+        })
+    }
+}
+
+impl From<Outcome> for Reply {
+    fn from(outcome: Outcome) -> Self {
+        Self { outcome, index_faults: Vec::new() }
+    }
+}
 
 fn encode(message: &impl Message) -> Bytes {
     [&[KIND], message.encode_to_vec().as_slice()].concat().into()
@@ -32,7 +88,7 @@ impl Node {
         &self,
         node: &NodeName,
         request: CheckRequest,
-    ) -> Result<Outcome, String> {
+    ) -> Result<Reply, String> {
         if node == self.name() {
             return Ok(self.handle_check(request));
         }
@@ -40,17 +96,16 @@ impl Node {
         let call = self.meta.route().ask(node, encode(&request), limit);
         let response = call.map_err(|error| error.message().to_owned())?.await;
         let response = response.map_err(|failure| failure.to_string())?;
-        let outcome = decode::<CheckResponse>(&response).and_then(|response| response.outcome);
-        outcome.ok_or_else(|| "malformed response".to_owned())
+        Reply::decode(&response).ok_or_else(|| "malformed response".to_owned())
     }
 
     /// Responds to an encoded request from another node. Does no I/O.
     pub(in crate::node) fn respond_to_check(&self, request: &[u8]) -> Bytes {
         let request = decode(request).unwrap_or_default();
-        encode(&CheckResponse { outcome: Some(self.handle_check(request)) })
+        self.handle_check(request).encode()
     }
 
-    fn handle_check(&self, request: CheckRequest) -> Outcome {
+    fn handle_check(&self, request: CheckRequest) -> Reply {
         let CheckRequest { id, group, replica, action } = request;
         let group = GroupId(group);
         let outcome = match action {
@@ -68,7 +123,13 @@ impl Node {
             }
             None => Err("malformed or unknown consistency check request".to_owned()),
         };
-        outcome.unwrap_or_else(Outcome::Error)
+
+        match outcome.unwrap_or_else(Outcome::Error) {
+            outcome @ Outcome::Finished(_) => {
+                Reply { outcome, index_faults: self.checks.worker.index_faults(id) }
+            }
+            outcome => outcome.into(),
+        }
     }
 }
 
@@ -77,12 +138,26 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::proto::raft::CheckResult;
 
     proptest! {
         #[test]
         fn arbitrary_bytes_never_panic_the_decoder(bytes: Vec<u8>) {
             let message = [&[KIND], bytes.as_slice()].concat();
-            let _ = (decode::<CheckRequest>(&message), decode::<CheckResponse>(&message));
+            let _ = (decode::<CheckRequest>(&message), Reply::decode(&message));
+        }
+
+        #[test]
+        fn index_faults_are_invisible_to_the_released_decoder(name: String, description: String) {
+            let outcome = Outcome::Finished(CheckResult::default());
+            let released = CheckResponse { outcome: Some(outcome.clone()) };
+            prop_assert_eq!(Reply::from(outcome.clone()).encode(), encode(&released));
+
+            let index_faults = vec![IndexFault { name, description }];
+            let reply = || Reply { outcome: outcome.clone(), index_faults: index_faults.clone() };
+            let message = reply().encode();
+            prop_assert_eq!(decode(&message), Some(released));
+            prop_assert_eq!(Reply::decode(&message), Some(reply()));
         }
 
         #[test]

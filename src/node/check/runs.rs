@@ -171,7 +171,7 @@ impl Node {
         let action = Some(Action::ReportOffset(offset));
         let request = CheckRequest { id, action, ..CheckRequest::default() };
         let malformed = || Error::new(Reason::Internal, "malformed report of a consistency check");
-        match self.call_check(coordinator, request).await {
+        match self.call_check(coordinator, request).await.map(|reply| reply.outcome) {
             Ok(Outcome::Report(page)) => GetCheckResponse::decode(page).map_err(|_| malformed()),
             Ok(Outcome::Error(reason)) => Err(Error::new(Reason::FailedPrecondition, reason)),
             Ok(_) => Err(malformed()),

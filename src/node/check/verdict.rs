@@ -1,10 +1,16 @@
 //! Compares the results of a group's replicas, and decides which replicas to replace. No I/O.
 
+use std::collections::BTreeMap;
+
 use crate::cluster::NodeName;
 use crate::proto::admin::{GroupCheck, ReplicaCheck};
 use crate::proto::raft::StateDigest;
 use crate::raft::types::{GroupId, ReplicaId};
+use crate::state_machine::indexes::audit::IndexFault;
 use crate::types::ShardId;
+
+/// Maximum number of faulty indexes that a report describes, which bounds the size of its pages.
+const FAULTS_SHOWN_MAX: usize = 8;
 
 /// The outcome of a check of one group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,6 +25,8 @@ pub(crate) enum Verdict {
     Diverged,
     /// The replicas' hashes differ, and no hash is shared by a majority.
     NoMajority,
+    /// No hashes differ and no files are corrupt, but an index does not match the documents.
+    IndexMismatch,
 }
 
 impl Verdict {
@@ -30,6 +38,7 @@ impl Verdict {
             Self::Corrupt => "corrupt",
             Self::Diverged => "diverged",
             Self::NoMajority => "no_majority",
+            Self::IndexMismatch => "index_mismatch",
         }
     }
 }
@@ -77,6 +86,9 @@ pub(crate) struct ReplicaReport {
     pub(crate) is_replacing: bool,
     /// True if the replica has applied the check's log entry, and so takes part in quorums.
     pub(crate) is_running: bool,
+    /// The indexes that do not match the replica's documents. They do not affect `status`, because the
+    /// replica is still a valid source for repairing a corrupt replica.
+    pub(crate) index_faults: Vec<IndexFault>,
 }
 
 impl ReplicaReport {
@@ -91,6 +103,7 @@ impl ReplicaReport {
             verified_bytes: None,
             is_replacing: false,
             is_running: false,
+            index_faults: Vec::new(),
         }
     }
 
@@ -109,7 +122,7 @@ pub(crate) struct GroupReport {
     pub(crate) verdict: Verdict,
     /// The log index of the compared hashes; 0 if there are none.
     pub(crate) index: u64,
-    /// The reason why the check could not start.
+    /// The reason why the check could not start, or a description of the faulty indexes.
     pub(crate) detail: String,
     pub(crate) replicas: Vec<ReplicaReport>,
 }
@@ -122,8 +135,36 @@ impl GroupReport {
         Self { group, shard, verdict: Verdict::Inconclusive, index: 0, detail, replicas }
     }
 
-    /// Compares the replicas' digests, and sets the verdict and the replicas' statuses.
+    /// Evaluates the replicas' results, and sets the verdict and the replicas' statuses.
     pub(super) fn compare(&mut self) {
+        self.compare_digests();
+
+        let faults = self.index_faults();
+        if faults.is_empty() {
+            return;
+        }
+        let shown: Vec<_> = faults.values().copied().take(FAULTS_SHOWN_MAX).collect();
+        let rest = match faults.len() - shown.len() {
+            0 => String::new(),
+            more => format!("; and {more} more"),
+        };
+        self.detail = shown.join("; ") + &rest;
+
+        if matches!(self.verdict, Verdict::Consistent | Verdict::Inconclusive) {
+            self.verdict = Verdict::IndexMismatch;
+        }
+    }
+
+    /// Returns the description of each index that needs a rebuild, by name. Faults of diverged
+    /// replicas are left out, because replacing those replicas repairs them.
+    pub(super) fn index_faults(&self) -> BTreeMap<&str, &str> {
+        let stays =
+            |it: &&ReplicaReport| it.digest.is_some() && it.status != ReplicaStatus::Diverged;
+        let faults = self.replicas.iter().filter(stays).flat_map(|replica| &replica.index_faults);
+        faults.map(|fault| (fault.name.as_str(), fault.description.as_str())).collect()
+    }
+
+    fn compare_digests(&mut self) {
         self.keep_one_index();
         let hash = |replica: &ReplicaReport| replica.digest.map(|digest| digest.hash);
         let hashes: Vec<u64> = self.replicas.iter().filter_map(hash).collect();
@@ -230,8 +271,8 @@ mod tests {
 
     /// Runs the comparison on replicas that are described by a string with one word per replica. In
     /// a word, a letter stands for the replica's hash, `?` means unavailable, `!` means corrupt,
-    /// `+` means hashed at a later log index, and `~` means learner.
-    fn compare(group: GroupId, replicas: &str) -> (Verdict, Vec<usize>) {
+    /// `+` means hashed at a later log index, `~` means learner, and `#` means a faulty index.
+    fn compared(group: GroupId, replicas: &str) -> GroupReport {
         let mut report = GroupReport::new(group, None);
         for (id, word) in (1..).zip(replicas.split_whitespace()) {
             let mut replica = ReplicaReport::new("n".into(), id, !word.contains('~'));
@@ -243,9 +284,18 @@ mod tests {
             } else if word.contains('?') {
                 replica.status = ReplicaStatus::Unavailable;
             }
+            if word.contains('#') {
+                let description = "rebuild by-status".to_owned();
+                replica.index_faults.push(IndexFault { name: "by-status".to_owned(), description });
+            }
             report.replicas.push(replica);
         }
         report.compare();
+        report
+    }
+
+    fn compare(group: GroupId, replicas: &str) -> (Verdict, Vec<usize>) {
+        let report = compared(group, replicas);
         (report.verdict, report.replacements())
     }
 
@@ -275,6 +325,28 @@ mod tests {
         ];
         for (replicas, verdict, replaced) in cases {
             assert_eq!(compare(GroupId(0), replicas), (verdict, replaced.to_vec()), "{replicas}");
+        }
+    }
+
+    #[test]
+    fn faulty_index_needs_a_rebuild_unless_its_replica_is_replaced() {
+        let cases: [(&str, Verdict, &[usize], bool); 7] = [
+            ("a#", Verdict::IndexMismatch, &[], true),
+            ("a# a# a#", Verdict::IndexMismatch, &[], true),
+            ("a# a# ?", Verdict::IndexMismatch, &[], true),
+            ("a a b#", Verdict::Diverged, &[2], false),
+            ("a# a# b", Verdict::Diverged, &[2], true),
+            ("a b#", Verdict::NoMajority, &[], true),
+            ("a# a# a#!", Verdict::Corrupt, &[2], true),
+        ];
+        for (replicas, verdict, replaced, needs_rebuild) in cases {
+            let report = compared(GroupId(0), replicas);
+            assert_eq!(
+                (report.verdict, &report.replacements()[..]),
+                (verdict, replaced),
+                "{replicas}"
+            );
+            assert_eq!(report.detail, if needs_rebuild { "rebuild by-status" } else { "" });
         }
     }
 

@@ -23,6 +23,7 @@ use crate::raft::Replica;
 use crate::raft::blocking::blocking;
 use crate::raft::state::StateHasher;
 use crate::raft::types::{GroupId, ReplicaId};
+use crate::state_machine::indexes::audit::IndexFault;
 use crate::storage;
 
 /// Maximum number of concurrent checks on a node. Each may hold an engine view.
@@ -59,6 +60,8 @@ struct JobStatus {
     lease_end: Instant,
     progress: CheckProgress,
     outcome: Option<Outcome>,
+    /// The result of the index audit, once the state is hashed.
+    index_faults: Vec<IndexFault>,
 }
 
 /// The hashing and checksum verification that one replica performs for one consistency check.
@@ -108,6 +111,11 @@ impl Worker {
     /// Forgets a job. If the job still runs, it ends before its next step.
     pub(super) fn release(&self, id: u64) {
         self.jobs.lock().remove(&id);
+    }
+
+    /// Returns the faulty indexes that a job has found.
+    pub(super) fn index_faults(&self, id: u64) -> Vec<IndexFault> {
+        self.jobs.lock().get(&id).map(|job| job.index_faults.clone()).unwrap_or_default()
     }
 
     /// Updates the rate limiter after a read step that began at time `started` and read `bytes`
@@ -176,7 +184,8 @@ impl Node {
         })?;
 
         let progress = CheckProgress::default();
-        jobs.insert(id, JobStatus { lease_end: self.lease_end(), progress, outcome: None });
+        let lease_end = self.lease_end();
+        jobs.insert(id, JobStatus { lease_end, progress, outcome: None, index_faults: Vec::new() });
         Ok(Outcome::Progress(progress))
     }
 
@@ -233,6 +242,9 @@ impl Node {
             }
         };
         self.run_steps(job, || hasher.step()).await?;
+        if let Some(status) = self.checks.worker.jobs.lock().get_mut(&job.id) {
+            status.index_faults = hasher.index_faults();
+        }
         result.digest =
             Some(StateDigest { index: hasher.index(), keys: hasher.keys(), hash: hasher.finish() });
 

@@ -52,6 +52,8 @@ pub(super) fn describe(
             figures.inconsistent.push(name);
         }
     }
+    figures.faulty_indexes =
+        state.faulty_indexes().map(|(shard, name)| format!("{name} in {shard}")).collect();
 
     let programs = state.members.values().map(|member| member.program.as_ref());
     let releases: BTreeSet<String> =

@@ -10,7 +10,7 @@ use kvstore::proto::v1::kv_service_client::KvServiceClient;
 use kvstore::proto::v1::{PutRequest, put_request};
 use kvstore::storage::lsm::{LsmEnvironment, LsmOptions};
 use kvstore::storage::sled::{SledEnvironment, SledOptions};
-use kvstore::storage::{Durability, Environment, WriteBatch};
+use kvstore::storage::{Direction, Durability, Environment, KeyRange, StorageEngine, WriteBatch};
 use kvstore::util::fs::RealFileSystem;
 use rand::rngs::SmallRng;
 use rand::{RngCore as _, SeedableRng as _};
@@ -92,6 +92,57 @@ async fn wait_for_pass(cluster: &Cluster) {
 
 /// Restarts a node with an extra row in the engine of `group`. All checksums stay valid.
 async fn alter(cluster: &mut Cluster, node: usize, group: &str) {
+    // The stored encoding of a document consists of its kind, its version and its content.
+    let value: [&[u8]; 3] = [&[2], &1_u64.to_le_bytes(), &node.to_le_bytes()];
+    edit(cluster, node, group, |_, batch| batch.put(&[b"\x01planted"], &value, None)).await;
+}
+
+/// Restarts a node of an unsplit cluster without its first index entry.
+async fn remove_index_entry(cluster: &mut Cluster, node: usize) {
+    let remove = |engine: &dyn StorageEngine, batch: &mut WriteBatch| {
+        let entries = KeyRange::new(b"\0\x78", Some(b"\0\x79"));
+        let mut entries = engine.scan(entries, Direction::Forward).expect("it reads");
+        batch.delete(&[entries.next().expect("it reads").expect("the index has entries").key]);
+    };
+    edit(cluster, node, "shard-", remove).await;
+}
+
+/// Stores two documents, creates an index of them, and waits until all replicas have it.
+async fn add_index(cluster: &Cluster) {
+    for key in ["user/a", "user/b"] {
+        cluster.kvstore(&["put", key, r#"{"age": 7}"#]).await.expect("it is stored");
+    }
+    let create = ["index", "create", "by-age", "--prefix", "user/", "--fields", "age"];
+    cluster.kvstore(&create).await.expect("it is built");
+    assert_eq!(conclusive_faults(cluster).await, [""; 0]);
+}
+
+/// Checks that the index of [`add_index`] lacks an entry, and that the recommended commands repair it.
+async fn find_and_rebuild_index(cluster: &Cluster) {
+    let report = check(cluster).await;
+    let group = &report["groups"][1];
+    assert!(group["shard"] == 0 && group["result"] == "index_mismatch", "{report}");
+    assert_eq!(faults(&report), [""; 0], "no replica is to blame");
+
+    let detail = group["detail"].as_str().expect("text");
+    assert!(detail.contains("index by-age") && detail.contains("4 rows, found 3"), "{detail}");
+    wait_for_alarm(cluster, 0, "index_mismatch", "page").await;
+
+    for command in detail.split('`').filter_map(|part| part.strip_prefix("kvstore ")) {
+        cluster.kvstore(&command.split(' ').collect::<Vec<_>>()).await.expect("it rebuilds");
+    }
+    assert_eq!(conclusive_faults(cluster).await, [""; 0]);
+    let found = cluster.kvstore(&["scan", "user/", "--order-by", "age"]).await;
+    assert_eq!(found.expect("the index is ready").lines().count(), 2);
+}
+
+/// Stops a node, writes the batch that `fill` prepares to the engine of `group`, and starts the node.
+async fn edit(
+    cluster: &mut Cluster,
+    node: usize,
+    group: &str,
+    fill: impl FnOnce(&dyn StorageEngine, &mut WriteBatch),
+) {
     cluster.stop_node(node).await;
     let [lsm, sled] = ["data/lsm", "data/sled"].map(|it| cluster.nodes[node].path(it));
     let environment: Box<dyn Environment> = if sled.exists() {
@@ -104,8 +155,7 @@ async fn alter(cluster: &mut Cluster, node: usize, group: &str) {
     let name = names.iter().find(|name| name.starts_with(group)).expect("the engine exists");
     let engine = environment.open(name).expect("it opens");
     let mut batch = WriteBatch::new();
-    // The stored encoding of a document consists of its kind, its version and its content.
-    batch.put(&[b"\x01planted"], &[&[2], &1_u64.to_le_bytes(), &node.to_le_bytes()], None);
+    fill(&*engine, &mut batch);
     engine.write(&batch, Durability::None).expect("it writes");
     engine.flush().expect("it flushes");
     drop((engine, environment));
@@ -231,6 +281,26 @@ async fn three_different_replicas_raise_the_alarm_and_stay() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
+async fn altered_index_is_replaced_on_one_replica_and_reported_on_all() {
+    let _turn = TURN.lock().await;
+    let mut cluster = Cluster::start(&Setup::of(3).whole()).await;
+    add_index(&cluster).await;
+
+    remove_index_entry(&mut cluster, 2).await;
+    assert_eq!(conclusive_faults(&cluster).await, ["0 n3 diverged"]);
+    wait_for_pass(&cluster).await;
+
+    for node in 0..3 {
+        remove_index_entry(&mut cluster, node).await;
+    }
+    find_and_rebuild_index(&cluster).await;
+    let series = r#"kvstore_alarms{name="index_mismatch",severity="page"}"#;
+    let is_cleared = async || metric(&cluster.nodes[0], series).await == Some(0);
+    eventually(&cluster, "the alarm clears", is_cleared).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn altered_meta_replica_is_replaced_by_a_restart() {
     let _turn = TURN.lock().await;
     let mut cluster = Cluster::start(&Setup::of(3).whole()).await;
@@ -300,10 +370,10 @@ async fn slow_check_outlasts_the_deadline_and_does_not_delay_a_stop() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn single_node_passes_with_every_engine() {
+async fn single_node_passes_with_every_engine_unless_its_index_is_altered() {
     let _turn = TURN.lock().await;
     for engine in ["lsm", "sled", "memory"] {
-        let cluster = Cluster::start(&Setup::of(1).whole().with(&[(ENGINE, engine)])).await;
+        let mut cluster = Cluster::start(&Setup::of(1).whole().with(&[(ENGINE, engine)])).await;
         cluster.kvstore(&["put", "key", "1"]).await.expect("it is stored");
         let report = check(&cluster).await;
         assert_eq!(report["consistent"], true, "{report}");
@@ -312,6 +382,12 @@ async fn single_node_passes_with_every_engine() {
         assert_eq!(replica["verifiedBytes"].is_null(), engine != "lsm", "{report}");
         let error = cluster.kvstore(&["cluster", "check", "--shard", "1"]).await;
         assert!(error.is_err_and(|error| error.contains("there is no shard-1")));
+
+        add_index(&cluster).await;
+        if engine == "lsm" {
+            remove_index_entry(&mut cluster, 0).await;
+            find_and_rebuild_index(&cluster).await;
+        }
     }
 }
 

@@ -5,7 +5,8 @@ use prometheus::{IntCounter, IntCounterVec, Opts};
 
 /// The values of the label `result`. Each series is created at startup, because PromQL's `increase`
 /// would otherwise miss the series' first event.
-const RESULTS: [&str; 5] = ["consistent", "inconclusive", "corrupt", "diverged", "no_majority"];
+const RESULTS: [&str; 6] =
+    ["consistent", "inconclusive", "corrupt", "diverged", "no_majority", "index_mismatch"];
 
 /// A node's counters for consistency checks.
 #[doc(hidden)]

@@ -170,7 +170,7 @@ export type Alarm = Message<"kvstore.admin.v1.Alarm"> & {
    * A stable identifier: no_leader, at_risk, read_only, disk_full, disk_filling, slow_disk, behind,
    * damaged, backup_failed, backup_late, mixed_versions, clocks_apart, certificate_ended,
    * certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded,
-   * many_leases or restore_point_late. Later releases may add more.
+   * many_leases, restore_point_late or index_mismatch. Later releases may add more.
    *
    * @generated from field: string name = 1;
    */
@@ -1622,7 +1622,8 @@ export type GroupCheck = Message<"kvstore.admin.v1.GroupCheck"> & {
   /**
    * consistent: all replicas are equal and intact. diverged: a replica differs from the majority.
    * no_majority: replicas differ, and no state has a majority. corrupt: a replica has corrupt
-   * files. inconclusive: a replica has no result. Treat other values as failures.
+   * files. index_mismatch: a secondary index does not match the documents. inconclusive: a replica
+   * has no result. Treat other values as failures.
    *
    * @generated from field: string result = 2;
    */
@@ -1636,7 +1637,8 @@ export type GroupCheck = Message<"kvstore.admin.v1.GroupCheck"> & {
   index: bigint;
 
   /**
-   * A human-readable reason why the check of this group could not start. Empty if it started.
+   * A human-readable reason why the check of this group could not start, or the faulty indexes with
+   * the commands that rebuild them. Otherwise empty.
    *
    * @generated from field: string detail = 4;
    */
@@ -4850,7 +4852,7 @@ export type ClusterEvent = Message<"kvstore.admin.v1.ClusterEvent"> & {
   timeMs: bigint;
 
   /**
-   * One of range_delete, election, membership, alarm, split and restore. Later releases may add more.
+   * One of range_delete, election, membership, alarm, split, restore and index. Later releases may add more.
    *
    * @generated from field: string kind = 2;
    */

@@ -96,6 +96,9 @@ pub struct ExtendedInputs {
     pub leases: Option<(u64, String)>,
     /// A description of the delay, if this node writes the restore points and they are overdue.
     pub restore_points: Option<String>,
+    /// Indexes that did not match their documents in a consistency check, each with its shard. They
+    /// stay listed until a later check passes.
+    pub faulty_indexes: Vec<String>,
 }
 
 impl From<AlarmInputs> for ExtendedInputs {
@@ -406,6 +409,17 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
         after: Duration::ZERO,
         condition: |inputs, _| inputs.restore_points.clone(),
         remedy: "check kvstore.backup.url; if the change logs overflow, raise kvstore.watch.history-size or kvstore.backup.rate",
+    },
+    AlarmDefinition {
+        name: "index_mismatch",
+        description: "A consistency check found a secondary index that does not match its documents.",
+        severity: Page,
+        after: Duration::ZERO,
+        condition: |inputs, _| {
+            let indexes = list_names(&inputs.faulty_indexes)?;
+            Some(format!("queries may return wrong results because of faulty indexes: {indexes}"))
+        },
+        remedy: "run kvstore cluster check, rebuild the index with the commands that it prints, and run the check again to clear this alarm",
     },
 ];
 

@@ -47,6 +47,7 @@ fn names(raised: &[Alarm]) -> Vec<&'static str> {
 }
 
 /// Returns, for each alarm, its name, a fragment of its text, and inputs that raise it.
+#[expect(clippy::too_many_lines, reason = "it is a table with a row for each alarm")]
 fn alarm_cases() -> Vec<(&'static str, &'static str, ExtendedInputs)> {
     let some = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
     let disk = |mebibytes: u64| Some(Space { total: 1_000 << 20, available: mebibytes << 20 });
@@ -143,6 +144,11 @@ fn alarm_cases() -> Vec<(&'static str, &'static str, ExtendedInputs)> {
             "restore_point_late",
             "no such bucket",
             healthy_except(|it| it.restore_points = Some("no such bucket".to_owned())),
+        ),
+        (
+            "index_mismatch",
+            "faulty indexes: by-status in shard-3",
+            healthy_except(|it| it.faulty_indexes = some(&["by-status in shard-3"])),
         ),
     ]
 }
