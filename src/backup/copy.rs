@@ -21,6 +21,7 @@
 //! | `users` | the access document, omitted if it is the default; releases without access control reject a backup that has it |
 //! | `key_groups` | the key group rule, omitted if there is none; releases without key groups reject a backup that has it |
 //! | `has_leases` | `true`, or omitted; releases without leases reject a backup that has it |
+//! | `has_indexes` | `true`, or omitted; releases without secondary indexes reject a backup that has it, because their writes would leave the index rows stale |
 //! | `etcd` | `true`, or omitted; releases without etcd mode reject a backup that has it |
 //! | `files` | array of `{"path", "bytes", "crc32c"}`, sorted by path; paths are relative and use `/` |
 //!
@@ -46,6 +47,7 @@ use crate::cluster::KeyGroups;
 pub use crate::compat::backup_copy::*;
 use crate::error::{Error, Reason, Result};
 use crate::shard::Shard;
+use crate::state_machine::indexes::rows::ShardCatalog;
 use crate::state_machine::{ChangeLogBounds, copied_leases};
 use crate::storage;
 use crate::util::fs::{FileSystem as _, RealFileSystem, private, read_file, replace_file};
@@ -98,6 +100,9 @@ pub struct Manifest {
     /// True if the shards may have leases or leased keys.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_leases: bool,
+    /// True if the shards may have secondary indexes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_indexes: bool,
     /// True if the cluster is in etcd mode.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) etcd: bool,
@@ -234,13 +239,16 @@ fn write(
 ) -> Result<CopySummary> {
     check_all_here(shards)?;
     let (mut keys, mut has_leases) = (0, false);
+    let mut has_indexes = false;
     let mut etcd = false;
     for (number, shard) in (0..).zip(shards) {
         let engine = shard.engine()?;
-        // Check before and after, because a lease may begin or end in between.
+        // Check before and after, because a lease or an index may be added or removed in between.
         has_leases |= copied_leases::has_leases(&*engine)?;
+        has_indexes |= is_indexed(&*engine)?;
         engine.checkpoint(&path.join(shard_directory(number)))?;
         has_leases |= copied_leases::has_leases(&*engine)?;
+        has_indexes |= is_indexed(&*engine)?;
         etcd |= ChangeLogBounds::read(&*engine)?.is_some_and(|bounds| bounds.is_etcd());
         keys += super::key_count::count_keys(&*engine, shards.len());
     }
@@ -256,6 +264,7 @@ fn write(
         // The rule does not apply to the unsplit shard, even if the split has ended meanwhile.
         key_groups: shards.get(1).and_then(|shard| shard.route().key_groups()),
         has_leases,
+        has_indexes,
         etcd,
         files,
     };
@@ -265,6 +274,11 @@ fn write(
         .map_err(|error| failed("write", &path.join(MANIFEST), error))?;
     let count = u32::try_from(manifest.files()).unwrap_or(u32::MAX);
     Ok(CopySummary { path: path.to_owned(), bytes: manifest.bytes(), files: count, keys })
+}
+
+/// True if the shard in `engine` has a secondary index.
+fn is_indexed(engine: &dyn storage::Reader) -> Result<bool> {
+    Ok(ShardCatalog::read(engine)?.is_some_and(|catalog| !catalog.indexes.is_empty()))
 }
 
 /// Lists the files under `directory/prefix` with their checksums, and syncs the directories.

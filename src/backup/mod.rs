@@ -9,7 +9,7 @@
 //! | creating a backup, from any process that can access the target | `create`; `source` abstracts the cluster |
 //! | backups that the nodes run, on schedule or on request | `schedule`, `job`; `node_target` opens their target, `target_check` checks it, and `catalog` lists it |
 //! | deleting old backups, concurrently with new ones | `prune`, `claim`; `ownership` recognizes the files that kvstore wrote |
-//! | verification, and the client side of a restore | `prepared`, `restore`, `parts`, `leases`; `live_restore` for a prefix; `aging` for TTLs |
+//! | verification, and the client side of a restore | `prepared`, `restore`, `parts`, `leases`, `indexes`; `live_restore` for a prefix; `aging` for TTLs |
 //! | continuous backup | `points` |
 //! | the node side of a restore | `load` |
 //! | etcd mode | `etcd_mode` checks a restore across modes, and `load_etcd` is the node side of a restore or migration |
@@ -43,6 +43,7 @@ mod etcd_mode;
 #[cfg(test)]
 mod fault_tests;
 mod in_doubt;
+mod indexes;
 mod job;
 mod key_count;
 pub(crate) mod key_group_rule;

@@ -13,6 +13,7 @@ use super::etcd_mode::is_in_etcd_mode;
 use super::manifest::{BackupManifest, ManifestFile, ManifestShard, path_of};
 use super::points::Overlay;
 use super::target::{BackupTarget, check_name, scratch};
+use crate::cluster::IndexCatalog;
 use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::blocking;
 use crate::storage::{self, Checkpoint, check_table, checkpoint_files};
@@ -38,6 +39,8 @@ pub struct VerifiedBackup {
     /// The changes since the backup, if this is a restore point. `name` and the times and versions
     /// in `contents` are then those of the point.
     pub(super) overlay: Option<Overlay>,
+    /// The index catalog of a restore point. It has generation 0 for a backup.
+    pub(super) point_indexes: IndexCatalog,
     /// The temporary directory that holds the backup's files while they are read.
     _files: TempDir,
 }
@@ -288,6 +291,7 @@ impl VerifiedBackup {
             checksum: 0,
             shards,
             overlay: None,
+            point_indexes: IndexCatalog::default(),
             _files: scratch()?,
         })
     }
@@ -313,6 +317,14 @@ impl VerifiedBackup {
         }
 
         let contents = contents.with_etcd_mode(blocking(|| is_in_etcd_mode(&shards))?);
-        Ok(Self { name: name.to_owned(), contents, checksum, shards, overlay: None, _files: files })
+        Ok(Self {
+            name: name.to_owned(),
+            contents,
+            checksum,
+            shards,
+            overlay: None,
+            point_indexes: IndexCatalog::default(),
+            _files: files,
+        })
     }
 }

@@ -16,6 +16,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::aging::Aging;
 use super::in_doubt::Decisions;
+use super::indexes::{self, RestoredIndexes};
 use super::parts::{PartRows, RestorePart, SCHEME, partition};
 use super::prepared::VerifiedBackup;
 use super::{BackupError, Progress, etcd_mode, key_group_rule, leases};
@@ -48,7 +49,7 @@ pub struct RestoreSummary {
     pub kept: u64,
 }
 
-/// What a restore has done, or would do, to the keys.
+/// What a restore has done, or would do.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct RestoreReport {
     /// Keys that were written, including those loaded by an interrupted restore.
@@ -63,6 +64,8 @@ pub(crate) struct RestoreReport {
     /// Keys whose TTL has elapsed since the backup. They are skipped if the backup's age counts, and
     /// otherwise revived.
     pub(crate) elapsed: u64,
+    /// Only a full restore recreates indexes.
+    pub(crate) indexes: RestoredIndexes,
 }
 
 impl From<RestoreReport> for RestoreSummary {
@@ -184,6 +187,7 @@ pub(crate) async fn preview_all(
 
     let count = move || {
         let mut report = RestoreReport::default();
+        report.indexes.created = indexes::definitions(&prepared, &())?.len() as u64;
         read(&prepared, KeyRange::ALL, |row| {
             let has_elapsed = aging.has_elapsed(row.lives_ms);
             report.elapsed += u64::from(has_elapsed);
@@ -222,6 +226,8 @@ pub(crate) async fn load_all(
     etcd_mode::check_target(client, &prepared).await?;
     leases::check_target(client, &prepared).await?;
     let (begun, target) = begin(client, &prepared, aging.is_counted).await?;
+    let indexes = indexes::recreate(client, &prepared, &*progress).await?;
+
     let (run, last_version) = (begun.run, prepared.contents.last_version());
     progress.begin(prepared.contents.keys());
     let (senders, receivers): (Vec<_>, Vec<_>) =
@@ -261,7 +267,8 @@ pub(crate) async fn load_all(
     // Report a sender's error first, because a failed sender also makes the reader fail.
     sent?;
     let last_version = target.last_version(last_version);
-    Ok((report?, EndRestoreRequest { run, last_version, give_up: false }))
+    let report = RestoreReport { indexes, ..report? };
+    Ok((report, EndRestoreRequest { run, last_version, give_up: false }))
 }
 
 /// Whether the node that receives a restore runs the current kvstore release or an earlier one.

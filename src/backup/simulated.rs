@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use super::manifest::{BackupManifest, ManifestShard};
 use super::parts::{PartRows, RestorePart, partition};
-use super::{Agent, ConsistentCut, LoadRow, ShardCheckpoint, VerifiedBackup};
-use crate::cluster::{KeyGroups, ShardLayout};
+use super::{Agent, ConsistentCut, LoadRow, ShardCheckpoint, VerifiedBackup, indexes};
+use crate::cluster::{IndexDefinition, KeyGroups, ShardLayout};
 use crate::command::etcd::{Record, RecordMeta};
-use crate::error::Result;
+use crate::error::{Reason, Result};
 use crate::proto::admin::loaded_row::Value as LoadedValue;
 use crate::proto::admin::{EndRestoreRequest, LoadedEtcdRow, LoadedRow};
 use crate::storage::Checkpoint;
@@ -23,6 +23,7 @@ use crate::util::fs::FileSystem;
 /// A backup in memory, partitioned for restoring into a cluster with a given number of shards.
 pub(crate) struct SimBackup {
     parts: Vec<RestorePart>,
+    indexes: Vec<IndexDefinition>,
     slices: usize,
     last_version: Version,
 }
@@ -56,12 +57,19 @@ impl SimBackup {
             BackupManifest::new((cut.cluster, "lsm".to_owned()), 0, cut.consistent, None, shards)
                 .with_key_groups(source);
         let last_version = Version(listed.last_version());
+        let prepared = VerifiedBackup::of_checkpoints(listed, checkpoints)?;
+        let indexes = indexes::definitions(&prepared, &())?;
         let mut parts = Vec::new();
-        partition(&VerifiedBackup::of_checkpoints(listed, checkpoints)?, target, |part| {
+        partition(&prepared, target, |part| {
             parts.push(part);
             Ok(())
         })?;
-        Ok(Self { parts, slices: target.shards as usize, last_version })
+        Ok(Self { parts, indexes, slices: target.shards as usize, last_version })
+    }
+
+    /// Returns the indexes that a restore recreates.
+    pub(crate) fn indexes(&self) -> &[IndexDefinition] {
+        &self.indexes
     }
 
     /// Returns all documents of the backup, each with its lease.
@@ -80,10 +88,21 @@ impl SimBackup {
         agent.end_load(end.run, self.last_version, false).await
     }
 
-    /// Loads all rows, and returns the request that ends the restore. Call it again after an error.
+    /// Creates the indexes, loads all rows, and returns the request that ends the restore. Call it
+    /// again after an error.
     pub(crate) async fn load(&self, agent: &Agent) -> Result<EndRestoreRequest> {
         let loading = agent.begin_load(7).await?;
         assert_eq!(loading.parts.len(), self.slices, "the backup was read for another cluster");
+
+        // Like a real restore, skip an index that the cluster rejects.
+        for definition in self.indexes() {
+            let node = agent.node()?;
+            match node.meta().change(|state| state.create_index(definition)).await {
+                Err(error) if error.reason() != Reason::FailedPrecondition => return Err(error),
+                _ => {}
+            }
+        }
+
         for RestorePart { slice, number, rows } in self.parts.iter().cloned() {
             if loading.parts[slice as usize].is_none_or(|next| number < next) {
                 continue;

@@ -82,6 +82,13 @@ pub(crate) fn restore_in_mode(
         )));
     }
 
+    let needed = Capability::Indexes.since();
+    if manifest.has_indexes && config.cluster.version_max.is_some_and(|version| version < needed) {
+        return Err(Error::Foreign(format!(
+            "the backup has indexes, which need cluster version {needed}; unset kvstore.cluster.version-max"
+        )));
+    }
+
     // An unsplit shard can be split into any number of shards.
     let slices = config.hash_ring.shards;
     if manifest.shards != slices && manifest.shards != 1 {

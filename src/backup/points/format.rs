@@ -16,6 +16,7 @@ use uuid::Uuid;
 
 use crate::backup::manifest::{seal, unseal};
 use crate::backup::target::BackupTarget;
+use crate::cluster::IndexCatalog;
 use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::blocking;
 use crate::shard::export::ShardSummary;
@@ -68,6 +69,9 @@ pub(super) struct PointManifest {
     pub(super) depth: u64,
     pub(super) shards: Vec<PointShard>,
     pub(super) segments: Vec<Segment>,
+    /// The cluster's secondary indexes, or `None` if it has never had any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) indexes: Option<IndexCatalog>,
 }
 
 /// A shard in a restore point.

@@ -169,6 +169,7 @@ impl PointPath {
             shard.now_ms = point.summary.now_ms;
             shard.last_version = shard.last_version.max(point.summary.last_version);
         }
+        base.point_indexes = last.indexes.clone().unwrap_or_default();
         base.name = format_time(last.name.time_ms);
         base.contents.made_ms = last.name.time_ms;
         base.checksum = crc32c::crc32c_append(base.checksum, &last.name.id.to_le_bytes());

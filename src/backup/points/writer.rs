@@ -20,6 +20,7 @@ use super::index::{CLOCK_TOLERANCE_MS, IDLE_INTERVAL_MS, PointIndex};
 use crate::backup::Agent;
 use crate::backup::manifest::path_of;
 use crate::backup::target::BackupTarget;
+use crate::cluster::IndexCatalog;
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::types::random_id;
@@ -81,6 +82,7 @@ pub(super) struct Round {
     time_ms: u64,
     /// The base, with the number of points between its anchor and this round.
     base: Option<(Base, u64)>,
+    indexes: Option<IndexCatalog>,
 }
 
 impl Reads {
@@ -171,11 +173,12 @@ impl PointWriter {
 
         let take = |router: Router, deadline| async move { router.snapshot(deadline).await };
         let snapshot = self.reads.run(take).await?;
+        let indexes = self.index_catalog()?;
 
         // Read the clock afterwards, so that a point contains nothing later than its time.
         let earliest_ms = self.head.as_ref().map_or(1, |head| head.name.time_ms + 1);
         let time_ms = self.clock.now().as_millis().max(earliest_ms);
-        Ok(Some(Round { reads: self.reads.clone(), snapshot, time_ms, base }))
+        Ok(Some(Round { reads: self.reads.clone(), snapshot, time_ms, base, indexes }))
     }
 
     /// Stores the point of `round`, and returns its name.
@@ -212,10 +215,19 @@ impl PointWriter {
         Ok(())
     }
 
-    /// True if the last point is recent, and no change log has advanced since.
+    /// Returns the cluster's index catalog, or `None` if the cluster has never had an index.
+    fn index_catalog(&self) -> Result<Option<IndexCatalog>> {
+        let state = self.agent.node()?.meta().state();
+        Ok(state.map(|state| state.indexes().clone()).filter(|catalog| !catalog.is_unused()))
+    }
+
+    /// True if the last point is recent, and neither a change log nor the indexes have changed since.
     async fn is_idle(&self, now_ms: u64) -> Result<bool> {
         let is_recent = |head: &&PointManifest| now_ms < head.name.time_ms + IDLE_INTERVAL_MS;
         let Some(head) = self.head.as_ref().filter(is_recent) else { return Ok(false) };
+        if head.indexes != self.index_catalog()? {
+            return Ok(false);
+        }
 
         let read = |router: Router, deadline| async move { router.change_log_ends(deadline).await };
         let archived = head.shards.iter().map(|it| (ShardId(it.shard), it.summary.position.next));
@@ -284,6 +296,7 @@ impl PointWriter {
             depth: 0,
             shards: summarize(round).await?,
             segments: Vec::new(),
+            indexes: round.indexes.clone(),
         };
         let Some(head) = &self.head else { return Ok(first) };
 

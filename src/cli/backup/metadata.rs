@@ -167,8 +167,10 @@ impl MetadataPlan {
     }
 
     /// Warns about the parts that were left out, and adds their names to the JSON output.
-    pub(super) fn report_left_out(&self, object: &mut Value) {
-        object["leftOut"] = self.left_out.iter().map(|(name, _)| *name).collect();
+    /// `lacks_indexes` is true if the cluster rejected an index, which the restore has already reported.
+    pub(super) fn report_left_out(&self, object: &mut Value, lacks_indexes: bool) {
+        let names = self.left_out.iter().map(|(name, _)| *name);
+        object["leftOut"] = names.chain(lacks_indexes.then_some("indexes")).collect();
         for (_, warning) in &self.left_out {
             print_message(&format!("not restored: {warning}"));
         }

@@ -30,8 +30,8 @@ the same command again; the cluster rejects client requests until the restore co
 point at or before the time. `kvstore backup list` shows the restorable periods, and `kvstore events`
 the times of range deletes.
 
-Only keys are restored by default, and the command lists what it left out. To replace a lost
-cluster, add --with users,schedule.
+Only keys and indexes are restored by default, and the command lists what it left out. To replace a
+lost cluster, add --with users,schedule.
 
 A single-node copy (from `kvstore backup create` without a location) is restored into the empty data
 directory of a stopped node. The node configuration options apply only to this case.";
@@ -235,8 +235,11 @@ impl Restore {
 
         let mut parts = vec![count(report.keys, "key", "keys")];
         if is_full {
+            let indexes = report.indexes;
+            object["indexes"] = indexes.created.into();
+            parts.extend((indexes.created > 0).then(|| count(indexes.created, "index", "indexes")));
             parts.extend(metadata.describe(&mut object));
-            metadata.report_left_out(&mut object);
+            metadata.report_left_out(&mut object, indexes.left_out > 0);
         }
         let numbers =
             [("deleted", report.deleted), ("kept", report.kept), ("unchanged", report.unchanged)];

@@ -20,6 +20,9 @@ const SHARDS: u32 = 8;
 
 const KEYS: u32 = 50;
 
+const CREATE_INDEX: [&str; 7] =
+    ["index", "create", "by-rank", "--prefix", "kept/", "--fields", "rank"];
+
 fn key(number: u32) -> String {
     format!("kept/{number}")
 }
@@ -52,6 +55,25 @@ pub(crate) fn recover(from: &[PathBuf], to: &Path, more: &[&str]) -> Result<Stri
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }
 
+/// Waits until the first node has adopted the index, and checks that it covers `keys` documents.
+async fn assert_indexed(cluster: &Cluster, keys: u32) {
+    let endpoint = format!("http://{}", cluster.nodes[0].grpc);
+    let run = async |line: &str| {
+        let words: Vec<_> = line.split(' ').chain(["--endpoint", &endpoint]).collect();
+        cluster.kvstore(&words).await
+    };
+
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while !run("index list -o json").await.is_ok_and(|list| list.contains(r#""ready":true"#)) {
+        assert!(Instant::now() < deadline, "{:?}\n{}", run("index list").await, cluster.tails());
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+
+    let found = run("scan kept/ --order-by rank").await.expect("the index is ready");
+    assert_eq!(found.lines().count(), keys as usize);
+    run("cluster check").await.expect("the index matches the documents");
+}
+
 /// Two of four nodes are lost, so most shards lose their quorum. Neither survivor has all shards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
@@ -61,6 +83,7 @@ async fn cluster_is_recovered_from_two_of_four_nodes_and_accepts_joins() {
     for number in 0..KEYS {
         put(cluster.nodes[0].grpc, &key(number)).await.expect("all nodes are there");
     }
+    cluster.kvstore(&CREATE_INDEX).await.expect("it is built");
     // Stopping the nodes in turn lets the last writes reach all replicas.
     for node in 0..4 {
         cluster.stop_node(node).await;
@@ -110,6 +133,7 @@ async fn cluster_is_recovered_from_two_of_four_nodes_and_accepts_joins() {
     for number in 0..KEYS {
         get(cluster.nodes[0].grpc, &key(number)).await.expect("it was acknowledged");
     }
+    assert_indexed(&cluster, KEYS).await;
     cluster.start_node(1);
     // A lost node returns, and is rejected because the recovered cluster has a new identity.
     cluster.start_node(2);
@@ -139,6 +163,7 @@ async fn repeated_recovery_reuses_no_version_even_in_lost_shards() {
     for number in 0..KEYS {
         newest.push(put_version(cluster.client(0), key(number)).await);
     }
+    cluster.kvstore(&CREATE_INDEX).await.expect("it is built");
     for node in 0..3 {
         cluster.stop_node(node).await;
     }
@@ -155,6 +180,8 @@ async fn repeated_recovery_reuses_no_version_even_in_lost_shards() {
             assert!(version > *newest, "{}: version {version} follows {newest}", key(number));
             *newest = version;
         }
+        // The shards that were lost get the index from those that survived.
+        assert_indexed(&cluster, KEYS).await;
         cluster.stop_node(0).await;
         std::fs::remove_dir_all(&data).expect("removable");
     }

@@ -1,6 +1,7 @@
 //! Backups and restores.
 
 mod commands;
+pub(crate) mod indexes;
 mod jobs;
 mod points;
 mod restore;

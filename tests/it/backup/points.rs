@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::commands::SPLIT;
+use super::indexes::{add_index, assert_indexed, succeed};
 use crate::support::cli::{Ended, kvstore, program, run};
 use crate::support::node::{TestNode, eventually};
 
@@ -121,6 +122,8 @@ async fn deleted_prefix_is_restored_exactly_and_into_an_empty_cluster() {
         cli(node, line).done();
     }
     cli(node, &format!("put user/leased 5 --lease {lease}")).done();
+    // The point must have the index, although its base does not.
+    add_index(node);
 
     // The chain continues after a restart.
     archived.node.stop().await;
@@ -134,6 +137,7 @@ async fn deleted_prefix_is_restored_exactly_and_into_an_empty_cluster() {
     for line in ["delete user/a user/in-base", "put user/b 20", "put user/new 6"] {
         cli(node, line).done();
     }
+    succeed(node, "index drop by-rank");
     archived.point().await;
     let changed = users(node);
 
@@ -160,6 +164,7 @@ async fn deleted_prefix_is_restored_exactly_and_into_an_empty_cluster() {
     let (_, warnings) = warned(archived.backup(&empty, "restore", &format!("--at {time}")));
     assert!(warnings.contains("no request ids"), "{warnings}");
     assert_eq!(users(&empty), before);
+    assert_indexed(&empty).await;
     let events = cli(&empty, "events --kind restore").done();
     assert!(events.contains("the restore of a backup ended"), "{events}");
 

@@ -11,6 +11,7 @@ use kvstore::proto::v1::{
     TxnResponse, operation,
 };
 
+use super::indexes::{add_index, assert_adopted};
 use crate::support::cli::{Ended, kvstore, program, run};
 use crate::support::node::{TestNode, get, put, reason, text};
 
@@ -91,7 +92,7 @@ async fn node_copy_keeps_request_ids_and_reuses_no_version() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_copy_keeps_leases() {
+async fn node_copy_keeps_leases_and_indexes() {
     let copies = tempfile::tempdir().expect("a temporary directory");
     let mut node = start(4, copies.path()).await;
     let grant = GrantLeaseRequest { ttl: 3_600, request_id: None };
@@ -103,11 +104,19 @@ async fn node_copy_keeps_leases() {
             .await
             .expect("stored");
     }
+    add_index(&node);
     kvstore(&node, &["backup", "create", "--name", "copy"], b"").done();
     node.stop().await;
     fs::remove_dir_all(node.data()).expect("removable");
-    restore_copy(&copies.path().join("copy"), &node.data(), 4).done();
+
+    let copy = copies.path().join("copy");
+    let restore = ["backup", "restore", path_text(&copy), "--set", "kvstore.cluster.version-max=3"];
+    let error = run(program().args(restore).arg("--data-dir").arg(node.data()), b"").failed(1);
+    assert!(error.contains("has indexes, which need cluster version 4"), "{error}");
+
+    restore_copy(&copy, &node.data(), 4).done();
     node.open().await;
+    assert_adopted(&node).await;
     let mut client = node.client().await;
     assert_eq!(client.get(get("a")).await.expect("found").into_inner().lease, Some(id));
     assert!(

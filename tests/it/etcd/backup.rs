@@ -18,6 +18,7 @@ use serde_json::Value;
 use tonic::Code;
 
 use super::support::{EtcdNode, all, assert_error, delete, get, pairs, put, revision};
+use crate::backup::indexes::{add_index, assert_indexed};
 use crate::support::cli::{Ended, program, run};
 use crate::support::node::{TestNode, eventually};
 
@@ -94,6 +95,7 @@ async fn full_restore_keeps_revisions_and_needs_etcd_mode() {
     let cli = |node: &TestNode, line: &str| cli(node, directory.path(), line);
     let source = EtcdNode::start().await;
     populate(&source).await;
+    add_index(&source.node);
     let (saved, _) = contents(&source).await;
 
     assert_eq!(cli(&source.node, "backup create target --name b -o json").json()["etcd"], true);
@@ -103,6 +105,7 @@ async fn full_restore_keeps_revisions_and_needs_etcd_mode() {
 
     let restored = EtcdNode::start().await;
     succeeds(cli(&restored.node, "backup restore target"));
+    assert_indexed(&restored.node).await;
     assert!(assert_continues(&restored, &saved).await > FLOOR);
 
     // A prefix restore makes ordinary writes.
@@ -116,7 +119,7 @@ async fn full_restore_keeps_revisions_and_needs_etcd_mode() {
     let error = cli(&ordinary, "backup restore target").failed(1);
     assert!(error.contains("--etcd") && error.contains("--all"), "{error}");
     succeeds(cli(&ordinary, "backup restore target --all"));
-    assert_eq!(cli(&ordinary, "count").done().trim(), "2");
+    assert_eq!(cli(&ordinary, "count").done().trim(), "5");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
