@@ -18,7 +18,7 @@ use crate::util::time::Timestamp;
 /// The name of a fault that belongs to no index. An index name cannot contain parentheses.
 const UNKNOWN_INDEX: &str = "(unknown)";
 
-/// The remedy for a fault that rebuilding one index does not repair.
+/// The remedy for a malformed catalog, which no index command repairs.
 const RESTORE_REMEDY: &str = "back up the cluster, and restore the backup into a new cluster";
 
 /// An index that does not match the documents of its shard.
@@ -163,7 +163,7 @@ impl IndexAudit {
         let mut faults: Vec<_> = self.indexes.values().filter_map(AuditedIndex::fault).collect();
         if self.unknown_rows > 0 {
             faults.push(unknown(format!(
-                "index rows that belong to no index: {}; to remove them, {RESTORE_REMEDY}",
+                "index rows that belong to no index: {}; dropping any index removes them, so create a temporary index and drop it",
                 self.unknown_rows
             )));
         }
