@@ -24,14 +24,17 @@ export function IndexState({ index }: { index: Index }) {
 /** The number of documents is not known in advance, so the bar counts shards. */
 export function BuildProgress({ index }: { index: Index }) {
   const { name, shards, shardsReady, shardsUnavailable } = index;
+  const documents = Number(index.documentsBackfilled);
+  const facts = [
+    // The server reports 0 documents to a user who can read only a part of the index.
+    documents > 0 && `${several(documents, "document")} indexed`,
+    (shards > 1 || documents === 0) && `${count(shardsReady)} of ${several(shards, "shard")} ready`,
+    shardsUnavailable > 0 && `${several(shardsUnavailable, "shard")} not responding`,
+  ];
   return (
     <div class="index-progress">
       {shards > 1 && <Meter label={`Build of ${name}`} value={shardsReady} max={shards} />}
-      <small>
-        {several(Number(index.documentsBackfilled), "document")} indexed
-        {shards > 1 && `, ${count(shardsReady)} of ${count(shards)} shards ready`}
-        {shardsUnavailable > 0 && `, ${several(shardsUnavailable, "shard")} not responding`}
-      </small>
+      <small>{facts.filter(Boolean).join(", ")}</small>
     </div>
   );
 }
