@@ -151,6 +151,14 @@ pub(crate) enum Bug {
     /// In etcd mode, trimming a change also removes the index entries of its puts, although those
     /// keys may not have been written since.
     TrimmedLiveKeys,
+    /// A write that changes an indexed field does not delete the document's old index entry.
+    StaleIndexEntry,
+    /// Index rows lack their document's expiry time, so they outlive the document.
+    ImmortalIndexEntry,
+    /// A backfill step advances its cursor past a key that it has not indexed.
+    SkippedBackfillKey,
+    /// An ordered page of a snapshot omits the write intents of committed transactions.
+    UnorderedIntents,
 }
 
 #[cfg(test)]

@@ -60,6 +60,10 @@ requests! {
     revoke_lease: RevokeLeaseRequest -> RevokeLeaseResponse;
     get_lease: GetLeaseRequest -> GetLeaseResponse;
     list_leases: ListLeasesRequest -> ListLeasesResponse;
+    query: QueryRequest -> QueryResponse;
+    create_index: CreateIndexRequest -> CreateIndexResponse;
+    list_indexes: ListIndexesRequest -> ListIndexesResponse;
+    drop_index: DropIndexRequest -> DropIndexResponse;
 }
 
 /// True if a write that failed with `error` may have been applied.

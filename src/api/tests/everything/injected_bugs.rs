@@ -6,7 +6,7 @@
 //! bug.
 
 use super::lifecycle::Extent::{self, EtcdUntilFive, Full, UntilSplit, WrongClocks};
-use super::run::{Report, run, run_with};
+use super::run::{Report, run_with};
 use super::workloads;
 use crate::injected_bugs::{self, Bug};
 use crate::node::sim::seeds::selected;
@@ -16,7 +16,8 @@ const SEEDS: u64 = 60;
 
 /// Asserts that a run with `bug` reports a violation that contains one of the `symptoms`.
 fn assert_found(bug: Bug, extent: Extent, known_seed: u64, symptoms: &[&str]) {
-    assert_found_by(bug, |seed| run(seed, extent), known_seed, symptoms);
+    let run = |seed| run_with(seed, extent, || workloads::without_indexes(seed));
+    assert_found_by(bug, run, known_seed, symptoms);
 }
 
 fn run_leases(seed: u64) -> Report {
@@ -140,6 +141,40 @@ fn restore_point_without_touches_is_found() {
 #[ignore = "long"]
 fn restore_point_with_a_wrong_base_is_found() {
     assert_restore_point_differs(Bug::UnanchoredBase, 0);
+}
+
+fn run_indexes(seed: u64) -> Report {
+    run_with(seed, Full, workloads::of_indexes)
+}
+
+#[test]
+#[ignore = "long"]
+fn stale_index_entry_is_found() {
+    let symptoms = ["differs from its scan", "matches no document"];
+    assert_found_by(Bug::StaleIndexEntry, run_indexes, 0, &symptoms);
+}
+
+#[test]
+#[ignore = "long"]
+fn index_entry_that_outlives_its_document_is_found() {
+    assert_found_by(
+        Bug::ImmortalIndexEntry,
+        run_indexes,
+        0,
+        &["matches no document", "IndexMismatch"],
+    );
+}
+
+#[test]
+#[ignore = "long"]
+fn index_backfill_that_skips_a_key_is_found() {
+    assert_found_by(Bug::SkippedBackfillKey, run_indexes, 0, &["differs from its scan"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn index_order_without_committed_intents_is_found() {
+    assert_found_by(Bug::UnorderedIntents, run_indexes, 0, &["differs from its scan"]);
 }
 
 fn run_etcd(seed: u64) -> Report {

@@ -2,7 +2,7 @@
 //!
 //! Clients run all operations together through [`Api`](crate::api::Api). Meanwhile the cluster
 //! grows from 1 to 3 to 5 nodes, splits, shrinks, renews a wiped node and is upgraded from cluster
-//! version 2 to 3, under crashes, pauses, partitions, disk errors and clock skew. At the end a
+//! version 2 to 4, under crashes, pauses, partitions, disk errors and clock skew. At the end a
 //! backup is restored into new clusters.
 //!
 //! | file | purpose |
@@ -91,6 +91,17 @@ const RARE_EVENTS: &[&str] = &[
     "query: count",
     "query: watch",
 ];
+const RARE_INDEX_EVENTS: &[&str] = &[
+    "index: dropped",
+    "index: equality query",
+    "index: count after a write",
+    "index: building at the split",
+    "index: ready at the split",
+    "index: query during a build",
+    "index: query with intents",
+    "index: query after the split",
+    "index: query after a restore",
+];
 const RARE_ETCD_EVENTS: &[&str] = &[
     "fault: crash",
     "fault: partition",
@@ -104,7 +115,7 @@ const SEEDS_FOR_RARE_EVENTS: usize = 20;
 #[test]
 #[ignore = "long"]
 fn all_features_work_together_under_faults() {
-    run_seeds(TEST, |seed| run(seed, Extent::Full), RARE_EVENTS);
+    run_seeds(TEST, |seed| run(seed, Extent::Full), &[RARE_EVENTS, RARE_INDEX_EVENTS].concat());
 }
 
 /// Runs the selected seeds, and prints how often each event occurred.
@@ -173,6 +184,13 @@ fn leases_work_under_faults() {
 fn documents_work_under_faults() {
     // In seed 31, a watch follows a replica that has not finished backfilling its expiry index.
     run_subset("everything::documents_work", &[31], workloads::of_documents);
+}
+
+#[test]
+#[ignore = "long"]
+fn indexes_work_under_faults() {
+    let run = |seed| run_with(seed, Extent::Full, workloads::of_indexes);
+    run_seeds("everything::indexes_work", run, RARE_INDEX_EVENTS);
 }
 
 #[test]

@@ -17,6 +17,7 @@ mod events;
 mod expiry;
 mod fenced_lock;
 mod full_disk;
+mod indexes;
 mod key_groups;
 mod leases;
 mod lists;
@@ -83,6 +84,14 @@ pub(super) trait Workload {
 
 /// Returns all workloads, in the order of their final checks.
 pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
+    let mut workloads = without_indexes(seed);
+    workloads.insert(0, Box::new(indexes::Indexes::default()));
+    workloads
+}
+
+/// Returns the workloads for which the seeds in `injected_bugs` were chosen. Another workload would
+/// change the random numbers of every run.
+pub(super) fn without_indexes(seed: u64) -> Vec<Box<dyn Workload>> {
     // Workloads that pause or reject writes, or only use the meta group, have a client in one of
     // four runs, so that the other runs keep their write load. Their final checks always run.
     let clients = u32::from(seed % 4 == 3);
@@ -143,6 +152,15 @@ pub(super) fn of_documents() -> Vec<Box<dyn Workload>> {
         Box::new(patches::Patches::default()),
         Box::new(queries::Queries::default()),
         Box::new(watch::Watch::default()),
+        Box::new(backups::Backups::default()),
+    ]
+}
+
+/// Like [`of_leases`], for secondary indexes. The consistency check audits their rows.
+pub(super) fn of_indexes() -> Vec<Box<dyn Workload>> {
+    vec![
+        Box::new(indexes::Indexes::default()),
+        Box::new(consistency::ConsistencyChecks),
         Box::new(backups::Backups::default()),
     ]
 }
