@@ -310,10 +310,12 @@ impl Generator {
         let cursor = building.and_then(|index| index.cursor.clone()).unwrap_or_default();
 
         let mut keys: Vec<_> = (0..self.workload.keys).map(key).collect();
+        keys.extend(EtcdGenerator::all_keys().filter(|_| self.workload.is_etcd));
         keys.retain(|key| key.as_bytes() >= &cursor[..]);
         keys.sort();
+        keys.dedup();
 
-        let count = self.random.random_range(1..=self.workload.keys);
+        let count = self.random.random_range(1..=2 * self.workload.keys);
         let is_last = count >= keys.len();
         keys.truncate(count);
         Backfill { id, cursor, keys, is_last }

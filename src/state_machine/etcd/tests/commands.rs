@@ -59,6 +59,11 @@ impl EtcdGenerator<'_> {
         query
     }
 
+    /// Returns every key that a command may write.
+    pub(crate) fn all_keys() -> impl Iterator<Item = Key> {
+        KEYS.into_iter().map(|key| native_key(key).expect("a short key"))
+    }
+
     pub(crate) fn key(&mut self) -> Key {
         native_key(self.choose(&KEYS)).expect("a short key")
     }
