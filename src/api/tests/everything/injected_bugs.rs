@@ -168,13 +168,13 @@ fn index_entry_that_outlives_its_document_is_found() {
 #[test]
 #[ignore = "long"]
 fn index_backfill_that_skips_a_key_is_found() {
-    assert_found_by(Bug::SkippedBackfillKey, run_indexes, 0, &["differs from its scan"]);
+    assert_found_by(Bug::SkippedBackfillKey, run_indexes, 3, &["differs from its scan"]);
 }
 
 #[test]
 #[ignore = "long"]
 fn index_order_without_committed_intents_is_found() {
-    assert_found_by(Bug::UnorderedIntents, run_indexes, 0, &["differs from its scan"]);
+    assert_found_by(Bug::UnorderedIntents, run_indexes, 1, &["differs from its scan"]);
 }
 
 fn run_etcd(seed: u64) -> Report {
