@@ -14,6 +14,7 @@
 use std::cmp::Ordering;
 use std::collections::binary_heap::PeekMut;
 use std::collections::{BTreeSet, BinaryHeap};
+use std::sync::Arc;
 
 use kvstore_json::{push_sort_key, select};
 
@@ -102,7 +103,7 @@ fn read(
     // Seeks and index lookups are separate reads, and all reads of a shard must see the same state.
     let readers: Vec<_> = readers.iter().map(ShardReader::frozen).collect::<Result<_>>()?;
     let catalog_of = |reader: &ShardReader| {
-        if selection.may_use_index() { reader.indexes() } else { Ok(ShardCatalog::default()) }
+        if selection.may_use_index() { reader.indexes() } else { Ok(Arc::default()) }
     };
     let catalogs: Vec<_> = readers.iter().map(catalog_of).collect::<Result<_>>()?;
     let plans = catalogs.iter().map(|catalog| plan::choose(catalog, query, selection));
@@ -134,7 +135,7 @@ fn read(
 
 /// Starts the report of a page whose shards have these `catalogs` and `plans`.
 fn describe(
-    catalogs: &[ShardCatalog],
+    catalogs: &[Arc<ShardCatalog>],
     plans: &[Option<IndexRange<'_>>],
     query: &Query,
     selection: &Selection,

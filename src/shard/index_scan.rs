@@ -1,9 +1,12 @@
 //! Scans documents in the order of a secondary index.
 
+use std::sync::Arc;
+
 use kvstore_json::SORT_KEY_END;
 
 use super::{ScannedDocument, ShardReader, Source, scanned};
 use crate::error::{Error, Reason, Result};
+use crate::state_machine::indexes::rows::CATALOG;
 use crate::state_machine::indexes::{ShardCatalog, ShardIndex};
 use crate::state_machine::record::DOCUMENT;
 use crate::storage::{Direction, EntryRef, KeyRange, Reader, Scan};
@@ -54,8 +57,18 @@ impl ShardReader {
     /// # Errors
     ///
     /// As [`Self::scan`].
-    pub(crate) fn indexes(&self) -> Result<ShardCatalog> {
-        Ok(ShardCatalog::read(self.rows())?.unwrap_or_default())
+    pub(crate) fn indexes(&self) -> Result<Arc<ShardCatalog>> {
+        // Encoding a catalog is much cheaper than decoding one, which parses its pointers.
+        if let Some(recent) = &self.recent_indexes {
+            let expected = recent.encode();
+            let mut is_current = false;
+            self.rows().get_with(&CATALOG, &mut |row| is_current = row.value == expected)?;
+            if is_current {
+                return Ok(Arc::clone(recent));
+            }
+        }
+
+        Ok(Arc::new(ShardCatalog::read(self.rows())?.unwrap_or_default()))
     }
 
     /// Starts a scan of the documents that have an entry in `range`.

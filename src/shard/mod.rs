@@ -43,6 +43,7 @@ use crate::raft::state::count::{DocumentCount, ScanPacer};
 use crate::raft::state::views::View;
 use crate::raft::{self, Replica};
 use crate::state_machine::etcd::read_etcd;
+use crate::state_machine::indexes::ShardCatalog;
 use crate::state_machine::locks::ResolvedIntent;
 use crate::state_machine::record::{self, StoredDocument};
 use crate::state_machine::{Changes, read_changes};
@@ -328,7 +329,8 @@ impl Shard {
     /// the engine's garbage collection.
     pub fn reader(&self, handle: &ReadHandle) -> ShardReader {
         self.count_read();
-        ShardReader { source: Source::Engine(handle.0.state().engine()), now: handle.0.now() }
+        let source = Source::Engine(handle.0.state().engine());
+        ShardReader { source, now: handle.0.now(), recent_indexes: None }
     }
 
     fn count_read(&self) {
@@ -400,6 +402,8 @@ fn document(replica: &Replica, entry: EntryRef<'_>) -> Result<ReadDocument> {
 pub struct ShardReader {
     source: Source,
     now: Timestamp,
+    /// A decoded index catalog that probably equals the one in `source`.
+    recent_indexes: Option<Arc<ShardCatalog>>,
 }
 
 enum Source {

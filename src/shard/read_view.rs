@@ -102,6 +102,7 @@ impl Shard {
             view.decide(expiries);
         }
 
-        Ok((self.reader_of(Arc::new(view)), locks))
+        let reader = self.reader_of(Arc::new(view));
+        Ok((ShardReader { recent_indexes: handle.indexes(), ..reader }, locks))
     }
 }

@@ -83,7 +83,7 @@ impl Shard {
     /// Returns a reader that scans `view`.
     pub(crate) fn reader_of(&self, view: Arc<View>) -> ShardReader {
         self.count_read();
-        ShardReader { now: view.now(), source: Source::View(view) }
+        ShardReader { now: view.now(), source: Source::View(view), recent_indexes: None }
     }
 }
 
@@ -129,7 +129,11 @@ impl ShardReader {
             Source::Engine(engine) => Arc::new(View::new(engine.view()?, self.now)),
             Source::View(view) => Arc::clone(view),
         };
-        Ok(Self { source: Source::View(view), now: self.now })
+        Ok(Self {
+            source: Source::View(view),
+            now: self.now,
+            recent_indexes: self.recent_indexes.clone(),
+        })
     }
 
     /// Returns, in key order, the documents in `range` that exist in the view only as write intents

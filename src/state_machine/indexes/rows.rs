@@ -71,7 +71,7 @@ impl ShardCatalog {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut row = Vec::new();
+        let mut row = Vec::with_capacity(64 * self.indexes.len());
         put_varint(&mut row, self.generation);
         put_varint(&mut row, self.indexes.len() as u64);
 
