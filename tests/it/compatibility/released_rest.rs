@@ -27,6 +27,9 @@ const VARYING: [&str; 12] = [
     "writes",
 ];
 
+/// The entries that later releases have added to the map of operation counts in `kv/stats`.
+const NEW_OPERATIONS: [&str; 4] = ["query", "create_index", "list_indexes", "drop_index"];
+
 /// Deliberate differences: the end of a request with its headers, and today's status and a part of
 /// today's body. In addition, every error in a request body now has a line and a column, which refer
 /// to the body as it was sent.
@@ -83,6 +86,10 @@ fn mask(value: &mut Value) {
         Value::Object(members) => {
             members.remove("line");
             members.remove("column");
+            if let Some(Value::Object(counts)) = members.get_mut("operations") {
+                counts.retain(|name, _| !NEW_OPERATIONS.contains(&name.as_str()));
+            }
+
             for (name, member) in members {
                 if VARYING.contains(&name.as_str()) {
                     *member = json!([member.is_string(), member.is_number()]);
