@@ -29,6 +29,7 @@ struct SelectionArgs {
     end: String,
     /// Select documents that pass this test, such as 'age>=18', 'exists(email)', 'tags contains new'
     /// or 'size in [1,2]'; may be repeated, and all tests must hold
+    #[allow(rustdoc::broken_intra_doc_links, reason = "the brackets are part of the help text")]
     #[arg(long = "where", value_name = "TEST", value_parser = document_test)]
     tests: Vec<DocumentTest>,
     /// Read in the order of this field instead of the key; needs an index (see `kvstore index`)
