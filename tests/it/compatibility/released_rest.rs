@@ -56,6 +56,8 @@ const DIFFERENCES: &[(&str, u16, &str)] = &[
     (r#"{"value":"1",}"#, 400, "JSON does not allow a trailing comma"),
     (r#"{"value":"\ud800"}"#, 400, "not valid Unicode"),
     ("&keys=129", 400, "128 parameters"),
+    // The paths that accept a list include `query`.
+    (r#"GET kv/range {"fields":["/n"]}"#, 400, "count, query, watch or poll"),
 ];
 
 #[derive(Deserialize)]
