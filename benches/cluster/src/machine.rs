@@ -94,14 +94,13 @@ pub fn print(options: &Options) -> Outcome<()> {
         options.directory.display(),
         sync_micros(&options.directory)?
     );
-    if let Some(plan) = &options.scaling {
-        for binary in &plan.binaries {
-            println!("{}: {}", binary.display(), version(System::Kvstore, binary)?);
-        }
-        return Ok(());
+    if options.systems.contains(&System::Etcd) {
+        println!("etcd: {}", version(System::Etcd, &options.etcd)?);
     }
-    for system in &options.systems {
-        println!("{}: {}", system.name(), version(*system, options.program(*system))?);
+    if options.systems.contains(&System::Kvstore) {
+        for binary in &options.binaries {
+            println!("{}: {}", binary.label, version(System::Kvstore, &binary.path)?);
+        }
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Benchmarks a kvstore cluster against an etcd cluster on this machine, with the same client and
-//! requests. Each round runs every workload ("row") on each system, and the order of the systems
-//! rotates between rounds. `benches/README.md` discusses how fair the comparison is.
+//! requests. Each round runs every workload ("row") on etcd and on each kvstore binary, in an
+//! order that rotates between rounds. `benches/README.md` discusses how fair the comparison is.
 //!
 //! Only one system runs at a time, so that it has the machine and disk to itself. Each run starts
 //! the system on empty directories, preloads the keys, measures the workloads and stops the system.
@@ -8,6 +8,8 @@
 #![expect(clippy::cast_precision_loss, reason = "counts of a benchmark, far below 2^53")]
 
 mod apps;
+mod binary;
+mod chart;
 mod client;
 mod cluster;
 mod idle;
@@ -28,6 +30,7 @@ mod proto {
 mod report;
 mod rows;
 mod scaling;
+mod svg;
 mod watch;
 
 use std::process::ExitCode;
@@ -37,7 +40,7 @@ use client::Connections;
 use cluster::Cluster;
 use keys::Random;
 use options::Options;
-use report::Report;
+use report::{Contestant, Report};
 use rows::ROWS;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
@@ -135,41 +138,60 @@ async fn perform(options: &Options) -> Outcome<()> {
         options.warm_up,
         options.seed
     );
-    let mut report = Report::default();
+    let mut report = Report::new(options);
+    let mut contestants = Contestant::all(options);
     let mut seeds = Random::new(options.seed);
     for round in 0..options.rounds {
-        // Both systems get the same seed, and thus the same requests.
+        // All contestants get the same seed, and thus the same requests.
         let seed = seeds.next();
-        let mut systems = options.systems.clone();
-        let turn = round % systems.len();
-        systems.rotate_left(turn);
-        for system in systems {
+        for &contestant in &contestants {
             eprintln!("round {round}");
-            self::turn(system, options, seed, &mut report).await?;
+            turn(contestant, options, seed, &mut report).await?;
         }
+        contestants.rotate_left(1);
     }
-    match report.print(options) {
-        0 => Ok(()),
-        failed => Err(format!("{failed} calls failed: the results are invalid").into()),
+
+    let failed = report.print();
+    if failed > 0 {
+        return Err(format!("{failed} calls failed: the results are invalid").into());
     }
+    if let Some(path) = &options.svg {
+        svg::save(path, &chart::draw(&report.rate_ratios(), &options.binaries)?)?;
+    }
+    Ok(())
 }
 
 /// Starts a kvstore or etcd cluster, measures all selected workloads, and stops the cluster.
-async fn turn(system: System, options: &Options, seed: u64, report: &mut Report) -> Outcome<()> {
+async fn turn(
+    contestant: Contestant,
+    options: &Options,
+    seed: u64,
+    report: &mut Report<'_>,
+) -> Outcome<()> {
     machine::settle(&options.directory)?;
     let start = Instant::now();
-    let mut cluster = Cluster::start(system, options, &options.settings)?;
+    let mut cluster = match contestant {
+        Contestant::Etcd => Cluster::start(System::Etcd, options, &options.settings)?,
+        Contestant::Kvstore(binary) => {
+            let kvstore = options.binaries[binary].path.clone();
+            let options = Options { kvstore, ..options.clone() };
+            Cluster::start(System::Kvstore, &options, &options.settings)?
+        }
+    };
     let mut connections = Connections::open(&mut cluster, options.connections).await?;
     let healthy = start.elapsed();
     rows::preload(&connections, options.keys, seed).await?;
     let stored = start.elapsed().saturating_sub(healthy);
-    eprintln!("{:8} healthy after {healthy:.1?}, keys stored in {stored:.1?}", system.name());
+    eprintln!(
+        "{:8} healthy after {healthy:.1?}, keys stored in {stored:.1?}",
+        contestant.name(options)
+    );
     let mut seeds = Random::new(seed);
     for row in ROWS {
         let seed = seeds.next();
         if options.wants(row.name) {
             let figures = rows::measure(row, &mut cluster, &mut connections, options, seed).await?;
-            report.add(row, system, figures);
+            report.add(row, contestant, figures);
         }
     }
     cluster.stop()

@@ -4,6 +4,7 @@ use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::binary::{Binary, resolve};
 use crate::rows::{ROWS, Row, SCALING_ROWS};
 use crate::scaling::Plan;
 use crate::{Outcome, System, apps};
@@ -23,8 +24,9 @@ cluster [quick] [name=value ...]
   n=NUMBER           keys; default 100000
   seed=NUMBER        random seed; default: different for each run
   dir=PATH           data directory, on a real disk; default target/data in this package
-  kvstore=PATH       server binary; default target/dist/kvstore of this repository
+  kvstore=LIST       server binaries to compare; default target/dist/kvstore of this repository
   etcd=PATH          server binary; default etcd
+  svg=PATH           a chart of the throughput relative to etcd; default: no chart
   set=KEY=VALUE      a setting of kvstore; may be repeated
   idle=SECONDS       measures idle nodes for this long instead of the rows
   watchers=NUMBER    measures watches with this many watchers instead of the rows
@@ -32,7 +34,7 @@ cluster [quick] [name=value ...]
 
 cluster apps [name=value ...]
   Measures leases, locks, patches and filters. Takes rows, rounds, seconds, warm-up, threads,
-  nodes, dir, kvstore, etcd and set.
+  nodes, dir, kvstore (one binary), etcd and set.
 
 cluster scaling [quick] [name=value ...]
   Measures kvstore clusters of several sizes, with a CPU quota for each node. Takes the options
@@ -41,7 +43,6 @@ cluster scaling [quick] [name=value ...]
   clients=NUMBER     concurrent clients per node; default 128
   quota=PERCENT      share of one core for each node, at least 5, or none; default 15
   cgroup=PATH        parent of the nodes' cgroups; default: found in /sys/fs/cgroup
-  kvstore=LIST       server binaries to compare
   svg=PATH           the chart; default scaling.svg in the data directory
   profile=PATH       directory for a perf profile of each row; default: no profiles";
 
@@ -62,8 +63,11 @@ pub struct Options {
     pub keys: u64,
     pub seed: u64,
     pub directory: PathBuf,
+    pub binaries: Vec<Binary>,
+    /// The binary that a new kvstore cluster runs. Initially the first of `binaries`.
     pub kvstore: PathBuf,
     pub etcd: PathBuf,
+    pub svg: Option<PathBuf>,
     pub settings: Vec<String>,
     pub idle: Option<Duration>,
     pub watchers: Option<usize>,
@@ -74,6 +78,7 @@ pub struct Options {
 impl Options {
     pub fn parse(arguments: impl Iterator<Item = String>) -> Outcome<Self> {
         let package = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let kvstore = package.join("../../target/dist/kvstore");
         let mut options = Self {
             systems: System::ALL.to_vec(),
             patterns: vec!["*".to_owned()],
@@ -87,8 +92,10 @@ impl Options {
             keys: 100_000,
             seed: RandomState::new().build_hasher().finish(),
             directory: package.join("target/data"),
-            kvstore: package.join("../../target/dist/kvstore"),
+            binaries: Binary::list(&[&kvstore])?,
+            kvstore,
             etcd: "etcd".into(),
+            svg: None,
             settings: Vec::new(),
             idle: None,
             watchers: None,
@@ -97,7 +104,8 @@ impl Options {
         };
         let mut arguments = arguments.peekable();
         if arguments.next_if_eq("scaling").is_some() {
-            options.scaling = Some(Plan::new(options.kvstore.clone()));
+            options.scaling = Some(Plan::new());
+            options.systems = vec![System::Kvstore];
             (options.keys, options.clients) = (20_000, 128);
             (options.rounds, options.time) = (3, Duration::from_secs(3));
         } else {
@@ -107,14 +115,9 @@ impl Options {
             options.take(&argument).map_err(|error| format!("{argument}: {error}\n{USAGE}"))?;
         }
         options.check_keys()?;
-        // Make paths absolute, because each server runs in its own working directory.
+        options.check_comparison()?;
+        // Absolute, because each server runs in its own working directory.
         options.directory = std::path::absolute(&options.directory)?;
-        let binaries = options.scaling.iter_mut().flat_map(|plan| &mut plan.binaries);
-        for program in binaries.chain([&mut options.kvstore, &mut options.etcd]) {
-            if program.components().count() > 1 {
-                *program = std::path::absolute(&*program)?;
-            }
-        }
         Ok(options)
     }
 
@@ -155,14 +158,37 @@ impl Options {
             "n" => self.keys = whole(1_000_000_000)? as u64,
             "seed" => self.seed = value.parse()?,
             "dir" => self.directory = value.into(),
-            "kvstore" => self.kvstore = value.into(),
-            "etcd" => self.etcd = value.into(),
+            "kvstore" => {
+                self.binaries = Binary::list(&value.split(',').map(Path::new).collect::<Vec<_>>())?;
+                self.kvstore = self.binaries[0].path.clone();
+            }
+            "etcd" => self.etcd = resolve(Path::new(value))?,
+            "svg" => self.svg = Some(value.into()),
             "set" => self.settings.push(value.to_owned()),
             "watchers" => self.watchers = Some(whole(10_000)?),
             "idle" => self.idle = Some(seconds()?.max(Duration::from_secs(1))),
             _ => return Err("unknown argument".into()),
         }
         Ok(())
+    }
+
+    /// Fails if the selected benchmark cannot use the list of binaries or draw the chart.
+    fn check_comparison(&self) -> Outcome<()> {
+        let measures_rows = !self.apps && self.idle.is_none() && self.watchers.is_none();
+        if !measures_rows && (self.binaries.len() > 1 || self.svg.is_some()) {
+            return Err("apps, idle= and watchers= take one kvstore binary, and no svg=".into());
+        }
+        if self.binaries.len() > 1 && !self.systems.contains(&System::Kvstore) {
+            return Err("kvstore=LIST needs kvstore in systems=".into());
+        }
+        if self.svg.is_some() && self.scaling.is_none() && !self.has_both_systems() {
+            return Err("svg= draws ratios to etcd, so systems= must include both systems".into());
+        }
+        Ok(())
+    }
+
+    pub fn has_both_systems(&self) -> bool {
+        System::ALL.iter().all(|system| self.systems.contains(system))
     }
 
     /// Fails if a selected workload needs more keys than the benchmark preloads.

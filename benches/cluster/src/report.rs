@@ -60,18 +60,49 @@ pub fn per_call(sum: f64, figures: &Figures) -> f64 {
     sum / (figures.latencies.len() as f64).max(1.0)
 }
 
-/// All measurements of a run.
-#[derive(Debug, Default)]
-pub struct Report {
-    figures: BTreeMap<(&'static str, System), Vec<Figures>>,
+/// A server binary in the comparison.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Contestant {
+    Etcd,
+    /// An index into [`Options::binaries`].
+    Kvstore(usize),
 }
 
-impl Report {
-    pub fn add(&mut self, row: Row, system: System, figures: Figures) {
+impl Contestant {
+    /// Returns the selected contestants, in the order of `systems=` and `kvstore=`.
+    pub fn all(options: &Options) -> Vec<Self> {
+        let of_system = |system: &System| match system {
+            System::Etcd => vec![Self::Etcd],
+            System::Kvstore => (0..options.binaries.len()).map(Self::Kvstore).collect(),
+        };
+        options.systems.iter().flat_map(of_system).collect()
+    }
+
+    pub fn name(self, options: &Options) -> &str {
+        match self {
+            Self::Etcd => System::Etcd.name(),
+            Self::Kvstore(binary) => &options.binaries[binary].label,
+        }
+    }
+}
+
+/// All measurements of a run.
+#[derive(Debug)]
+pub struct Report<'a> {
+    options: &'a Options,
+    figures: BTreeMap<(&'static str, Contestant), Vec<Figures>>,
+}
+
+impl<'a> Report<'a> {
+    pub const fn new(options: &'a Options) -> Self {
+        Self { options, figures: BTreeMap::new() }
+    }
+
+    pub fn add(&mut self, row: Row, contestant: Contestant, figures: Figures) {
         let cores = |cpu: std::time::Duration| cpu.as_secs_f64() / figures.time.as_secs_f64();
         eprintln!(
             "{:8} {:15} {:>8.0}/s  capacity {:>8.0}/s  p50 {:7.2} ms  p99 {:7.2} ms  p99.9 {:7.2} ms  cores {:.2} client {:.2}  errors {}",
-            system.name(),
+            contestant.name(self.options),
             row.name,
             rate(&figures),
             capacity(&figures),
@@ -82,32 +113,54 @@ impl Report {
             cores(figures.client.cpu),
             figures.failures.count,
         );
-        self.figures.entry((row.name, system)).or_default().push(figures);
+        self.figures.entry((row.name, contestant)).or_default().push(figures);
     }
 
     /// Prints all tables and returns the number of failed calls.
-    pub fn print(&self, options: &Options) -> u64 {
-        let rows: Vec<&Row> = ROWS.iter().filter(|row| options.wants(row.name)).collect();
-        self.print_figures(options, &rows);
-        if options.systems.len() == System::ALL.len() {
-            self.print_ratios(options, &rows);
-            self.print_bars(&rows);
+    pub fn print(&self) -> u64 {
+        self.print_figures();
+        if self.options.has_both_systems() {
+            self.print_ratios();
+            self.print_bars();
         }
         self.print_failures()
     }
 
-    fn print_figures(&self, options: &Options, rows: &[&Row]) {
+    /// Returns each row's name, and each binary's throughput relative to etcd.
+    pub fn rate_ratios(&self) -> Vec<(&'static str, Vec<Ratios>)> {
+        let of_row = |row: &Row| {
+            let binaries = self.binaries().filter_map(|binary| self.ratios(row, binary, &RATE));
+            (row.name, binaries.collect())
+        };
+        self.rows().map(of_row).collect()
+    }
+
+    fn rows(&self) -> impl Iterator<Item = &'static Row> {
+        ROWS.iter().filter(|row| self.options.wants(row.name))
+    }
+
+    fn binaries(&self) -> impl Iterator<Item = Contestant> {
+        (0..self.options.binaries.len()).map(Contestant::Kvstore)
+    }
+
+    /// Returns every combination of a row and a kvstore binary.
+    fn cells(&self) -> impl Iterator<Item = (&'static Row, Contestant)> {
+        self.rows().flat_map(|row| self.binaries().map(move |binary| (row, binary)))
+    }
+
+    fn print_figures(&self) {
         println!(
             "\nMedians of {} rounds (calls/s and capacity/s: lowest to highest):\n",
-            options.rounds
+            self.options.rounds
         );
         let names: Vec<_> = MEASURES.iter().map(|measure| measure.name).collect();
         println!("| row | system | {} | errors |", names.join(" | "));
         println!("|{}", "---|".repeat(MEASURES.len() + 3));
-        for row in rows {
-            for system in &options.systems {
-                let Some(rounds) = self.figures.get(&(row.name, *system)) else { continue };
-                print!("| {} | {} |", row.name, system.name());
+
+        for row in self.rows() {
+            for contestant in Contestant::all(self.options) {
+                let Some(rounds) = self.figures.get(&(row.name, contestant)) else { continue };
+                print!("| {} | {} |", row.name, contestant.name(self.options));
                 for measure in &MEASURES {
                     let values = sorted(rounds.iter().map(measure.of));
                     print!(" {}", number(median(&values)));
@@ -123,20 +176,21 @@ impl Report {
         }
     }
 
-    fn print_ratios(&self, options: &Options, rows: &[&Row]) {
+    fn print_ratios(&self) {
         println!(
-            "\nPerformance of kvstore relative to etcd (a ratio above 1 favours kvstore); medians (calls/s and capacity/s: worst to best pair of rounds):\n"
+            "\nPerformance relative to etcd (a ratio above 1 favours kvstore); medians of the rounds' ratios (calls/s and capacity/s: worst to best round):\n"
         );
         let measures = || MEASURES.iter().take(MEASURES.len() - 1);
         let names: Vec<_> = measures().map(|measure| measure.name).collect();
-        println!("| row | {} |", names.join(" | "));
-        println!("|{}", "---|".repeat(names.len() + 1));
-        for row in rows {
-            print!("| {} |", row.name);
+        println!("| row | binary | {} |", names.join(" | "));
+        println!("|{}", "---|".repeat(names.len() + 2));
+
+        for (row, binary) in self.cells() {
+            print!("| {} | {} |", row.name, binary.name(self.options));
             for measure in measures() {
-                let Some(ratios) = self.ratios(row, measure) else { continue };
-                print!(" {}", number(ratios.of_medians));
-                if !measure.is_cost && options.rounds > 1 {
+                let Some(ratios) = self.ratios(row, binary, measure) else { continue };
+                print!(" {}", number(ratios.median));
+                if !measure.is_cost && self.options.rounds > 1 {
                     print!(" ({:.2} to {:.2})", ratios.min, ratios.max);
                 }
                 print!(" |");
@@ -145,19 +199,19 @@ impl Report {
         }
     }
 
-    fn print_bars(&self, rows: &[&Row]) {
+    fn print_bars(&self) {
         println!();
-        for row in rows {
+        for (row, binary) in self.cells() {
             let Some(bar) = row.bar else { continue };
-            let (Some(rate), Some(p99)) = (self.ratios(row, &RATE), self.ratios(row, &P99)) else {
-                continue;
-            };
-            let met = rate.of_medians >= bar && p99.of_medians > 1.0;
+            let Some(rate) = self.ratios(row, binary, &RATE) else { continue };
+            let Some(p99) = self.ratios(row, binary, &P99) else { continue };
+            let met = rate.median >= bar && p99.median > 1.0;
             println!(
-                "{}: {:.2} times etcd's throughput, at {:.2} times its p99 latency; the target is {bar} times the throughput with a lower p99: {}",
+                "{}, {}: {:.2} times etcd's throughput, at {:.2} times its p99 latency; the target is {bar} times the throughput with a lower p99: {}",
                 row.name,
-                rate.of_medians,
-                1.0 / p99.of_medians,
+                binary.name(self.options),
+                rate.median,
+                1.0 / p99.median,
                 if met { "met" } else { "MISSED" }
             );
         }
@@ -165,40 +219,38 @@ impl Report {
 
     fn print_failures(&self) -> u64 {
         let mut count = 0;
-        for ((row, system), rounds) in &self.figures {
-            for (round, figures) in rounds.iter().enumerate() {
-                if let Some(example) = &figures.failures.example {
-                    let (name, failed) = (system.name(), figures.failures.count);
-                    println!("{name} {row} round {round}: {failed} calls failed: {example}");
+        for ((row, contestant), rounds) in &self.figures {
+            let name = contestant.name(self.options);
+            for (round, Figures { failures, .. }) in rounds.iter().enumerate() {
+                if let Some(example) = &failures.example {
+                    println!(
+                        "{name} {row} round {round}: {} calls failed: {example}",
+                        failures.count
+                    );
                 }
-                count += figures.failures.count;
+                count += failures.count;
             }
         }
         count
     }
 
-    fn ratios(&self, row: &Row, measure: &Measure) -> Option<Ratios> {
-        let of = |system| {
-            let rounds = self.figures.get(&(row.name, system))?;
-            Some(rounds.iter().map(measure.of).collect::<Vec<f64>>())
+    /// Compares each round of a binary with the same round of etcd, which cancels slow changes in
+    /// the machine's speed.
+    fn ratios(&self, row: &Row, binary: Contestant, measure: &Measure) -> Option<Ratios> {
+        let values = |contestant| {
+            self.figures.get(&(row.name, contestant)).map(|rounds| rounds.iter().map(measure.of))
         };
-        let (own, other) = (of(System::Kvstore)?, of(System::Etcd)?);
-        let ratio = |own: f64, other: f64| if measure.is_cost { other / own } else { own / other };
-        let pairs = sorted(own.iter().zip(&other).map(|(own, other)| ratio(*own, *other)));
-        Some(Ratios {
-            of_medians: ratio(median(&sorted(own.into_iter())), median(&sorted(other.into_iter()))),
-            min: *pairs.first()?,
-            max: *pairs.last()?,
-        })
+        let ratio = |(own, etcd): (f64, f64)| if measure.is_cost { etcd / own } else { own / etcd };
+        let ratios = sorted(values(binary)?.zip(values(Contestant::Etcd)?).map(ratio));
+        Some(Ratios { median: median(&ratios), min: *ratios.first()?, max: *ratios.last()? })
     }
 }
 
-/// Ratios between kvstore and etcd. Above 1 favours kvstore.
-struct Ratios {
-    of_medians: f64,
-    /// The lowest ratio measured in any benchmark round.
-    min: f64,
-    max: f64,
+/// The ratios between a kvstore binary and etcd over all rounds. Above 1 favours kvstore.
+pub struct Ratios {
+    pub median: f64,
+    pub min: f64,
+    pub max: f64,
 }
 
 pub fn sorted(values: impl Iterator<Item = f64>) -> Vec<f64> {

@@ -4,45 +4,35 @@ use std::fmt::{self, Write as _};
 
 use super::BASELINE_NODES;
 use super::results::{Cell, Results};
+use crate::svg;
 
 const COLUMNS: usize = 3;
-const LEGEND_LINE: usize = 18;
 const PANEL_WIDTH: usize = 280;
 const PANEL_HEIGHT: usize = 200;
 const PLOT_WIDTH: f64 = 220.0;
 const PLOT_HEIGHT: f64 = 135.0;
-
-/// Colours that remain distinct with colour blindness.
-const COLOURS: [&str; 4] = ["#0072b2", "#d55e00", "#009e73", "#cc79a7"];
 
 /// Returns the chart. Without a three-node cluster, the smallest cluster is the baseline.
 pub fn draw(results: &Results) -> Result<String, fmt::Error> {
     let plan = results.plan;
     let baseline =
         if plan.sizes.contains(&BASELINE_NODES) { BASELINE_NODES } else { plan.sizes[0] };
-    let legend_lines = if plan.binaries.len() > 1 { plan.binaries.len() } else { 0 };
-    let top = LEGEND_LINE * (legend_lines + 2);
-    let width = PANEL_WIDTH * COLUMNS;
-    let height = top + PANEL_HEIGHT * results.rows.len().div_ceil(COLUMNS);
-    let mut svg = format!(
-        "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 {width} {height}' width='{width}' \
-         font-family='sans-serif' font-size='12'>\n\
-         <rect width='{width}' height='{height}' fill='white'/>\n\
-         <text x='16' y='{LEGEND_LINE}' font-size='14'>Throughput by number of nodes, relative to \
-         {baseline} nodes. The dashed line is linear scaling.</text>\n"
+    let title = format!(
+        "Throughput by number of nodes, relative to {baseline} nodes. The dashed line is linear \
+         scaling."
     );
-    for (binary, colour) in (0..legend_lines).zip(COLOURS.iter().cycle()) {
-        let label = plan.label(binary).replace('&', "&amp;").replace('<', "&lt;");
-        let y = LEGEND_LINE * (binary + 2);
-        writeln!(svg, "<text x='16' y='{y}' fill='{colour}'>● {label}</text>")?;
-    }
+
+    let mut body = String::new();
     for (index, row) in results.rows.iter().enumerate() {
-        let (x, y) = (index % COLUMNS * PANEL_WIDTH, top + index / COLUMNS * PANEL_HEIGHT);
-        writeln!(svg, "<g transform='translate({} {})' text-anchor='middle'>", x + 40, y + 35)?;
-        panel(&mut svg, results, row.name, baseline)?;
-        writeln!(svg, "</g>")?;
+        let x = index % COLUMNS * PANEL_WIDTH + 40;
+        let y = index / COLUMNS * PANEL_HEIGHT + 35;
+        writeln!(body, "<g transform='translate({x} {y})' text-anchor='middle'>")?;
+        panel(&mut body, results, row.name, baseline)?;
+        writeln!(body, "</g>")?;
     }
-    Ok(svg + "</svg>\n")
+
+    let height = PANEL_HEIGHT * results.rows.len().div_ceil(COLUMNS);
+    svg::document(&title, results.binaries, (PANEL_WIDTH * COLUMNS, height), &body)
 }
 
 fn panel(svg: &mut String, results: &Results, row: &'static str, baseline: usize) -> fmt::Result {
@@ -52,7 +42,7 @@ fn panel(svg: &mut String, results: &Results, row: &'static str, baseline: usize
         let points = sizes.iter().map(|&nodes| (nodes, rate(nodes) / rate(baseline)));
         points.filter(|(_, ratio)| ratio.is_finite()).collect()
     };
-    let curves: Vec<Vec<_>> = (0..results.plan.binaries.len()).map(curve).collect();
+    let curves: Vec<Vec<_>> = (0..results.binaries.len()).map(curve).collect();
     let linear: Vec<_> =
         sizes.iter().map(|&nodes| (nodes, nodes as f64 / baseline as f64)).collect();
     let highest = curves.iter().flatten().chain(&linear).map(|point| point.1).fold(1.0, f64::max);
@@ -75,7 +65,8 @@ fn panel(svg: &mut String, results: &Results, row: &'static str, baseline: usize
         writeln!(svg, "<text x='{}' y='{}'>{nodes}</text>", x(nodes), PLOT_HEIGHT + 16.0)?;
     }
     writeln!(svg, "{}", line(&linear, "stroke='#888' stroke-dasharray='4'"))?;
-    for (points, colour) in curves.iter().zip(COLOURS.iter().cycle()) {
+    for (binary, points) in curves.iter().enumerate() {
+        let colour = svg::colour(binary);
         writeln!(svg, "{}", line(points, &format!("stroke='{colour}' stroke-width='2'")))?;
         for &(nodes, ratio) in points {
             writeln!(svg, "<circle cx='{}' cy='{}' r='3' fill='{colour}'/>", x(nodes), y(ratio))?;

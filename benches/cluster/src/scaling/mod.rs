@@ -19,12 +19,13 @@ pub use self::plan::Plan;
 use self::profile::Profiler;
 use self::quota::{PERIOD_MICROS, Quotas};
 use self::results::{Cell, Results, Sample};
+use crate::binary::Binary;
 use crate::client::{Atomicity, Connections};
 use crate::cluster::{Cluster, server_command};
 use crate::keys::{self, Random};
 use crate::options::Options;
 use crate::rows::{self, Row, SCALING_ROWS, Spread};
-use crate::{Outcome, System, machine};
+use crate::{Outcome, System, machine, svg};
 
 /// The size that all others are compared with: the largest cluster that has one shard by default.
 const BASELINE_NODES: usize = 3;
@@ -60,21 +61,22 @@ pub async fn run(plan: &Plan, options: &Options) -> Outcome<()> {
     let selected: Vec<Row> =
         SCALING_ROWS.into_iter().filter(|row| options.wants(row.name)).collect();
     let mut binaries = Vec::new();
-    for (binary, path) in plan.binaries.iter().enumerate() {
+    for (binary, Binary { path, label }) in options.binaries.iter().enumerate() {
         let mut rows = selected.clone();
         if rows.iter().any(|row| row.is_grouped) && !has_key_groups(path)? {
-            println!("{} has no key groups; skipping the group-* rows", plan.label(binary));
+            println!("{label} has no key groups; skipping the group-* rows");
             rows.retain(|row| !row.is_grouped);
         }
         binaries.push((binary, rows));
     }
-    let mut results = Results::new(plan, selected, options.threads);
+    let mut results = Results::new(plan, selected, options);
     let mut seeds = Random::new(options.seed);
     for _ in 0..options.rounds {
         let seed = seeds.next();
         for &nodes in &plan.sizes {
             for (binary, rows) in binaries.iter().filter(|(_, rows)| !rows.is_empty()) {
-                let (kvstore, clients) = (plan.binaries[*binary].clone(), options.clients * nodes);
+                let kvstore = options.binaries[*binary].path.clone();
+                let clients = options.clients * nodes;
                 let options = Options { clients, nodes, seed, kvstore, ..options.clone() };
                 measure(*binary, rows, &options, quotas.as_ref(), &mut results).await?;
             }
@@ -82,10 +84,8 @@ pub async fn run(plan: &Plan, options: &Options) -> Outcome<()> {
         binaries.rotate_left(1);
     }
     results.print();
-    let svg = plan.svg.clone().unwrap_or_else(|| options.directory.join("scaling.svg"));
-    fs::write(&svg, chart::draw(&results)?)
-        .map_err(|error| format!("cannot write {}: {error}", svg.display()))?;
-    println!("\nchart: {}", svg.display());
+    let path = options.svg.clone().unwrap_or_else(|| options.directory.join("scaling.svg"));
+    svg::save(&path, &chart::draw(&results)?)?;
     match results.failed_calls() {
         0 => Ok(()),
         failed => Err(format!("{failed} calls failed: their rows are invalid").into()),
@@ -117,7 +117,8 @@ async fn measure(
         let cell = Cell { row: row.name, binary, nodes: options.nodes };
         let before = Counters::read(&cluster)?;
         let profiler = results.plan.profiles.as_ref().map(|directory| {
-            let name = format!("{}-{}-{}.data", results.plan.label(binary), cell.nodes, cell.row);
+            let name =
+                format!("{}-{}-{}.data", options.binaries[binary].label, cell.nodes, cell.row);
             Profiler::start(&cluster, &directory.join(name), options.warm_up + options.time)
         });
         let profiler = profiler.transpose()?;

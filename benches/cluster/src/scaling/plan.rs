@@ -11,32 +11,22 @@ const QUOTA_PERCENT_MIN: usize = 5;
 /// The clusters to measure, and where the output goes.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    pub binaries: Vec<PathBuf>,
     /// Node counts, in ascending order.
     pub sizes: Vec<usize>,
     /// Each node's share of one core.
     pub quota_percent: Option<usize>,
     pub cgroup: Option<PathBuf>,
-    pub svg: Option<PathBuf>,
     pub profiles: Option<PathBuf>,
 }
 
 impl Plan {
-    pub fn new(binary: PathBuf) -> Self {
-        Self {
-            binaries: vec![binary],
-            sizes: vec![3, 4, 6, 9],
-            quota_percent: Some(15),
-            cgroup: None,
-            svg: None,
-            profiles: None,
-        }
+    pub fn new() -> Self {
+        Self { sizes: vec![3, 4, 6, 9], quota_percent: Some(15), cgroup: None, profiles: None }
     }
 
     /// Applies an option. Returns false if it is not specific to the scaling benchmark.
     pub fn take(&mut self, name: &str, value: &str) -> Outcome<bool> {
         match name {
-            "kvstore" => self.binaries = value.split(',').map(PathBuf::from).collect(),
             "nodes" => {
                 self.sizes =
                     value.split(',').map(|size| whole(size, 100)).collect::<Outcome<_>>()?;
@@ -49,7 +39,6 @@ impl Plan {
                 _ => return Err(format!("must be at least {QUOTA_PERCENT_MIN}, or none").into()),
             },
             "cgroup" => self.cgroup = Some(value.into()),
-            "svg" => self.svg = Some(value.into()),
             "profile" => self.profiles = Some(value.into()),
             "systems" | "etcd" | "idle" | "watchers" => {
                 return Err("does not apply to the scaling benchmark".into());
@@ -57,16 +46,6 @@ impl Plan {
             _ => return Ok(false),
         }
         Ok(true)
-    }
-
-    /// Returns a binary's file name, with its position in the list if the name is ambiguous.
-    pub fn label(&self, binary: usize) -> String {
-        let name = self.binaries[binary].file_name();
-        let text = name.unwrap_or_default().to_string_lossy();
-        match self.binaries.iter().filter(|other| other.file_name() == name).count() {
-            1 => text.into_owned(),
-            _ => format!("{text}-{}", binary + 1),
-        }
     }
 }
 
@@ -81,8 +60,8 @@ mod tests {
             assert!(parse(line).is_err(), "{line}");
         }
         let options = parse("scaling nodes=9,3,9 quota=none kvstore=a/k,b/k").expect("valid");
+        assert_eq!(options.binaries.len(), 2);
         let plan = options.scaling.expect("the scaling mode");
-        assert_eq!(plan.label(1), "k-2");
         assert_eq!((plan.sizes, plan.quota_percent), (vec![3, 9], None));
     }
 }

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use super::counters::COUNTS;
 use super::{BASELINE_NODES, Plan};
+use crate::binary::Binary;
+use crate::options::Options;
 use crate::report::{median, millis, number, per_call, rate, sorted};
 use crate::rows::{Figures, Row};
 
@@ -15,7 +17,7 @@ const SATURATED: f64 = 0.9;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cell {
     pub row: &'static str,
-    /// An index into [`Plan::binaries`].
+    /// An index into [`Results::binaries`].
     pub binary: usize,
     pub nodes: usize,
 }
@@ -44,14 +46,21 @@ impl Sample {
 /// All measurements of a run.
 pub struct Results<'a> {
     pub plan: &'a Plan,
+    pub binaries: &'a [Binary],
     pub rows: Vec<Row>,
     client_threads: usize,
     samples: BTreeMap<Cell, Vec<Sample>>,
 }
 
 impl<'a> Results<'a> {
-    pub fn new(plan: &'a Plan, rows: Vec<Row>, client_threads: usize) -> Self {
-        Self { plan, rows, client_threads, samples: BTreeMap::new() }
+    pub fn new(plan: &'a Plan, rows: Vec<Row>, options: &'a Options) -> Self {
+        Self {
+            plan,
+            binaries: &options.binaries,
+            rows,
+            client_threads: options.threads,
+            samples: BTreeMap::new(),
+        }
     }
 
     pub fn add(&mut self, cell: Cell, sample: Sample) {
@@ -177,18 +186,18 @@ impl<'a> Results<'a> {
 
     /// Returns all cells in table order, including skipped cells.
     fn cells(&self) -> impl Iterator<Item = Cell> {
-        let Plan { sizes, binaries, .. } = self.plan;
+        let sizes = &self.plan.sizes;
         self.rows.iter().flat_map(move |row| {
             sizes.iter().flat_map(move |&nodes| {
-                (0..binaries.len()).map(move |binary| Cell { row: row.name, binary, nodes })
+                (0..self.binaries.len()).map(move |binary| Cell { row: row.name, binary, nodes })
             })
         })
     }
 
     fn name(&self, cell: Cell) -> String {
-        match self.plan.binaries.len() {
+        match self.binaries.len() {
             1 => cell.row.to_owned(),
-            _ => format!("{} ({})", cell.row, self.plan.label(cell.binary)),
+            _ => format!("{} ({})", cell.row, self.binaries[cell.binary].label),
         }
     }
 }
