@@ -9,6 +9,7 @@ import itertools
 import json
 import os
 import random
+import re
 import signal
 import socket
 import subprocess
@@ -25,6 +26,7 @@ SETUP_TIMEOUT = 90.0
 PROBE_TIMEOUT = 3.0
 NETWORK_ERRORS = (OSError, http.client.HTTPException)
 READINESS_PATH = "/actuator/health/readiness"
+METRICS_PATH = "/actuator/prometheus"
 
 # Below the ephemeral range, so that no outgoing connection takes a port before its node listens on it.
 PORTS = itertools.count(random.randrange(10_000, 30_000))
@@ -45,11 +47,11 @@ def sleep(seconds: float) -> None:
     require(not INTERRUPTED.wait(seconds), "interrupted")
 
 
-def wait_until(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + SETUP_TIMEOUT
+def wait_until(what: str, condition: Callable[[], object], timeout: float = SETUP_TIMEOUT, interval: float = 0.2) -> None:
+    deadline = time.monotonic() + timeout
     while not condition():
         require(time.monotonic() < deadline, f"timed out waiting until {what}")
-        sleep(0.2)
+        sleep(interval)
 
 
 def free_port() -> int:
@@ -88,7 +90,7 @@ class Node:
         self.http_port = free_port()
         self.peer_port = free_port()
 
-        self.directory.mkdir()
+        self.directory.mkdir(exist_ok=True)
         self.log.write_text("")
 
     def start(self, command: list[str], stack: ExitStack) -> None:
@@ -134,6 +136,13 @@ class Node:
         """Returns the JSON response, or an empty object after an error."""
         status, text = self.request(path, body)
         return json.loads(text) if status == 200 else {}
+
+    def metric(self, name: str) -> float:
+        """Returns the sum of a kvstore metric over its labels. Fails if the node does not report the metric."""
+        text = self.request(METRICS_PATH)[1].decode()
+        values = re.findall(rf"^{name}(?:{{.*}})? (\S+)$", text, re.MULTILINE)
+        require(values, f"{self.name} does not report {name}")
+        return sum(map(float, values))
 
 
 def serve_command(binary: str, node: Node, members: Sequence[Node], settings: Sequence[str] = ()) -> list[str]:
