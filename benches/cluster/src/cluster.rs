@@ -40,6 +40,8 @@ pub struct Node {
     pub address: String,
     /// The peer port for etcd, or the HTTP port for kvstore.
     pub other_port: u16,
+    /// The working directory.
+    pub directory: PathBuf,
     log: PathBuf,
     child: Child,
 }
@@ -70,6 +72,19 @@ struct Member {
 impl Cluster {
     /// Starts all nodes, without waiting for them to become ready.
     pub fn start(system: System, options: &Options, settings: &[String]) -> Outcome<Self> {
+        Self::start_under(&[], system, options, settings)
+    }
+
+    /// Starts all nodes as arguments of the command `launcher`, which must keep its process id.
+    pub fn start_under(
+        launcher: &[&str],
+        system: System,
+        options: &Options,
+        settings: &[String],
+    ) -> Outcome<Self> {
+        let mut words: Vec<&Path> = launcher.iter().map(Path::new).collect();
+        words.push(options.program(system));
+
         let directory = options.directory.join(system.name());
         erase(&directory)?;
         let ports = free_ports(2 * options.nodes)?;
@@ -83,7 +98,8 @@ impl Cluster {
         for member in &members {
             let directory = cluster.directory.join(&member.name);
             fs::create_dir_all(&directory)?;
-            let mut command = server_command(options.program(system));
+            let mut command = server_command(words[0]);
+            command.args(&words[1..]);
             match system {
                 System::Etcd => etcd(&mut command, member, &members, &directory),
                 System::Kvstore => kvstore(&mut command, member, &members, settings),
@@ -92,14 +108,15 @@ impl Cluster {
             let output = File::create(&log)?;
             command.current_dir(&directory).process_group(0).stdin(Stdio::null());
             command.stdout(output.try_clone()?).stderr(output);
-            let child = command.spawn().map_err(|error| {
-                format!("cannot run {}: {error}", options.program(system).display())
-            })?;
+            let child = command
+                .spawn()
+                .map_err(|error| format!("cannot run {}: {error}", words[0].display()))?;
             let address = format!("http://127.0.0.1:{}", member.port);
             cluster.nodes.push(Node {
                 name: member.name.clone(),
                 address,
                 other_port: member.other_port,
+                directory,
                 log,
                 child,
             });
@@ -118,6 +135,11 @@ impl Cluster {
             }
         }
         Ok(())
+    }
+
+    /// Returns the process ids, separated by commas.
+    pub fn pid_list(&self) -> String {
+        self.nodes.iter().map(|node| node.pid().to_string()).collect::<Vec<_>>().join(",")
     }
 
     /// Returns each process's resource usage so far.

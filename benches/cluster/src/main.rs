@@ -12,6 +12,7 @@ mod binary;
 mod chart;
 mod client;
 mod cluster;
+mod cost;
 mod idle;
 mod keys;
 mod machine;
@@ -31,6 +32,7 @@ mod report;
 mod rows;
 mod scaling;
 mod svg;
+mod threads;
 mod watch;
 
 use std::process::ExitCode;
@@ -108,6 +110,9 @@ async fn perform(options: &Options) -> Outcome<()> {
     if let Some(plan) = &options.scaling {
         return scaling::run(plan, options).await;
     }
+    if let Some(plan) = &options.cost {
+        return cost::run(plan, options).await;
+    }
     if options.apps {
         return apps::run(options).await;
     }
@@ -173,9 +178,7 @@ async fn turn(
     let mut cluster = match contestant {
         Contestant::Etcd => Cluster::start(System::Etcd, options, &options.settings)?,
         Contestant::Kvstore(binary) => {
-            let kvstore = options.binaries[binary].path.clone();
-            let options = Options { kvstore, ..options.clone() };
-            Cluster::start(System::Kvstore, &options, &options.settings)?
+            Cluster::start(System::Kvstore, &options.with_binary(binary), &options.settings)?
         }
     };
     let mut connections = Connections::open(&mut cluster, options.connections).await?;

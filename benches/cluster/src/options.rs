@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::binary::{Binary, resolve};
-use crate::rows::{ROWS, Row, SCALING_ROWS};
+use crate::rows::{COST_ROWS, ROWS, Row, SCALING_ROWS};
 use crate::scaling::Plan;
-use crate::{Outcome, System, apps};
+use crate::{Outcome, System, apps, cost};
 
 /// The help text, including the defaults.
 pub const USAGE: &str = "\
@@ -44,7 +44,15 @@ cluster scaling [quick] [name=value ...]
   quota=PERCENT      share of one core for each node, at least 5, or none; default 15
   cgroup=PATH        parent of the nodes' cgroups; default: found in /sys/fs/cgroup
   svg=PATH           the chart; default scaling.svg in the data directory
-  profile=PATH       directory for a perf profile of each row; default: no profiles";
+  profile=PATH       directory for a perf profile of each row; default: no profiles
+
+cluster cost [name=value ...]
+  Counts instructions, allocations, system calls and wake-ups per request, and compares each binary
+  with the preceding one. Needs Valgrind. Takes rows, nodes (1 to 3), n, seed, dir, kvstore
+  and set. The defaults are n=2000 seed=1.
+  requests=NUMBER    requests per node and row, times 8 for small reads; default 20
+  profile=PATH       directory for the callgrind files; default: not kept
+  growth=ACTION      fail or report, if a count grew by more than its tolerance; default fail";
 
 /// Maximum value of `nodes=`.
 const NODES_MAX: u64 = 9;
@@ -72,6 +80,7 @@ pub struct Options {
     pub idle: Option<Duration>,
     pub watchers: Option<usize>,
     pub scaling: Option<Plan>,
+    pub cost: Option<cost::Plan>,
     pub apps: bool,
 }
 
@@ -100,6 +109,7 @@ impl Options {
             idle: None,
             watchers: None,
             scaling: None,
+            cost: None,
             apps: false,
         };
         let mut arguments = arguments.peekable();
@@ -108,6 +118,11 @@ impl Options {
             options.systems = vec![System::Kvstore];
             (options.keys, options.clients) = (20_000, 128);
             (options.rounds, options.time) = (3, Duration::from_secs(3));
+        } else if arguments.next_if_eq("cost").is_some() {
+            options.cost = Some(cost::Plan::new());
+            options.systems = vec![System::Kvstore];
+            options.keys = 2_000;
+            options.seed = 1;
         } else {
             options.apps = arguments.next_if_eq("apps").is_some();
         }
@@ -122,12 +137,17 @@ impl Options {
     }
 
     fn take(&mut self, argument: &str) -> Outcome<()> {
-        if argument == "quick" {
+        if argument == "quick" && self.cost.is_none() {
             (self.keys, self.rounds, self.time) = (2_000, 1, Duration::from_secs(1));
             return Ok(());
         }
         let (name, value) = argument.split_once('=').ok_or("unknown argument")?;
         if let Some(plan) = &mut self.scaling
+            && plan.take(name, value)?
+        {
+            return Ok(());
+        }
+        if let Some(plan) = &mut self.cost
             && plan.take(name, value)?
         {
             return Ok(());
@@ -205,11 +225,20 @@ impl Options {
 
     /// Returns the workloads that `rows=` selects from.
     fn rows(&self) -> &'static [Row] {
-        if self.scaling.is_some() { &SCALING_ROWS } else { &ROWS }
+        match (&self.scaling, &self.cost) {
+            (Some(_), _) => &SCALING_ROWS,
+            (_, Some(_)) => &COST_ROWS,
+            _ => &ROWS,
+        }
     }
 
     pub fn wants(&self, row: &str) -> bool {
         self.patterns.iter().any(|pattern| matches(pattern, row))
+    }
+
+    /// Returns these options for clusters that run the binary at this position in `kvstore=LIST`.
+    pub fn with_binary(&self, binary: usize) -> Self {
+        Self { kvstore: self.binaries[binary].path.clone(), ..self.clone() }
     }
 
     /// Returns the path of a system's binary.

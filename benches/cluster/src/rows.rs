@@ -35,6 +35,9 @@ const FAILURES_MAX: u64 = 100;
 /// Number of workers that preload the keys.
 const PRELOAD_CALLERS: u64 = 256;
 
+/// Keys per request while loading in batches.
+const LOAD_BATCH: u16 = 500;
+
 /// How a workload's requests are routed to nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Spread {
@@ -84,6 +87,16 @@ pub struct Row {
 }
 
 impl Row {
+    /// True if each request reads at most ten keys.
+    pub fn is_small_read(&self) -> bool {
+        !self.writes() && self.keys_min() <= 10
+    }
+
+    /// True if the workload sends any writes.
+    pub const fn writes(&self) -> bool {
+        !matches!(self.calls, Calls::Single { reads_percent: 100 } | Calls::Range(_))
+    }
+
     /// Returns the minimum number of preloaded keys that the workload needs.
     pub fn keys_min(&self) -> u64 {
         match self.calls {
@@ -134,6 +147,19 @@ pub const SCALING_ROWS: [Row; 11] = [
     row("batch-put-4", Calls::BatchPut(4)),
 ];
 
+/// The workloads of the cost benchmark. The reads are first, so that the data they read does not
+/// depend on which writes are selected.
+pub const COST_ROWS: [Row; 8] = [
+    row("get", GET),
+    Row { spread: Spread::Leader, ..row("get-at-leader", GET) },
+    row("range-10", Calls::Range(10)),
+    row("range-1000", Calls::Range(1_000)),
+    row("put", PUT),
+    Row { spread: Spread::Leader, ..row("put-at-leader", PUT) },
+    row("txn", Calls::Txn),
+    row("batch-put-4", Calls::BatchPut(4)),
+];
+
 /// The measurements of one workload.
 #[derive(Debug, Clone)]
 pub struct Figures {
@@ -169,7 +195,7 @@ impl Failures {
 }
 
 /// A benchmark worker that sends one request at a time.
-struct Caller {
+pub struct Caller {
     connections: Choice,
     random: Random,
     keys: u64,
@@ -177,22 +203,45 @@ struct Caller {
     order: Arc<[u64]>,
     calls: Calls,
     is_grouped: bool,
-    /// The measurement window. Only calls that complete within it are counted, and the worker stops
-    /// at its end.
-    counted: Range<Instant>,
 }
 
 impl Caller {
-    /// Returns the latencies within the window, the number of all calls, and the failures.
-    async fn run(mut self) -> (Vec<u64>, u64, Failures) {
+    pub fn new(row: Row, connections: &Connections, options: &Options) -> Self {
+        let order = match row.calls {
+            Calls::Range(_) => keys::in_order(options.keys),
+            _ => Vec::new(),
+        };
+        Self {
+            connections: connections.of_caller(0, row.spread),
+            random: Random::new(options.seed),
+            keys: options.keys,
+            order: order.into(),
+            calls: row.calls,
+            is_grouped: row.is_grouped,
+        }
+    }
+
+    /// Returns another worker for the same workload, which starts at a different connection.
+    fn fork(&self, number: usize, seed: u64) -> Self {
+        Self {
+            connections: self.connections.for_caller(number),
+            random: Random::new(seed),
+            order: Arc::clone(&self.order),
+            ..*self
+        }
+    }
+
+    /// Sends requests until the end of the window `counted`. Returns the latencies of the calls that
+    /// completed within the window, the number of all calls, and the failures.
+    async fn run(mut self, counted: Range<Instant>) -> (Vec<u64>, u64, Failures) {
         let (mut latencies, mut calls, mut failures) = (Vec::new(), 0, Failures::default());
         let mut sent = Instant::now();
-        while sent < self.counted.end && failures.count < FAILURES_MAX {
+        while sent < counted.end && failures.count < FAILURES_MAX {
             let outcome = self.call().await;
             let returned = Instant::now();
             match outcome {
                 Err(failure) => failures.note(failure),
-                Ok(()) if self.counted.contains(&returned) => {
+                Ok(()) if counted.contains(&returned) => {
                     latencies.push(micros(returned - sent));
                 }
                 Ok(()) => {}
@@ -203,7 +252,8 @@ impl Caller {
         (latencies, calls, failures)
     }
 
-    async fn call(&mut self) -> Result<(), String> {
+    /// Sends one request and checks the response.
+    pub async fn call(&mut self) -> Result<(), String> {
         match self.calls {
             Calls::Single { reads_percent } => self.single(reads_percent).await,
             Calls::BatchPut(count) => self.batch_put(count).await,
@@ -294,27 +344,13 @@ pub async fn measure(
     seed: u64,
 ) -> Outcome<Figures> {
     connections.learn(cluster).await?;
-    let order = match row.calls {
-        Calls::Range(_) => keys::in_order(options.keys),
-        _ => Vec::new(),
-    };
-    let order: Arc<[u64]> = order.into();
+    let template = Caller::new(row, connections, options);
     let from = Instant::now() + options.warm_up;
     let counted = from..from + options.time;
     let mut seeds = Random::new(seed);
     let mut callers = JoinSet::new();
-    let choice = connections.of_caller(0, row.spread);
     for number in 0..row.callers.unwrap_or(options.clients) {
-        let caller = Caller {
-            connections: choice.for_caller(number),
-            random: Random::new(seeds.next()),
-            keys: options.keys,
-            order: Arc::clone(&order),
-            calls: row.calls,
-            is_grouped: row.is_grouped,
-            counted: counted.clone(),
-        };
-        callers.spawn(caller.run());
+        callers.spawn(template.fork(number, seeds.next()).run(counted.clone()));
     }
     tokio::time::sleep_until(counted.start.into()).await;
     let (servers, client) = (cluster.usages()?, Usage::own()?);
@@ -367,6 +403,23 @@ pub async fn preload(connections: &Connections, keys: u64, seed: u64) -> Outcome
     }
     while let Some(caller) = callers.join_next().await {
         caller?.map_err(|status| format!("failed to preload keys: {status}"))?;
+    }
+    Ok(())
+}
+
+/// Writes the initial value of every key with sequential batches, which needs few requests.
+pub async fn load_in_batches(
+    connections: &Connections,
+    key: fn(u64) -> String,
+    options: &Options,
+) -> Outcome<()> {
+    let mut choice = connections.of_caller(0, Spread::All);
+    let mut random = Random::new(options.seed);
+    for first in (0..options.keys).step_by(LOAD_BATCH.into()) {
+        let indexes = first..options.keys.min(first + u64::from(LOAD_BATCH));
+        let pairs = indexes.map(|index| (key(index), value(index, &mut random))).collect();
+        let stored = choice.next(&key(first)).batch_put(pairs, Atomicity::PerShard).await;
+        stored.map_err(|status| format!("failed to load keys: {status}"))?;
     }
     Ok(())
 }

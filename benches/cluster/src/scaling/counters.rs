@@ -1,15 +1,14 @@
 //! Counts the work that a cluster does, from its Prometheus metrics and from `/proc`.
 
 use std::collections::HashMap;
-use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::Outcome;
 use crate::cluster::Cluster;
-use crate::process::{TICK, number_after, read};
+use crate::process::{TICK, read};
+use crate::threads::Threads;
 
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -43,8 +42,7 @@ pub const LEADER_CHANGES: Source = Source::Sum("kvstore_raft_leader_changes_tota
 pub struct Counters {
     /// The concatenated metrics of all nodes.
     metrics: String,
-    /// Voluntary context switches by thread, because an exiting thread takes its count with it.
-    switches: HashMap<PathBuf, u64>,
+    threads: Threads,
 }
 
 impl Counters {
@@ -53,14 +51,8 @@ impl Counters {
         for node in &cluster.nodes {
             counters.metrics += &scrape(node.other_port)
                 .map_err(|error| format!("cannot read the metrics of {}: {error}", node.name))?;
-            for thread in fs::read_dir(format!("/proc/{}/task", node.pid()))? {
-                let thread = thread?.path();
-                let status = fs::read_to_string(thread.join("status")).unwrap_or_default();
-                if let Some(count) = number_after("voluntary_ctxt_switches:", &status) {
-                    counters.switches.insert(thread, count);
-                }
-            }
         }
+        counters.threads = Threads::read(cluster)?;
         Ok(counters)
     }
 
@@ -72,11 +64,7 @@ impl Counters {
         match source {
             Source::Sum(name) => increase(name, |a, b| a + b),
             Source::PerShard(name) => increase(name, f64::max),
-            Source::WakeUps => {
-                let earlier = |thread| before.switches.get(thread).copied().unwrap_or(0);
-                let threads = self.switches.iter();
-                threads.map(|(thread, count)| count.saturating_sub(earlier(thread)) as f64).sum()
-            }
+            Source::WakeUps => self.threads.wake_ups_since(&before.threads) as f64,
         }
     }
 

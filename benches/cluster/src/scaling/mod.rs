@@ -20,11 +20,11 @@ use self::profile::Profiler;
 use self::quota::{PERIOD_MICROS, Quotas};
 use self::results::{Cell, Results, Sample};
 use crate::binary::Binary;
-use crate::client::{Atomicity, Connections};
+use crate::client::Connections;
 use crate::cluster::{Cluster, server_command};
 use crate::keys::{self, Random};
 use crate::options::Options;
-use crate::rows::{self, Row, SCALING_ROWS, Spread};
+use crate::rows::{self, Row, SCALING_ROWS};
 use crate::{Outcome, System, machine, svg};
 
 /// The size that all others are compared with: the largest cluster that has one shard by default.
@@ -34,9 +34,6 @@ const KEY_GROUP_SETTING: &str = "kvstore.hash-ring.key-group-segments";
 
 /// How long to wait for the leaders to spread evenly over the nodes.
 const BALANCE_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// Keys per request while loading.
-const LOAD_BATCH: u16 = 500;
 
 /// Measures every selected row for every binary and cluster size, and reports the results.
 pub async fn run(plan: &Plan, options: &Options) -> Outcome<()> {
@@ -75,9 +72,8 @@ pub async fn run(plan: &Plan, options: &Options) -> Outcome<()> {
         let seed = seeds.next();
         for &nodes in &plan.sizes {
             for (binary, rows) in binaries.iter().filter(|(_, rows)| !rows.is_empty()) {
-                let kvstore = options.binaries[*binary].path.clone();
                 let clients = options.clients * nodes;
-                let options = Options { clients, nodes, seed, kvstore, ..options.clone() };
+                let options = Options { clients, nodes, seed, ..options.with_binary(*binary) };
                 measure(*binary, rows, &options, quotas.as_ref(), &mut results).await?;
             }
         }
@@ -161,10 +157,10 @@ async fn start(rows: &[Row], options: &Options) -> Outcome<(Cluster, Connections
     connections.learn(&mut cluster).await?;
     let healthy = started.elapsed();
     if rows.iter().any(|row| !row.is_grouped) {
-        load(&connections, keys::key, options).await?;
+        rows::load_in_batches(&connections, keys::key, options).await?;
     }
     if has_groups {
-        load(&connections, keys::grouped_key, options).await?;
+        rows::load_in_batches(&connections, keys::grouped_key, options).await?;
     }
     let loaded = started.elapsed();
     while !is_balanced(&connections) && started.elapsed() < loaded + BALANCE_TIMEOUT {
@@ -183,16 +179,4 @@ fn is_balanced(connections: &Connections) -> bool {
     let counts = connections.leader_counts();
     let share = counts.iter().sum::<usize>().div_ceil(counts.len());
     counts.iter().all(|count| *count <= share)
-}
-
-async fn load(connections: &Connections, key: fn(u64) -> String, options: &Options) -> Outcome<()> {
-    let (mut choice, mut random) =
-        (connections.of_caller(0, Spread::All), Random::new(options.seed));
-    for first in (0..options.keys).step_by(LOAD_BATCH.into()) {
-        let indexes = first..options.keys.min(first + u64::from(LOAD_BATCH));
-        let pairs = indexes.map(|index| (key(index), keys::value(index, &mut random))).collect();
-        let stored = choice.next(&key(first)).batch_put(pairs, Atomicity::PerShard).await;
-        stored.map_err(|status| format!("failed to load keys: {status}"))?;
-    }
-    Ok(())
 }

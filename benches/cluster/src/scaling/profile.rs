@@ -14,10 +14,9 @@ pub struct Profiler(Child);
 impl Profiler {
     /// Records the next `time` into `file`.
     pub fn start(cluster: &Cluster, file: &Path, time: Duration) -> Outcome<Self> {
-        let pids: Vec<String> = cluster.nodes.iter().map(|node| node.pid().to_string()).collect();
         let child = Command::new("perf")
             .args(["record", "-g", "-F", "1999", "--no-buildid", "--no-bpf-event"])
-            .args(["-p", &pids.join(","), "-o"])
+            .args(["-p", &cluster.pid_list(), "-o"])
             .arg(file)
             .args(["--", "sleep", &time.as_secs_f64().to_string()])
             .stderr(Stdio::piped())
