@@ -50,7 +50,8 @@ cluster cost [name=value ...]
   Counts instructions, allocations, system calls and wake-ups per request, and compares each binary
   with the preceding one. Needs Valgrind. Takes rows, nodes (1 to 3), n, seed, dir, kvstore
   and set. The defaults are n=2000 seed=1.
-  requests=NUMBER    requests per node and row, times 8 for small reads; default 20
+  requests=NUMBER    requests per node and row, times 8 for small reads; default 20, or 300
+                     with nodes=1
   profile=PATH       directory for the callgrind files; default: not kept
   growth=ACTION      fail or report, if a count grew by more than its tolerance; default fail";
 

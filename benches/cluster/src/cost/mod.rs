@@ -54,7 +54,10 @@ pub async fn run(plan: &Plan, options: &Options) -> Outcome<()> {
     }
     println!(
         "{} nodes; {} keys; {} requests per node, and {SMALL_READ_FACTOR} times as many small reads; seed {}",
-        options.nodes, options.keys, plan.requests, options.seed
+        options.nodes,
+        options.keys,
+        plan.requests(options.nodes),
+        options.seed
     );
 
     let rows: Vec<Row> = COST_ROWS.into_iter().filter(|row| options.wants(row.name)).collect();
@@ -222,7 +225,7 @@ impl Run<'_> {
     /// Returns the number of measured requests.
     fn requests(&self, row: &Row) -> usize {
         let factor = if row.is_small_read() { SMALL_READ_FACTOR } else { 1 };
-        factor * self.plan.requests * self.options.nodes
+        factor * self.plan.requests(self.options.nodes) * self.options.nodes
     }
 
     fn label(&self) -> &str {

@@ -11,21 +11,26 @@ const NODES_MAX: u64 = 3;
 /// How much to measure, and what to do with the results.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// Requests to each node in an expensive row.
-    pub requests: usize,
+    requests: Option<usize>,
     pub profiles: Option<PathBuf>,
     pub fails_on_growth: bool,
 }
 
 impl Plan {
     pub const fn new() -> Self {
-        Self { requests: 20, profiles: None, fails_on_growth: true }
+        Self { requests: None, profiles: None, fails_on_growth: true }
+    }
+
+    /// Returns the requests to each node. A single node gets more by default, because its requests are
+    /// fast, and so cheap that background work would dominate a short measurement.
+    pub fn requests(&self, nodes: usize) -> usize {
+        self.requests.unwrap_or(if nodes == 1 { 300 } else { 20 })
     }
 
     /// Applies an option. Returns false if it is not specific to the cost benchmark.
     pub fn take(&mut self, name: &str, value: &str) -> Outcome<bool> {
         match (name, value) {
-            ("requests", _) => self.requests = whole(value, 100_000)?,
+            ("requests", _) => self.requests = Some(whole(value, 100_000)?),
             ("profile", _) => self.profiles = Some(value.into()),
             ("growth", "fail") => self.fails_on_growth = true,
             ("growth", "report") => self.fails_on_growth = false,

@@ -41,7 +41,7 @@ pub async fn start(launcher: &[&str], options: &Options) -> Outcome<(Cluster, Co
 pub struct Workload<'a> {
     cluster: &'a Cluster,
     caller: Caller,
-    writes: bool,
+    is_replicated_write: bool,
 }
 
 impl<'a> Workload<'a> {
@@ -51,17 +51,21 @@ impl<'a> Workload<'a> {
         connections: &Connections,
         options: &Options,
     ) -> Self {
-        Self { cluster, caller: Caller::new(row, connections, options), writes: row.writes() }
+        Self {
+            cluster,
+            caller: Caller::new(row, connections, options),
+            is_replicated_write: row.writes() && options.nodes > 1,
+        }
     }
 
-    /// Sends `count` requests. After a write, waits until all nodes have finished their work,
+    /// Sends `count` requests. After a replicated write, waits until all nodes have finished their work,
     /// including a follower that the quorum did not need.
     pub async fn send(&mut self, count: usize) -> Outcome<()> {
         for _ in 0..count {
             let response = timeout(TIMEOUT, self.caller.call()).await;
             response.map_err(|_| format!("a request timed out after {TIMEOUT:?}"))??;
 
-            if self.writes {
+            if self.is_replicated_write {
                 until_asleep(self.cluster).await?;
                 sleep(WRITE_PAUSE).await;
                 until_asleep(self.cluster).await?;
