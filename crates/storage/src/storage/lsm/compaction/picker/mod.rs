@@ -12,7 +12,8 @@
 //! Priorities, highest first:
 //!
 //! 1. Dead tables, which contain nothing visible to any reader and can be dropped for free.
-//! 2. Level 0, because reads search its tables one by one.
+//! 2. Level 0, because reads search its tables one by one. If merging it would mostly rewrite an
+//!    oversized base level, the base level is shrunk first.
 //! 3. The level that exceeds its target size by the largest factor.
 //! 4. Space reclamation, if requested: tombstones first, then expired entries.
 //!
@@ -88,7 +89,15 @@ use super::rules::Readers;
 use crate::storage::lsm::files::TableFile;
 use crate::storage::lsm::level::Span;
 use crate::storage::lsm::table::Fragment;
-use crate::storage::lsm::version::{AddedTable, Version, VersionEdit};
+use crate::storage::lsm::version::{AddedTable, LAST_LEVEL, Version, VersionEdit};
+
+/// A level 0 merge waits for an oversized base level to shrink, if it would rewrite more than this
+/// many bytes of that level for each byte of its own.
+const BASE_OVERLAP_MAX: u64 = 2;
+
+/// Level 0 no longer waits once it has this many times the tables that trigger its compaction,
+/// because writes are about to stop.
+const LEVEL_ZERO_URGENT_FACTOR: usize = 5;
 
 /// Level sizes and compaction triggers.
 #[derive(Debug, Clone)]
@@ -295,8 +304,34 @@ pub(crate) fn choose_within(
 
 impl Picker<'_> {
     fn crowded_level_zero(self) -> Option<CompactionPlan> {
-        let crowded = self.version.level(0).tables().len() >= self.options.l0_tables;
-        if crowded { self.level_zero() } else { None }
+        let tables = self.version.level(0).tables().len();
+        if tables < self.options.l0_tables {
+            return None;
+        }
+
+        let plan = self.level_zero()?;
+        if tables >= self.options.l0_tables.saturating_mul(LEVEL_ZERO_URGENT_FACTOR) {
+            return Some(plan);
+        }
+        Some(self.shrink_base_before(&plan).unwrap_or(plan))
+    }
+
+    /// Plans a compaction of the base level, if it exceeds its target and makes the level 0
+    /// compaction `plan` expensive.
+    ///
+    /// A level 0 merge usually occupies the whole base level. Under sustained writes, such merges
+    /// would otherwise follow each other without a gap, and each would rewrite a base level that
+    /// nothing can shrink, so that the total work would grow with the square of the data.
+    fn shrink_base_before(self, plan: &CompactionPlan) -> Option<CompactionPlan> {
+        let [level_zero, base] = plan.inputs() else { return None };
+        let bytes = |input: &Input| input.tables.iter().map(|it| it.size_bytes()).sum::<u64>();
+        if base.level == LAST_LEVEL || bytes(base) <= BASE_OVERLAP_MAX * bytes(level_zero) {
+            return None;
+        }
+
+        let target = Shape::of(self.version, self.options).target_bytes(base.level);
+        let excess = self.idle_bytes(base.level).checked_sub(target).filter(|it| *it > 0)?;
+        self.shrink(base.level, excess)
     }
 
     fn any_compacting<'t>(self, tables: impl IntoIterator<Item = &'t Arc<TableFile>>) -> bool {
