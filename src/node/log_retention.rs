@@ -1,7 +1,8 @@
 //! Raft log compaction: decides when each group takes a snapshot, and how much of its log it keeps.
 //!
-//! A group normally keeps `log_keep` entries before its snapshot. Entries vary in size, and an idle
-//! group pins all later segments of the shared log, so two size limits take precedence:
+//! A group normally keeps `log_keep` entries before its snapshot, and the entries that a follower
+//! needs after it has received a snapshot. Entries vary in size, and an idle group pins all later
+//! segments of the shared log, so two size limits take precedence:
 //!
 //! | limit | size | entries that are exempt |
 //! |---|---|---|

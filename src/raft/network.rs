@@ -6,7 +6,7 @@
 //! has the preceding entry. openraft may still be searching for the point where the logs diverge,
 //! so most large requests would otherwise be wasted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, ready};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -357,6 +357,8 @@ impl AnnouncedCommit {
 #[derive(Debug, Default)]
 pub(super) struct SnapshotTransfers {
     running: Mutex<BTreeMap<ReplicaId, Arc<Progress>>>,
+    /// The followers that were sent a snapshot, and may still need the entries after it.
+    recipients: Mutex<BTreeSet<ReplicaId>>,
     /// Counts completed transfers.
     arrived: Option<IntCounter>,
 }
@@ -366,6 +368,18 @@ impl SnapshotTransfers {
     /// metric.
     pub(super) fn counted(arrived: IntCounter) -> Self {
         Self { arrived: Some(arrived), ..Self::default() }
+    }
+
+    /// Returns the lowest log index that a recipient of a snapshot has reached. `lagging` returns a
+    /// follower's index while it is catching up. Other followers are forgotten after their transfer.
+    pub(super) fn slowest_recipient(
+        &self,
+        lagging: impl Fn(ReplicaId) -> Option<u64>,
+    ) -> Option<u64> {
+        let running: BTreeSet<ReplicaId> = self.running.lock().keys().copied().collect();
+        let mut recipients = self.recipients.lock();
+        recipients.retain(|id| running.contains(id) || lagging(*id).is_some());
+        recipients.iter().map(|id| lagging(*id).unwrap_or(0)).min()
     }
 
     /// Returns the progress of each transfer.
@@ -386,6 +400,7 @@ impl<'a> SnapshotTransfer<'a> {
     fn begin(copies: &'a SnapshotTransfers, to: ReplicaId) -> Self {
         let progress = Arc::<Progress>::default();
         copies.running.lock().insert(to, Arc::clone(&progress));
+        copies.recipients.lock().insert(to);
         Self { copies, to, progress }
     }
 }

@@ -81,6 +81,7 @@ struct State {
     cuts: BTreeSet<(NodeIndex, NodeIndex)>,
     endpoints: BTreeMap<NodeIndex, Endpoint>,
     reports_crashes: bool,
+    transfer_time: Option<Duration>,
     traffic: Traffic,
     trace: Xxh3,
 }
@@ -109,6 +110,7 @@ impl SimNetwork {
             cuts: BTreeSet::new(),
             endpoints: BTreeMap::new(),
             reports_crashes: false,
+            transfer_time: None,
             traffic: Traffic::default(),
             trace: Xxh3::new(),
         };
@@ -117,6 +119,11 @@ impl SimNetwork {
 
     pub(crate) fn set_weather(&self, weather: Weather) {
         self.state.lock().weather = weather;
+    }
+
+    /// Makes each snapshot transfer take that much longer, like the transfer of a large shard.
+    pub(super) fn slow_down_transfers(&self, time: Duration) {
+        self.state.lock().transfer_time = Some(time);
     }
 
     /// Makes transports report stopped nodes as unreachable. By default all nodes seem reachable.
@@ -423,6 +430,10 @@ impl SimNetwork {
         remove_files(&endpoint.fs, &staging).map_err(|error| lost(&error))?;
         endpoint.fs.create_dir_all(&staging).map_err(|error| lost(&error))?;
         drop(endpoint);
+        let transfer_time = self.state.lock().transfer_time;
+        if let Some(time) = transfer_time {
+            tokio::time::sleep(time).await;
+        }
         let names = fs.list(directory).map_err(|error| lost(&error))?;
         for name in &names {
             let bytes = read_file(fs, &directory.join(name), FILE_BYTES_MAX);

@@ -291,6 +291,38 @@ fn idle_group_does_not_block_log_compaction() {
     });
 }
 
+/// The leader takes several snapshots while it sends one. It must keep the entries after the one
+/// that it sends, because the follower would otherwise need snapshot after snapshot.
+#[test]
+fn follower_catches_up_after_one_slow_snapshot_under_constant_writes() {
+    let limits = LogLimits { snapshot_bytes: 1 << 10, log_bytes: 16 << 20 };
+    simulate(1, async || {
+        let cluster = Cluster::new(Shape { limits, ..shape() }, 1);
+        cluster.start_all().await.expect("empty disks that work");
+        wait("the first node leads", || cluster.leader(GROUP) == Some(0)).await;
+        let status = |node| cluster.running(node).expect("up").replica(GROUP).status();
+        let write = async |numbers: std::ops::Range<u64>| {
+            for number in numbers {
+                put(&cluster, 0, number).await;
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+
+        cluster.crash(2, false);
+        write(0..100).await;
+        cluster.network.slow_down_transfers(Duration::from_secs(5));
+        cluster.start(2).await.expect("a disk that works");
+        write(100..300).await;
+
+        let (leader, follower) = (status(0), status(2));
+        assert!(follower.applied_index + 5 > leader.applied_index, "{follower:?}, {leader:?}");
+        let log = cluster.running(0).expect("up").log.group(GROUP);
+        let is_purged = || log.purged().is_some_and(|it| it.index + 100 > leader.applied_index);
+        wait("the leader purges its log again", is_purged).await;
+        cluster.end().await;
+    });
+}
+
 /// The staleness limit also applies to a partitioned leader that has not noticed the partition.
 /// Stale reads resume once the partition heals.
 #[test]

@@ -22,7 +22,8 @@ impl Replica {
         }
     }
 
-    /// Purges the entries that the latest snapshot covers, except for the last `keep` of them.
+    /// Purges the entries that the latest snapshot covers, except for the last `keep` of them and
+    /// those that the recipient of a snapshot still needs.
     pub async fn purge(&self, keep: u64) {
         self.purge_at_least(0, keep).await;
     }
@@ -38,6 +39,19 @@ impl Replica {
         let lags = status.lag.iter().filter(|(replica, _)| answers.contains(replica));
         let matched = lags.map(|(_, lag)| lag.map_or(0, |lag| status.last_index - lag));
         matched.min().unwrap_or(u64::MAX)
+    }
+
+    /// Returns the last entry that the recipients of snapshots have, or `u64::MAX` if each of them
+    /// has reached `index` or no longer responds. Purging later entries would make them need another
+    /// snapshot, and a large shard under constant writes would never catch up.
+    fn snapshot_recipients_index(&self, index: u64) -> u64 {
+        let lagging = |id: ReplicaId| {
+            let status = self.status();
+            let matched = status.lag.get(&id)?.map_or(0, |lag| status.last_index - lag);
+            let responds = self.answering(self.settings.election_timeout).contains(&id);
+            (responds && matched < index).then_some(matched)
+        };
+        self.copies.slowest_recipient(lagging).unwrap_or(u64::MAX)
     }
 
     /// Like [`Self::purge`], but does not keep covered entries up to and including `index`.
@@ -58,13 +72,14 @@ impl Replica {
             return;
         };
 
-        let upto = self.with_metrics(|metrics| {
+        let (snapshot, purged) = self.with_metrics(|metrics| {
             let snapshot = metrics.snapshot.map_or(0, |log_id| log_id.index);
-            let purged = metrics.purged.map_or(0, |log_id| log_id.index);
-            let upto = snapshot.saturating_sub(keep).max(index.min(snapshot));
-            (upto > purged).then_some(upto)
+            (snapshot, metrics.purged.map_or(0, |log_id| log_id.index))
         });
-        if let Some(upto) = upto
+        let unneeded = snapshot.saturating_sub(keep);
+        let unneeded = unneeded.min(self.snapshot_recipients_index(unneeded));
+        let upto = unneeded.max(index.min(snapshot));
+        if upto > purged
             && let Err(fatal) = raft.trigger().purge_log(upto).await
         {
             tracing::error!(group = %self.group, %fatal, "failed to compact the log");
