@@ -8,8 +8,6 @@ use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
-use smallvec::SmallVec;
-
 use super::ordered::{self, SortKeys, encode_position};
 use super::query::{PageLimits, Query};
 use super::reads::SHORT_MAX;
@@ -19,6 +17,9 @@ use crate::error::{Error, Reason, Result};
 use crate::shard::{DocumentScan, ReadDocument, ScannedDocument, ShardReader, key_text};
 use crate::storage::Direction;
 use crate::types::{Key, LeaseId, Value, Version};
+
+/// The most items for which a page allocates space in advance.
+const RESERVED_ITEMS_MAX: usize = 1024;
 
 /// One key that a read returns.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -145,15 +146,19 @@ pub(super) fn page(readers: &[ShardReader], query: &Query, limits: PageLimits) -
 
     let mut bytes = 0;
     while let Some(mut source) = sources.peek_mut() {
-        bytes += source.key.len() + source.value_bytes;
+        bytes += source.item.bytes();
         let full = items.len() >= limits.items || bytes > limits.bytes;
         if full && !items.is_empty() {
             break;
         }
-        items.push(source.item()?);
-        if !source.advance()? {
-            PeekMut::pop(source);
+        if items.len() == SHORT_MAX {
+            // Growing the vector step by step would copy each item once more.
+            items.reserve_exact(limits.items.min(RESERVED_ITEMS_MAX) - SHORT_MAX);
         }
+        items.push(match source.rows.next(!query.keys_only())? {
+            Some(next) => std::mem::replace(&mut source.item, next),
+            None => PeekMut::pop(source).item,
+        });
     }
 
     Ok(ReadPage::plain(items, !sources.is_empty()))
@@ -236,77 +241,40 @@ enum Rows<'a> {
     Written(std::vec::IntoIter<(Key, ReadDocument)>),
 }
 
+impl Rows<'_> {
+    /// Returns the next item. This is the only place where a row is copied before it is encoded.
+    #[inline]
+    fn next(&mut self, with_value: bool) -> Result<Option<ReadItem>> {
+        match self {
+            Self::Scanned(scan) => {
+                while let Some(row) = scan.next()? {
+                    if !row.is_gone {
+                        return ReadItem::scanned(&row, with_value).map(Some);
+                    }
+                }
+                Ok(None)
+            }
+            Self::Written(documents) => Ok(documents.next().map(|(key, document)| {
+                let mut item = ReadItem::new(key, document);
+                item.value.take_if(|_| !with_value);
+                item
+            })),
+        }
+    }
+}
+
 /// One input of the merge, with its current item.
 struct Source<'a> {
     rows: Rows<'a>,
     direction: Direction,
-    keys_only: bool,
-    key: SmallVec<[u8; 32]>,
-    value: Option<Value>,
-    value_bytes: usize,
-    version: Version,
-    ttl_seconds: Option<u32>,
-    lease: Option<LeaseId>,
+    item: ReadItem,
 }
 
 impl<'a> Source<'a> {
     /// Positions a source at its first item. Returns `None` if there are no items.
-    fn open(rows: Rows<'a>, query: &Query) -> Result<Option<Self>> {
-        let mut source = Self {
-            rows,
-            direction: query.direction(),
-            keys_only: query.keys_only(),
-            key: SmallVec::new(),
-            value: None,
-            value_bytes: 0,
-            version: Version::ABSENT,
-            ttl_seconds: None,
-            lease: None,
-        };
-        Ok(source.advance()?.then_some(source))
-    }
-
-    fn advance(&mut self) -> Result<bool> {
-        let scan = match &mut self.rows {
-            Rows::Scanned(scan) => scan,
-            Rows::Written(documents) => {
-                let Some((key, document)) = documents.next() else { return Ok(false) };
-                self.key = key.into_string().into_bytes().into();
-                self.value = Some(document.value).filter(|_| !self.keys_only);
-                self.value_bytes = self.value.as_ref().map_or(0, |value| value.bytes().len());
-                self.version = document.version;
-                self.ttl_seconds = document.ttl_seconds;
-                self.lease = document.lease;
-                return Ok(true);
-            }
-        };
-
-        loop {
-            let Some(document) = scan.next()? else { return Ok(false) };
-            if document.is_gone {
-                continue;
-            }
-
-            self.key.clear();
-            self.key.extend_from_slice(document.key);
-            self.value_bytes = if self.keys_only { 0 } else { document.value_bytes() };
-            self.value = (!self.keys_only).then(|| document.value());
-            self.version = document.version();
-            self.ttl_seconds = document.ttl_seconds;
-            self.lease = document.lease();
-            return Ok(true);
-        }
-    }
-
-    fn item(&mut self) -> Result<ReadItem> {
-        let Self { version, ttl_seconds, lease, .. } = *self;
-        Ok(ReadItem {
-            key: stored_key(&self.key)?,
-            value: self.value.take(),
-            version,
-            ttl_seconds,
-            lease,
-        })
+    fn open(mut rows: Rows<'a>, query: &Query) -> Result<Option<Self>> {
+        let item = rows.next(!query.keys_only())?;
+        Ok(item.map(|item| Self { rows, direction: query.direction(), item }))
     }
 }
 
@@ -314,7 +282,7 @@ impl<'a> Source<'a> {
 /// each key belongs to one shard.
 impl Ord for Source<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
-        scan_order(self.direction, &other.key, &self.key)
+        scan_order(self.direction, &other.item.key, &self.item.key)
     }
 }
 
@@ -326,7 +294,7 @@ impl PartialOrd for Source<'_> {
 
 impl PartialEq for Source<'_> {
     fn eq(&self, other: &Self) -> bool {
-        self.key == other.key
+        self.item.key == other.item.key
     }
 }
 

@@ -8,6 +8,7 @@
 //! A hot key can have thousands of versions in one memtable. The cursor steps over the first few,
 //! and then seeks past the rest in the skiplist.
 
+use std::hint::black_box;
 use std::ops::Deref;
 
 use super::Memtable;
@@ -201,8 +202,21 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
                 return None;
             }
             self.position = 0;
+            self.prefetch_run();
         }
         Some(self.run.place(self.position))
+    }
+
+    /// Loads the entries of the current leaf into the CPU cache. They are scattered over the arena,
+    /// and the processor overlaps the cache misses of these short loops, but not those of a scan.
+    fn prefetch_run(&self) {
+        let nodes = (0..self.run.len()).map(|position| self.node(self.run.place(position)));
+        for node in nodes.clone() {
+            black_box(node.ordinal());
+        }
+        for node in nodes {
+            black_box(node.entry().value.last().copied());
+        }
     }
 
     /// Moves the position back by one, and returns the entry there.
