@@ -8,7 +8,8 @@
 //! Most engine reads and log appends never reach the disk, so their callers do not use [`blocking`].
 //! Instead, the storage layer calls it at the moment when it has to wait
 //! ([`install_storage_scheduler`]). The calling task then waits too, including all other futures
-//! within that task, so long reads should use [`offload`].
+//! within that task, so long reads should use [`offload`]. Short reads for clients first try
+//! [`without_disk`](crate::util::blocking::without_disk), and otherwise use [`read_from_disk`].
 //!
 //! Simulations use a single-threaded runtime. There the work runs inline, which keeps runs with the
 //! same seed deterministic.
@@ -44,6 +45,10 @@ static OFFLOADS: Semaphore = Semaphore::const_new(OFFLOADS_MAX);
 /// Limits concurrent [`compute`] calls to two for each core, because one may wait for the disk.
 static COMPUTATIONS: LazyLock<Semaphore> =
     LazyLock::new(|| Semaphore::new(2 * available_parallelism().map_or(1, NonZero::get)));
+
+/// Limits concurrent [`read_from_disk`] calls. That many fill the queue of an SSD, and more would
+/// only use memory for threads.
+static DISK_READS: Semaphore = Semaphore::const_new(64);
 
 /// Installs a process-wide hook that makes the storage layer call [`blocking`] whenever it has to
 /// wait for the disk.
@@ -81,6 +86,22 @@ pub(crate) async fn offload<T: Send + 'static>(
 pub(crate) async fn compute<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
+    offload_in_turn(&COMPUTATIONS, work).await
+}
+
+/// As [`offload`], for a short read that has missed the caches. These reads have a limit of their
+/// own, so that a slow disk cannot take the threads that cached reads need.
+pub(crate) async fn read_from_disk<T: Send + 'static>(
+    read: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
+    offload_in_turn(&DISK_READS, read).await
+}
+
+/// Runs `work` on the blocking thread pool once one of `permits` is free.
+async fn offload_in_turn<T: Send + 'static>(
+    permits: &'static Semaphore,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
     #[cfg(test)]
     if super::types::is_seeded() {
         return Ok(work());
@@ -90,7 +111,7 @@ pub(crate) async fn compute<T: Send + 'static>(
     // hold a permit during that time. Dropping the set cancels the wait.
     let mut task = JoinSet::new();
     task.spawn(async {
-        let permit = COMPUTATIONS.acquire().await;
+        let permit = permits.acquire().await;
         spawn_blocking(move || {
             let _permit = permit;
             work()

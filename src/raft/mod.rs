@@ -32,6 +32,8 @@ pub(crate) mod process;
 pub(crate) mod queued;
 pub(crate) mod replica;
 mod responder;
+#[cfg(test)]
+pub(crate) mod stalling_disk;
 pub mod state;
 pub mod types;
 

@@ -28,6 +28,7 @@ mod indexes;
 mod leases;
 pub(crate) mod maintenance;
 mod merge;
+mod offload;
 mod ordered;
 mod plan;
 mod point_in_time;

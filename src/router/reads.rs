@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use super::Router;
 use super::gather::is_unreadable;
 use super::merge::{self, ReadItem, ReadPage};
+use super::offload::{blocking, from_disk};
 use super::query::{PageLimits, Query};
 use super::remote::{
     EncounteredLock, KeyBatch, ReadRequest, ReadResponse, ReadResult, ShardChanges, Step,
@@ -21,19 +22,56 @@ use super::shard_map::ShardMap;
 use super::txn::decisions_of;
 use super::typed_read::Read;
 use crate::error::{Error, Reason, Result};
-use crate::raft::blocking::{compute, offload};
 use crate::shard::leases::{LeaseQuery, LeaseReport};
 use crate::shard::{Freshness, ReadDocument, ReadHandle, Shard, ShardReader, key_text};
 use crate::storage::KeyRange;
 use crate::types::{Key, ShardId};
+use crate::util::blocking::without_disk;
 
-/// Reads of up to this many documents or changes run inline instead of on the blocking thread pool.
+/// Reads of up to this many documents or changes run inline instead of on the blocking thread pool,
+/// unless they need the disk.
 pub(super) const SHORT_MAX: usize = 16;
 
-/// True if a cross-shard transaction has locked `key`. Stale reads ignore locks.
+/// The largest value that a Get brings back from the blocking thread pool. A Get reserves memory
+/// only once it has the value, and a session that its client does not read would not get that far.
+const UNRESERVED_BYTES_MAX: usize = 4 << 10;
+
+/// The document under a key, or `Pending` if a cross-shard transaction may have changed it.
+type KeyRead = Poll<Option<ReadDocument>>;
+
+/// Reads `key` from the local replica, unless it is locked. Stale reads ignore locks.
 #[inline]
-fn is_locked(handle: &ReadHandle, key: &[u8], freshness: Freshness) -> Result<bool> {
-    Ok(freshness != Freshness::Stale && !handle.locks_on([key].into_iter())?.is_empty())
+fn read_unlocked(
+    shard: &Shard,
+    handle: &ReadHandle,
+    key: &[u8],
+    freshness: Freshness,
+) -> Result<KeyRead> {
+    if freshness != Freshness::Stale && !handle.locks_on([key].into_iter())?.is_empty() {
+        return Ok(Poll::Pending);
+    }
+    shard.read_key(handle, key).map(Poll::Ready)
+}
+
+/// As [`read_unlocked`], but waits for the disk on another thread.
+async fn read_unlocked_from_disk(
+    shard: &Shard,
+    handle: &ReadHandle,
+    key: &[u8],
+    freshness: Freshness,
+) -> Result<KeyRead> {
+    let is_small = |found: &KeyRead| match found {
+        Poll::Ready(Some(document)) => document.value.bytes().len() <= UNRESERVED_BYTES_MAX,
+        Poll::Ready(None) | Poll::Pending => true,
+    };
+    let owned = (shard.clone(), handle.clone(), key.to_vec());
+    let small = from_disk(move || {
+        let (shard, handle, key) = owned;
+        read_unlocked(&shard, &handle, &key, freshness).map(|found| Some(found).filter(is_small))
+    });
+
+    // A large value is in the page cache now.
+    small.await?.map_or_else(|| read_unlocked(shard, handle, key, freshness), Ok)
 }
 
 impl Router {
@@ -70,11 +108,14 @@ impl Router {
         if let Some(handle) = shard.read_handle(freshness) {
             let read = async {
                 prepared(shard, &handle, freshness, deadline).await?;
-                if is_locked(&handle, key, freshness)? {
-                    return handle.check_open(freshness).map(|()| Poll::Pending);
-                }
-                let found = shard.read_key(&handle, key)?;
-                handle.check_open(freshness).map(|()| Poll::Ready(found))
+                let cached = without_disk(|| read_unlocked(shard, &handle, key, freshness));
+                let found = match cached.transpose()? {
+                    Some(found) => found,
+                    None => {
+                        Box::pin(read_unlocked_from_disk(shard, &handle, key, freshness)).await?
+                    }
+                };
+                handle.check_open(freshness).map(|()| found)
             };
             match read.await {
                 Ok(Poll::Ready(found)) => return Ok(found),
@@ -108,7 +149,7 @@ impl Router {
     }
 
     /// Non-waiting fast path of [`Self::read_key`]. Returns `Pending`, without scheduling a wakeup,
-    /// if the read would have to wait.
+    /// if the read would have to wait, for example for a quorum or for the disk.
     ///
     /// # Errors
     ///
@@ -120,18 +161,21 @@ impl Router {
         freshness: Freshness,
     ) -> Result<Poll<Option<ReadDocument>>> {
         let shard = self.shard(key);
-        if let Some(found) = shard.read_key_standalone(key) {
-            return Ok(Poll::Ready(found));
+        match without_disk(|| shard.read_key_standalone(key)) {
+            Some(Some(found)) => return Ok(Poll::Ready(found)),
+            Some(None) => {}
+            None => return Ok(Poll::Pending),
         }
 
         let Some(handle) = shard.read_handle(freshness) else { return Ok(Poll::Pending) };
-        if !shard.is_prepared(&handle, freshness)? || is_locked(&handle, key, freshness)? {
+        if !shard.is_prepared(&handle, freshness)? {
             return Ok(Poll::Pending);
         }
 
-        match shard.read_key(&handle, key) {
-            Err(error) if should_try_elsewhere(shard, &handle, &error) => Ok(Poll::Pending),
-            found => found.map(Poll::Ready),
+        match without_disk(|| read_unlocked(shard, &handle, key, freshness)) {
+            Some(Err(error)) if should_try_elsewhere(shard, &handle, &error) => Ok(Poll::Pending),
+            Some(found) => found,
+            None => Ok(Poll::Pending),
         }
     }
 
@@ -411,10 +455,20 @@ impl Router {
         if handles.is_empty() {
             return Ok((request.empty_result(), Vec::new()));
         }
-        if request.is_short(handles.iter().map(|(_, handle)| handle.next_change())) {
+        if matches!(**request, ReadRequest::Snapshot { .. }) {
+            // Taking a view releases a write barrier, so it cannot be repeated on another thread.
             return self.read_now(request, handles);
         }
-        if let Some(result) = self.read_short_indexed(request, handles)? {
+
+        let is_short = request.is_short(handles.iter().map(|(_, handle)| handle.next_change()));
+        let inline = without_disk(|| {
+            if is_short {
+                self.read_now(request, handles).map(Some)
+            } else {
+                self.read_short_indexed(request, handles)
+            }
+        });
+        if let Some(result) = inline.unwrap_or(Ok(None))? {
             return Ok(result);
         }
 
@@ -423,7 +477,8 @@ impl Router {
         let router = self.clone();
         let request = Arc::clone(request);
         let handles = handles.to_vec();
-        blocking(parses, move || router.read_now(&request, &handles)).await
+        let read = move || router.read_now(&request, &handles);
+        if is_short { from_disk(read).await } else { blocking(parses, read).await }
     }
 
     /// Reads from the local storage engines, blocking the calling thread. Also returns the locks of
@@ -436,11 +491,13 @@ impl Router {
         let mut locks = Vec::new();
         let result = match request {
             ReadRequest::Documents(wanted) => {
-                self.read_documents(wanted, handles, &mut locks).map(ReadResult::Documents)
+                let documents = read_documents(wanted, handles, &mut locks)?;
+                self.count_reads(handles).map(|()| ReadResult::Documents(documents))
             }
             ReadRequest::Page { query, limits } => {
-                let readers = self.range_readers(query, handles, &mut locks)?;
-                merge::page(&readers, query, *limits).map(|page| self.page_result(page, query))
+                let readers = range_readers(query, handles, &mut locks)?;
+                let page = merge::page(&readers, query, *limits)?;
+                self.count_reads(handles).map(|()| self.page_result(page, query))
             }
             ReadRequest::Figures => {
                 let figures =
@@ -509,26 +566,17 @@ impl Router {
         }
 
         let mut locks = Vec::new();
-        let readers = self.range_readers(query, handles, &mut locks)?;
-        let page = select::short_page(&readers, query, selection, *limits)?;
-        Ok(page.map(|page| (self.page_result(page, query), locks)))
+        let readers = range_readers(query, handles, &mut locks)?;
+        let Some(page) = select::short_page(&readers, query, selection, *limits)? else {
+            return Ok(None);
+        };
+
+        self.count_reads(handles)?;
+        Ok(Some((self.page_result(page, query), locks)))
     }
 
-    /// Returns a reader for each shard, and adds the locks in the query's range to `locks`. For an
-    /// ordered query that is the original range, because a write can move any key into the page.
-    fn range_readers(
-        &self,
-        query: &Query,
-        handles: &[(ShardId, ReadHandle)],
-        locks: &mut Vec<EncounteredLock>,
-    ) -> Result<Vec<ShardReader>> {
-        let mut readers = Vec::with_capacity(handles.len());
-        for (id, handle) in handles {
-            let (reader, found) = self.shard_of_id(*id)?.range_reader(handle, query.range())?;
-            readers.push(reader);
-            locks.extend(EncounteredLock::all(*id, found));
-        }
-        Ok(readers)
+    fn count_reads(&self, handles: &[(ShardId, ReadHandle)]) -> Result<()> {
+        handles.iter().try_for_each(|(id, _)| self.shard_of_id(*id).map(Shard::count_read))
     }
 
     /// Counts the report of a local page in the metrics, and removes it unless `query` asks for it.
@@ -541,31 +589,6 @@ impl Router {
 
         page.report.take_if(|_| query.selection().is_none_or(|selection| !selection.explain));
         ReadResult::Page(page)
-    }
-
-    fn read_documents(
-        &self,
-        wanted: &KeyBatch,
-        handles: &[(ShardId, ReadHandle)],
-        locks: &mut Vec<EncounteredLock>,
-    ) -> Result<Vec<(usize, ReadDocument)>> {
-        let mut found = Vec::new();
-        let mut bytes = 0;
-        for (id, handle) in handles {
-            let positions = wanted.positions_in(&[*id]);
-            let keys: Vec<&[u8]> =
-                positions.iter().map(|&position| wanted.keys[position].as_bytes()).collect();
-
-            let shard = self.shard_of_id(*id)?;
-            let of_shard = shard.read_keys(handle, &keys, &mut |index, document| {
-                bytes += keys[index].len() + document.value.bytes().len();
-                check_bytes(bytes, wanted.bytes_max)?;
-                found.push((positions[index], document));
-                Ok(())
-            })?;
-            locks.extend(EncounteredLock::all(*id, of_shard));
-        }
-        Ok(found)
     }
 
     fn holds(&self, id: ShardId, handle: &ReadHandle) -> bool {
@@ -619,6 +642,45 @@ impl ReadRequest {
     }
 }
 
+/// Returns a reader for each shard, and adds the locks in the query's range to `locks`. For an
+/// ordered query that is the original range, because a write can move any key into the page.
+fn range_readers(
+    query: &Query,
+    handles: &[(ShardId, ReadHandle)],
+    locks: &mut Vec<EncounteredLock>,
+) -> Result<Vec<ShardReader>> {
+    let mut readers = Vec::with_capacity(handles.len());
+    for (id, handle) in handles {
+        let (reader, found) = handle.range_reader(query.range())?;
+        readers.push(reader);
+        locks.extend(EncounteredLock::all(*id, found));
+    }
+    Ok(readers)
+}
+
+fn read_documents(
+    wanted: &KeyBatch,
+    handles: &[(ShardId, ReadHandle)],
+    locks: &mut Vec<EncounteredLock>,
+) -> Result<Vec<(usize, ReadDocument)>> {
+    let mut found = Vec::new();
+    let mut bytes = 0;
+    for (id, handle) in handles {
+        let positions = wanted.positions_in(&[*id]);
+        let keys: Vec<&[u8]> =
+            positions.iter().map(|&position| wanted.keys[position].as_bytes()).collect();
+
+        let of_shard = handle.read_keys(&keys, &mut |index, document| {
+            bytes += keys[index].len() + document.value.bytes().len();
+            check_bytes(bytes, wanted.bytes_max)?;
+            found.push((positions[index], document));
+            Ok(())
+        })?;
+        locks.extend(EncounteredLock::all(*id, of_shard));
+    }
+    Ok(found)
+}
+
 /// True if a failed local read should be retried on another node, because the local replica was
 /// removed, no longer serves reads, or cannot read its data.
 pub(super) fn should_try_elsewhere(shard: &Shard, handle: &ReadHandle, error: &Error) -> bool {
@@ -645,18 +707,6 @@ pub(super) async fn prepared(
     timeout_at(deadline, shard.prepare(handle, freshness)).await.unwrap_or_else(|_| {
         let message = "the deadline passed while the read waited for a quorum of its shard";
         Err(Error::new(Reason::NoQuorum, message))
-    })
-}
-
-/// Runs `work`, which reads at most one page of results from storage, on the blocking thread pool.
-/// `parses` is true if the read tests or projects documents.
-pub(super) async fn blocking<T: Send + 'static>(
-    parses: bool,
-    work: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
-    let result = if parses { Box::pin(compute(work)).await } else { offload(work).await };
-    result.unwrap_or_else(|error| {
-        Err(Error::new(Reason::Internal, format!("a read failed: {error}")))
     })
 }
 

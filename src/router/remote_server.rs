@@ -123,8 +123,8 @@ fn size_bytes(request: &ReadRequest, shards: usize) -> usize {
         ReadRequest::Documents(wanted) => {
             wanted.bytes_max.min(wanted.keys.len().saturating_mul(DOCUMENT_BYTES))
         }
-        // A short page is read and encoded without yielding. Reserving its byte limit would only
-        // restrict how many pages can share a ReadIndex round.
+        // A short page is encoded as soon as it has been read, and few reads from the disk run at
+        // once. Reserving its byte limit would restrict how many pages can share a ReadIndex round.
         ReadRequest::Page { query, limits } if is_short(query, *limits) => {
             limits.bytes.min(DOCUMENT_BYTES)
         }

@@ -31,8 +31,8 @@ use uuid::Uuid;
 use super::Router;
 use super::gather::PAGE_BYTES_MAX;
 use super::merge::{self, ReadItem, ReadPage};
+use super::offload::{blocking, short_read};
 use super::query::{PageLimits, Query};
-use super::reads::blocking;
 use super::remote::{Decisions, ReadRequest, ReadResponse, ReadResult, RemoteRead, Step};
 use super::shard_map::ShardMap;
 use super::typed_read::Read;
@@ -42,6 +42,7 @@ use crate::command::TxnId;
 use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::{Admission, GATE, PAUSE_MAX, PauseBudget, pause_writes};
+use crate::raft::state::views::View;
 use crate::raft::types::{random_id, spawn};
 use crate::shard::{Freshness, ReadHandle, Shard, ViewInfo, decide};
 use crate::state_machine::locks::decision_of;
@@ -467,32 +468,25 @@ impl Router {
 
         match step {
             Step::Decisions(ids) => {
-                let told = views.iter().map(|(shard, view)| {
-                    let mut committed = Vec::new();
-                    for id in ids {
-                        let decision = if injected_bugs::is(Bug::PresentDecisions) {
-                            decision_of(&*self.shard_of_id(*shard)?.engine()?, *id)?
-                        } else {
-                            decision_of(view.reader(), *id)?
-                        };
-                        if let Some(decision) = decision {
-                            committed.push((*id, decision.succeeded(), decision.votes));
-                        }
-                    }
-                    let clocks = [view.reader().clock(); 2];
-                    Ok(Decisions { shard: *shard, clocks, committed })
-                });
-                answer.result = ReadResult::Decisions(told.collect::<Result<_>>()?);
+                let router = self.clone();
+                let ids = ids.clone();
+                let decisions = short_read(move || router.decisions_in(&views, &ids)).await?;
+                answer.result = ReadResult::Decisions(decisions);
             }
             Step::Decide(committed) => {
-                for (shard, view) in &views {
-                    decide(self.shard_of_id(*shard)?, view, committed)?;
+                for (shard, view) in views {
+                    let shard = self.shard_of_id(shard)?.clone();
+                    let committed = committed.clone();
+                    short_read(move || decide(&shard, &view, &committed)).await?;
                 }
             }
             Step::Page { query, limits } => {
                 // A snapshot of a key group finds the locks in its range with a one-item page.
                 if limits.items == 1 {
-                    answer.locks = key_group::unresolved_locks(&views, query.range())?;
+                    let views = views.clone();
+                    let query = query.clone();
+                    let read = move || key_group::unresolved_locks(&views, query.range());
+                    answer.locks = short_read(read).await?;
                 }
 
                 let readers = views
@@ -500,22 +494,44 @@ impl Router {
                     .map(|(shard, view)| Ok(self.shard_of_id(shard)?.reader_of(view)));
                 let readers = readers.collect::<Result<Vec<_>>>()?;
                 let limits = *limits;
+                let owned_query = query.clone();
+                let read = move || merge::page(&readers, &owned_query, limits);
                 let page = if merge::is_short(query, limits) {
-                    merge::page(&readers, query, limits)
+                    short_read(read).await?
                 } else {
-                    let query = query.clone();
-                    blocking(query.parses_documents(), move || {
-                        merge::page(&readers, &query, limits)
-                    })
-                    .await
+                    blocking(query.parses_documents(), read).await?
                 };
-                answer.result = self.page_result(page?, query);
+                answer.result = self.page_result(page, query);
             }
             Step::Export(request) => answer.result = export::read_local(views, request).await?,
             Step::Hold | Step::Take { .. } | Step::End { .. } => {}
         }
 
         Ok(answer)
+    }
+
+    /// Returns which of the transactions `ids` are committed in each of `views`.
+    fn decisions_in(
+        &self,
+        views: &[(ShardId, Arc<View>)],
+        ids: &[TxnId],
+    ) -> Result<Vec<Decisions>> {
+        let decisions = views.iter().map(|(shard, view)| {
+            let mut committed = Vec::new();
+            for id in ids {
+                let decision = if injected_bugs::is(Bug::PresentDecisions) {
+                    decision_of(&*self.shard_of_id(*shard)?.engine()?, *id)?
+                } else {
+                    decision_of(view.reader(), *id)?
+                };
+                if let Some(decision) = decision {
+                    committed.push((*id, decision.succeeded(), decision.votes));
+                }
+            }
+            let clocks = [view.reader().clock(); 2];
+            Ok(Decisions { shard: *shard, clocks, committed })
+        });
+        decisions.collect()
     }
 
     /// Raises a write barrier on those of `shards` that this node leads.

@@ -293,18 +293,17 @@ impl Shard {
     ///
     /// CORRUPTION or INTERNAL if the engine cannot read it.
     pub(crate) fn read_key(&self, handle: &ReadHandle, key: &[u8]) -> Result<Option<ReadDocument>> {
-        self.count_read();
         let state = handle.0.state();
         if !state.has_locks() {
             let read = || state.with_engine(|engine| find(&handle.0, engine, key));
             if let (found, false) = state.lock_flag().during(read) {
-                return found;
+                return found.inspect(|_| self.count_read());
             }
         }
 
         // The document's expiry time may be stored in a lock.
         let mut found = None;
-        handle.read_keys(&[key], &mut |_, document| {
+        self.read_keys(handle, &[key], &mut |_, document| {
             found = Some(document);
             Ok(())
         })?;
@@ -319,10 +318,9 @@ impl Shard {
     /// CORRUPTION or INTERNAL if the engine cannot be read.
     pub(crate) fn read_etcd(&self, handle: &ReadHandle, read: &EtcdRead) -> Result<EtcdOutcome> {
         handle.check_open(Freshness::Linearizable)?;
-        self.count_read();
 
         let view = handle.0.state().with_engine(StorageEngine::view)?;
-        read_etcd(&*view, read)
+        read_etcd(&*view, read).inspect(|_| self.count_read())
     }
 
     /// Returns a reader of the shard's current state. Keep scans short, because each scan delays
@@ -333,7 +331,9 @@ impl Shard {
         ShardReader { source, now: handle.0.now(), recent_indexes: None }
     }
 
-    fn count_read(&self) {
+    /// Counts a read in the statistics. Call this after the read, because a read that needs the disk
+    /// fails once and is then repeated.
+    pub(crate) fn count_read(&self) {
         self.reads.fetch_add(1, Ordering::Relaxed);
     }
 

@@ -22,7 +22,7 @@ impl ReadHandle {
     }
 
     /// As [`Shard::read_keys`], but does not count as a read in the statistics.
-    pub(super) fn read_keys(
+    pub(crate) fn read_keys(
         &self,
         keys: &[&[u8]],
         visit: &mut dyn FnMut(usize, ReadDocument) -> Result<()>,
@@ -53,39 +53,16 @@ impl ReadHandle {
 
         Ok(locks.into_values().filter(|lock| lock.is_written).collect())
     }
-}
-
-impl Shard {
-    /// Reads `keys` from one state of the shard. For each key that exists, calls `visit` with the
-    /// key's index in `keys` and its document. Returns the locks of the transactions that may write
-    /// one of the keys.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::read_key`], or the first error that `visit` returns.
-    pub(crate) fn read_keys(
-        &self,
-        handle: &ReadHandle,
-        keys: &[&[u8]],
-        visit: &mut dyn FnMut(usize, ReadDocument) -> Result<()>,
-    ) -> Result<Vec<Lock>> {
-        self.count_read();
-        handle.read_keys(keys, visit)
-    }
 
     /// Returns a reader for `range` in the current state, and one lock for each transaction that may
     /// write to the range in that state.
     ///
     /// # Errors
     ///
-    /// As [`Self::read_key`].
-    pub(crate) fn range_reader(
-        &self,
-        handle: &ReadHandle,
-        range: KeyRange<'_>,
-    ) -> Result<(ShardReader, Vec<Lock>)> {
-        let (reader, has_locks) = handle.view()?;
-        let view = View::new(reader, handle.0.now());
+    /// As [`Shard::read_key`].
+    pub(crate) fn range_reader(&self, range: KeyRange<'_>) -> Result<(ShardReader, Vec<Lock>)> {
+        let (reader, has_locks) = self.view()?;
+        let view = View::new(reader, self.0.now());
 
         let mut locks = Vec::new();
         if has_locks && !range.is_empty() {
@@ -102,7 +79,25 @@ impl Shard {
             view.decide(expiries);
         }
 
-        let reader = self.reader_of(Arc::new(view));
-        Ok((ShardReader { recent_indexes: handle.indexes(), ..reader }, locks))
+        let reader = ShardReader::of_view(Arc::new(view));
+        Ok((ShardReader { recent_indexes: self.indexes(), ..reader }, locks))
+    }
+}
+
+impl Shard {
+    /// Reads `keys` from one state of the shard. For each key that exists, calls `visit` with the
+    /// key's index in `keys` and its document. Returns the locks of the transactions that may write
+    /// one of the keys.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::read_key`], or the first error that `visit` returns.
+    pub(crate) fn read_keys(
+        &self,
+        handle: &ReadHandle,
+        keys: &[&[u8]],
+        visit: &mut dyn FnMut(usize, ReadDocument) -> Result<()>,
+    ) -> Result<Vec<Lock>> {
+        handle.read_keys(keys, visit).inspect(|_| self.count_read())
     }
 }

@@ -83,7 +83,13 @@ impl Shard {
     /// Returns a reader that scans `view`.
     pub(crate) fn reader_of(&self, view: Arc<View>) -> ShardReader {
         self.count_read();
-        ShardReader { now: view.now(), source: Source::View(view), recent_indexes: None }
+        ShardReader::of_view(view)
+    }
+}
+
+impl ShardReader {
+    pub(super) fn of_view(view: Arc<View>) -> Self {
+        Self { now: view.now(), source: Source::View(view), recent_indexes: None }
     }
 }
 

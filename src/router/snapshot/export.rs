@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::{Snapshot, snapshot_gone_error};
 use crate::error::Result;
 use crate::raft::state::views::View;
-use crate::router::reads::blocking;
+use crate::router::offload::blocking;
 use crate::router::remote::ReadResult;
 use crate::router::typed_read::Read;
 use crate::router::{Freshness, Router};

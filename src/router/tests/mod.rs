@@ -2,7 +2,8 @@
 //!
 //! On one node, with the reference engine: operations on keys and batches (`keys`), pages
 //! (`pages`), range deletion (`delete_range`), serving other nodes' reads (`remote_server`),
-//! transactions (`txn`), snapshots (`snapshot`, `snapshot_memory`), and watches (`watch`).
+//! transactions (`txn`), snapshots (`snapshot`, `snapshot_memory`), and watches (`watch`). With the
+//! LSM engine: reads that wait for the disk (`cold_reads`).
 //!
 //! On several nodes (`nodes`):
 //!
@@ -25,6 +26,7 @@
 //! * groups that quiesce between calls, under the same faults (`quiescence`)
 
 mod causality;
+mod cold_reads;
 mod corruption;
 mod covering_reads;
 mod delete_range;

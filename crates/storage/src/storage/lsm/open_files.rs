@@ -28,7 +28,7 @@ use std::sync::{Arc, Weak};
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 
-use crate::util::blocking::{is_thread_shared, may_block};
+use crate::util::blocking::{is_disk_forbidden, is_thread_shared, read_disk};
 use crate::util::fs::{File, FileSystem};
 
 /// A bounded set of open table files, shared by all engines of an environment.
@@ -141,7 +141,7 @@ impl TableHandle {
     #[cold]
     fn reopen(&self) -> io::Result<Arc<OpenFile>> {
         let owner = &self.owner;
-        let open = Arc::new(OpenFile(may_block(|| owner.fs.open(&self.path))?));
+        let open = Arc::new(OpenFile(read_disk(|| owner.fs.open(&self.path))?));
         owner.opened.fetch_add(1, Ordering::Relaxed);
         let mut ring = owner.ring.lock();
         // If two threads open the file at the same time, the first one wins.
@@ -165,12 +165,13 @@ fn unsupported() -> io::Error {
 impl File for TableHandle {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         self.with(|file| {
-            // Try a non-blocking read from the page cache first. That is cheaper than moving this
-            // thread's async tasks to another thread, as a blocking read requires.
-            if is_thread_shared() && file.try_read_cached(buffer, offset) {
+            // Try a non-blocking read from the page cache first, because a blocking read must move
+            // either itself or this thread's async tasks to another thread.
+            let must_not_block = is_disk_forbidden() || is_thread_shared();
+            if must_not_block && file.try_read_cached(buffer, offset) {
                 return Ok(buffer.len());
             }
-            may_block(|| file.read_at(buffer, offset))
+            read_disk(|| file.read_at(buffer, offset))
         })
     }
 

@@ -20,7 +20,8 @@
 //! blocks for nothing. A hot block is thus read from its file twice, but the OS page cache serves
 //! the second read.
 //!
-//! **Concurrent misses** on the same block share one read ([`Slots::get_or_read`]).
+//! **Concurrent misses** on the same block share one read ([`Slots::get_or_read`]), except on
+//! threads that must not wait for the disk.
 //!
 //! **Accounting**: the budget covers the cached blocks, their overhead, and the memory that open
 //! tables hold ([`BlockCache::pin`]). Pinned bytes reduce the budget for blocks, but not below a

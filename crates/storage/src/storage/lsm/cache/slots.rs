@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use super::BlockCache;
 use super::queues::{Owner, Queue};
 use crate::storage::Result;
-use crate::util::blocking::may_block;
+use crate::util::blocking::{is_disk_forbidden, may_block};
 
 /// The access count of a block saturates at this value.
 const USAGE_MAX: u8 = 3;
@@ -143,6 +143,16 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
         if let Some(block) = self.get_owned(index) {
             return Ok(block);
         }
+        let read = || {
+            let (block, bytes) = read()?;
+            self.cache.reads.fetch_add(1, Ordering::Relaxed);
+            Ok(self.insert(index, block, bytes))
+        };
+        if is_disk_forbidden() {
+            // This thread must not wait for a shared read, and its failure must not fail others.
+            return read();
+        }
+
         let shared = self.join(index);
         let load = || {
             // Check the cache again, because another thread may have loaded the block since the
@@ -150,9 +160,7 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
             if let Some(block) = self.get_owned(index) {
                 return Ok(block);
             }
-            let (block, bytes) = read()?;
-            self.cache.reads.fetch_add(1, Ordering::Relaxed);
-            Ok(self.insert(index, block, bytes))
+            read()
         };
         // The list of in-flight reads and this thread each hold one reference to the read. A third
         // reference means that another thread is reading the block, so this thread may have to
@@ -206,6 +214,11 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
         let slot = &self.inner.slots[index as usize];
         let then = slot.evicted.load(Ordering::Relaxed);
         let mut queues = self.cache.queues.lock();
+        if let Some(cached) = slot.block.load_full() {
+            // Another thread has read the same block without sharing its read.
+            return cached;
+        }
+
         let queue = match self.priority {
             Priority::Meta => {
                 block.usage.store(USAGE_MAX, Ordering::Relaxed);
@@ -222,7 +235,6 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
         // Evict before inserting, because the new block has no accesses yet and could be evicted
         // itself.
         queues.shrink(self.cache.block_budget_bytes().saturating_sub(bytes));
-        // The slot is empty here, because there is at most one in-flight read per block.
         slot.block.store(Some(Arc::clone(&block)));
         self.inner.bytes_in(queue).fetch_add(bytes, Ordering::Relaxed);
         self.inner.blocks.fetch_add(1, Ordering::Relaxed);

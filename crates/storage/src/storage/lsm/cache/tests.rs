@@ -183,6 +183,22 @@ fn concurrent_misses_of_one_block_share_one_read_and_its_error() {
 }
 
 #[test]
+fn read_without_the_disk_neither_waits_for_another_read_nor_caches_twice() {
+    let cache = BlockCache::new(100 * CHARGE);
+    let slots = slots(&cache, 1);
+    let slow_read = || {
+        thread::scope(|scope| {
+            let other = scope.spawn(|| crate::util::blocking::without_disk(|| misses(&slots, 0)));
+            assert_eq!(other.join().expect("it succeeds"), Some(true));
+        });
+        Ok((0, BLOCK_BYTES))
+    };
+    slots.get_or_read(0, slow_read).expect("it succeeds");
+
+    assert_eq!((cache.status().blocks, cache.status().block_bytes), (1, CHARGE));
+}
+
+#[test]
 fn threads_that_read_evict_and_close_see_only_their_own_blocks() {
     let cache = BlockCache::new(40 * CHARGE);
     let shared = slots(&cache, 200);

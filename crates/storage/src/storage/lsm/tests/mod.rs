@@ -5,6 +5,7 @@
 
 mod background;
 mod budgets;
+mod cached_reads;
 mod corruption;
 mod crash;
 mod deleted_ranges;

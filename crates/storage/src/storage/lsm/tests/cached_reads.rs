@@ -1,0 +1,25 @@
+//! Tests of reads that must not wait for the disk. The simulated file system has no page cache.
+
+use super::*;
+use crate::storage::Direction;
+use crate::storage::testing::value;
+use crate::util::blocking::without_disk;
+
+#[test]
+fn read_without_the_disk_succeeds_only_from_memory() {
+    let options = LsmOptions { threads: 0, ..LsmOptions::new(1) };
+    let fs = Arc::new(SimFileSystem::new(1));
+    let environment = LsmEnvironment::open(fs, DIRECTORY, options).expect("opens");
+    let engine = environment.open("main").expect("opens");
+    engine.write(&put(b"cold", b"1"), Durability::None).expect("writes");
+    engine.flush().expect("flushes");
+    engine.write(&put(b"hot", b"2"), Durability::None).expect("writes");
+
+    let get = |key: &[u8]| without_disk(|| engine.get_with(key, &mut |_| {}).ok());
+    let scan = || without_disk(|| engine.scan(KeyRange::ALL, Direction::Forward).is_ok());
+    assert_eq!((get(b"hot"), get(b"cold"), scan()), (Some(Some(true)), None, None));
+    assert!(engine.damage().is_none());
+
+    assert_eq!(value(&*engine, b"cold"), Some(b"1".to_vec()));
+    assert_eq!((get(b"cold"), scan()), (Some(Some(true)), Some(true)));
+}

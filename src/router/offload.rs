@@ -1,0 +1,39 @@
+//! Moves reads of local storage off the threads that serve connections.
+
+use tokio::task::JoinError;
+
+use crate::error::{Error, Reason, Result};
+use crate::raft::blocking::{compute, offload, read_from_disk};
+use crate::util::blocking::without_disk;
+
+/// Runs `work`, which reads at most one page of results from storage, on the blocking thread pool.
+/// `parses` is true if the read tests or projects documents.
+pub(super) async fn blocking<T: Send + 'static>(
+    parses: bool,
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let result = if parses { Box::pin(compute(work)).await } else { offload(work).await };
+    result.unwrap_or_else(|error| Err(read_failed(&error)))
+}
+
+/// Runs `read` on this thread if its data is cached, and otherwise repeats it with [`from_disk`].
+pub(super) async fn short_read<T: Send + 'static>(
+    read: impl Fn() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    match without_disk(&read) {
+        Some(result) => result,
+        None => from_disk(read).await,
+    }
+}
+
+/// Runs a short `read` on the blocking thread pool, because it needs data that is not cached.
+pub(super) async fn from_disk<T: Send + 'static>(
+    read: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let result = Box::pin(read_from_disk(read)).await;
+    result.unwrap_or_else(|error| Err(read_failed(&error)))
+}
+
+fn read_failed(error: &JoinError) -> Error {
+    Error::new(Reason::Internal, format!("a read failed: {error}"))
+}
