@@ -210,6 +210,7 @@ impl Server {
         };
 
         let routes = api::grpc_routes(&api, AdminApi::new(api.clone(), operations));
+        let dispatch = api::DirectRoute::to(api::kv_service(&api));
         let actuator = api::actuator::router(metrics, Arc::clone(&health), actuator_info(&config));
         let web = api::http_router(&api, routes.clone(), actuator);
         let web = Web::new(web, &api.gate(), &in_flight, &config.cors, &config.node.host);
@@ -238,7 +239,8 @@ impl Server {
         let gate = Stack::new(api.gate(), traced.clone());
         let web = move |arrived: &AcceptedStream| traced.layer(web.connection(arrived.on_loopback));
         let mut ports = vec![etcd_port, http.serve(web, protocol(true), &shared)];
-        let routes = grpc_service(&gate, routes, storage.cluster.service(), &shared.in_flight);
+        let peers = storage.cluster.service();
+        let routes = grpc_service(&gate, routes, &dispatch, peers, &shared.in_flight);
         ports.extend(grpc.map(|grpc| grpc.serve(routes, protocol(false), &shared)));
 
         let mut tasks = storage.start_tasks(loaded, &stopping);
@@ -356,20 +358,21 @@ fn secure(storage: &Storage, tls: &Tls, metrics: &Metrics) {
 /// Returns a function that selects the gRPC services for a connection. With TLS, a peer reaches
 /// only the peer service, and a client reaches only the other services, through the authentication
 /// gate. No client credential grants access to the peer service, which is only on the gRPC port.
-fn grpc_service<G>(
+fn grpc_service<G, R>(
     gate: &G,
     callers: Routes,
+    dispatch: &dyn Fn(Routes) -> R,
     peers: PeerService,
     in_flight: &Arc<InFlight>,
-) -> impl Fn(&AcceptedStream) -> Either<G::Service, Admission<Routes>> + Clone + Send + Sync + use<G>
+) -> impl Fn(&AcceptedStream) -> Either<G::Service, Admission<Routes>> + Clone + Send + Sync + use<G, R>
 where
-    G: Layer<Admission<Routes>>,
+    G: Layer<Admission<R>>,
     G::Service: Clone + Send + Sync,
 {
     let admission = AdmissionLayer(Arc::clone(in_flight));
     let all = callers.clone().add_service(peers.clone().into_server());
-    let all = gate.layer(admission.layer(all.prepare()));
-    let callers = gate.layer(admission.layer(callers.prepare()));
+    let all = gate.layer(admission.layer(dispatch(all)));
+    let callers = gate.layer(admission.layer(dispatch(callers)));
     move |arrived| match &arrived.kind {
         Kind::Anybody => Either::Left(all.clone()),
         Kind::Caller => Either::Left(callers.clone()),

@@ -2,12 +2,13 @@
 //!
 //! This file generates thin adapters over [`Api`] from the operation table.
 //!
-//! `routes` assembles the services of the gRPC port, `session` multiplexes requests over a
+//! `routes` and `direct` assemble the services of the gRPC port, `session` multiplexes requests over a
 //! bidirectional stream, and `health` implements `grpc.health.v1`. `messages` and `buffers` bound
 //! the memory that tonic uses, and `encoded` sends responses that are already encoded. `ordering`
 //! orders a session's operations.
 
 pub(super) mod buffers;
+pub(super) mod direct;
 pub(super) mod encoded;
 pub(super) mod health;
 pub(super) mod lock_ttl;

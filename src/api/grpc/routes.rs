@@ -36,21 +36,31 @@ const RESPONSE_MARGIN_BYTES: usize = 4 << 20;
 /// Maximum size of a health or reflection request, which holds only a name.
 pub(super) const SMALL_REQUEST_BYTES: usize = 4 << 10;
 
-/// All gRPC services.
-pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
-    let max = api.limits().request_bytes;
-    // The response size limit must allow for a full page or a whole batch, because Poll returns all
-    // changes of a transaction or batch in one response.
-    let answer = api.limits().page_bytes.max(api.limits().batch_bytes);
-    let response_bytes = answer + RESPONSE_MARGIN_BYTES;
-    let kv = KvServiceServer::new(api.clone())
-        .max_decoding_message_size(max)
-        .max_encoding_message_size(response_bytes)
+/// Returns the key/value service, as [`grpc_routes`] includes it.
+pub(crate) fn kv_service(
+    api: &Api,
+) -> impl NamedService
++ Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send + 'static>
++ Clone
++ Send
++ Sync
++ use<> {
+    let bounds = Bounds::of(api);
+    let server = KvServiceServer::new(api.clone())
+        .max_decoding_message_size(bounds.request_bytes)
+        .max_encoding_message_size(bounds.response_bytes)
         .accept_compressed(CompressionEncoding::Gzip)
         .accept_compressed(CompressionEncoding::Zstd);
+    EpochService { inner: bounds.around(server), api: api.clone() }
+}
+
+/// All gRPC services.
+pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
+    let bounds = Bounds::of(api);
+    let max = bounds.request_bytes;
     let query = QueryServiceServer::new(api.clone())
         .max_decoding_message_size(max)
-        .max_encoding_message_size(response_bytes)
+        .max_encoding_message_size(bounds.response_bytes)
         .accept_compressed(CompressionEncoding::Gzip)
         .accept_compressed(CompressionEncoding::Zstd);
     let health = admin.health();
@@ -62,10 +72,10 @@ pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
         .max_decoding_message_size(max)
         .accept_compressed(CompressionEncoding::Gzip)
         .accept_compressed(CompressionEncoding::Zstd);
-    let bounds = Bounds::new(api, max, response_bytes);
+
     let mut routes = Routes::builder();
     routes
-        .add_service(EpochService { inner: bounds.around(kv), api: api.clone() })
+        .add_service(kv_service(api))
         .add_service(EpochService { inner: bounds.around(query), api: api.clone() })
         .add_service(bounds.around(admin))
         .add_service(bounds.around(maintenance));
@@ -106,6 +116,15 @@ pub(in crate::api) struct Bounds {
 impl Bounds {
     pub(in crate::api) fn new(api: &Api, request_bytes: usize, response_bytes: usize) -> Self {
         Self { api: api.clone(), request_bytes, response_bytes }
+    }
+
+    /// Returns the limits that the node's settings give.
+    fn of(api: &Api) -> Self {
+        // The response size limit must allow for a full page or a whole batch, because Poll returns
+        // all changes of a transaction or batch in one response.
+        let limits = api.limits();
+        let response_bytes = limits.page_bytes.max(limits.batch_bytes) + RESPONSE_MARGIN_BYTES;
+        Self::new(api, limits.request_bytes, response_bytes)
     }
 
     pub(in crate::api) fn around<S>(&self, inner: S) -> BoundedService<S> {

@@ -116,7 +116,13 @@ impl Node {
         let protocol =
             Protocol { http1: false, idle_timeout: TIMEOUT, http2, stream_window, traffic };
         listener.serve(
-            grpc_service(&Identity::new(), Routes::default(), service, &in_flight),
+            grpc_service(
+                &Identity::new(),
+                Routes::default(),
+                &Routes::prepare,
+                service,
+                &in_flight,
+            ),
             protocol,
             &shared,
         );
