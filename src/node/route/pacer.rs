@@ -9,6 +9,12 @@
 //! also starts once the previous round has taken its usual time, or [`INTERVAL_MAX`], so that a
 //! shard without a quorum does not block the others and a slow network stays pipelined.
 //!
+//! A node that leads several shards still gets small entries that way, because the shards divide the
+//! commands. If the node is also congested, it **lingers**: it delays the next round to collect more
+//! commands. That lowers the clients' latency, because their writes mostly wait for the CPU time
+//! that small entries take. As in TCP Vegas, a latency far above its minimum indicates congestion,
+//! whereas a distant quorum or a slow disk raises the minimum too.
+//!
 //! Pacing affects only timing: no guarantee depends on it.
 
 use std::collections::BTreeMap;
@@ -22,8 +28,22 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::raft::types::NodeName;
 
-/// The longest time for which a round delays the next round.
+/// The longest time for which an unfinished round delays the next round.
 const INTERVAL_MAX: Duration = Duration::from_millis(20);
+
+/// The longest time between the starts of two rounds on a congested node.
+const LINGER_MAX: Duration = Duration::from_millis(100);
+
+/// A node lingers only after a round with at least this many commands.
+const LINGER_COMMANDS_MIN: usize = 16;
+
+/// A node does not linger once its entries have this average size, because their fixed cost is then
+/// a small part of the work.
+const LINGER_ENTRY_BYTES_MAX: usize = 16 << 10;
+
+/// A higher sample contributes 1/`MINIMUM_SMOOTHING` to the minimum latency, so that the minimum
+/// follows a lasting change of the network or the disks within minutes.
+const MINIMUM_SMOOTHING: u32 = 8192;
 
 /// A new sample contributes 1/`SMOOTHING` to the moving average of the latency.
 const SMOOTHING: u32 = 8;
@@ -64,11 +84,51 @@ struct State {
     pending: usize,
     /// The moving average of the time from sending a batch to its response.
     latency: Duration,
+    latency_min: Option<Duration>,
+    /// What the local leaders have proposed in the current round.
+    proposed: ProposedEntries,
+    /// The linger time that preceded the current round.
+    last_linger: Duration,
+}
+
+#[derive(Default)]
+struct ProposedEntries {
+    entries: usize,
+    commands: usize,
+    bytes: usize,
 }
 
 impl State {
     fn interval(&self) -> Duration {
         self.latency.min(INTERVAL_MAX)
+    }
+
+    /// Returns how long after the start of the current round the next round starts at the earliest.
+    /// That time exceeds the latency once the latency is three times its minimum.
+    fn linger(&self) -> Duration {
+        let ProposedEntries { entries, commands, bytes } = self.proposed;
+        let has_small_entries = entries > 1 && bytes < entries * LINGER_ENTRY_BYTES_MAX;
+        if !has_small_entries || commands < LINGER_COMMANDS_MIN {
+            return Duration::ZERO;
+        }
+
+        let congestion = self.latency.saturating_sub(self.latency_min.unwrap_or_default() * 2);
+        (congestion * 3).min(self.latency * 2).min(LINGER_MAX)
+    }
+
+    /// Returns when the next round starts, or `None` before the first round.
+    fn next_start(&self) -> Option<Instant> {
+        let for_responses = if self.pending > 0 { self.interval() } else { Duration::ZERO };
+        Some(self.started? + for_responses.max(self.linger()))
+    }
+
+    fn record_latency(&mut self, sample: Duration) {
+        // Cap the sample, so that the averages recover quickly after an election.
+        let sample = sample.min(INTERVAL_MAX * 4);
+        self.latency = (self.latency * (SMOOTHING - 1) + sample) / SMOOTHING;
+
+        let lowest = self.latency_min.unwrap_or(sample).min(sample);
+        self.latency_min = Some(lowest + sample.saturating_sub(lowest) / MINIMUM_SMOOTHING);
     }
 }
 
@@ -83,8 +143,7 @@ impl Pacer {
                 if state.round != round {
                     return;
                 }
-                let started = state.started.filter(|_| state.pending > 0);
-                started.map(|started| started + state.interval())
+                state.next_start()
             };
 
             let Some(deadline) = deadline.filter(|it| *it > Instant::now()) else { break };
@@ -100,6 +159,8 @@ impl Pacer {
             state.round += 1;
             state.started = Some(Instant::now());
             state.pending = 0;
+            state.last_linger = state.linger();
+            state.proposed = ProposedEntries::default();
             self.changed.notify_waiters();
         }
     }
@@ -113,9 +174,21 @@ impl Pacer {
         InFlight { pacer: self, round, sent: Instant::now() }
     }
 
-    /// Returns the expected time between rounds under load.
-    pub(super) fn interval(&self) -> Duration {
-        self.state.lock().interval()
+    /// As [`Self::track`], for an entry that a local leader proposes.
+    pub(super) fn track_entry(self: Arc<Self>, commands: usize, bytes: usize) -> InFlight {
+        let mut state = self.state.lock();
+        state.proposed.entries += 1;
+        state.proposed.commands += commands;
+        state.proposed.bytes += bytes;
+        drop(state);
+        self.track()
+    }
+
+    /// Returns the time within which the next round is expected under load.
+    pub(super) fn next_round_within(&self) -> Duration {
+        let state = self.state.lock();
+        // A round can start late, so allow for a further interval.
+        state.interval().max(state.last_linger) + state.interval()
     }
 }
 
@@ -128,10 +201,8 @@ pub(super) struct InFlight {
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        // Cap the sample, so that the average recovers quickly after an election.
-        let sample = self.sent.elapsed().min(INTERVAL_MAX * 4);
         let mut state = self.pacer.state.lock();
-        state.latency = (state.latency * (SMOOTHING - 1) + sample) / SMOOTHING;
+        state.record_latency(self.sent.elapsed());
         if state.round == self.round {
             state.pending -= 1;
             if state.pending == 0 {
@@ -171,6 +242,38 @@ mod tests {
         let pacer = slow_pacer().await;
         for _ in 0..3 {
             assert_eq!(Instant::now(), send(&pacer, MILLISECOND).await);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_congested_node_with_many_small_entries_lingers() {
+        // The idle and the loaded latency in ms, the entries of a round, the commands and bytes of
+        // each entry, and the expected time between rounds in ms.
+        let cases = [
+            (2, 30, 4, 8, 1_000, 60),
+            (2, 70, 4, 8, 1_000, 100),
+            (2, 5, 4, 8, 1_000, 5),
+            (30, 30, 4, 8, 1_000, 30),
+            (2, 30, 1, 32, 4_000, 30),
+            (2, 30, 4, 2, 1_000, 30),
+            (2, 30, 4, 8, 100_000, 30),
+        ];
+        for case @ (idle, loaded, entries, commands, bytes, expected) in cases {
+            let pacer = Arc::<Pacer>::default();
+            send(&pacer, MILLISECOND * idle).await;
+
+            let mut starts = Vec::new();
+            for _ in 0..50 {
+                pacer.next_round().await;
+                starts.push(Instant::now());
+                let track = |_| Arc::clone(&pacer).track_entry(commands, bytes);
+                let _round: Vec<_> = (0..entries).map(track).collect();
+                sleep(MILLISECOND * loaded).await;
+            }
+            assert_eq!(starts[49] - starts[48], MILLISECOND * expected, "{case:?}");
+
+            send(&pacer, MILLISECOND).await;
+            assert_eq!(Instant::now(), send(&pacer, MILLISECOND).await, "the load has ended");
         }
     }
 

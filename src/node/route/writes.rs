@@ -96,9 +96,10 @@ impl ShardRoute {
                         continue;
                     }
 
-                    // A round can start late, so allow for two intervals.
-                    replica.expect_next_entry_within(pacer.interval() * 2);
-                    let slot = (slot, pacer.track());
+                    replica.expect_next_entry_within(pacer.next_round_within());
+                    let count = commands.iter().map(|queued| queued.commands().len()).sum();
+                    let bytes = commands.iter().map(QueuedCommands::size_bytes).sum();
+                    let slot = (slot, pacer.track_entry(count, bytes));
                     let outcome = replica.submit(&mut commands).await;
                     let active = Arc::clone(&active);
                     spawn(async move {
