@@ -114,21 +114,21 @@ const fn row(name: &'static str, calls: Calls) -> Row {
 
 /// All workloads, in the order in which they are measured.
 pub const ROWS: [Row; 15] = [
-    Row { bar: Some(2.5), ..row("put", PUT) },
-    Row { bar: Some(2.2), ..row("get", GET) },
+    Row { bar: Some(3.0), ..row("put", PUT) },
+    Row { bar: Some(3.0), ..row("get", GET) },
     row("mixed", MIXED),
     Row { callers: Some(512), bar: Some(2.5), ..row("put-512-callers", PUT) },
     Row { callers: Some(512), bar: Some(2.0), ..row("get-512-callers", GET) },
     Row { bar: Some(2.0), ..row("batch-put-4", Calls::BatchPut(4)) },
-    Row { bar: Some(1.0), ..row("txn", Calls::Txn) },
-    Row { bar: Some(2.0), ..row("range-10", Calls::Range(10)) },
-    row("range-1000", Calls::Range(1_000)),
+    Row { bar: Some(3.0), ..row("txn", Calls::Txn) },
+    Row { bar: Some(3.0), ..row("range-10", Calls::Range(10)) },
+    Row { bar: Some(4.0), ..row("range-1000", Calls::Range(1_000)) },
     Row { spread: Spread::Leader, ..row("put-at-leader", PUT) },
     Row { spread: Spread::Leader, ..row("get-at-leader", GET) },
     Row { spread: Spread::One, ..row("put-one-node", PUT) },
     Row { spread: Spread::One, ..row("get-one-node", GET) },
-    Row { callers: Some(1), bar: Some(1.5), ..row("put-one-caller", PUT) },
-    Row { callers: Some(1), ..row("get-one-caller", GET) },
+    Row { callers: Some(1), bar: Some(2.0), ..row("put-one-caller", PUT) },
+    Row { callers: Some(1), bar: Some(3.0), ..row("get-one-caller", GET) },
 ];
 
 /// The workloads of the scaling benchmark.
