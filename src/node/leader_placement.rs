@@ -3,9 +3,11 @@
 //! * **Evacuation.** A node that is degraded, full or cordoned transfers all its leaderships at
 //!   once, including the meta group's. It keeps a group only if no other voter is a better leader.
 //! * **Balancing.** Any other node transfers one shard at a time to the shard's preferred leader,
-//!   provided that the preferred leader is fit to lead.
+//!   provided that the preferred leader is fit to lead and has caught up. A new leader serves no
+//!   request until it has applied its whole log.
 
 use std::collections::BTreeMap;
+use std::mem::replace;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +36,14 @@ enum Fitness {
     Slow,
     /// The node is full or down, so it can accept no puts at all.
     Unable,
+}
+
+/// A local leader of a shard that prefers another node.
+struct MisplacedLeader {
+    /// When this was noticed, or when the last transfer was attempted.
+    since: Instant,
+    /// The leader's applied index at the last poll, which its successor must have reached.
+    applied_index: u64,
 }
 
 impl Node {
@@ -68,7 +78,7 @@ impl Node {
 
     /// Transfers the shards that this node leads to their preferred leaders.
     pub(super) async fn balance_leaders(self: Arc<Self>) {
-        let mut misplaced_since = BTreeMap::<GroupId, Instant>::new();
+        let mut misplaced = BTreeMap::<GroupId, MisplacedLeader>::new();
         loop {
             next_heartbeat(POLL_INTERVAL * 3).await;
             let Some(state) = self.meta.state() else { continue };
@@ -78,7 +88,7 @@ impl Node {
                 let preferred = state.preferred_leader(ShardId(group.0));
                 let preferred = preferred.filter(|it| *it != self.name() && replica.is_leader());
                 let Some(preferred) = preferred else {
-                    misplaced_since.remove(&group);
+                    misplaced.remove(&group);
                     continue;
                 };
 
@@ -87,10 +97,14 @@ impl Node {
                     continue;
                 }
 
-                let since = misplaced_since.entry(group).or_insert_with(Instant::now);
-                if since.elapsed() >= MOVE_AFTER && self.fitness(&state, preferred) == Fitness::Fit
+                let new = || MisplacedLeader { since: Instant::now(), applied_index: 0 };
+                let leader = misplaced.entry(group).or_insert_with(new);
+                let applied_earlier = replace(&mut leader.applied_index, replica.applied_index());
+                if leader.since.elapsed() >= MOVE_AFTER
+                    && self.fitness(&state, preferred) == Fitness::Fit
+                    && replica.has_applied_on(preferred, applied_earlier).await
                 {
-                    *since = Instant::now();
+                    leader.since = Instant::now();
                     transfer(&replica, preferred).await;
                 }
             }

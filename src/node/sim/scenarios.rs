@@ -291,6 +291,33 @@ fn idle_group_does_not_block_log_compaction() {
     });
 }
 
+/// The preferred leader is healthy compared with its peers, but applies entries seconds after them.
+#[test]
+fn leadership_returns_only_once_the_preferred_leader_has_caught_up() {
+    simulate(1, async || {
+        let cluster = led_by_first(1).await;
+        cluster.crash(0, false);
+        wait("another node leads", || cluster.leader(GROUP).is_some_and(|it| it != 0)).await;
+        let leader = cluster.leader(GROUP).expect("it has just been elected");
+        let term = || cluster.running(leader).expect("up").replica(GROUP).vote_term();
+        let term_before = term();
+
+        cluster.start(0).await.expect("a disk that works");
+        for (node, delay_ms) in [(0, 1_800), (1, 400), (2, 400)] {
+            cluster.set_sync_delay_ms(node, delay_ms);
+        }
+        for number in 0..30 {
+            put(&cluster, leader, number).await;
+            assert_eq!((cluster.leader(GROUP), term()), (Some(leader), term_before), "{number}");
+        }
+
+        (0..3).for_each(|node| cluster.set_sync_delay_ms(node, 0));
+        sleep(Duration::from_mins(1)).await;
+        assert_eq!(cluster.leader(GROUP), Some(0));
+        cluster.end().await;
+    });
+}
+
 /// The leader takes several snapshots while it sends one. It must keep the entries after the one
 /// that it sends, because the follower would otherwise need snapshot after snapshot.
 #[test]

@@ -275,6 +275,27 @@ impl Replica {
         node: &NodeName,
         fence: Timestamp,
     ) -> Option<ClockReading> {
+        self.request_progress(replica, node, fence).await.map(|(reading, _)| reading)
+    }
+
+    /// Returns true if the replica on `node` reports that it has applied the entry `index`. Replicas
+    /// of release 0.3.0 do not report their progress, and count as up to date.
+    pub(crate) async fn has_applied_on(&self, node: &NodeName, index: u64) -> bool {
+        let replicas = self.status().replicas;
+        let Some((replica, _)) = replicas.iter().find(|(_, name)| *name == node) else {
+            return false;
+        };
+        let progress = self.request_progress(*replica, node, Timestamp::BEGINNING).await;
+        progress.is_some_and(|(_, applied)| applied.is_none_or(|applied| applied >= index))
+    }
+
+    /// Returns a peer's clock reading, and its applied index if the response has one.
+    async fn request_progress(
+        &self,
+        replica: ReplicaId,
+        node: &NodeName,
+        fence: Timestamp,
+    ) -> Option<(ClockReading, Option<u64>)> {
         let mut payload = vec![KIND];
         put_varint(&mut payload, fence.as_millis());
         let message = Request::Ask(payload.into()).encode(&self.envelope(replica));
@@ -290,10 +311,11 @@ impl Replica {
         let guess = next()?;
         let is_certain = cursor.varint()? == 1;
         let epoch = if cursor.is_empty() { 0 } else { cursor.varint()? };
-        Some(ClockReading { stamp, time, guess, is_certain, epoch })
+        Some((ClockReading { stamp, time, guess, is_certain, epoch }, cursor.varint()))
     }
 
-    /// Responds to a request for a clock reading. Returns `None` if the request is malformed.
+    /// Responds to a request for a clock reading, and appends the applied index, which earlier
+    /// releases ignore. Returns `None` if the request is malformed.
     pub(crate) fn respond_with_clock(&self, payload: &[u8]) -> Option<Bytes> {
         let fence = Timestamp::from_millis(Cursor::new(payload.get(1..)?).varint()?);
         let reading = self.read_clock((fence != Timestamp::BEGINNING).then_some(fence));
@@ -304,6 +326,7 @@ impl Replica {
         }
         put_varint(&mut response, reading.is_certain.into());
         put_varint(&mut response, reading.epoch);
+        put_varint(&mut response, self.applied_index());
         Some(response.into())
     }
 }

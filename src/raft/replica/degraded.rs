@@ -32,6 +32,11 @@ impl Replica {
         self.with_metrics(|metrics| metrics.last_log_index.unwrap_or(0))
     }
 
+    /// Returns the index of the last applied entry, or 0 if there is none.
+    pub(crate) fn applied_index(&self) -> u64 {
+        self.state.applied().map_or(0, |applied| applied.index)
+    }
+
     /// Returns the index of the first committed entry that this voter has yet to apply.
     pub(crate) fn next_to_apply(&self) -> Option<u64> {
         let committed = self.with_metrics(|metrics| {
