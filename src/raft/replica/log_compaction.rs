@@ -42,7 +42,7 @@ impl Replica {
     }
 
     /// Returns the last entry that the recipients of snapshots have, or `u64::MAX` if each of them
-    /// has reached `index` or no longer responds. Purging later entries would make them need another
+    /// has reached `index` or is unresponsive. Purging later entries would make them need another
     /// snapshot, and a large shard under constant writes would never catch up.
     fn snapshot_recipients_index(&self, index: u64) -> u64 {
         let lagging = |id: ReplicaId| {

@@ -95,7 +95,7 @@ use crate::storage::lsm::version::{AddedTable, LAST_LEVEL, Version, VersionEdit}
 /// many bytes of that level for each byte of its own.
 const BASE_OVERLAP_MAX: u64 = 2;
 
-/// Level 0 no longer waits once it has this many times the tables that trigger its compaction,
+/// Level 0 does not wait once it has this many times the tables that trigger its compaction,
 /// because writes are about to stop.
 const LEVEL_ZERO_URGENT_FACTOR: usize = 5;
 
