@@ -25,6 +25,10 @@ use crate::util::fs::{File, FileSystem, Operation, is_disk_full};
 /// Number of bytes to buffer before writing to the file.
 const WRITE_BYTES: usize = 256 << 10;
 
+/// Number of bytes to write between syncs, like RocksDB's `bytes_per_sync`. Syncing a whole table at
+/// once would fill the disk's queue, and delay the log syncs that writers are waiting for.
+pub(super) const SYNC_BYTES: u64 = 4 << 20;
+
 /// Maximum size of the data section, chosen so that the sections after it still have 32-bit
 /// offsets.
 const DATA_BYTES_MAX: u64 = 3 << 30;
@@ -56,6 +60,7 @@ pub(crate) struct TableBuilder {
     // Data that is not in the file yet.
     buffer: Vec<u8>,
     written: u64,
+    synced: u64,
     block: BlockBuilder,
     payload: Vec<u8>,
     sealer: Sealer,
@@ -88,6 +93,7 @@ impl TableBuilder {
             uid,
             buffer: Vec::with_capacity(WRITE_BYTES + options.block_bytes),
             written: 0,
+            synced: 0,
             block: BlockBuilder::new(options.bundle_entries, options.fingerprints),
             payload: Vec::new(),
             sealer: Sealer::new(options.compression),
@@ -104,7 +110,7 @@ impl TableBuilder {
     /// the hash of its user key.
     ///
     /// Returns [`Error::Invalid`], leaving the table unchanged, if the entry is out of order or
-    /// exceeds a limit.
+    /// exceeds a limit. After an I/O error the file is unusable, as in [`Self::finish`].
     pub(crate) fn add(&mut self, entry: &InternalEntry<'_>, hash: KeyHash) -> Result<()> {
         debug_assert_eq!(hash, KeyHash::of(entry.key), "the hash must match the key");
         self.check(entry)?;
@@ -185,9 +191,7 @@ impl TableBuilder {
         };
         self.buffer.extend_from_slice(&footer.encode());
         self.write_buffer()?;
-        // File systems with delayed allocation, such as ext4 and XFS, report a full disk here. No
-        // reader uses the file yet, so the caller can discard it and try again.
-        self.file.sync_data().map_err(|error| self.io_error(Operation::Sync, error))?;
+        self.sync()?;
         Ok(TableMetadata { uid: self.uid, size_bytes: size, properties: self.properties })
     }
 
@@ -303,7 +307,20 @@ impl TableBuilder {
     }
 
     fn write_buffer_when_full(&mut self) -> Result<()> {
-        if self.buffer.len() >= WRITE_BYTES { self.write_buffer() } else { Ok(()) }
+        if self.buffer.len() < WRITE_BYTES {
+            return Ok(());
+        }
+
+        self.write_buffer()?;
+        if self.written - self.synced >= SYNC_BYTES { self.sync() } else { Ok(()) }
+    }
+
+    /// File systems with delayed allocation, such as ext4 and XFS, report a full disk here. No reader
+    /// uses the file yet, so the caller can discard it and try again.
+    fn sync(&mut self) -> Result<()> {
+        self.file.sync_data().map_err(|error| self.io_error(Operation::Sync, error))?;
+        self.synced = self.written;
+        Ok(())
     }
 
     fn write_buffer(&mut self) -> Result<()> {

@@ -2,6 +2,7 @@
 
 use proptest::prelude::*;
 
+use super::super::builder::SYNC_BYTES;
 use super::super::{Properties, UpperBound};
 use super::*;
 use crate::storage::lsm::key::SEQNO_MAX;
@@ -220,6 +221,25 @@ fn write_and_sync_errors_include_the_path() {
         assert_eq!(full, effect == Effect::DiskFull, "{error}");
         assert!(error.to_string().contains("/000001.sst"), "{error}");
     }
+}
+
+#[test]
+fn large_table_is_synced_while_it_is_written() {
+    let fs = SimFileSystem::new(0);
+    fs.inject(Fault::next(Operation::Sync, "000001.sst", Effect::Io));
+    let options = TableOptions { compression: Compression::None, ..TableOptions::default() };
+    let mut builder = TableBuilder::create(&fs, &path(), TableUid(5), options).expect("created");
+
+    let value = "x".repeat(64 << 10);
+    let error = (0..128).find_map(|key| {
+        let row = row(&format!("{key:03}"), 1, Some(&value));
+        builder.add(&row.entry(), KeyHash::of(&row.key)).err()
+    });
+
+    let error = error.expect("a sync fails before the table is finished");
+    assert!(error.to_string().contains("/000001.sst"), "{error}");
+    let size = builder.size_bytes();
+    assert!((SYNC_BYTES..SYNC_BYTES + (1 << 20)).contains(&size), "first sync at {size} bytes");
 }
 
 #[test]
