@@ -24,6 +24,7 @@ mod etcd;
 #[doc(hidden)]
 pub mod fuzzing;
 mod gather;
+mod get;
 mod indexes;
 mod leases;
 pub(crate) mod maintenance;
