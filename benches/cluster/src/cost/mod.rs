@@ -1,6 +1,6 @@
 //! Counts the instructions, allocations, system calls and thread wake-ups of each kind of request.
 //!
-//! Unlike times, these counts barely depend on the machine's load, so they reveal regressions of a
+//! Unlike times, these counts barely depend on the machine's speed, so they reveal regressions of a
 //! few percent. Each binary runs once under callgrind and once natively. The work that an idle
 //! cluster does in the same time is subtracted.
 

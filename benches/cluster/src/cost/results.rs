@@ -28,19 +28,21 @@ impl Count {
         }
     }
 
-    /// The growth that can occur between two runs of one binary on a busy machine, in percent. Small
-    /// reads vary more, because a slow response makes the leader send a hedged request.
-    fn tolerance_percent(self, row: &Row) -> f64 {
+    /// The growth that can occur between two runs of one binary on an idle machine, in percent.
+    /// System calls and wake-ups vary more, because they depend on thread scheduling.
+    const fn tolerance_percent(self) -> f64 {
         match self {
-            Self::Instructions | Self::Allocations if !row.is_small_read() => 5.0,
-            _ => 15.0,
+            Self::Instructions => 2.0,
+            Self::Allocations => 3.0,
+            Self::SystemCalls => 10.0,
+            Self::WakeUps => 20.0,
         }
     }
 
     /// True if the growth exceeds the tolerance, and is at least half an event per request, because
     /// a percentage of a count near zero is below the noise.
-    fn has_grown(self, row: &Row, before: f64, after: f64) -> bool {
-        after - before > (before * self.tolerance_percent(row) / 100.0).max(0.5)
+    fn has_grown(self, before: f64, after: f64) -> bool {
+        after - before > (before * self.tolerance_percent() / 100.0).max(0.5)
     }
 }
 
@@ -93,7 +95,7 @@ impl<'a> Results<'a> {
             for (row, count) in self.rows.iter().flat_map(|row| Count::ALL.map(|it| (row, it))) {
                 let before = self.cost(row, binary, count);
                 let after = self.cost(row, binary + 1, count);
-                if count.has_grown(row, before, after) {
+                if count.has_grown(before, after) {
                     lines.push(format!(
                         "{}: {} grew by {:.1} % from {} to {}; the tolerance is {} %",
                         row.name,
@@ -101,7 +103,7 @@ impl<'a> Results<'a> {
                         100.0 * (after / before - 1.0),
                         pair[0].label,
                         pair[1].label,
-                        count.tolerance_percent(row)
+                        count.tolerance_percent()
                     ));
                 }
             }
@@ -122,7 +124,7 @@ mod tests {
         let binaries = Binary::list(&["old", "new"].map(Path::new)).expect("valid");
         let mut results = Results::new(&COST_ROWS, &binaries);
         for (count, before, after) in [
-            (Count::Instructions, 1000.0, 1200.0),
+            (Count::Instructions, 1000.0, 1030.0),
             (Count::Allocations, 100.0, 101.0),
             (Count::SystemCalls, 20.0, 10.0),
             (Count::WakeUps, 0.1, 0.3),
@@ -133,6 +135,6 @@ mod tests {
 
         let growth = results.growth();
         assert_eq!(growth.len(), 1, "{growth:?}");
-        assert!(growth[0].contains("instructions grew by 20.0 % from old to new"));
+        assert!(growth[0].contains("instructions grew by 3.0 % from old to new"));
     }
 }
