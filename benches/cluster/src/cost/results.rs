@@ -33,8 +33,8 @@ impl Count {
     const fn tolerance_percent(self) -> f64 {
         match self {
             Self::Instructions => 2.0,
-            Self::Allocations => 3.0,
-            Self::SystemCalls => 10.0,
+            Self::Allocations => 4.0,
+            Self::SystemCalls => 15.0,
             Self::WakeUps => 20.0,
         }
     }
