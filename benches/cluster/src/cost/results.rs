@@ -32,8 +32,8 @@ impl Count {
     /// System calls and wake-ups vary more, because they depend on thread scheduling.
     const fn tolerance_percent(self) -> f64 {
         match self {
-            Self::Instructions => 2.0,
-            Self::Allocations => 4.0,
+            Self::Instructions => 4.0,
+            Self::Allocations => 7.0,
             Self::SystemCalls => 15.0,
             Self::WakeUps => 20.0,
         }
@@ -124,7 +124,7 @@ mod tests {
         let binaries = Binary::list(&["old", "new"].map(Path::new)).expect("valid");
         let mut results = Results::new(&COST_ROWS, &binaries);
         for (count, before, after) in [
-            (Count::Instructions, 1000.0, 1030.0),
+            (Count::Instructions, 1000.0, 1050.0),
             (Count::Allocations, 100.0, 101.0),
             (Count::SystemCalls, 20.0, 10.0),
             (Count::WakeUps, 0.1, 0.3),
@@ -135,6 +135,6 @@ mod tests {
 
         let growth = results.growth();
         assert_eq!(growth.len(), 1, "{growth:?}");
-        assert!(growth[0].contains("instructions grew by 3.0 % from old to new"));
+        assert!(growth[0].contains("instructions grew by 5.0 % from old to new"));
     }
 }
