@@ -225,6 +225,33 @@ def test_garbage_of_a_closed_asyncio_client_does_not_break_a_child(run) -> None:
     assert printed == ["0"], errors
 
 
+@pytest.mark.skipif(not os.path.isdir("/proc/self/task"), reason="this system does not list threads in /proc")
+def test_grpc_stays_initialized_after_the_last_client_is_freed(run) -> None:  # type: ignore[no-untyped-def]
+    # A fork during gRPC's shutdown hangs only rarely, so this test checks that gRPC's threads are never replaced.
+    printed, errors = run("""
+        import gc
+        from kvstore import _fork
+
+        if not _fork.KEEP_GRPC_INITIALIZED:
+            sys.exit()
+
+        def threads_of_a_new_client():
+            gc.collect()
+            with Client(endpoints, route=False) as client:
+                client.get(key)
+                return set(os.listdir("/proc/self/task")) - {str(os.getpid())}
+
+        def check():
+            print(bool(set.intersection(*(threads_of_a_new_client() for _ in range(10)))), flush=True)
+
+        check()
+        print(forked(check))
+    """)
+    if not printed:
+        pytest.skip("the fork support of this gRPC version does not allow an idle channel")
+    assert printed == ["True", "True", "0"], errors
+
+
 def test_a_child_of_a_closed_asyncio_client_works(run) -> None:  # type: ignore[no-untyped-def]
     printed, errors = run("""
         async def work():

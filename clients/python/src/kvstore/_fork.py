@@ -21,6 +21,8 @@ from types import TracebackType
 from typing import Any, Protocol
 from weakref import WeakSet, ref
 
+import grpc
+
 #: The longest time that a fork waits for calls to end. It exceeds the connect timeout.
 WAIT_SECONDS = 3.0
 _SUPPORT = os.environ.get("GRPC_ENABLE_FORK_SUPPORT", "").lower()
@@ -29,6 +31,10 @@ _SUPPORT = os.environ.get("GRPC_ENABLE_FORK_SUPPORT", "").lower()
 GRPC_FORK_SUPPORT = _SUPPORT in ("1", "true", "yes")
 #: True if gRPC does not reset itself after a fork.
 NO_FORK_SUPPORT = _SUPPORT in ("0", "false", "no")
+_GRPC_VERSION = tuple(int(part) for part in grpc.__version__.split(".")[:2])
+#: True if the client keeps gRPC initialized with an idle channel. Any blocking channel installs gRPC's own fork hook,
+#: which before 1.82 terminates every child that is forked while an asyncio channel is open.
+KEEP_GRPC_INITIALIZED = not GRPC_FORK_SUPPORT or _GRPC_VERSION >= (1, 82)
 
 
 class Follower(Protocol):
@@ -56,6 +62,8 @@ class Forks:
         self.count = 0
         self._broken = False
         self._collect_before_fork = False
+        #: A channel that never connects or closes. It keeps gRPC initialized.
+        self._idle_channel: grpc.Channel | None = None
 
     def _renew(self) -> None:
         # Calls use the lock directly, because going through the condition costs a microsecond more.
@@ -126,13 +134,21 @@ class Forks:
             )
 
     def register(self) -> None:
-        """Installs the fork hooks.
+        """Installs the fork hooks, and keeps gRPC initialized for the rest of the process.
 
         Call this after gRPC has started. The hook registered last runs first before a fork, and all calls must have
         finished before gRPC's own hook runs.
         """
+        if not hasattr(os, "register_at_fork"):
+            return
+
+        # When its last channel is freed, gRPC shuts down on a background thread, which a fork cannot wait for. A child
+        # that is forked during the shutdown hangs when it opens a channel.
+        if KEEP_GRPC_INITIALIZED and self._idle_channel is None:
+            self._idle_channel = grpc.insecure_channel("127.0.0.1:0")
+
         with self._changed:
-            if self._registered or not hasattr(os, "register_at_fork"):
+            if self._registered:
                 return
             self._registered = True
         os.register_at_fork(before=self._before, after_in_parent=self._after, after_in_child=self._in_child)
@@ -166,6 +182,10 @@ class Forks:
         self._broken = self._broken or NO_FORK_SUPPORT or self._calls > 0 or len(self._staying) > 0
         self._calls = self._forking = 0
         self._parents += [follower._forked() for follower in self._followers]
+
+        # gRPC's fork support closes inherited channels, so the child needs its own idle channel.
+        self._parents.append(self._idle_channel)
+        self._idle_channel = None
 
 
 FORKS = Forks()
