@@ -9,7 +9,8 @@
 //! traffic (the workload's log entries, and heartbeats) is subtracted.
 //!
 //! A debug build runs a small workload and checks only the bytes, because its timings are
-//! meaningless and it has too few samples. A release build takes 90 seconds and checks everything:
+//! meaningless and it has too few samples. With a release build, or an optimized binary in
+//! `KVSTORE_TEST_PROGRAM`, the test takes 90 seconds and checks everything:
 //!
 //! ```sh
 //! KVSTORE_TEST_BENCHMARK=1 \
@@ -43,6 +44,7 @@ use crate::number;
 use crate::support::client::Client;
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::operator::Seen;
+use crate::support::process::PROGRAM_VARIABLE;
 use crate::support::scenario::TURN;
 use crate::support::statistics::Distribution;
 
@@ -57,11 +59,8 @@ struct Scale {
     calls: usize,
 }
 
-const SCALE: Scale = if cfg!(debug_assertions) {
-    Scale { shards: 20, mebibytes: 16, rate: 200, calls: 800 }
-} else {
-    Scale { shards: 64, mebibytes: 200, rate: 1_000, calls: 15_000 }
-};
+const SMALL_SCALE: Scale = Scale { shards: 20, mebibytes: 16, rate: 200, calls: 800 };
+const FULL_SCALE: Scale = Scale { shards: 64, mebibytes: 200, rate: 1_000, calls: 15_000 };
 
 /// The size in bytes of each value that is stored before the measurement.
 const VALUE_BYTES: usize = 4 << 10;
@@ -101,10 +100,12 @@ const UNEVEN_MAX: f64 = 0.15;
 #[ignore = "long"]
 async fn two_nodes_join_under_load() {
     let _turn = TURN.lock().await;
-    let mebibytes = number("KVSTORE_TEST_CLUSTER_MEBIBYTES").unwrap_or(SCALE.mebibytes);
-    let rate = number("KVSTORE_TEST_CLUSTER_RATE").unwrap_or(SCALE.rate);
+    let is_full_scale = !cfg!(debug_assertions) || std::env::var_os(PROGRAM_VARIABLE).is_some();
+    let scale = if is_full_scale { FULL_SCALE } else { SMALL_SCALE };
+    let mebibytes = number("KVSTORE_TEST_CLUSTER_MEBIBYTES").unwrap_or(scale.mebibytes);
+    let rate = number("KVSTORE_TEST_CLUSTER_RATE").unwrap_or(scale.rate);
     // Disable the change log, because it would add to the data that moves.
-    let setup = Setup::of(3).shards(SCALE.shards).with(&[("KVSTORE_WATCH_HISTORYTIME", "0")]);
+    let setup = Setup::of(3).shards(scale.shards).with(&[("KVSTORE_WATCH_HISTORYTIME", "0")]);
     let mut cluster = Cluster::start(&setup).await;
     cluster.all_settle().await;
     let begun = Instant::now();
@@ -113,7 +114,7 @@ async fn two_nodes_join_under_load() {
     let load = Pace::start(&cluster, rate);
     let before = Sent::by(&cluster).await;
     let begun = Instant::now();
-    load.wait_for_calls(SCALE.calls).await;
+    load.wait_for_calls(scale.calls).await;
     let sent = Sent::by(&cluster).await - before;
     let anyway = sent.messages / begun.elapsed().as_secs_f64();
     let mut quiet = load.take("three nodes, nothing moves");
@@ -140,7 +141,7 @@ async fn two_nodes_join_under_load() {
         leaders_settle(&cluster).await;
         moving.extend(load.take(&format!("leaders move to {name}")));
         counted = load.shards();
-        load.wait_for_calls(SCALE.calls).await;
+        load.wait_for_calls(scale.calls).await;
         quiet.extend(load.take(&format!("{} nodes, nothing moves", cluster.nodes.len())));
     }
     let parts = parts(&cluster, &counted, &load.shards()).await;
@@ -153,11 +154,11 @@ async fn two_nodes_join_under_load() {
     println!("bars: sent {times:.3} times what had to be (at most {SENT_MAX})");
     println!("bars: p99 {slower:.2} times that of quiet times (at most {SLOWER_MAX})");
     println!("bars: writes at most {:.1} % from even (at most 15): {parts:.3?}", 100.0 * uneven);
-    if cfg!(debug_assertions) {
-        assert!(times <= SENT_MAX_OF_LITTLE);
-    } else {
+    if is_full_scale {
         assert!(times <= SENT_MAX && uneven <= UNEVEN_MAX);
         assert!(!is_benchmark() || slower <= SLOWER_MAX);
+    } else {
+        assert!(times <= SENT_MAX_OF_LITTLE);
     }
     assert!(sent.files > sent.messages, "most data must move as files");
 }

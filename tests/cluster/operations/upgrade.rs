@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use crate::Inconclusive;
-use crate::harness::PROGRAM;
 use crate::membership::members::assert_no_repeated_operation_failed;
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::mixed::MixedLoad;
+use crate::support::process::current_program;
 use crate::support::scenario::{OPERATIONS_BETWEEN, Scene, TURN, run};
 use crate::support::version_gates;
 
@@ -30,9 +30,10 @@ pub(crate) fn earlier() -> Setup {
 }
 
 pub(crate) fn earlier_at(version: &'static str) -> Setup {
-    let program = std::env::var_os("KVSTORE_TEST_EARLIER").unwrap_or_else(|| PROGRAM.into());
+    let program =
+        std::env::var_os("KVSTORE_TEST_EARLIER").map_or_else(current_program, PathBuf::from);
     println!("the older program is {}", program.display());
-    Setup { program: program.into(), ..Setup::of(3).with(&[(VERSION_MAX, version)]) }
+    Setup { program, ..Setup::of(3).with(&[(VERSION_MAX, version)]) }
 }
 
 /// Returns the binary of release 0.2.0 if `KVSTORE_TEST_RELEASE_0_2` names it, as in `scripts/soak`.
@@ -43,7 +44,7 @@ pub(crate) fn release_0_2() -> Option<PathBuf> {
 /// Restarts a node with the current binary, or with `older` if given.
 pub(crate) async fn swap_binary(cluster: &mut Cluster, node: usize, older: Option<&Path>) {
     assert_eq!(cluster.stop_node(node).await.code(), Some(0));
-    cluster.nodes[node].program = older.unwrap_or(Path::new(PROGRAM)).into();
+    cluster.nodes[node].program = older.map_or_else(current_program, PathBuf::from);
     cluster.nodes[node].set(VERSION_MAX, if older.is_some() { PREVIOUS } else { "0" });
     cluster.start_node(node);
     cluster.ready().await;

@@ -13,9 +13,8 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::sync::watch;
 
-use crate::harness::PROGRAM;
 use crate::harness::ports::free_address;
-use crate::support::process::{Process, admin};
+use crate::support::process::{Process, admin, current_program};
 use crate::support::proxy::{Link, Network};
 use crate::{Inconclusive, WAIT_TIMEOUT};
 
@@ -42,7 +41,7 @@ impl Setup {
             shards: 4,
             whole: false,
             proxied: false,
-            program: PROGRAM.into(),
+            program: current_program(),
             settings: Vec::new(),
         }
     }

@@ -22,6 +22,16 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// The number of lines of a process's log that a failed test prints.
 const LOG_LINES_SHOWN: usize = 30;
 
+/// Names a binary that the nodes run instead of the one that Cargo built, for example the binary of
+/// the release archive.
+pub(crate) const PROGRAM_VARIABLE: &str = "KVSTORE_TEST_PROGRAM";
+
+/// Returns the binary of the current release for the nodes.
+pub(crate) fn current_program() -> PathBuf {
+    let program = std::env::var_os(PROGRAM_VARIABLE).unwrap_or_else(|| PROGRAM.into());
+    std::path::absolute(program).expect("the binary's path is not empty")
+}
+
 /// A node and, while it runs, its process.
 pub(crate) struct Process {
     pub(crate) name: String,
@@ -52,7 +62,7 @@ impl Process {
             name,
             grpc,
             http,
-            program: PROGRAM.into(),
+            program: current_program(),
             directory,
             environment,
             child: None,

@@ -12,9 +12,9 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::WAIT_TIMEOUT;
-use crate::harness::PROGRAM;
 use crate::operations::inspect;
 use crate::support::cluster::Cluster;
+use crate::support::process::current_program;
 
 const KEY: &str = "gated";
 
@@ -154,7 +154,7 @@ pub(crate) async fn assert_queries_rejected(cluster: &Cluster) {
     remove.name = "gated".into();
 
     for node in &cluster.nodes {
-        let is_current = node.program == std::path::Path::new(PROGRAM);
+        let is_current = node.program == current_program();
         let is_expected = |status: &Status| match status.code() {
             Code::FailedPrecondition => is_current && status.message().contains("version 4"),
             code => !is_current && code == Code::Unimplemented,
