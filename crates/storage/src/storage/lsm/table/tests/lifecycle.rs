@@ -225,21 +225,26 @@ fn write_and_sync_errors_include_the_path() {
 
 #[test]
 fn large_table_is_synced_while_it_is_written() {
-    let fs = SimFileSystem::new(0);
-    fs.inject(Fault::next(Operation::Sync, "000001.sst", Effect::Io));
-    let options = TableOptions { compression: Compression::None, ..TableOptions::default() };
-    let mut builder = TableBuilder::create(&fs, &path(), TableUid(5), options).expect("created");
+    for effect in [Effect::Io, Effect::DiskFull] {
+        let fs = SimFileSystem::new(0);
+        fs.inject(Fault::next(Operation::Sync, "000001.sst", effect));
+        let options = TableOptions { compression: Compression::None, ..TableOptions::default() };
+        let mut builder =
+            TableBuilder::create(&fs, &path(), TableUid(5), options).expect("created");
 
-    let value = "x".repeat(64 << 10);
-    let error = (0..128).find_map(|key| {
-        let row = row(&format!("{key:03}"), 1, Some(&value));
-        builder.add(&row.entry(), KeyHash::of(&row.key)).err()
-    });
+        let value = "x".repeat(64 << 10);
+        let error = (0..128).find_map(|key| {
+            let row = row(&format!("{key:03}"), 1, Some(&value));
+            builder.add(&row.entry(), KeyHash::of(&row.key)).err()
+        });
 
-    let error = error.expect("a sync fails before the table is finished");
-    assert!(error.to_string().contains("/000001.sst"), "{error}");
-    let size = builder.size_bytes();
-    assert!((SYNC_BYTES..SYNC_BYTES + (1 << 20)).contains(&size), "first sync at {size} bytes");
+        let error = error.expect("a sync fails before the table is finished");
+        let is_full = matches!(error, Error::DiskFull { .. });
+        assert_eq!(is_full, effect == Effect::DiskFull, "{error}");
+        assert!(error.to_string().contains("/000001.sst"), "{error}");
+        let size = builder.size_bytes();
+        assert!((SYNC_BYTES..SYNC_BYTES + (1 << 20)).contains(&size), "first sync at {size} bytes");
+    }
 }
 
 #[test]
