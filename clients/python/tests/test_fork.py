@@ -230,9 +230,10 @@ def test_grpc_stays_initialized_after_the_last_client_is_freed(run) -> None:  # 
     # A fork during gRPC's shutdown hangs only rarely, so this test checks that gRPC's threads are never replaced.
     printed, errors = run("""
         import gc
-        from kvstore import _fork
+        import grpc
 
-        if not _fork.KEEP_GRPC_INITIALIZED:
+        version = tuple(map(int, grpc.__version__.split(".")[:2]))
+        if "GRPC_ENABLE_FORK_SUPPORT" in os.environ and version < (1, 82):
             sys.exit()
 
         def threads_of_a_new_client():

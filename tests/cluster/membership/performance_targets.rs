@@ -10,7 +10,7 @@
 //!
 //! A debug build runs a small workload and checks only the bytes, because its timings are
 //! meaningless and it has too few samples. With a release build, or an optimized binary in
-//! `KVSTORE_TEST_PROGRAM`, the test takes 90 seconds and checks everything:
+//! `KVSTORE_TEST_PROGRAM`, the test takes about two minutes and checks everything:
 //!
 //! ```sh
 //! KVSTORE_TEST_BENCHMARK=1 \
