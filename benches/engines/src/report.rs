@@ -74,8 +74,13 @@ impl Report {
         ] {
             let ratios: Vec<f64> =
                 measured.iter().filter_map(|row| against(row, rivals, marked)).collect();
+            if ratios.is_empty() {
+                println!("- kvstore / {name}: not measured");
+                continue;
+            }
+
             let logarithms = ratios.iter().map(|ratio| ratio.ln()).sum::<f64>();
-            let mean = (logarithms / ratios.len().max(1) as f64).exp();
+            let mean = (logarithms / ratios.len() as f64).exp();
             let ahead = ratios.iter().filter(|ratio| **ratio > 1.0).count();
             println!("- kvstore / {name}: {mean:.2}, ahead in {ahead} of {} rows", ratios.len());
         }
