@@ -23,7 +23,7 @@ use std::thread::{available_parallelism, sleep};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, JoinSet, block_in_place, spawn_blocking};
 
@@ -46,9 +46,23 @@ static OFFLOADS: Semaphore = Semaphore::const_new(OFFLOADS_MAX);
 static COMPUTATIONS: LazyLock<Semaphore> =
     LazyLock::new(|| Semaphore::new(2 * available_parallelism().map_or(1, NonZero::get)));
 
-/// Limits concurrent [`read_from_disk`] calls. That many fill the queue of an SSD, and more would
-/// only use memory for threads.
-static DISK_READS: Semaphore = Semaphore::const_new(64);
+/// Maximum number of concurrent [`read_from_disk`] calls. That many fill the queue of an SSD, and
+/// more would only use memory for threads.
+const DISK_READS_MAX: usize = 64;
+
+/// Calls wait here instead of in the queue of [`DISK_READ_POOL`], which keeps cancelled calls.
+static DISK_READS: Semaphore = Semaphore::const_new(DISK_READS_MAX);
+
+/// The threads of [`read_from_disk`]; only this runtime's blocking pool is used.
+///
+/// The semaphore alone does not limit the number of threads. A thread releases its permit before
+/// tokio counts it as idle, so the next read starts another thread if the first is preempted in
+/// between. A shared pool thus grows to hundreds of threads, which can exhaust a small container.
+static DISK_READ_POOL: LazyLock<Runtime> = LazyLock::new(|| {
+    let mut builder = Builder::new_current_thread();
+    builder.max_blocking_threads(DISK_READS_MAX).thread_name("disk-read");
+    builder.build().expect("a runtime without drivers needs no resources")
+});
 
 /// Installs a process-wide hook that makes the storage layer call [`blocking`] whenever it has to
 /// wait for the disk.
@@ -86,20 +100,21 @@ pub(crate) async fn offload<T: Send + 'static>(
 pub(crate) async fn compute<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
-    offload_in_turn(&COMPUTATIONS, work).await
+    offload_in_turn(&COMPUTATIONS, Handle::current, work).await
 }
 
-/// As [`offload`], for a short read that has missed the caches. These reads have a limit of their
+/// As [`offload`], for a short read that has missed the caches. These reads have threads of their
 /// own, so that a slow disk cannot take the threads that cached reads need.
 pub(crate) async fn read_from_disk<T: Send + 'static>(
     read: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
-    offload_in_turn(&DISK_READS, read).await
+    offload_in_turn(&DISK_READS, || DISK_READ_POOL.handle().clone(), read).await
 }
 
-/// Runs `work` on the blocking thread pool once one of `permits` is free.
+/// Runs `work` on the blocking thread pool of `runtime` once one of `permits` is free.
 async fn offload_in_turn<T: Send + 'static>(
     permits: &'static Semaphore,
+    runtime: fn() -> Handle,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
     #[cfg(test)]
@@ -110,13 +125,13 @@ async fn offload_in_turn<T: Send + 'static>(
     // Wait in a separate task. A stream is not polled while its client does not read, and must not
     // hold a permit during that time. Dropping the set cancels the wait.
     let mut task = JoinSet::new();
-    task.spawn(async {
+    task.spawn(async move {
         let permit = permits.acquire().await;
-        spawn_blocking(move || {
+        let running = runtime().spawn_blocking(move || {
             let _permit = permit;
             work()
-        })
-        .await
+        });
+        running.await
     });
     task.join_next().await.expect("the set has a task")?
 }
@@ -149,7 +164,7 @@ mod tests {
     #[test]
     fn work_runs_on_any_runtime_and_without_one() {
         assert_eq!(blocking(|| 1), 1);
-        let one = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+        let one = Builder::new_current_thread().build().expect("a runtime");
         assert_eq!(one.block_on(async { blocking(|| 2) }), 2);
     }
 
@@ -176,8 +191,28 @@ mod tests {
     }
 
     #[test]
+    fn disk_reads_of_all_runtimes_share_a_limited_number_of_threads() {
+        use std::collections::HashSet;
+
+        let read = || {
+            sleep(Duration::from_millis(5));
+            std::thread::current().id()
+        };
+        let mut threads = HashSet::new();
+        for _ in 0..8 {
+            let runtime = Builder::new_current_thread().build().expect("a runtime");
+            let reads = (0..2 * DISK_READS_MAX).map(|_| read_from_disk(read));
+            let found = runtime.block_on(futures::future::try_join_all(reads));
+            threads.extend(found.expect("no panic"));
+        }
+
+        // The limit is doubled, because the pool replaces threads that were idle for ten seconds.
+        assert!(threads.len() <= 2 * DISK_READS_MAX, "{} threads", threads.len());
+    }
+
+    #[test]
     fn other_tasks_run_while_work_waits() {
-        let mut runtime = tokio::runtime::Builder::new_multi_thread();
+        let mut runtime = Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).build().expect("a runtime");
         let (send, receive) = std::sync::mpsc::sync_channel(1);
         let waits = runtime.spawn(async move {

@@ -16,7 +16,7 @@ use crate::error::{Error, Reason, Result};
 use crate::shard::{Freshness, ReadDocument, ReadHandle, Shard, key_text};
 use crate::util::blocking::without_disk;
 
-/// The largest value that a Get brings back from the blocking thread pool. A Get reserves memory
+/// The largest value that a Get brings back from a `disk-read` thread. A Get reserves memory
 /// only once it has the value, and a session that its client does not read would not get that far.
 const UNRESERVED_BYTES_MAX: usize = 4 << 10;
 

@@ -26,7 +26,7 @@ pub(super) async fn short_read<T: Send + 'static>(
     }
 }
 
-/// Runs a short `read` on the blocking thread pool, because it needs data that is not cached.
+/// Runs a short `read` on a `disk-read` thread, because it needs data that is not cached.
 pub(super) async fn from_disk<T: Send + 'static>(
     read: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
