@@ -63,15 +63,22 @@ impl Node {
             }
 
             for (group, replica) in self.replicas.load().iter() {
-                if replica.is_leader()
-                    && !transfers.contains_key(group)
-                    && let Some(successor) = self.successor(&state, replica, own)
-                {
-                    // Each transfer has its own task, because a hung disk may block some of them.
-                    let replica = Arc::clone(replica);
-                    let task = spawn(async move { transfer(&replica, &successor).await });
-                    transfers.insert(*group, task);
+                if !replica.is_leader() || transfers.contains_key(group) {
+                    continue;
                 }
+                let candidates = self.fitter_voters(&state, replica, own);
+                if candidates.is_empty() {
+                    continue;
+                }
+
+                // Each transfer has its own task, because a hung disk may block some of them.
+                let replica = Arc::clone(replica);
+                let task = spawn(async move {
+                    if let Some(successor) = replica.choose_successor(&candidates).await {
+                        transfer(&replica, &successor).await;
+                    }
+                });
+                transfers.insert(*group, task);
             }
         }
     }
@@ -102,7 +109,7 @@ impl Node {
                 let applied_earlier = replace(&mut leader.applied_index, replica.applied_index());
                 if leader.since.elapsed() >= MOVE_AFTER
                     && self.fitness(&state, preferred) == Fitness::Fit
-                    && replica.has_applied_on(preferred, applied_earlier).await
+                    && replica.applied_index_on(preferred).await >= Some(applied_earlier)
                 {
                     leader.since = Instant::now();
                     transfer(&replica, preferred).await;
@@ -126,9 +133,14 @@ impl Node {
         if is_slow { Fitness::Slow } else { if_healthy }
     }
 
-    /// Returns the best voter that is fitter than this node. Ties follow the order of the shard's
-    /// placement, which spreads the leaderships over the remaining nodes.
-    fn successor(&self, state: &ClusterState, replica: &Replica, own: Fitness) -> Option<NodeName> {
+    /// Returns the voters of the best fitness, if they are fitter than this node. They are in the order
+    /// of the shard's placement, which spreads the leaderships over the remaining nodes.
+    fn fitter_voters(
+        &self,
+        state: &ClusterState,
+        replica: &Replica,
+        own: Fitness,
+    ) -> Vec<NodeName> {
         let placement = match replica.group() {
             GroupId::META => &[],
             GroupId(shard) => state.planned(ShardId(shard)),
@@ -138,8 +150,12 @@ impl Node {
             (self.fitness(state, &node), position, node)
         };
 
-        let (fitness, _, node) = replica.transfer_candidates().into_iter().map(rank).min()?;
-        (fitness < own).then_some(node)
+        let mut ranked: Vec<_> = replica.transfer_candidates().into_iter().map(rank).collect();
+        ranked.sort();
+
+        let best = ranked.first().map_or(own, |(fitness, ..)| *fitness);
+        ranked.retain(|(fitness, ..)| *fitness == best && *fitness < own);
+        ranked.into_iter().map(|(.., node)| node).collect()
     }
 }
 

@@ -32,6 +32,7 @@ mod run;
 mod scenarios;
 pub(crate) mod seeds;
 mod split_space;
+mod successors;
 mod tests;
 mod thread_timer;
 mod users;

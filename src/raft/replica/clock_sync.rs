@@ -278,15 +278,13 @@ impl Replica {
         self.request_progress(replica, node, fence).await.map(|(reading, _)| reading)
     }
 
-    /// Returns true if the replica on `node` reports that it has applied the entry `index`. Replicas
-    /// of release 0.3.0 do not report their progress, and count as up to date.
-    pub(crate) async fn has_applied_on(&self, node: &NodeName, index: u64) -> bool {
+    /// Returns the applied index of the replica on `node`, or `None` if it does not respond. Replicas
+    /// of release 0.3.0 do not report their progress, and count as having applied every entry.
+    pub(crate) async fn applied_index_on(&self, node: &NodeName) -> Option<u64> {
         let replicas = self.status().replicas;
-        let Some((replica, _)) = replicas.iter().find(|(_, name)| *name == node) else {
-            return false;
-        };
-        let progress = self.request_progress(*replica, node, Timestamp::BEGINNING).await;
-        progress.is_some_and(|(_, applied)| applied.is_none_or(|applied| applied >= index))
+        let (replica, _) = replicas.iter().find(|(_, name)| *name == node)?;
+        let (_, applied) = self.request_progress(*replica, node, Timestamp::BEGINNING).await?;
+        Some(applied.unwrap_or(u64::MAX))
     }
 
     /// Returns a peer's clock reading, and its applied index if the response has one.

@@ -1,5 +1,4 @@
-//! Tracks a group's leader, transfers leadership, and reports the unreachable nodes when there is
-//! no quorum.
+//! Tracks a group's leader, and reports the unreachable nodes when there is no quorum.
 //!
 //! openraft keeps reporting the last leader that a replica followed, even if that leader has died.
 //! This module therefore records when a follower last had contact with its leader, or a leader with
@@ -13,15 +12,12 @@ use std::time::Duration;
 
 use openraft::ServerState;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
 
-use super::{APPEND_ENTRIES_MAX, RETRY_PAUSE, Replica};
+use super::Replica;
 use crate::error::{Error, Reason, Result};
 use crate::raft::message::{Rejection, Reply};
 use crate::raft::types::{LeaderId, NodeName, ReplicaId};
-
-/// Interval between probes of the successor while a leader steps down.
-const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The leadership state of a group, as seen by one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -121,119 +117,6 @@ impl Replica {
             let node = metrics.membership_config.membership().get_node(&leader)?.clone();
             Some(Leader::There(leader, node))
         })
-    }
-
-    /// Transfers leadership to the replica on `node`, and waits until another replica is the
-    /// leader.
-    ///
-    /// # Errors
-    ///
-    /// FAILED_PRECONDITION if this node is not the leader, or if `node` has no voter of the group
-    /// or is lagging; NO_LEADER if the transfer times out.
-    pub async fn hand_over_to(&self, node: &NodeName) -> Result<()> {
-        let status = self.status();
-        let precondition = |why: String| Err(Error::new(Reason::FailedPrecondition, why));
-        if !status.leads {
-            return precondition(format!("{}: this node is not the leader", self.group));
-        }
-
-        // A learner cannot be elected. openraft's leader would step down anyway, leaving the group
-        // without a leader.
-        let voters = self.voters();
-        let target = status.replicas.iter().find(|(id, name)| *name == node && voters.contains(id));
-        let Some((&target, _)) = target else {
-            return precondition(format!("{}: {node} has no voting replica", self.group));
-        };
-        if target == self.id {
-            return Ok(());
-        }
-
-        match status.lag.get(&target) {
-            Some(Some(lag)) if *lag <= APPEND_ENTRIES_MAX => {}
-            _ => {
-                return precondition(format!(
-                    "{}: the replica on {node} lags behind or is unreachable",
-                    self.group
-                ));
-            }
-        }
-
-        self.wake_leader().await;
-        self.raft()?
-            .trigger()
-            .transfer_leader(target)
-            .await
-            .map_err(|fatal| self.failed(&fatal))?;
-
-        // Wait until another replica is the leader. The caller may stop this replica next, but the
-        // election may still need its vote.
-        let moved = async {
-            while !matches!(self.leader(), Some(Leader::There(..))) {
-                sleep(RETRY_PAUSE).await;
-            }
-        };
-        timeout(self.settings.election_timeout * 2, moved).await.map_err(|_| {
-            let message = format!("{}: leadership transfer to {node} timed out", self.group);
-            Error::new(Reason::NoLeader, message)
-        })
-    }
-
-    /// Returns the reachable voters that could take over from this leader, most up-to-date first.
-    pub(crate) fn transfer_candidates(&self) -> Vec<NodeName> {
-        let status = self.status();
-        let voters = self.voters();
-        let others = status.lag.iter().filter(|(id, _)| voters.contains(id));
-        let mut others: Vec<_> =
-            others.filter_map(|(id, lag)| Some(((*lag)?, status.replicas.get(id)?))).collect();
-
-        others.retain(|(lag, node)| {
-            *lag <= APPEND_ENTRIES_MAX && self.settings.transport.reaches(node)
-        });
-        others.sort_by_key(|(lag, _)| *lag);
-        others.into_iter().map(|(_, node)| node.clone()).collect()
-    }
-
-    /// If this replica is the leader, transfers leadership to the most up-to-date reachable voter,
-    /// preferably on a healthy node.
-    /// Gives up if that voter stops responding, as it does when all nodes stop together.
-    pub async fn step_down(&self) {
-        let status = self.status();
-        // A transfer needs a quorum and a running openraft task.
-        if !status.leads || status.failed.is_some() || self.check_majority().is_err() {
-            return;
-        }
-        let candidates = self.transfer_candidates();
-        let Some(successor) = candidates.iter().min_by_key(|node| self.is_peer_degraded(node))
-        else {
-            return;
-        };
-
-        let transferred = async {
-            if let Err(error) = self.hand_over_to(successor).await {
-                tracing::warn!(group = %self.group, %error, "leadership transfer failed");
-            }
-            if !self.is_leader() {
-                // Wait until the last entries are applied, because clients are waiting for them and
-                // a stopped node would not learn that they were committed.
-                let _ = self.wait_applied(self.log.last_log_id()).await;
-            }
-        };
-        tokio::select! {
-            biased;
-            () = transferred => {}
-            () = self.stops_responding(successor) => {
-                tracing::info!(group = %self.group, "leadership transfer abandoned, because {successor} does not respond");
-            }
-        }
-    }
-
-    async fn stops_responding(&self, node: &NodeName) {
-        loop {
-            sleep(PROBE_INTERVAL).await;
-            if !self.settings.responds(node).await {
-                return;
-            }
-        }
     }
 
     pub(crate) fn refuse_not_leader(&self) -> Reply {

@@ -184,17 +184,12 @@ impl Replica {
         }
 
         // This leader is being removed, so a remaining voter must continue the change.
-        let stays = |replica: &&ReplicaId| goal.voters.contains(*replica);
-        let next = voters.iter().filter(stays).min_by_key(|replica| {
-            let is_degraded = now.get_node(replica).is_some_and(|node| self.is_peer_degraded(node));
-            (
-                is_degraded,
-                status.lag.get(*replica).copied().flatten().unwrap_or(u64::MAX),
-                **replica,
-            )
-        });
-        if let Some(node) = next.and_then(|next| now.get_node(next)) {
-            self.hand_over_to(node).await?;
+        let mut remaining: Vec<_> = voters.intersection(&goal.voters).collect();
+        remaining
+            .sort_by_key(|replica| status.lag.get(*replica).copied().flatten().unwrap_or(u64::MAX));
+        let nodes = remaining.into_iter().filter_map(|id| now.get_node(id)).cloned().collect();
+        if let Some(node) = self.choose_healthy_successor(nodes).await {
+            self.hand_over_to(&node).await?;
             return Ok(Step::HandedOver);
         }
 

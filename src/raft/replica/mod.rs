@@ -10,7 +10,7 @@
 //! | proposing commands | `writes` |
 //! | linearizable reads | `reads`, `read_rounds`, `quorum` |
 //! | batching reads across groups | `read_scheduler`, `peer_confirmations`, `batched_reads` |
-//! | leader tracking and leadership transfer | `leadership` |
+//! | leader tracking and leadership transfer | `leadership`, `transfer` |
 //! | agreeing on the group's time after a restart or an election | `clock_sync` |
 //! | withholding votes after a restart | `quarantine` |
 //! | degraded nodes and full disks | `degraded`, `full_disks` |
@@ -75,6 +75,7 @@ mod standalone;
 mod status;
 #[cfg(test)]
 mod tests;
+mod transfer;
 mod writes;
 
 use std::collections::BTreeMap;

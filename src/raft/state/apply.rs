@@ -144,6 +144,10 @@ impl ReplicaState {
     {
         while let Some(Chunk { entries, waiting, last, .. }) = Chunk::take(&mut entries).await? {
             self.log.durable(last.index).await?;
+            #[cfg(test)]
+            while self.is_apply_paused.load(Ordering::Relaxed) {
+                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+            }
             injected_bugs::begin_chunk(|| self.last_version().0);
 
             for (entry, waits) in entries.iter().zip(waiting) {

@@ -131,6 +131,9 @@ pub struct ReplicaState {
     requires_etcd_mode: AtomicBool,
     /// True if the last snapshot failed for lack of disk space.
     snapshot_lacks_space: AtomicBool,
+    /// Lets a test build up a backlog of committed entries.
+    #[cfg(test)]
+    pub(crate) is_apply_paused: AtomicBool,
     changes: ChangeTracker,
     views: Views,
     /// Kept here so that it survives a switch between standalone and replicated mode.
@@ -185,6 +188,8 @@ impl ReplicaState {
             has_version_4_rules: AtomicBool::new(false),
             requires_etcd_mode: AtomicBool::new(false),
             snapshot_lacks_space: AtomicBool::new(false),
+            #[cfg(test)]
+            is_apply_paused: AtomicBool::new(false),
             changes: ChangeTracker::default(),
             views: Views::default(),
             clock: GroupClock::default(),

@@ -1,0 +1,98 @@
+//! Tests which follower takes over when a leader gives up its leadership.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::cluster::Cluster;
+use super::run::simulate;
+use super::scenarios::{GROUP, led_by_first, put, shape, wait};
+use crate::raft::replica::{Replica, Step, TargetMembership};
+
+fn replica(cluster: &Cluster, node: usize) -> Arc<Replica> {
+    cluster.running(node).expect("up").replica(GROUP)
+}
+
+/// Gives `node` ten entries that are in its log but not applied, as after a restart.
+async fn build_backlog(cluster: &Cluster, node: usize) {
+    replica(cluster, node).state().is_apply_paused.store(true, Ordering::Relaxed);
+    for number in 0..10 {
+        put(cluster, 0, number).await;
+    }
+
+    let is_replicated = || replica(cluster, 0).status().lag.values().all(|lag| *lag == Some(0));
+    wait("both followers have the whole log", is_replicated).await;
+}
+
+/// Gives each follower a backlog in turn, and asserts that `resign` makes the other follower lead.
+fn assert_backlog_is_avoided(resign: impl AsyncFn(&Cluster, usize)) {
+    for (lagging, current) in [(1, 2), (2, 1)] {
+        simulate(1, async || {
+            let cluster = led_by_first(1).await;
+            // The nodes exchange health reports, without which none counts as fit to lead.
+            sleep(Duration::from_secs(3)).await;
+            build_backlog(&cluster, lagging).await;
+
+            resign(&cluster, current).await;
+            wait("another node leads", || cluster.leader(GROUP).is_some_and(|it| it != 0)).await;
+            assert_eq!(cluster.leader(GROUP), Some(current));
+
+            for node in [1, 2] {
+                replica(&cluster, node).state().is_apply_paused.store(false, Ordering::Relaxed);
+            }
+            put(&cluster, current, 100).await;
+            cluster.end().await;
+        });
+    }
+}
+
+#[test]
+fn stopping_leader_avoids_a_successor_with_a_backlog() {
+    assert_backlog_is_avoided(async |cluster, _| replica(cluster, 0).step_down().await);
+}
+
+#[test]
+fn evacuation_avoids_a_successor_with_a_backlog() {
+    assert_backlog_is_avoided(async |cluster, _| cluster.set_disk_full(0, true));
+}
+
+#[test]
+fn removed_leader_avoids_a_successor_with_a_backlog() {
+    assert_backlog_is_avoided(async |cluster, _| {
+        let leader = replica(cluster, 0);
+        let mut nodes = leader.status().replicas;
+        nodes.retain(|_, node| node != cluster.name(0));
+        let goal = TargetMembership { voters: nodes.keys().copied().collect(), nodes };
+
+        assert!(matches!(leader.step_towards(&goal).await, Ok(Step::HandedOver)));
+    });
+}
+
+#[test]
+fn shorter_backlog_wins_if_no_follower_has_caught_up() {
+    assert_backlog_is_avoided(async |cluster, current| {
+        build_backlog(cluster, current).await;
+        replica(cluster, 0).step_down().await;
+    });
+}
+
+#[test]
+fn unresponsive_candidate_delays_the_choice_by_at_most_one_heartbeat() {
+    simulate(1, async || {
+        let cluster = led_by_first(1).await;
+        let leader = replica(&cluster, 0);
+        let candidates = [1, 2].map(|node| cluster.name(node).clone());
+
+        for (unreachable, expected) in [(1, 2), (2, 1)] {
+            cluster.network.cut(unreachable, 0);
+            let started = Instant::now();
+            let successor = leader.choose_successor(&candidates).await;
+
+            assert_eq!(successor.as_ref(), Some(cluster.name(expected)));
+            assert!(started.elapsed() <= shape().heartbeat_interval);
+        }
+        cluster.end().await;
+    });
+}
