@@ -8,7 +8,38 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     static_libc::use_own_name_lookup();
+    allocator::fit_to_available_memory();
     kvstore::cli::run()
+}
+
+/// Configures mimalloc.
+#[expect(unsafe_code, reason = "the mimalloc crate does not expose the allocator's options")]
+mod allocator {
+    use std::ffi::{c_int, c_long};
+
+    /// `mi_option_purge_delay` in mimalloc.h: the milliseconds for which mimalloc keeps freed pages
+    /// before it returns them to the kernel.
+    const PURGE_DELAY: c_int = 15;
+
+    const SHORT_PURGE_DELAY_MS: c_long = 10;
+
+    /// With at least this much memory, a process can afford the default delay.
+    const AMPLE_MEMORY_BYTES: u64 = 1 << 30;
+
+    unsafe extern "C" {
+        fn mi_option_set_default(option: c_int, value: c_long);
+    }
+
+    /// Shortens the purge delay in a small container or machine, unless `MIMALLOC_PURGE_DELAY` is set.
+    ///
+    /// The default of one second saves page faults, but under heavy writes it retains about 100 MiB
+    /// that no memory budget covers. `scripts/small-node` checks the effect.
+    pub(super) fn fit_to_available_memory() {
+        if kvstore::config::memory().is_some_and(|memory| memory.bytes < AMPLE_MEMORY_BYTES) {
+            // SAFETY: the function is not thread-safe, but no other thread is running yet.
+            unsafe { mi_option_set_default(PURGE_DELAY, SHORT_PURGE_DELAY_MS) };
+        }
+    }
 }
 
 /// Used when glibc is linked statically (`scripts/release`, `Dockerfile`).
