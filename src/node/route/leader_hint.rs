@@ -5,6 +5,10 @@
 //! known leader, then the node that a rejection names. Without a hint, it tries the nodes that host
 //! the group in round-robin order.
 
+use std::time::Duration;
+
+use tokio::time::Instant;
+
 use crate::raft::types::NodeName;
 
 /// The best guess at a group's leader.
@@ -16,6 +20,8 @@ pub(super) struct LeaderHint {
     leader: Option<NodeName>,
     /// True if `leader` has served a request as the leader; false if another node only named it.
     has_led: bool,
+    /// When `leader` last served a request or was named.
+    confirmed: Option<Instant>,
     /// The round-robin position of the node to try when the leader is unknown.
     turn: usize,
 }
@@ -47,6 +53,15 @@ impl LeaderHint {
             self.leader = Some(node.clone());
         }
         self.has_led = true;
+        self.confirmed = Some(Instant::now());
+    }
+
+    /// Forgets a degraded leader that has not been confirmed for `age_max`. That node has probably
+    /// transferred its leadership, and would be slow to name its successor.
+    pub(super) fn expire(&mut self, age_max: Duration, is_degraded: impl Fn(&NodeName) -> bool) {
+        if self.confirmed.is_some_and(|confirmed| confirmed.elapsed() >= age_max) {
+            self.leader.take_if(|leader| is_degraded(leader));
+        }
     }
 
     /// Records that `node` is not the leader or does not respond. `hint` is the leader that it
@@ -67,6 +82,7 @@ impl LeaderHint {
                 self.leader = hint;
                 self.has_led = false;
             }
+            self.confirmed = Some(Instant::now());
             return !was_named;
         }
 
@@ -129,6 +145,27 @@ mod tests {
         leader_hint.has_led(&node("n2"));
         assert!(leader_hint.not_leading(&node("n2"), named("n3"), &others), "it has handed over");
         assert!(!leader_hint.not_leading(&node("n3"), None, &others), "nobody is named");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_an_old_hint_for_a_degraded_node_expires() {
+        let age_max = Duration::from_secs(1);
+        let others = [node("n1")];
+        let next = |hint: &mut LeaderHint, is_degraded| {
+            hint.expire(age_max, |_| is_degraded);
+            hint.next_to_ask(None, &others)
+        };
+
+        let mut hint = LeaderHint::default();
+        hint.has_led(&node("n2"));
+        assert_eq!(next(&mut hint, true), Some(node("n2")));
+
+        tokio::time::advance(age_max).await;
+        assert_eq!(next(&mut hint, false), Some(node("n2")));
+        assert_eq!(next(&mut hint, true), Some(node("n1")));
+
+        hint.not_leading(&node("n1"), Some(node("n2")), &others);
+        assert_eq!(next(&mut hint, true), Some(node("n2")), "the degraded node still leads");
     }
 
     #[test]

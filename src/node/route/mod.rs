@@ -431,7 +431,9 @@ impl ShardRoute {
         }
 
         let candidates = self.leader_candidates(active);
-        let node = active.leader_hint.lock().next_to_ask(believed.as_ref(), &candidates);
+        let mut hint = active.leader_hint.lock();
+        hint.expire(active.settings.election_timeout, |node| self.is_peer_degraded(node));
+        let node = hint.next_to_ask(believed.as_ref(), &candidates);
         let nobody = || failed.unwrap_or_else(|| self.no_leader());
         node.map(Target::There).ok_or_else(nobody)
     }
