@@ -21,23 +21,23 @@ mod allocator {
     /// before it returns them to the kernel.
     const PURGE_DELAY: c_int = 15;
 
-    const SHORT_PURGE_DELAY_MS: c_long = 10;
-
     /// With at least this much memory, a process can afford the default delay.
-    const AMPLE_MEMORY_BYTES: u64 = 1 << 30;
+    const AMPLE_MEMORY_BYTES: u64 = 512 << 20;
 
     unsafe extern "C" {
         fn mi_option_set_default(option: c_int, value: c_long);
     }
 
-    /// Shortens the purge delay in a small container or machine, unless `MIMALLOC_PURGE_DELAY` is set.
+    /// Disables the purge delay in a small container or machine, unless `MIMALLOC_PURGE_DELAY` is set.
     ///
     /// The default of one second saves page faults, but under heavy writes it retains about 100 MiB
-    /// that no memory budget covers. `scripts/small-node` checks the effect.
+    /// that no memory budget covers. A shorter delay is not enough, because a race between a purge and
+    /// a concurrent free can stop all delayed purges until some thread exits (libmimalloc-sys 0.1.49).
+    /// `scripts/small-node` checks the effect.
     pub(super) fn fit_to_available_memory() {
         if kvstore::config::memory().is_some_and(|memory| memory.bytes < AMPLE_MEMORY_BYTES) {
             // SAFETY: the function is not thread-safe, but no other thread is running yet.
-            unsafe { mi_option_set_default(PURGE_DELAY, SHORT_PURGE_DELAY_MS) };
+            unsafe { mi_option_set_default(PURGE_DELAY, 0) };
         }
     }
 }
