@@ -236,6 +236,50 @@ fn watcher_on_a_partitioned_node_gets_an_error() {
     });
 }
 
+#[test]
+fn catching_up_from_a_lagging_replica_skips_no_change() {
+    simulate(1, async || {
+        let nodes = Nodes::start(wide(), 1).await;
+        for node in nodes.all() {
+            begin(&nodes.router(node)).await;
+        }
+        let key = nodes.key_in(ShardId(0), "k");
+        let filter = Arc::new(Filter::new(vec![key.clone()], &[], "", "").expect("it is a key"));
+        let router = nodes.router(nodes.node_without_replica(ShardId(0)));
+        let watcher = router.watch(Arc::clone(&filter), false, Start::Now, within(PATIENCE));
+        let token = next(&mut watcher.await.expect("it begins"), &router).await.token;
+        let token = token.expect("at once");
+        tokio::time::sleep(Duration::from_secs(1)).await;
+
+        let cluster = &nodes.cluster;
+        let group = crate::raft::types::GroupId(0);
+        let leader = nodes.leader(ShardId(0));
+        let follower = cluster.holders(group).into_iter().find(|node| *node != leader);
+        let follower = follower.expect("the shard has followers");
+        let lagging = cluster.running(follower).expect("up").replica(group);
+        lagging.state().is_apply_paused.store(true, Ordering::Relaxed);
+        nodes.store(leader, vec![(key.clone(), json("1"))]).await;
+
+        // The watch starts at the leader, and then reads the missed change from the follower.
+        let redirect = |from, to| {
+            let hint = Some(cluster.name(to).clone());
+            router.shards()[0].route().is_not_served_by(cluster.name(from), hint);
+        };
+        redirect(follower, leader);
+        let watcher = router.watch(filter, false, Start::Token(&token), within(PATIENCE));
+        let mut watcher = watcher.await.expect("its own token");
+        redirect(leader, follower);
+
+        let message = next(&mut watcher, &router).await;
+        let events: Vec<_> = message.events.into_iter().map(told).collect();
+        assert_eq!(events, [format!("{}=1", key.as_str())]);
+
+        lagging.state().is_apply_paused.store(false, Ordering::Relaxed);
+        drop((watcher, router, lagging));
+        nodes.end().await;
+    });
+}
+
 /// A transport may poll a stream once more and then stall, because its client stops reading.
 #[tokio::test]
 async fn stalled_watchers_do_not_block_other_initial_scans() {

@@ -170,7 +170,7 @@ impl Hub {
 /// Tails a shard's change log until the feed is dropped.
 async fn follow(router: Router, slices: ShardMap, shard: ShardId, feed: Weak<Feed>) {
     while let Some(next) = feed.upgrade().map(|feed| feed.next()) {
-        let told = router.changes_of(slices, shard, next, FOLLOW_WITHIN).await;
+        let told = router.changes_of(slices, shard, next, Freshness::Stale, FOLLOW_WITHIN).await;
         let Some(feed) = feed.upgrade() else { return };
         let index = &router.hub.index;
         let is_cut_off =
@@ -364,12 +364,13 @@ impl Router {
         slices: ShardMap,
         shard: ShardId,
         from: u64,
+        freshness: Freshness,
         within: Duration,
     ) -> Result<ShardChanges> {
         let request = Read::changes(Some(from), READ_BYTES);
         let shards = (slices, [shard].into());
         let deadline = Instant::now() + within;
-        let told = self.gather(&request, shards, Freshness::Stale, deadline).await;
+        let told = self.gather(&request, shards, freshness, deadline).await;
         let told = told.and_then(GatherResult::into_complete)?.into_iter().flatten().next();
         told.ok_or_else(|| {
             Error::new(

@@ -64,6 +64,7 @@ use super::shard_map::ShardMap;
 use crate::budget::Account;
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
+use crate::shard::Freshness;
 use crate::state_machine::Event;
 use crate::storage::Direction;
 use crate::types::ShardId;
@@ -534,10 +535,21 @@ impl Cursor {
 
         let shard = self.shard;
         let next = self.next;
-        let told = Box::pin(router.with_read_permit(account, move |router| async move {
-            router.changes_of(slices, shard, next, READ_WITHIN).await
+        let read = Box::pin(router.with_read_permit(account, move |router| async move {
+            let read = |freshness| router.changes_of(slices, shard, next, freshness, READ_WITHIN);
+            let stale = read(Freshness::Stale).await?;
+
+            // The feed is past this change, so a replica that has not reached it is lagging.
+            let is_lagging = match &stale.changes {
+                Some(changes) => changes.rows.is_empty(),
+                None => stale.next <= next,
+            };
+            if is_lagging { read(Freshness::Linearizable).await } else { Ok(stale) }
         }));
-        let ShardChanges { changes, .. } = told.await?;
+        let ShardChanges { changes, .. } = read.await?;
+
+        // An empty list would mark the cursor as caught up, and it would skip to the feed's position.
+        let changes = changes.filter(|changes| !changes.rows.is_empty());
         Ok(changes.map(|changes| decode(&changes).into_iter().map(Arc::new).collect()))
     }
 }

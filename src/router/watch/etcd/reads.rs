@@ -49,8 +49,9 @@ impl Router {
     /// Reads changes from the change log. Fails only if retrying is pointless.
     pub(super) async fn old_changes(self, from: Revision) -> Result<OldChanges> {
         let read = self.with_read_permit(self.account.as_ref(), move |router| async move {
+            let shard = router.etcd_shard().id();
             let read = router
-                .changes_of(router.slices(), router.etcd_shard().id(), from, READ_WITHIN)
+                .changes_of(router.slices(), shard, from, Freshness::Stale, READ_WITHIN)
                 .await?;
             match read.changes.filter(|changes| !changes.rows.is_empty()) {
                 Some(changes) => {
