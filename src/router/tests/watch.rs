@@ -248,7 +248,7 @@ fn catching_up_from_a_lagging_replica_skips_no_change() {
         let router = nodes.router(nodes.node_without_replica(ShardId(0)));
         let watcher = router.watch(Arc::clone(&filter), false, Start::Now, within(PATIENCE));
         let token = next(&mut watcher.await.expect("it begins"), &router).await.token;
-        let token = token.expect("at once");
+        let token = token.expect("the first message has a token");
         tokio::time::sleep(Duration::from_secs(1)).await;
 
         let cluster = &nodes.cluster;
