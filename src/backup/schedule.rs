@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::agent::Agent;
 use super::create::{Consistency, create_from};
 use super::node_target::{TargetSettings, on_thread};
-use super::points::{Base, PointIndex};
+use super::points::Base;
 use super::prune::{Retention, prune_cluster};
 use super::source::Source;
 use super::{BackupError, BackupTarget, Progress as _};
@@ -183,7 +183,7 @@ impl Scheduler {
         let node = agent.node()?;
         let is_continuous = node.meta().state().is_some_and(|it| it.continuous_backup().is_some());
         let anchor = if is_continuous {
-            PointIndex::newest(&target, node.cluster(), begun.as_millis()).await?
+            agent.choose_anchor(&target, begun.as_millis()).await?
         } else {
             None
         };

@@ -8,23 +8,14 @@ use futures::future::{join, join_all, join3};
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-use crate::backup::{Agent, BackupHandler};
+use super::sim_nodes::{Nodes, run, split};
 use crate::error::{Reason, Result};
-use crate::node::sim::{Cluster, PATIENCE, Shape, Weather, shape, simulate, wait};
+use crate::node::sim::{PATIENCE, Shape, Weather};
 use crate::node::{Admission, PAUSE_MAX, ShardRoute, pause_writes};
 use crate::raft::types::GroupId;
-use crate::router::{Put, RemoteReadServer, Router, shard_of};
-use crate::shard::Shard;
-use crate::types::{Key, ShardId, Value};
 
 /// A bound for Put latency that is far below the timeout of a barrier.
 const PUT_MAX: Duration = Duration::from_millis(100);
-
-struct Nodes {
-    cluster: Arc<Cluster>,
-    routers: Vec<Router>,
-    agents: Vec<Agent>,
-}
 
 /// The measured effect of write barriers on a shard's clients.
 #[derive(Debug)]
@@ -32,34 +23,6 @@ struct Impact {
     slowest_put: Duration,
     /// The largest share of time for which any shard was paused.
     paused: f64,
-}
-
-fn split(founders: usize, groups: u32) -> Shape {
-    Shape { founders, groups, large_memtables: true, ..shape() }
-}
-
-fn run(shape: Shape, scenario: impl AsyncFnOnce(&Nodes)) {
-    simulate(0, async || {
-        let cluster = Cluster::new(shape, 0);
-        cluster.start_all().await.expect("the nodes start");
-        wait("every shard is led", || cluster.groups().all(|it| cluster.leader(it).is_some()))
-            .await;
-        let (mut routers, mut agents) = (Vec::new(), Vec::new());
-        for (index, running) in cluster.all_running() {
-            let node = running.node;
-            let shard = |route: &Arc<ShardRoute>| Shard::new(ShardId(route.id().0), route.clone());
-            let router = Router::new(node.routes().iter().map(shard).collect());
-            let (cell, fs) = (Arc::new(OnceLock::from(node.clone())), Arc::new(cluster.fs(index)));
-            let agent = Agent::new(cell, fs, "/node/copies".into(), u64::MAX);
-            let reads = RemoteReadServer::new(router.clone());
-            node.answer_with(Arc::new(BackupHandler::new(&agent, reads)));
-            routers.push(router);
-            agents.push(agent);
-        }
-        let nodes = Nodes { cluster, routers, agents };
-        Box::pin(scenario(&nodes)).await;
-        nodes.cluster.end().await;
-    });
 }
 
 impl Nodes {
@@ -89,19 +52,6 @@ impl Nodes {
         let elapsed = begun.elapsed();
         agent.end(cut.run, cut.nodes()).await;
         elapsed
-    }
-
-    /// Writes to `shard` through node 0. Returns the latency.
-    async fn put(&self, shard: u32) -> Duration {
-        let is_in_shard =
-            |key: &String| shard_of(key.as_bytes(), self.cluster.shape.groups) == ShardId(shard);
-        let key = (0..10_000).map(|number| format!("k{number}")).find(is_in_shard);
-        let key = Key::new(key.expect("a key of the shard")).expect("a valid key");
-        let value = Value::Json("1".into());
-        let put = Put { key, value, ttl: None, if_version: None, request_id: None };
-        let begun = Instant::now();
-        self.routers[0].put(put, begun + PATIENCE).expect("is queued").await.expect("is stored");
-        begun.elapsed()
     }
 
     /// Runs `work` while clients write to the first and the last shard.

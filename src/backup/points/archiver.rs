@@ -12,10 +12,11 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::format::PointName;
 use super::index::PointIndex;
 use super::writer::{PointWriter, Reads};
-use crate::backup::Agent;
 use crate::backup::node_target::{on_thread, unusable};
+use crate::backup::{Agent, BackupTarget};
 use crate::cluster::{ClusterState, ContinuousBackup};
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::{self, GetContinuousBackupResponse, RestorableWindow};
@@ -56,6 +57,8 @@ pub(in crate::backup) struct ArchiverState {
     lacks_change_log: AtomicBool,
     /// Set while this node writes the points.
     progress: Mutex<Option<ArchiverProgress>>,
+    /// The last point of this node's [`PointWriter`], which is set only after it has been stored.
+    pub(super) head: Mutex<Option<PointName>>,
     /// Locked while the target is listed.
     listing: Arc<tokio::sync::Mutex<Option<WindowListing>>>,
 }
@@ -234,6 +237,22 @@ impl Agent {
     fn led_settings(&self) -> Option<ContinuousBackup> {
         let meta = self.node().ok()?.meta();
         meta.state()?.continuous_backup().filter(|_| meta.is_led_here()).cloned()
+    }
+
+    /// Returns the anchor for a backup that this node is about to begin.
+    ///
+    /// The writer adopts a backup only if the anchor is on its branch. The newest point in the target
+    /// may be on an abandoned one, for example while this node's clock is behind the former leader's.
+    pub(in crate::backup) async fn choose_anchor(
+        &self,
+        target: &BackupTarget,
+        now_ms: u64,
+    ) -> Result<Option<PointName>> {
+        let head = *self.archiver().head.lock();
+        match head {
+            Some(head) => Ok(Some(head)),
+            None => PointIndex::newest(target, self.node()?.cluster(), now_ms).await,
+        }
     }
 
     /// Describes the problem if this node writes the restore points, and they are late.

@@ -75,7 +75,7 @@ impl PointIndex {
     }
 
     /// Returns the newest point of `cluster`, restorable or not, that does not lie in the future.
-    pub(in crate::backup) async fn newest(
+    pub(super) async fn newest(
         target: &BackupTarget,
         cluster: Uuid,
         now_ms: u64,

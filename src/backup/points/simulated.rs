@@ -101,7 +101,7 @@ impl SimArchive {
         directory: &Path,
     ) -> Result<()> {
         let cluster = agent.node()?.cluster();
-        let Some(anchor) = PointIndex::newest(&self.target, cluster, now_ms).await? else {
+        let Some(anchor) = agent.choose_anchor(&self.target, now_ms).await? else {
             return Ok(());
         };
         let cut = agent.cut().await?;

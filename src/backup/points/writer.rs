@@ -119,6 +119,12 @@ impl Drop for Round {
     }
 }
 
+impl Drop for PointWriter {
+    fn drop(&mut self) {
+        self.set_head(None);
+    }
+}
+
 impl PointWriter {
     pub(super) fn new(
         agent: Agent,
@@ -196,20 +202,27 @@ impl PointWriter {
         }
         self.expiries = 0;
         self.covered_ms = name.time_ms;
-        self.head = Some(manifest);
+        self.set_head(Some(manifest));
         Ok(name)
+    }
+
+    /// Replaces the last point, which is also the anchor for this node's backups.
+    fn set_head(&mut self, head: Option<PointManifest>) {
+        *self.agent.archiver().head.lock() = head.as_ref().map(|head| head.name);
+        self.head = head;
     }
 
     async fn load_head(&mut self, now_ms: u64) -> Result<()> {
         // Later points would inherit the time of a head from a clock that was ahead.
-        self.head.take_if(|head| head.name.time_ms > now_ms + CLOCK_TOLERANCE_MS);
-        if self.head.is_some() {
+        let latest_ms = now_ms + CLOCK_TOLERANCE_MS;
+        if self.head.as_ref().is_some_and(|head| head.name.time_ms <= latest_ms) {
             return Ok(());
         }
 
+        self.set_head(None);
         if let Some(name) = PointIndex::newest(&self.target, self.cluster, now_ms).await? {
-            self.head =
-                unless_corrupt(PointManifest::read(&self.target, self.cluster, name).await)?;
+            let manifest = PointManifest::read(&self.target, self.cluster, name).await;
+            self.set_head(unless_corrupt(manifest)?);
             self.covered_ms = name.time_ms;
         }
         Ok(())
@@ -251,6 +264,7 @@ impl PointWriter {
                 }
                 return Ok(Some((base, depth)));
             }
+            tracing::debug!(?base, head = ?head.name, "a backup cannot be the base of this branch");
             self.rejected = Some(base);
         }
 

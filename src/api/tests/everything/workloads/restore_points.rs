@@ -75,6 +75,13 @@ impl RestorePoints {
             archive.end_base().await;
         }
         if (wants_base || needs_base == Some(true)) && !is_uploading {
+            // An archiver runs the backups that it requests on its own node.
+            if let Some((node, _)) = self.writers.borrow().get(&client.number)
+                && !wants_base
+            {
+                client.prefer(&[index_of(&node.name().0)]);
+            }
+
             let disk = |name: &str| -> Arc<dyn FileSystem> { Arc::new(cluster.fs(index_of(name))) };
             let create = client.call(async |at, _| {
                 let now_ms = cluster.clock(index_of(&at.node.name().0)).now().as_millis();
