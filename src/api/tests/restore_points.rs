@@ -62,7 +62,7 @@ fn writer_with_a_slow_clock_adopts_its_first_backup() {
         drop(former);
 
         // The new writer forks the chain, because it ignores the points in its future. Some of
-        // them are no longer in its future when the backup begins.
+        // them are within its clock tolerance when the backup begins.
         let mut writer = scenario.writer(1);
         scenario.write_point(&mut writer).await;
         nodes.cluster.clock(1).turn(25_000);

@@ -58,8 +58,8 @@ impl Nodes {
         let key = Key::new(key.expect("a key of the shard")).expect("a valid key");
         let value = Value::Json("1".into());
         let put = Put { key, value, ttl: None, if_version: None, request_id: None };
-        let begun = Instant::now();
-        self.routers[0].put(put, begun + PATIENCE).expect("is queued").await.expect("is stored");
-        begun.elapsed()
+        let start = Instant::now();
+        self.routers[0].put(put, start + PATIENCE).expect("is queued").await.expect("is stored");
+        start.elapsed()
     }
 }
