@@ -44,6 +44,10 @@ const KEEP_ALIVE: KeepAlive = KeepAlive {
     while_idle: true,
 };
 
+/// The keepalive settings for connections that carry large messages. A ping waits behind the data in
+/// the socket's buffer, which takes many seconds on a narrow link.
+const DATA_KEEP_ALIVE: KeepAlive = KeepAlive { timeout: Duration::from_secs(30), ..KEEP_ALIVE };
+
 /// An authenticated gRPC connection to a peer.
 pub(super) struct PeerConnection {
     pub(super) client: RaftServiceClient<Channel>,
@@ -98,9 +102,27 @@ pub(super) async fn dial(
     node: Option<&NodeName>,
     endpoint: &Endpoint,
 ) -> Result<PeerConnection, DialError> {
+    dial_with(local, node, endpoint, KEEP_ALIVE).await
+}
+
+/// Like [`dial`], for a connection that carries large messages or files.
+pub(super) async fn dial_for_data(
+    local: &LocalPeer,
+    node: &NodeName,
+    endpoint: &Endpoint,
+) -> Result<PeerConnection, DialError> {
+    dial_with(local, Some(node), endpoint, DATA_KEEP_ALIVE).await
+}
+
+async fn dial_with(
+    local: &LocalPeer,
+    node: Option<&NodeName>,
+    endpoint: &Endpoint,
+    keep_alive: KeepAlive,
+) -> Result<PeerConnection, DialError> {
     with_dial_timeout(async {
         let (io, secured) = open(local, endpoint).await.map_err(DialError::Unreachable)?;
-        let channel = open_over(endpoint, KEEP_ALIVE, io).await.map_err(DialError::Unreachable)?;
+        let channel = open_over(endpoint, keep_alive, io).await.map_err(DialError::Unreachable)?;
         let client = |bytes_max| {
             RaftServiceClient::new(channel.clone())
                 .max_decoding_message_size(bytes_max)

@@ -175,6 +175,12 @@ impl Transport for PeerTransport {
         open || !down
     }
 
+    fn delivered_bytes(&self, node: &NodeName) -> u64 {
+        let links = self.links.lock();
+        let lanes = links.iter().filter(|((other, _), _)| other == node);
+        lanes.map(|(_, link)| link.delivered_bytes()).sum()
+    }
+
     fn call(
         &self,
         node: &NodeName,

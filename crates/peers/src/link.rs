@@ -13,7 +13,8 @@
 //! * The stream is opened on demand, and reopened after it breaks. While the node is
 //!   unreachable, calls fail immediately and reconnects use exponential backoff. An incoming stream
 //!   cuts the backoff short, because it may come from the node that was unreachable.
-//! * A stream is closed if a call times out and no reply has arrived for [`STALL`].
+//! * A stream is closed if a call times out and no reply has arrived for [`STALL`], unless
+//!   it carries a long transfer ([`LONG_CALL`]).
 //! * A stream that reaches the server's age limit is drained without losing messages: it stops
 //!   writing, waits for the outstanding replies, and is then replaced.
 //!
@@ -37,7 +38,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 
 use super::batch::{Batch, FRAME_OVERHEAD_BYTES, wake_after_other_tasks};
-use super::dial::{DialError, DirectStream, dial, dial_direct, with_dial_timeout};
+use super::dial::{DialError, DirectStream, dial, dial_direct, dial_for_data, with_dial_timeout};
 use super::grpc::SentBytes;
 use super::local::LocalPeer;
 use super::rejection::describe;
@@ -51,6 +52,10 @@ use crate::util::time::{Clock as _, SystemClock, Timestamp};
 /// When a call times out, the stream is closed if it has delivered no reply to any call for this
 /// long.
 const STALL: Duration = Duration::from_secs(2);
+
+/// A call that may wait for longer than this is a transfer whose sender supervises its progress. On a
+/// narrow link, such a call can delay every reply.
+const LONG_CALL: Duration = Duration::from_mins(1);
 
 /// Maximum total size of queued calls, excluding those in flight. Beyond it, calls fail
 /// immediately.
@@ -87,8 +92,10 @@ struct State {
     waiting: VecDeque<Call>,
     waiting_bytes: usize,
     /// Calls that were written and await a reply, by id.
-    in_flight: HashMap<u64, (Reply, usize)>,
+    in_flight: HashMap<u64, SentCall>,
     in_flight_bytes: usize,
+    /// The size of all answered calls and their replies.
+    delivered_bytes: u64,
     next_id: u64,
     /// A counter that identifies the current stream. It is incremented whenever a stream ends, so
     /// that an old stream can detect that it must stop writing.
@@ -127,6 +134,14 @@ struct Call {
     message: Bytes,
     traced: Bytes,
     reply: Reply,
+    deadline: Instant,
+}
+
+/// A call that awaits its reply.
+struct SentCall {
+    reply: Reply,
+    bytes: usize,
+    deadline: Instant,
 }
 
 impl Call {
@@ -151,6 +166,7 @@ impl Link {
             waiting_bytes: 0,
             in_flight: HashMap::new(),
             in_flight_bytes: 0,
+            delivered_bytes: 0,
             next_id: 0,
             streams: 0,
             silent_since: Instant::now(),
@@ -188,6 +204,10 @@ impl Link {
         self.shared.state.lock().failed
     }
 
+    pub(super) fn delivered_bytes(&self) -> u64 {
+        self.shared.state.lock().delivered_bytes
+    }
+
     /// Returns the recent round-trip time.
     pub(super) fn round_trip(&self) -> Option<Duration> {
         self.shared.state.lock().round_trip.get()
@@ -208,7 +228,7 @@ impl Link {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, Failure>> {
         let deadline = Instant::now() + timeout;
-        let (waiter, reply) = match self.shared.enqueue(message, traced) {
+        let (waiter, reply) = match self.shared.enqueue(message, traced, deadline) {
             Ok(queued) => queued,
             Err(failure) => return Box::pin(std::future::ready(Err(failure))),
         };
@@ -246,7 +266,7 @@ impl Waiter {
             let why = format!("the message could not be sent within {timeout:?}");
             return Failure::Unreachable(self.shared.error_message(&why));
         }
-        if !state.in_flight.is_empty() && state.silent_since.elapsed() >= STALL {
+        if state.is_stalled() {
             self.shared.stalled.notify_one();
         }
         Failure::Lost(self.shared.error_message(&format!("no reply within {timeout:?}")))
@@ -268,6 +288,7 @@ impl Shared {
         self: &Arc<Self>,
         message: Bytes,
         traced: Bytes,
+        deadline: Instant,
     ) -> Result<(Waiter, oneshot::Receiver<Result<Bytes, Failure>>), Failure> {
         if message.len() > IN_FLIGHT_BYTES_MAX {
             let why = format!(
@@ -292,7 +313,7 @@ impl Shared {
         let id = state.next_id;
         state.next_id += 1;
         let (sender, receiver) = oneshot::channel();
-        let call = Call { id, message, traced, reply: sender };
+        let call = Call { id, message, traced, reply: sender, deadline };
         state.waiting_bytes += call.bytes();
         state.waiting.push_back(call);
         if let Some(writer) = state.writer.take() {
@@ -337,8 +358,9 @@ impl Shared {
         state.silent_since = Instant::now();
         for frame in frames {
             state.round_trip.end(frame.id);
-            if let Some((reply, bytes)) = state.in_flight.remove(&frame.id) {
+            if let Some(SentCall { reply, bytes, .. }) = state.in_flight.remove(&frame.id) {
                 state.in_flight_bytes -= bytes;
+                state.delivered_bytes += (bytes + frame.message.len()) as u64;
                 // The caller may have dropped its future.
                 let _ = reply.send(Ok(frame.message));
             }
@@ -364,7 +386,7 @@ impl Shared {
         let (waiting, in_flight) =
             (std::mem::take(&mut state.waiting), std::mem::take(&mut state.in_flight));
         drop(state);
-        for (reply, _) in in_flight.into_values() {
+        for SentCall { reply, .. } in in_flight.into_values() {
             let _ = reply.send(Err(Failure::Lost(why.to_owned())));
         }
         for call in waiting {
@@ -385,6 +407,14 @@ impl Shared {
 }
 
 impl State {
+    fn is_stalled(&self) -> bool {
+        let soon = Instant::now() + LONG_CALL;
+        let waits_longer = |call: &SentCall| call.deadline > soon && !call.reply.is_closed();
+        !self.in_flight.is_empty()
+            && self.silent_since.elapsed() >= STALL
+            && !self.in_flight.values().any(waits_longer)
+    }
+
     /// Removes a call from the queue. Returns false if it was already written.
     fn remove_queued(&mut self, id: u64) -> bool {
         let found = self.waiting.binary_search_by_key(&id, |call| call.id);
@@ -406,13 +436,16 @@ impl State {
             if !fits || !batch.has_room_for(bytes) {
                 break;
             }
-            let Some(Call { id, message, traced, reply }) = self.waiting.pop_front() else { break };
+            let Some(Call { id, message, traced, reply, deadline }) = self.waiting.pop_front()
+            else {
+                break;
+            };
             if self.in_flight.is_empty() {
                 self.silent_since = Instant::now();
             }
             self.waiting_bytes -= bytes;
             self.in_flight_bytes += bytes;
-            self.in_flight.insert(id, (reply, bytes));
+            self.in_flight.insert(id, SentCall { reply, bytes, deadline });
             self.round_trip.begin(id);
             batch.extend([Frame { id, message, traced }]);
         }
@@ -562,7 +595,13 @@ async fn connect(shared: &Arc<Shared>, endpoint: &Endpoint) -> Result<Replies, D
         let replies = stream::poll_fn(move |context| reader.poll_message(context));
         return Ok(stream::select(replies, sending).boxed());
     }
-    let dialled = dial(&shared.local, Some(&shared.node), endpoint).await?;
+
+    let dialled = match shared.lane {
+        Lane::Control => dial(&shared.local, Some(&shared.node), endpoint).await?,
+        Lane::Entries | Lane::Callers => {
+            dial_for_data(&shared.local, &shared.node, endpoint).await?
+        }
+    };
     let request = dialled.request(outgoing(dialled.peer.stream_age));
     let mut client = dialled.client;
     with_dial_timeout(async { Ok(client.exchange(request).await?.into_inner().boxed()) }).await
@@ -586,8 +625,7 @@ async fn serve(shared: &Arc<Shared>, endpoint: &Endpoint, mut replies: Replies) 
                 Err(status) => break describe(&status),
             },
             () = shared.stalled.notified() => {
-                let state = shared.state.lock();
-                if !state.in_flight.is_empty() && state.silent_since.elapsed() >= STALL {
+                if shared.state.lock().is_stalled() {
                     break format!("no data received for {STALL:?}");
                 }
             }

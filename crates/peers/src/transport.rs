@@ -86,6 +86,11 @@ pub trait Transport: Send + Sync + 'static {
         true
     }
 
+    /// Returns the total size of the calls to `node` that were answered, including their replies.
+    fn delivered_bytes(&self, _node: &NodeName) -> u64 {
+        0
+    }
+
     /// Sends `header` and the files in `directory`, which must have no subdirectories, and waits
     /// for the receiver's reply.
     ///

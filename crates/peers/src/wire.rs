@@ -51,8 +51,9 @@ const REJECTION: u8 = 3;
 /// The interval between keepalives.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(700);
 
-/// How long a write may make no progress before it fails.
-const BLOCKED_MAX: Duration = Duration::from_secs(10);
+/// How long a write may make no progress before it fails. Linux reports progress only once a third
+/// of the socket's buffer is free, which can be more than 1 MB.
+const BLOCKED_MAX: Duration = Duration::from_mins(1);
 
 /// The initial capacity of the buffers. The write buffer shrinks back to this size.
 const BUFFER_BYTES: usize = 32 << 10;

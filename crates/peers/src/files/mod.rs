@@ -32,8 +32,9 @@ use super::rejection::{PeerRejection, Reason};
 /// Maximum number of concurrent transfers in each direction.
 const TRANSFERS_MAX: usize = 2;
 
-/// The size of the chunks that this node sends.
-const CHUNK_BYTES: usize = 512 << 10;
+/// The size of the chunks that this node sends. The receiver expects a chunk every 10 s, so a
+/// transfer needs about 100 kbit/s.
+const CHUNK_BYTES: usize = 128 << 10;
 
 /// The maximum chunk size that this node accepts.
 const CHUNK_BYTES_MAX: usize = 1 << 20;

@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::{CHUNK_BYTES, TRANSFERS_MAX};
 use crate::cluster::NodeName;
-use crate::dial::{DialError, dial, with_dial_timeout};
+use crate::dial::{DialError, dial_for_data, with_dial_timeout};
 use crate::grpc::SentBytes;
 use crate::local::LocalPeer;
 use crate::progress::Progress;
@@ -32,7 +32,7 @@ use crate::util::fs::{File, FileSystem};
 const STEP_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Maximum number of chunks that are read from disk ahead of being sent.
-const CHUNKS_AHEAD: usize = 2;
+const CHUNKS_AHEAD: usize = 4;
 
 /// Shared state and limits of outgoing transfers.
 #[derive(Debug)]
@@ -81,7 +81,7 @@ impl OutgoingTransfers {
         let Some(endpoint) = local.endpoints_of(&node).into_iter().next() else {
             return Err(unreachable("the peer's address is not known"));
         };
-        let dialled = dial(&local, Some(&node), &endpoint).await;
+        let dialled = dial_for_data(&local, &node, &endpoint).await;
         let dialled = dialled.map_err(|error| unreachable(&error.to_string()))?;
         let (steps, outgoing) = mpsc::channel(CHUNKS_AHEAD);
         let list = FileList { header, files: files.infos.clone() };

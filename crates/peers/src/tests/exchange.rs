@@ -104,6 +104,20 @@ async fn silent_stream_is_replaced() {
 }
 
 #[tokio::test]
+async fn timeouts_of_other_calls_do_not_abort_a_long_transfer() {
+    let receiver = Double::new();
+    let (sender, _receiving) = pair(&receiver);
+    let transfer = sender.call("n2", Lane::Callers, "hold on", Duration::from_mins(30));
+    receiver.wait_for_messages(1).await;
+
+    for timeout in [Duration::from_secs(2), Duration::from_millis(200)] {
+        sender.call("n2", Lane::Callers, "hold", timeout).await.expect_err("the reply is held");
+    }
+    receiver.release();
+    assert_eq!(transfer.await.expect("the stream is still open"), "re: hold on");
+}
+
+#[tokio::test]
 async fn silent_port_makes_calls_unreachable_in_time() {
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let sender = Node::start(member("n1", 1), &Double::new());

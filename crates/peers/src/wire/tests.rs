@@ -95,7 +95,7 @@ async fn write_times_out_if_the_peer_does_not_read() {
     let (_reader, mut writer, _far) = lane().await;
     let large = Frame { message: vec![0; 2 << 20].into(), ..frame(1) };
     let status = writer.send(&large).await.expect_err("nobody reads");
-    assert_eq!(status.message(), "write blocked for 10s");
+    assert_eq!(status.message(), "write blocked for 60s");
 }
 
 #[tokio::test]
